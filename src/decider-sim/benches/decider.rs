@@ -1,8 +1,8 @@
 //! Times the decider's `step` over 10,000 hosts, and simulates 10,000 host-years of outages and failures.
 //!
 //! `cargo bench --bench decider -- PART` runs only `step`, `ordinary` or `hostile`.
-//! `SEED` and `HOST_YEARS` change the simulation, whose years are divided among four kinds of cloud. `SITE` selects one:
-//! `outlets`, `bmc-only`, `converged` or `bmc-less`.
+//! `SEED` and `HOST_YEARS` change the simulation, whose years are divided among six kinds of cloud. `SITE` selects one:
+//! `outlets`, `bmc-only`, `converged`, `bmc-less`, `two-hosts` or `three-hosts`.
 
 // A benchmark reads the clock, and the simulated cloud panics on errors as a test does.
 #![allow(
@@ -17,11 +17,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use ha_decider_core::{HostRecord, Outcome, step};
-use nix::time::{ClockId, clock_gettime};
-
 use ha_decider_sim::fleet::{Mix, Site, simulate};
 use ha_decider_sim::world::trace::Trace;
 use ha_decider_sim::world::{World, utc};
+use nix::time::{ClockId, clock_gettime};
 
 const HOSTS: usize = 10_000;
 /// The target for a step with up to 10 failed hosts.
@@ -182,9 +181,12 @@ fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
     let years = std::env::var("HOST_YEARS").map_or(10_000.0, |text| {
         text.parse().expect("HOST_YEARS is a number")
     });
-    let mut sites = [&[Site::OUTLETS][..], &Site::WITH_BLOCKLIST].concat();
+    let mut sites = [&[Site::OUTLETS][..], &Site::WITH_BLOCKLIST, &Site::SMALL].concat();
     sites.retain(|it| std::env::var("SITE").map_or(true, |name| name == it.name));
     assert!(!sites.is_empty(), "SITE names no kind of cloud");
+    // A small cloud gets more years than its size would give it, or it would have almost no failure.
+    let weight = |site: &Site| site.hosts.max(10) as f64;
+    let weights: f64 = sites.iter().map(weight).sum();
     let mut is_sound = true;
     for (mix, years) in [(Mix::ORDINARY, years), (Mix::HOSTILE, years / 10.0)] {
         if !is_wanted(mix.name) {
@@ -192,7 +194,7 @@ fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
         }
         for site in &sites {
             let start = Instant::now();
-            let tally = simulate(seed, *site, mix, years / sites.len() as f64);
+            let tally = simulate(seed, *site, mix, years * weight(site) / weights);
             println!("{tally}took {:.0?}\n", start.elapsed());
             is_sound &= tally.problems.is_empty();
         }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 use ha_decider_core::{Incident, Phase};
 
+use super::downtime::Downtime;
 use super::mix::Fault;
 use super::operator::{self, Operator};
 use super::oracle::Oracle;
@@ -88,22 +89,27 @@ impl<'a> Episode<'a> {
         is_repaired && tally.problems.len() == self.known_problems
     }
 
-    fn tick(&mut self, tally: &mut Tally) {
+    /// Runs one second, and returns the hosts on which the operator has acted.
+    fn tick(&mut self, tally: &mut Tally) -> Vec<String> {
         self.world.tick(&mut self.trace);
         tally.steps += 1;
         self.oracle.observe(self.world);
         self.observe_outages();
         self.judge_fences(tally);
         self.count_recoveries(tally);
-        self.operator.answer(self.world, &self.trace);
+        self.operator.answer(self.world, &self.trace)
     }
 
     /// Runs until the faults have ended and every guest runs. A guest that stays down must have caused an operator
     /// alert.
     fn await_recovery(&mut self, tally: &mut Tally) {
+        let mut downtime = Downtime::new(self.world);
         let mut deadline = Seconds::MAX;
         while self.world.now() < deadline {
-            self.tick(tally);
+            for host in self.tick(tally) {
+                downtime.note_person(self.world, &host);
+            }
+            downtime.observe(self.world, &self.trace);
             if deadline == Seconds::MAX && !self.is_disturbed() {
                 deadline = self.world.now() + RECOVERY_DEADLINE;
             }
@@ -113,9 +119,10 @@ impl<'a> Episode<'a> {
                 && self.are_guests_as_wanted()
                 && !incidents.values().any(is_busy)
             {
-                return;
+                return downtime.finish(self.world, deadline, &self.trace, tally);
             }
         }
+        downtime.finish(self.world, deadline, &self.trace, tally);
         self.judge_guests(tally);
     }
 

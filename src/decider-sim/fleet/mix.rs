@@ -62,7 +62,8 @@ pub(super) enum Rate {
 ///   host of the next rack;
 /// - `GUEST` stands for one of its instances;
 /// - `SHORT` and `LONG` stand for the duration of a host's or a shared outage, and `EXTENDED` for more than `LONG`;
-/// - `BOOT` stands for a boot time, and `JUMP` for a clock step.
+/// - `BOOT` stands for a boot time, and `JUMP` for a clock step;
+/// - `MINUTES` stands for one to ten minutes, and `STAGGERED` for up to three more, which differ from host to host.
 #[derive(Debug)]
 pub(super) struct Kind {
     pub name: &'static str,
@@ -91,6 +92,10 @@ pub(super) const KINDS: &[Kind] = &[
     kind("rack outage with an evacuation by hand", Rate::Cloud(1), &["RACK isolated for 280", "+150 HOST admin-evacuates"]),
     kind("partition of half the hosts", Rate::Cloud(1), &["HALF isolated for LONG"]),
     kind("site power failure", Rate::Cloud(1), &["ALL,c1,c2 feed-dead for LONG"]),
+    kind("site power cut that ends host by host", Rate::Cloud(1), &["ALL,c1,c2 feed-dead for STAGGERED"]),
+    kind("power cut of all compute hosts", Rate::Cloud(1), &["ALL power-loss", "+STAGGERED ALL power-on"]),
+    kind("rack power cut", Rate::Cloud(2), &["RACK feed-dead for STAGGERED"]),
+    kind("power cord plugged in again", Rate::Cloud(4), &["HOST feed-dead for MINUTES"]),
     kind("upgrade of all agents", Rate::Cloud(12), &["ALL agent-stopped for 40"]),
     kind("full cloud", Rate::Cloud(4), &["ALL full for 1200"]),
     kind("controller isolated", Rate::Cloud(2), &["c1 isolated for LONG"]),
@@ -118,6 +123,14 @@ pub(super) const KINDS: &[Kind] = &[
     kind("recorded crash", Rate::Failure(3), &["HOST crashes panic BOOT"]),
     kind("power loss", Rate::Failure(5), &["HOST power-loss"]),
     kind("pulled power cord", Rate::Failure(5), &["HOST feed-dead"]),
+    kind("power loss while Nova is down", Rate::Failure(1), &["HOST power-loss", "+8 cloud nova-down for MINUTES"]),
+    kind("power loss while Nova refuses evacuations", Rate::Failure(1), &["HOST power-loss", "cloud nova-refuses-evacuations for MINUTES"]),
+    kind("power loss while Neutron is down", Rate::Failure(1), &["HOST power-loss", "+8 cloud neutron-down for MINUTES"]),
+    kind("pulled cord while port bindings fail", Rate::Failure(1), &["HOST feed-dead", "ALL fails-evacuations for MINUTES"]),
+    kind("power loss while Cinder is down", Rate::Failure(1), &["+70 HOST power-loss", "cloud cinder-down for MINUTES"]),
+    kind("power loss while Ceph is down", Rate::Failure(1), &["HOST power-loss", "cloud storage-down for MINUTES"]),
+    kind("crash in a full cloud", Rate::Failure(2), &["HOST resets BOOT", "ALL full for 1200"]),
+    kind("power loss beside a pulled cord", Rate::Failure(1), &["HOST power-loss", "OTHER feed-dead for MINUTES"]),
     kind("dead host", Rate::Failure(5), &["HOST frozen"]),
     kind("storage failure", Rate::Failure(5), &["HOST storage-cut"]),
     kind("crash and reboot", Rate::Failure(5), &["HOST resets BOOT"]),
@@ -206,13 +219,16 @@ impl Mix {
             guests.filter(|(_, it)| it.host() == hosts[host] && it.is_on_ceph()),
         ));
         let long = duration(rng, self.mean_outage * 30.0);
+        let minutes = rng.i64(60..=600);
+        let other = host + RACK.min(hosts.len() - 1);
         let values = [
+            ("MINUTES", minutes.to_string()),
             ("HOST", group(1)),
             ("PAIR", group(2)),
             ("RACK", group(RACK)),
             ("HALF", group(hosts.len() / 2)),
             ("ALL", group(hosts.len())),
-            ("OTHER", hosts[(host + RACK) % hosts.len()].clone()),
+            ("OTHER", hosts[other % hosts.len()].clone()),
             ("GUEST", guest.map_or("GUEST", |(id, _)| id).to_owned()),
             ("SHORT", duration(rng, self.mean_outage).to_string()),
             ("LONG", long.to_string()),
@@ -231,19 +247,20 @@ impl Mix {
             acts.push(format!("+{} {act}", rng.i64(*ACT_DELAY.start()..=latest)));
         }
         let fill = |line: &str| {
-            let line = values.iter().fold(line.to_owned(), |line, (key, value)| {
+            values.iter().fold(line.to_owned(), |line, (key, value)| {
                 line.replace(key, value)
-            });
-            let delayed = line.strip_prefix('+').and_then(|it| it.split_once(' '));
-            let (delay, line) = delayed.unwrap_or(("0", &line));
-            (delay.parse().unwrap(), line.to_owned())
+            })
         };
         let all = kind
             .lines
             .iter()
             .copied()
             .chain(acts.iter().map(String::as_str));
-        let mut lines: Vec<(Seconds, String)> = all.map(fill).collect();
+        let mut lines: Vec<(Seconds, String)> = all
+            .map(fill)
+            .flat_map(|line| stagger(line, minutes, rng))
+            .map(|line| split_delay(&line))
+            .collect();
         lines.retain(|(_, line)| !line.starts_with("GUEST"));
         let subjects = lines[0].1.split(' ').next().unwrap().split(',');
         let failed = subjects.filter(|_| matches!(kind.rate, Rate::Failure(_)));
@@ -254,6 +271,25 @@ impl Mix {
             failed,
         }
     }
+}
+
+/// Turns a line with `STAGGERED` into one line for each of its hosts.
+fn stagger(line: String, minutes: Seconds, rng: &mut Rng) -> Vec<String> {
+    if !line.contains("STAGGERED") {
+        return vec![line];
+    }
+    let hosts = line.split(' ').find(|word| !word.starts_with('+')).unwrap();
+    let own_line = |host| {
+        line.replace(hosts, host)
+            .replace("STAGGERED", &(minutes + rng.i64(0..=180)).to_string())
+    };
+    hosts.split(',').map(own_line).collect()
+}
+
+fn split_delay(line: &str) -> (Seconds, String) {
+    let delayed = line.strip_prefix('+').and_then(|it| it.split_once(' '));
+    let (delay, line) = delayed.unwrap_or(("0", line));
+    (delay.parse().unwrap(), line.to_owned())
 }
 
 /// Returns a random duration from a heavy-tailed distribution.

@@ -1,14 +1,17 @@
-//! Simulates years of outages and failures in clouds of 40 hosts, with the default policy in `auto` mode.
+//! Simulates years of outages and failures in clouds of 2 to 40 hosts, with the playbook's policy in `auto` mode.
 //!
 //! Faults arrive in bursts. Each burst is simulated second by second until an operator has repaired the cloud. The idle
 //! time until the next burst is skipped. Each cloud keeps its records for about a hundred failures before it is
 //! replaced.
 
+mod downtime;
 mod episode;
+mod excuses;
 mod mix;
 mod operator;
 mod oracle;
 mod tally;
+mod truth;
 
 use std::ops::RangeInclusive;
 
@@ -22,7 +25,7 @@ use crate::world::trace::Trace;
 use crate::world::{Seconds, World};
 
 const YEAR: f64 = 365.25 * 86_400.0;
-/// The number of compute hosts. Two controllers probe them, and run a decider each.
+/// The number of compute hosts in a large cloud. Two controllers probe them, and run a decider each.
 const HOSTS: usize = 40;
 /// A cloud is replaced once it has had as many failures as this many years at the ordinary rate would cause. Nova's
 /// accumulated records would otherwise slow the simulation down.
@@ -31,10 +34,11 @@ const CLOUD_LIFETIME_YEARS: f64 = 10.0;
 /// decider's Nova polling cycle.
 const LEAD_IN: RangeInclusive<Seconds> = 3..=32;
 
-/// How the compute hosts of a cloud can be fenced.
+/// How many compute hosts a cloud has, and how they can be fenced.
 #[derive(Debug, Clone, Copy)]
 pub struct Site {
     pub name: &'static str,
+    pub hosts: usize,
     /// The script lines that describe each host.
     words: &'static [&'static str],
 }
@@ -50,8 +54,23 @@ impl Site {
         Site::new("bmc-less", &["levels none", "ceph-level", "ceph-login"]),
     ];
 
+    pub const SMALL: [Site; 2] = [
+        Site {
+            hosts: 2,
+            ..Site::new("two-hosts", &["levels bmc,pdu"])
+        },
+        Site {
+            hosts: 3,
+            ..Site::new("three-hosts", &["ceph-level", "ceph-login"])
+        },
+    ];
+
     const fn new(name: &'static str, words: &'static [&'static str]) -> Site {
-        Site { name, words }
+        Site {
+            name,
+            hosts: HOSTS,
+            words,
+        }
     }
 }
 
@@ -62,13 +81,13 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
         site.name, mix.name
     );
     let (mut rng, mut tally) = (Rng::with_seed(seed), Tally::default());
-    let hosts = Vec::from_iter((1..=HOSTS).map(|number| format!("n{number:02}")));
-    let bursts_per_year = mix.total_per_year(HOSTS) * (1.0 - mix.coincidence);
+    let hosts = Vec::from_iter((1..=site.hosts).map(|number| format!("n{number:02}")));
+    let bursts_per_year = mix.total_per_year(site.hosts) * (1.0 - mix.coincidence);
     let new = new_cloud(site, &hosts);
     let (mut world, mut age) = (new.clone(), 0.0);
     while tally.host_years < host_years {
         let years = -(1.0 - rng.f64()).ln() / bursts_per_year;
-        tally.host_years += years * HOSTS as f64;
+        tally.host_years += years * site.hosts as f64;
         age += years * mix.failure_factor;
         world.skip(whole_seconds(years * YEAR));
         let mut at = world.now() + rng.i64(LEAD_IN);
@@ -92,7 +111,8 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
 }
 
 /// Builds a cloud without failure domains. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
-/// Every fourth probes two storage paths. Some instances are stopped, and some have long been in error.
+/// Every fourth probes two storage paths. The BMCs have each restore policy in turn. Some instances are stopped,
+/// suspended or in error, and some have a volume, a vTPM or a server group.
 fn new_cloud(site: Site, hosts: &[String]) -> World {
     let mut lines = vec!["c1,c2 controller".to_owned(), "c1,c2 decider".to_owned()];
     lines.extend(["policy drain_mode auto", "policy crash_restarts_per_hour 2"].map(str::to_owned));
@@ -100,6 +120,7 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
         lines.push(format!("{host} compute"));
         lines.extend(site.words.iter().map(|words| format!("{host} {words}")));
         lines.push(format!("{host} slots 3"));
+        lines.push(format!("{host} cluster main"));
         lines.extend(
             ["a", "b"]
                 .map(|portal| format!("{host} probes iscsi://{portal}:3260"))
@@ -108,7 +129,17 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
         );
         lines.push(format!("vm-{host}-a,vm-{host}-b on {host}"));
         lines.extend((index % 5 == 0).then(|| format!("vm-{host}-b disks local:sda")));
-        for (every, state) in [(6, "stopped"), (13, "error")]
+        let policy = ["always-on", "previous", "always-off"][index % 3];
+        lines.push(format!("{host} restore-policy {policy}"));
+        let feature = match index % 10 {
+            1 => Some("volume".to_owned()),
+            3 => Some("vtpm".to_owned()),
+            6 => Some(format!("group {host} affinity")),
+            7 | 8 => Some("group spread anti-affinity".to_owned()),
+            _ => None,
+        };
+        lines.extend(feature.map(|words| format!("vm-{host}-b {words}")));
+        for (every, state) in [(6, "stopped"), (13, "error"), (17, "suspended")]
             .into_iter()
             .filter(|it| index % it.0 == 2)
         {

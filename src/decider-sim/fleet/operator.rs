@@ -33,8 +33,9 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    /// Follows the runbooks of the alerts that are due.
-    pub(super) fn answer(&mut self, world: &mut World, trace: &Trace) {
+    /// Follows the runbooks of the alerts that are due, and returns the hosts that they concern.
+    pub(super) fn answer(&mut self, world: &mut World, trace: &Trace) -> Vec<String> {
+        let mut hosts = Vec::new();
         let (now, mut lines) = (world.now(), Vec::new());
         // The answer to `abandon` may warn of the host's queue.
         for (_, line) in trace.log.iter().rev().take_while(|(at, _)| *at == now) {
@@ -50,13 +51,16 @@ impl Operator {
                 let since = self.calls.entry((incident.id, need.code)).or_insert(now);
                 if now - *since >= DELAY {
                     *since = now;
-                    lines.extend(runbook(world, incident, need.code));
+                    let steps = runbook(world, incident, need.code);
+                    hosts.extend((!steps.is_empty()).then(|| host.clone()));
+                    lines.extend(steps);
                 }
             }
         }
         for (delay, line) in lines {
             world.schedule(now + delay, &line);
         }
+        hosts
     }
 
     /// Repairs the hardware defects. At random, the operator may also take a backup first, or return the evacuated

@@ -34,7 +34,47 @@ pub struct Tally {
     pub outages_referred: u64,
     /// The number of fault bursts that ended with an alert that the simulated operator could not resolve.
     pub left_with_operator: u64,
+    pub guests: GuestTally,
     pub problems: Vec<String>,
+}
+
+/// The guests that were down in an episode, with or without the decider.
+#[derive(Debug, Default)]
+pub struct GuestTally {
+    pub outages: u64,
+    /// Their total downtime.
+    pub with_decider: Seconds,
+    pub without_decider: Seconds,
+    /// How many stayed down until a person acted, by cause.
+    pub left_to_a_person: BTreeMap<&'static str, u64>,
+    pub left_without_decider: u64,
+    /// How many passed a limit of the downtime oracle, by their longest excuse.
+    pub excused: BTreeMap<&'static str, u64>,
+}
+
+impl fmt::Display for GuestTally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "outages of a guest: {}", self.outages)?;
+        writeln!(
+            f,
+            "{:>9} min of downtime with the decider",
+            self.with_decider / 60
+        )?;
+        writeln!(
+            f,
+            "{:>9} min of downtime without it",
+            self.without_decider / 60
+        )?;
+        writeln!(f, "guests that stayed down until a person acted:")?;
+        writeln!(f, "{:>9} without the decider", self.left_without_decider)?;
+        for (cause, count) in &self.left_to_a_person {
+            writeln!(f, "{count:>9} with it: {cause}")?;
+        }
+        writeln!(f, "guests that passed a limit with an excuse:")?;
+        self.excused
+            .iter()
+            .try_for_each(|(excuse, count)| writeln!(f, "{count:>9} {excuse}"))
+    }
 }
 
 impl Tally {
@@ -104,7 +144,7 @@ impl fmt::Display for Tally {
         for ((need, kind), count) in &self.referred {
             writeln!(f, "{count:>9} {need} after {kind} ({:.1} %)", share(*count))?;
         }
-        writeln!(f, "other results:")?;
+        writeln!(f, "{}other results:", self.guests)?;
         writeln!(f, "{:>9} outdated backups were restored", self.restores)?;
         writeln!(
             f,

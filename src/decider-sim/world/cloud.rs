@@ -188,6 +188,12 @@ impl Cloud {
             Action::Evacuate { .. } if has(CloudFault::KeystoneDown) => {
                 fail(FailureKind::Unknown, "500 ConnectFailure")
             }
+            Action::Survey { .. } | Action::Evacuate { .. } if has(CloudFault::NeutronDown) => {
+                fail(FailureKind::Unknown, "500 ConnectFailure")
+            }
+            Action::Evacuate { .. } if has(CloudFault::NovaRefusesEvacuations) => {
+                fail(FailureKind::Refused, "503 Service Unavailable")
+            }
             Action::ForceDown { .. } if has(CloudFault::NovaRefusesForceDown) => fail(
                 FailureKind::Refused,
                 "403 Policy doesn't allow os-services:update",

@@ -32,7 +32,11 @@ faults! {
         ConductorDown = "conductor-down",
         /// Logins fail, and Nova answers an evacuation with 500.
         KeystoneDown = "keystone-down",
-        NovaIgnoresHostFilter = "nova-ignores-host-filter",
+        /// Nova answers evacuations and listings of instances with 500.
+NeutronDown = "neutron-down",
+/// Nova answers every evacuation with 503.
+NovaRefusesEvacuations = "nova-refuses-evacuations",
+NovaIgnoresHostFilter = "nova-ignores-host-filter",
         NovaListsNothing = "nova-lists-nothing",
         NovaRefusesForceDown = "nova-refuses-force-down",
         /// Searches for queued requests are refused.
@@ -79,7 +83,7 @@ faults! {
         Hung = "hung",
         /// The host is powered but does not respond.
         Frozen = "frozen",
-        /// The host and its BMC have no power. The host boots when power returns.
+        /// The host and its BMC have no power. Its restore policy applies when power returns.
         FeedDead = "feed-dead",
         FailsToBoot = "fails-to-boot",
         Maintenance = "maintenance",

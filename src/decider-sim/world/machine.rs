@@ -7,11 +7,12 @@ use ha_decider_core::{Devices, Excuse, GuestState, Hosting, Power};
 
 use super::Seconds;
 use super::event_log::EventLog;
-use super::faults::{Faults, HostFault, HostFault::*};
+use super::faults::HostFault::*;
+use super::faults::{Faults, HostFault};
 use super::storage_probes::StorageProbes;
 
 /// The time from power-on until the host answers pings and its agent reports.
-const BOOT_TIME: Seconds = 90;
+pub(crate) const BOOT_TIME: Seconds = 90;
 /// The time from a kernel panic until the crash kernel sends its first kdump notice.
 const KDUMP_DELAY: Seconds = 20;
 /// The interval of `fence_kdump_send`.
@@ -23,6 +24,14 @@ pub enum Run {
     Booting { until: Seconds },
     Up { since: Seconds },
     Dumping { since: Seconds, until: Seconds },
+}
+
+/// What a BMC does when its power returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum RestorePolicy {
+    AlwaysOn,
+    AlwaysOff,
+    Previous,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -50,6 +59,7 @@ pub struct Machine {
     pub libvirt_host: Option<String>,
     pub event_log: EventLog,
     pub run: Run,
+    pub restore_policy: RestorePolicy,
     pub boots: u32,
     /// The last second in which the host had no power.
     pub was_off_at: Option<Seconds>,
@@ -71,6 +81,8 @@ pub struct Machine {
     pub is_nova_compute_starting: bool,
     is_outlet_off: bool,
     was_switched_off: bool,
+    /// Whether the host was on when it last lost its mains.
+    was_on: bool,
 }
 
 impl Machine {
@@ -100,6 +112,7 @@ impl Machine {
             libvirt_host: None,
             event_log: EventLog::default(),
             run: Run::Up { since: now },
+            restore_policy: RestorePolicy::AlwaysOn,
             boots: 1,
             was_off_at: None,
             troubled_at: now,
@@ -112,6 +125,7 @@ impl Machine {
             is_nova_compute_starting: false,
             is_outlet_off: false,
             was_switched_off: false,
+            was_on: true,
         }
     }
 
@@ -264,17 +278,38 @@ impl Machine {
     pub fn switch(&mut self, level: &str, power: Power, now: Seconds) {
         let is_off = power == Power::Off;
         if level != "bmc" {
-            self.is_outlet_off = is_off;
-        } else {
-            self.was_switched_off = is_off;
-            let useless = [BmcLies, BmcIgnoresOff, BmcAlwaysReportsOff, BmcMiswired];
-            if self.faults.has_any(&useless) {
-                return;
-            }
+            return self.change_mains(now, |machine| machine.is_outlet_off = is_off);
         }
+        self.was_switched_off = is_off;
+        let useless = [BmcLies, BmcIgnoresOff, BmcAlwaysReportsOff, BmcMiswired];
         match power {
+            _ if self.faults.has_any(&useless) => {}
             Power::Off => self.halt(Run::Off),
             Power::On => self.power_on(now),
+        }
+    }
+
+    /// Switches the host's outlet on, and presses its power button.
+    pub fn power_on_by_hand(&mut self, now: Seconds) {
+        self.is_outlet_off = false;
+        self.power_on(now);
+    }
+
+    /// Applies a change that may cut or restore the host's mains.
+    pub fn change_mains(&mut self, now: Seconds, change: impl FnOnce(&mut Self)) {
+        let had_mains = self.has_mains();
+        change(self);
+        if had_mains && !self.has_mains() {
+            self.was_on = self.run != Run::Off;
+            self.halt(Run::Off);
+        }
+        let starts = match self.restore_policy {
+            RestorePolicy::AlwaysOn => true,
+            RestorePolicy::AlwaysOff => false,
+            RestorePolicy::Previous => self.was_on,
+        };
+        if starts && !had_mains {
+            self.power_on(now);
         }
     }
 

@@ -180,7 +180,24 @@ impl World {
         self.decide_with(trace, &mut step);
     }
 
-    fn decide_with(&mut self, trace: &mut Trace, step: Step<'_>) {
+    /// Returns this cloud and its timeline without a decider. Its guests resume when their host boots.
+    pub(crate) fn without_decider(&self) -> World {
+        let mut cloud = self.cloud.clone();
+        cloud.nova.resumes_guests = true;
+        World {
+            policy: self.policy.clone(),
+            cloud,
+            database: Database::default(),
+            daemons: Vec::new(),
+            calls: Vec::new(),
+            auditor: Auditor::default(),
+            timeline: self.timeline.clone(),
+            is_thorough: false,
+        }
+    }
+
+    /// Advances the hosts, Nova and the timeline by a second. Returns whether a host has booted.
+    pub(crate) fn advance_cloud(&mut self, trace: &mut Trace) -> bool {
         let booted = self.cloud.advance(1);
         let now = self.now();
         for host in &booted {
@@ -192,13 +209,19 @@ impl World {
                 self.run_line(&line);
             }
         }
+        !booted.is_empty()
+    }
+
+    fn decide_with(&mut self, trace: &mut Trace, step: Step<'_>) {
+        let has_booted = self.advance_cloud(trace);
+        let now = self.now();
         self.advance_calls();
         self.cloud.collect();
         let may_overlap = std::mem::take(&mut self.cloud.nova.has_launched_late)
             || !self.cloud.nova.is_idle()
             || !self.cloud.nova.damaged.is_empty()
             || self.cloud.has_blocklisted;
-        if !booted.is_empty() || may_overlap {
+        if has_booted || may_overlap {
             self.auditor.cloud(&self.cloud);
         }
         for index in 0..self.daemons.len() {

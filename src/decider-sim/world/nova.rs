@@ -28,6 +28,8 @@ const RECENT_MIGRATIONS: usize = 100;
 pub struct Nova {
     pub now: Seconds,
     pub deleted: BTreeSet<String>,
+    /// Nova's `resume_guests_state_on_host_boot`.
+    pub resumes_guests: bool,
     pub services: BTreeMap<String, ComputeService>,
     pub instances: BTreeMap<String, Instance>,
     pub migrations: Vec<Migration>,
@@ -208,7 +210,7 @@ impl Nova {
         }
     }
 
-    /// Marks the instances whose guests are down as stopped.
+    /// Marks the instances whose guests are down as stopped, or resumes them after a boot.
     pub fn synchronise(&mut self, host: &str, machine: &mut Machine) {
         let was_starting = std::mem::take(&mut machine.is_nova_compute_starting);
         for row in self
@@ -227,7 +229,12 @@ impl Nova {
         for (id, instance) in &mut self.instances {
             let is_idle =
                 instance.server.vm_state == "active" && instance.server.task_state.is_none();
-            if instance.host() == host && is_idle && !machine.may_run(id) {
+            if instance.host() != host || !is_idle || machine.may_run(id) {
+                continue;
+            }
+            if was_starting && self.resumes_guests {
+                instance.launch(machine, self.now);
+            } else {
                 instance.server.vm_state = "stopped".to_owned();
                 instance.server.is_stopped_by_user.get_or_insert(false);
             }

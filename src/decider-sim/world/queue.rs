@@ -59,7 +59,7 @@ impl Nova {
     }
 
     /// What the instance's action history shows of the requests for a host.
-    pub(super) fn queued(&self, host: &str, id: &str) -> Queued {
+    pub(crate) fn queued(&self, host: &str, id: &str) -> Queued {
         let casts = self
             .queues
             .iter()

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use ha_decider_core::{
-    Command, DrainOrder, DrillOrder, Excuse, Group, GuestState, Order, Power, Resources, Server,
+    Command, DrainOrder, DrillOrder, Excuse, Group, GuestState, Order, Resources, Server,
     StorageLevel,
 };
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::ceph::{CLUSTER, MONITOR};
 use super::daemon::Daemon;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
-use super::machine::{Machine, Run};
+use super::machine::{Machine, RestorePolicy, Run};
 use super::nova::{ComputeService, Instance};
 use super::tenant::{Intent, Owner, SYNC_DELAY};
 use super::{Seconds, World, utc};
@@ -398,7 +398,10 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
             machine.halt(boot(time(duration)));
         }
         ["power-loss"] => machine.halt(Run::Off),
-        ["power-on"] => machine.switch("pdu", Power::On, now),
+        ["power-on"] => machine.power_on_by_hand(now),
+        ["restore-policy", "always-on"] => machine.restore_policy = RestorePolicy::AlwaysOn,
+        ["restore-policy", "always-off"] => machine.restore_policy = RestorePolicy::AlwaysOff,
+        ["restore-policy", "previous"] => machine.restore_policy = RestorePolicy::Previous,
         ["resets", _] if machine.run == Run::Off => {}
         ["reboots", _] if !machine.runs_daemons() => {}
         ["resets", duration] => machine.halt(boot(time(duration))),
@@ -419,12 +422,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         _ if machine.storage_probes.change(words) => {}
         _ => {
             let (fault, is_active) = fault(words, HostFault::parse);
-            machine.faults.set(fault, is_active);
-            match (fault, is_active) {
-                (HostFault::FeedDead, true) => machine.halt(Run::Off),
-                (HostFault::FeedDead, false) => machine.power_on(now),
-                _ => {}
-            }
+            machine.change_mains(now, |machine| machine.faults.set(fault, is_active));
         }
     }
 }

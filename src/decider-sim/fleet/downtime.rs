@@ -1,0 +1,249 @@
+//! Judges each guest's downtime against the same timeline without a decider.
+//!
+//! - **Worse:** a guest is down at most 2 min longer than without the decider, plus one boot if its running host had to
+//!   be powered off.
+//! - **Late:** once there is a safe way to run a guest, it runs within 10 min.
+//!
+//! A second that has an [`Excuse`] counts for neither rule, and starts the ten minutes again.
+
+use std::collections::BTreeMap;
+
+use ha_decider_core::Action;
+
+use super::excuses::{Excuse, History};
+use super::tally::Tally;
+use super::truth;
+use crate::world::faults::InstanceFault;
+use crate::world::machine::{BOOT_TIME, Run};
+use crate::world::nova::Instance;
+use crate::world::tenant::Intent;
+use crate::world::trace::Trace;
+use crate::world::{Seconds, World};
+
+const EXTRA_MAX: Seconds = 120;
+const WAIT_MAX: Seconds = 600;
+
+pub(super) struct Downtime {
+    /// The same cloud and timeline without a decider.
+    baseline: World,
+    history: History,
+    guests: BTreeMap<String, Account>,
+    /// How many of the trace's facts have been read.
+    facts_read: usize,
+}
+
+/// The downtime of one guest in one episode.
+#[derive(Debug, Default)]
+struct Account {
+    with_decider: Seconds,
+    without_decider: Seconds,
+    /// The part of the difference between the two that has an excuse.
+    extra_excused: Seconds,
+    /// The boot time that a power-off of its running host allows.
+    boot: Seconds,
+    /// For how long there has been a safe way to run it.
+    waited: Seconds,
+    /// The same since the last excuse.
+    waited_unexcused: Seconds,
+    excuses: BTreeMap<Excuse, Seconds>,
+    /// Whether it has passed one of the two limits, with or without an excuse.
+    is_over_a_limit: bool,
+    /// Why it is down now.
+    cause: Option<&'static str>,
+    /// Why it was down when a person first acted on its host.
+    left_to_a_person: Option<&'static str>,
+    problem: Option<String>,
+}
+
+impl Downtime {
+    pub(super) fn new(world: &World) -> Self {
+        Downtime {
+            baseline: world.without_decider(),
+            history: History::default(),
+            guests: BTreeMap::new(),
+            facts_read: 0,
+        }
+    }
+
+    /// Accounts for the second that `world` has just run.
+    pub(super) fn observe(&mut self, world: &World, trace: &Trace) {
+        self.baseline.advance_cloud(&mut Trace::default());
+        self.history.observe(world);
+        let facts = &trace.facts[std::mem::replace(&mut self.facts_read, trace.facts.len())..];
+        let abandoned = facts
+            .iter()
+            .filter_map(|(_, fact)| fact.strip_suffix(" closed abandoned"));
+        self.history.taken_over.extend(abandoned.map(str::to_owned));
+        self.allow_boots(world);
+        for (id, instance) in &world.cloud.nova.instances {
+            let is_wanted = |it: &&Instance| it.owner.intent == Intent::Runs;
+            let twin = self
+                .baseline
+                .cloud
+                .nova
+                .instances
+                .get(id)
+                .filter(|it| is_wanted(it) && is_wanted(&instance));
+            let is_down = twin.is_some() && !truth::works(&world.cloud, instance);
+            let is_twin_down = twin.is_some_and(|it| !truth::works(&self.baseline.cloud, it));
+            if (is_down || is_twin_down) && !self.guests.contains_key(id) {
+                self.guests.insert(id.clone(), Account::default());
+            }
+            let Some(account) = self.guests.get_mut(id) else {
+                continue;
+            };
+            account.without_decider += Seconds::from(is_twin_down);
+            if !is_down {
+                (account.waited, account.waited_unexcused, account.cause) = (0, 0, None);
+                continue;
+            }
+            let excuse = self.history.excuse(world, instance);
+            account.with_decider += 1;
+            account.wait(
+                truth::has_safe_way(&world.cloud, instance),
+                excuse,
+                world.now(),
+            );
+            if !is_twin_down {
+                let has_moved = twin.is_some_and(|it| it.host() != instance.host());
+                let has_failed_again = has_moved && self.history.was_troubled(instance.host())
+                    || instance.faults.has(InstanceFault::LaunchFails);
+                account.fall_behind(
+                    excuse.or(has_failed_again.then_some(Excuse::SecondFailure)),
+                    world.now(),
+                );
+            }
+        }
+    }
+
+    /// Allows one boot to the guests of each host that is being powered off while it has power.
+    fn allow_boots(&mut self, world: &World) {
+        for request in world.calls.iter().map(|call| &call.request) {
+            if matches!(request.action, Action::PowerOff { .. }) {
+                let machine = &world.cloud.machines[&request.host];
+                for id in machine.guests.keys().filter(|_| machine.run != Run::Off) {
+                    self.guests.entry(id.clone()).or_default().boot = BOOT_TIME;
+                }
+            }
+        }
+    }
+
+    /// Records that a person has acted on a host.
+    pub(super) fn note_person(&mut self, world: &World, host: &str) {
+        for (id, account) in &mut self.guests {
+            if world
+                .cloud
+                .nova
+                .instances
+                .get(id)
+                .is_some_and(|it| it.host() == host)
+            {
+                account.left_to_a_person = account.left_to_a_person.or(account.cause);
+            }
+        }
+    }
+
+    /// Ends the accounts. A person repairs the cloud at `repaired_at`, so guests that are still down stay so until then.
+    pub(super) fn finish(
+        mut self,
+        world: &World,
+        repaired_at: Seconds,
+        trace: &Trace,
+        tally: &mut Tally,
+    ) {
+        self.finish_baseline(repaired_at);
+        let mut problems = self
+            .guests
+            .iter()
+            .filter_map(|(id, it)| Some((id, it.problem.as_ref()?)));
+        if let Some((id, problem)) = problems.next() {
+            tally.problem(format!("{problem}: {id}"), trace);
+        }
+        let guests = &mut tally.guests;
+        for (id, account) in &self.guests {
+            if account.with_decider + account.without_decider == 0 {
+                continue;
+            }
+            guests.outages += 1;
+            guests.with_decider += account.with_decider;
+            guests.without_decider += account.without_decider;
+            guests.left_without_decider += u64::from(is_down(&self.baseline, id));
+            if let Some(cause) = account
+                .left_to_a_person
+                .or(account.cause.filter(|_| is_down(world, id)))
+            {
+                *guests.left_to_a_person.entry(cause).or_default() += 1;
+            }
+            let longest = account.excuses.iter().max_by_key(|(_, seconds)| **seconds);
+            if let Some((excuse, _)) = longest.filter(|_| account.is_over_a_limit) {
+                *guests.excused.entry(excuse.name()).or_default() += 1;
+            }
+        }
+    }
+
+    /// Runs the baseline until its hosts have booted, since the decider may have been faster than that.
+    fn finish_baseline(&mut self, repaired_at: Seconds) {
+        while self.baseline.now() < repaired_at {
+            let mut machines = self.baseline.cloud.machines.values();
+            let is_changing = machines.any(|it| {
+                matches!(it.run, Run::Booting { .. })
+                    || it.is_compute && it.is_nova_compute_starting && it.reaches_nova()
+            });
+            let seconds = if is_changing {
+                1
+            } else {
+                repaired_at - self.baseline.now()
+            };
+            self.baseline.cloud.advance(seconds);
+            for (id, account) in &mut self.guests {
+                account.without_decider += seconds * Seconds::from(is_down(&self.baseline, id));
+            }
+        }
+    }
+}
+
+fn is_down(world: &World, id: &str) -> bool {
+    let instance = world.cloud.nova.instances.get(id);
+    instance.is_some_and(|it| it.owner.intent == Intent::Runs && !truth::works(&world.cloud, it))
+}
+
+impl Account {
+    /// Counts a second in which the guest is down.
+    fn wait(&mut self, has_safe_way: bool, excuse: Option<Excuse>, now: Seconds) {
+        if !has_safe_way {
+            (self.waited, self.waited_unexcused) = (0, 0);
+            self.cause = Some("no host could safely run the guest");
+            return;
+        }
+        self.waited += 1;
+        self.waited_unexcused += 1;
+        self.cause =
+            Some(excuse.map_or("the decider was still within its ten minutes", Excuse::name));
+        if let Some(excuse) = excuse {
+            self.waited_unexcused = 0;
+            *self.excuses.entry(excuse).or_default() += 1;
+        }
+        self.is_over_a_limit |= self.waited > WAIT_MAX;
+        if self.waited_unexcused > WAIT_MAX {
+            self.problem.get_or_insert_with(|| {
+                format!("Late: at {now}, a guest could have run for {WAIT_MAX} s")
+            });
+        }
+    }
+
+    /// Counts a second in which the guest is down, and would work without the decider.
+    fn fall_behind(&mut self, excuse: Option<Excuse>, now: Seconds) {
+        if let Some(excuse) = excuse {
+            self.extra_excused += 1;
+            *self.excuses.entry(excuse).or_default() += 1;
+        }
+        let (extra, limit) = (
+            self.with_decider - self.without_decider,
+            EXTRA_MAX + self.boot,
+        );
+        self.is_over_a_limit |= extra > limit;
+        if extra - self.extra_excused > limit {
+            self.problem.get_or_insert_with(|| format!("Worse: at {now}, a guest is down for over {limit} s longer than without the decider"));
+        }
+    }
+}

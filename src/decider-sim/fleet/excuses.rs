@@ -1,0 +1,217 @@
+//! The closed list of causes that excuse a guest's downtime. They follow from the simulated world, the fences and the
+//! requests that were sent. A need or a closed gate excuses nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ha_decider_core::{InstanceState, Queued};
+
+use super::truth;
+use crate::world::faults::{CloudFault, HostFault, InstanceFault};
+use crate::world::machine::{Machine, Run};
+use crate::world::nova::Instance;
+use crate::world::{Seconds, World, seconds, utc};
+
+/// How long a fenced host counts towards a mass failure.
+const RECENT_FENCE: Seconds = 1800;
+const DAY: Seconds = 86_400;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Excuse {
+    /// An operator has put the host into maintenance, or abandoned its incident.
+    Operator,
+    /// A start could give a disk two writers.
+    SecondWriter,
+    /// The evidence would be the same if the host or some of its guests were working.
+    MayBeHealthy,
+    /// Too many hosts have failed, or this host or guest has failed too often.
+    Limit,
+    /// No decider can work, or OpenStack's APIs fail.
+    ControlPlane,
+    /// The host runs, but reports nothing or lacks its storage.
+    HostNotReady,
+    /// The guest was moved to a host that has then failed, or died by a fault of its own.
+    SecondFailure,
+}
+
+impl Excuse {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Excuse::Operator => "an operator has taken the host over",
+            Excuse::SecondWriter => "a start could add a second writer",
+            Excuse::MayBeHealthy => "the host may be healthy",
+            Excuse::Limit => "a limit on failures is reached",
+            Excuse::ControlPlane => "the control plane is down",
+            Excuse::HostNotReady => "the host lacks its agent or storage",
+            Excuse::SecondFailure => "the guest or its new host has failed too",
+        }
+    }
+}
+
+/// What the excuses need to know about the episode so far.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The last second in which each compute host was failing or out of contact.
+    troubled_at: BTreeMap<String, Seconds>,
+    /// The hosts that an operator has taken over.
+    pub taken_over: BTreeSet<String>,
+
+    clock_offset: Seconds,
+    is_decider_down: bool,
+}
+
+impl History {
+    pub(super) fn observe(&mut self, world: &World) {
+        let cloud = &world.cloud;
+        for (host, machine) in cloud.machines.iter().filter(|(_, it)| it.is_compute) {
+            if !machine.is_working()
+                || !machine.is_connected()
+                || machine.storage_probes.loses_pings()
+            {
+                self.troubled_at.insert(host.clone(), cloud.now);
+            }
+            if machine.faults.has(HostFault::Maintenance) {
+                self.taken_over.insert(host.clone());
+            }
+        }
+        let outages = [CloudFault::CollectorDown, CloudFault::CommitsFail];
+        let has_leader = world
+            .leader()
+            .is_some_and(|it| world.daemons[it].is_working(cloud));
+        let offset = cloud.collector.clock_offset;
+        let has_jumped = std::mem::replace(&mut self.clock_offset, offset) != offset;
+        self.is_decider_down = !has_leader || has_jumped || cloud.faults.has_any(&outages);
+    }
+
+    pub(super) fn was_troubled(&self, host: &str) -> bool {
+        self.troubled_at.contains_key(host)
+    }
+
+    /// Returns what excuses that the guest is down in this second.
+    pub(super) fn excuse(&self, world: &World, instance: &Instance) -> Option<Excuse> {
+        let (cloud, host) = (&world.cloud, instance.host());
+        let machine = &cloud.machines[host];
+        let is_unfenced = !machine.is_working()
+            && world
+                .database
+                .stored
+                .incidents
+                .get(host)
+                .is_none_or(|it| it.fenced_at.is_none());
+        let is_not_ready = !machine.sends_readings()
+            || !machine.reaches_nova()
+            || machine.faults.has(HostFault::LibvirtHung)
+            || machine.storage_probes.loses_pings()
+            || truth::lacks_storage(cloud, machine) && !instance.is_on_ceph();
+        if self.taken_over.contains(host) {
+            Some(Excuse::Operator)
+        } else if self.is_decider_down || !truth::has_api(cloud, instance) {
+            Some(Excuse::ControlPlane)
+        } else if risks_second_writer(world, instance) {
+            Some(Excuse::SecondWriter)
+        } else if is_unfenced && may_be_healthy(world, host) {
+            Some(Excuse::MayBeHealthy)
+        } else if is_unfenced && self.is_over_a_limit(world, host) {
+            Some(Excuse::Limit)
+        } else if machine.runs_daemons()
+            && truth::has_disks(cloud, machine, instance)
+            && is_not_ready
+        {
+            Some(Excuse::HostNotReady)
+        } else if instance.faults.has(InstanceFault::LaunchFails)
+            || machine.crashed.contains_key(&instance.server.id)
+        {
+            Some(Excuse::SecondFailure)
+        } else {
+            None
+        }
+    }
+
+    /// Whether the documented limits on mass failures, power-offs or one host's fences apply.
+    fn is_over_a_limit(&self, world: &World, host: &str) -> bool {
+        let (cloud, policy) = (&world.cloud, &world.policy);
+        let fences = |host: &str, period: Seconds| {
+            let oldest = utc(cloud.now + self.clock_offset - period);
+            let record = world.database.stored.hosts.get(host);
+            record
+                .into_iter()
+                .flat_map(|it| &it.fences)
+                .filter(move |it| it.at > oldest)
+        };
+        let is_failed = |host: &&String| {
+            let machine = &cloud.machines[*host];
+            let is_troubled = self
+                .troubled_at
+                .get(*host)
+                .is_some_and(|at| cloud.now - at <= seconds(policy.cancel_after));
+            is_troubled && !is_seen_off(machine) || fences(host, RECENT_FENCE).any(|it| !it.was_off)
+        };
+        let size = cloud.nova.services.len();
+        let share = size * policy.mass_failure_percent as usize / 100;
+        let allowed = share
+            .max(policy.mass_failure_hosts as usize)
+            .min((size - 1) / 2)
+            .max(1);
+        let powered_off = world
+            .leader()
+            .map_or(0, |it| world.daemons[it].powered_off.len());
+        cloud.nova.services.keys().filter(is_failed).count() > allowed
+            || powered_off >= policy.power_offs_per_hour as usize
+            || fences(host, DAY).count() >= 2
+    }
+}
+
+/// Whether the instance may have a guest that Nova does not know of, or its host may start one of an instance that has
+/// left.
+fn risks_second_writer(world: &World, instance: &Instance) -> bool {
+    let (cloud, host, id) = (&world.cloud, instance.host(), &instance.server.id);
+    let is_queued = |(id, it): (&String, &Instance)| {
+        it.host() != host && matches!(cloud.nova.queued(host, id), Queued::Request(_))
+    };
+    let mut requests = world
+        .database
+        .stored
+        .incidents
+        .get(host)
+        .into_iter()
+        .flat_map(|it| it.instances.values());
+    world.auditor.strays.contains(id)
+        || world.auditor.duplicated.contains(id)
+        || requests.any(|it| it.state == InstanceState::Unanswered)
+        || !truth::can_run_elsewhere(cloud, instance) && cloud.nova.instances.iter().any(is_queued)
+}
+
+/// Whether nothing could show that powering the host off stops no working guest.
+fn may_be_healthy(world: &World, host: &str) -> bool {
+    let cloud = &world.cloud;
+    let machine = &cloud.machines[host];
+    let others = || {
+        cloud
+            .machines
+            .iter()
+            .filter(|(name, _)| *name != host)
+            .map(|(_, it)| it)
+    };
+    let has_witness =
+        others().any(|it| it.is_compute && it.reaches_nova() && !truth::lacks_storage(cloud, it));
+    if machine.is_connected() {
+        let has_working_guest = cloud
+            .nova
+            .instances
+            .values()
+            .any(|it| it.host() == host && truth::works(cloud, it));
+        return has_working_guest || !has_witness || machine.devices.levels.is_empty();
+    }
+    let is_observed = others()
+        .filter(|it| it.is_observer)
+        .all(|it| it.is_working() && it.is_connected());
+    machine
+        .faults
+        .has_any(&[HostFault::Hung, HostFault::AgentStopped])
+        || !(is_seen_off(machine) || is_observed && has_witness)
+}
+
+fn is_seen_off(machine: &Machine) -> bool {
+    machine.run == Run::Off
+        && !machine.devices.levels.is_empty()
+        && machine.power_at("bmc").is_some()
+}
