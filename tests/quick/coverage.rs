@@ -129,6 +129,7 @@ fn migration(kind: &str, status: &str, source: &str) -> Migration {
         source: Some(source.to_owned()),
         destination: Some("b.cloud".to_owned()),
         created_at: None,
+        updated_at: None,
     }
 }
 

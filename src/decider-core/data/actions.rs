@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use ha_model::UtcTime;
 use serde::{Deserialize, Serialize};
 
 use super::bmc_log::BmcLog;
@@ -10,7 +11,6 @@ use super::cloud::{Crash, Duplicates, Guest, Inventory, Resources, Service};
 use super::codes::codes;
 use super::preflight::{Preflight, Samples};
 use super::queue::{Departure, Queued};
-use ha_model::UtcTime;
 
 /// One action. The executor runs it once, concurrently with others, and sends one [`Reply`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -228,6 +228,8 @@ codes! {
         NotSent = "not_sent",
         /// The server definitely refused it (4xx or 503).
         Refused = "refused",
+        /// Nova itself answered with 500. The request has ended, but may have taken effect.
+        ServerError = "server_error",
         /// The request may have taken effect: a timeout, a connection reset or another 5xx.
         Unknown = "unknown",
     }
@@ -247,7 +249,8 @@ pub struct Survey {
     /// The guests that the host's agent last reported. Also includes what other agents report about the instances in
     /// `nova`.
     pub guests: Vec<Guest>,
-    /// The time of the latest complete and current guest list, by host. Covers the destination hosts of the
+    /// The time of the latest complete guest list, by host, if that list is current or the host is silent.
+    /// Covers the destination hosts of the
     /// unsuccessful migrations of the instances in `nova` by their names in Nova, and the hosts that run a duplicate by
     /// their agents' names.
     pub polled_at: BTreeMap<String, UtcTime>,

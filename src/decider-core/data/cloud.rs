@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_model::{HostNames, Resolved, UtcTime};
 use serde::{Deserialize, Serialize};
 
 use super::codes::codes;
-use ha_model::{HostNames, Resolved, UtcTime};
 
 /// A `nova-compute` service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -138,6 +138,9 @@ pub struct Migration {
     /// When the migration was requested, by Nova's clock.
     #[serde(default)]
     pub created_at: Option<UtcTime>,
+    /// When its status last changed, by the same clock.
+    #[serde(default)]
+    pub updated_at: Option<UtcTime>,
 }
 
 /// One agent's report of a libvirt domain. A domain that is missing from a complete poll has no report.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use ha_model::UtcTime;
 use serde::{Deserialize, Serialize};
 
 use super::bmc_log::LogMark;
@@ -11,7 +12,6 @@ use super::causes::Cause;
 use super::codes::codes;
 use super::queue::Departure;
 use super::timer::between;
-use ha_model::UtcTime;
 
 /// Everything that a new leader loads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -461,6 +461,9 @@ pub struct Instance {
     /// Whether the failed evacuation will be retried once the target's agent has shown that no copy runs.
     #[serde(default)]
     pub awaits_retry: bool,
+    /// When Nova answered the latest request with an error of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_error_at: Option<UtcTime>,
     /// Evacuations with a migration ID up to this value count as abandoned, even if Nova still lists them as open.
     #[serde(default)]
     pub given_up: u64,

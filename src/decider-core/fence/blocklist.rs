@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use ha_model::Subnet;
 use sha2::{Digest, Sha256};
 
 use crate::{Action, Blocklist, CephCluster, Facts, Guest, Host, HostRecord, Server, StorageLevel};
-use ha_model::Subnet;
 
 /// The default Ceph monitor ports, assumed if a disk specifies no port.
 const MONITOR_PORTS: [u16; 2] = [3300, 6789];
@@ -100,6 +100,11 @@ impl HostRecord {
 }
 
 impl Blocklist {
+    /// Whether the entries keep their host from every disk of the instance.
+    pub(crate) fn covers(&self, server: Option<&Server>, guest: Option<&Guest>) -> bool {
+        unfenced_instance(server, guest, &self.monitors).is_none()
+    }
+
     /// Formats the entry, such as `10.0.0.5, 10.0.1.5 on ceph main`.
     pub fn describe(&self) -> String {
         format!("{} on ceph {}", address_list(&self.addresses), self.cluster)

@@ -191,6 +191,7 @@ fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
     turn.host_instances().is_some_and(|host_instances| {
         let mut guests = host_instances.own_guests();
         guests.all(|guest| unfenced_disk(Some(guest), &cluster.monitors).is_some())
+            && host_instances.incoming_migrations().next().is_none()
     })
 }
 

@@ -1,21 +1,18 @@
-//! Chooses which planned instances of a fenced host to evacuate now, and where to.
+//! Chooses which planned instances of a fenced host to evacuate now.
 
 use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::guard;
+use super::placement::Destination;
+use super::{guard, placement};
 use crate::fence::{fencing, storage_fence};
-use crate::memory::targets::{Fit, Target};
 use crate::survey::host_instances::{HostInstances, ranks};
-use crate::turn::Turn;
+use crate::turn::{Pace, Turn};
 use crate::{
-    Action, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Server, Timer,
-    between, seconds,
+    Action, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
+    Timer, between, seconds,
 };
-
-/// The increment of the linear backoff before a refused request is retried.
-const REFUSAL_PAUSE: Duration = seconds(10);
 
 /// Maximum time that a server group member waits for the evacuation of another member.
 const GROUP_WAIT_MAX: Duration = seconds(100);
@@ -93,16 +90,14 @@ fn evacuate(
     host_instances: HostInstances<'_>,
 ) {
     let (id, now) = (&server.id, turn.timer.now);
-    // A named target may be full, which would put a stopped instance in error.
-    let may_name = instance.errors + instance.refusals == 0 && server.vm_state != "stopped";
-    let avoided = may_name.then(|| avoided_hosts(turn, id, host_instances));
-    let target = choose_target(
-        turn,
-        incident,
-        id,
-        &avoided.unwrap_or_default(),
-        host_instances,
-    );
+    let target = match placement::destination(turn, incident, server, instance, host_instances) {
+        Destination::Any => None,
+        Destination::Named(host) => Some(host),
+        Destination::NotYet => {
+            turn.poll_services(Pace::URGENT);
+            return turn.wait("Nova might choose a host that has just failed");
+        }
+    };
     let to = target
         .as_ref()
         .map_or(String::new(), |host| format!(" to {host}"));
@@ -119,6 +114,7 @@ fn evacuate(
     }
     (instance.state, instance.since) = (State::Requested, now);
     instance.requested_at.get_or_insert(now);
+    instance.server_error_at = None;
     (instance.migration_floor, instance.target) = (host_instances.last_evacuation_of(id), target);
     if let Some(entry) = incident.ledger.get_mut(id) {
         entry.evacuate(server, now);
@@ -177,6 +173,13 @@ fn find_hold(
         Some((Hold::Busy, "Nova no longer has it on this host".to_owned()))
     } else if turn.case.nova.targets == 0 {
         Some((Hold::NoTarget, "no other host is up and enabled".to_owned()))
+    } else if !placement::has_target(turn, &server.id, host_instances) {
+        Some((Hold::NoTarget, "no other host is healthy".to_owned()))
+    } else if yields_to(turn, incident, server, Instance::lacks_room) {
+        Some((
+            Hold::Busy,
+            "instances that should run need the room".to_owned(),
+        ))
     } else {
         let why = "it was evacuated twice within an hour";
         is_repeated.then(|| (Hold::Repeated, why.to_owned()))
@@ -212,12 +215,14 @@ fn wait(
         .is_some_and(|it| it.is_in_doubt(server))
     {
         Some("Nova has not shown who has stopped an instance")
-    } else if timer.age(instance.since) < REFUSAL_PAUSE * instance.refusals {
+    } else if timer.age(instance.since) < instance.refusal_pause() {
         Some("a refused request is repeated after a pause")
     } else if fenced_for < Some(policy.nfs_lease) && host_instances.has_nfs_disk(&server.id) {
         Some("the host's NFS locks have not expired")
     } else if awaits_higher_priority(turn, incident, server, host_instances) {
         Some("an instance with a higher priority is not running yet")
+    } else if yields_to(turn, incident, server, |it| it.is_about_to_be_placed(timer)) {
+        Some("instances that should run are placed first")
     } else if is_group_moving(turn, incident, instance) {
         Some("another member of a server group is moving")
     } else {
@@ -266,54 +271,29 @@ fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) ->
         })
 }
 
-/// The candidates to avoid: failed destinations, and hosts in maintenance, whose reboot would leave the guest down.
-fn avoided_hosts<'a>(
-    turn: &Turn<'_>,
-    id: &str,
-    host_instances: HostInstances<'a>,
-) -> Vec<&'a String> {
-    let (failed, hosts) = (host_instances.failed_destinations(id), &turn.facts.hosts);
-    let is_excused = |it: &Target| hosts.get(&it.agent).is_some_and(|it| it.excuse.is_some());
-    let is_avoided = |it: &&Target| is_excused(it) || failed.contains(&&it.host);
-    let avoided = host_instances.candidates().all().filter(is_avoided);
-    avoided.map(|it| &it.host).collect()
-}
-
-/// Returns None if the scheduler may choose the target. A target is named if some host lacks the guest's storage, or if
-/// a healthy host in the same zone can replace `avoided`. The scheduler still validates that host.
-pub(crate) fn choose_target(
+/// Whether the instance should not run, while one that should is in the given condition, on any host.
+fn yields_to(
     turn: &Turn<'_>,
     incident: &Incident,
-    id: &str,
-    avoided: &[&String],
-    host_instances: HostInstances<'_>,
-) -> Option<String> {
-    let (candidates, guest) = (host_instances.candidates(), host_instances.own_guest(id)?);
-    let must_name = candidates.are_mixed(guest);
-    if !must_name && avoided.is_empty() {
-        return None;
+    server: &Server,
+    is: impl Fn(&Instance) -> bool,
+) -> bool {
+    let incidents = turn.other_incidents.values().chain([incident]);
+    let evacuating =
+        incidents.filter(|it| it.phase == Phase::Evacuating && it.cluster == incident.cluster);
+    incident.goal(&server.id) != Some(Goal::Start)
+        && evacuating
+            .flat_map(Incident::waiting_instances)
+            .any(|(_, it)| is(it))
+}
+
+impl Instance {
+    /// Whether the scheduler is about to claim room for the instance.
+    fn is_about_to_be_placed(&self, timer: Timer) -> bool {
+        let is_unscheduled =
+            self.state == State::Requested || self.state == State::Moving && self.target.is_none();
+        self.is_held_by(None)
+            || (is_unscheduled || self.will_be_retried())
+                && timer.is_within(self.since, SLOT_TIME_MAX)
     }
-    let zone = turn.service().and_then(|service| service.zone.as_ref());
-    let is_elsewhere = |target: &Target| target.zone.as_ref() != zone;
-    let is_avoided = |target: &Target| avoided.contains(&&target.host);
-    let is_healthy = |target: &Target| {
-        let host = turn.facts.hosts.get(&target.agent);
-        host.is_some_and(|it| it.is_compute && it.is_healthy())
-    };
-    let rank = |target: &&Target| {
-        let is_it = |host: &Option<String>| host.as_ref() == Some(&target.host);
-        let attempts = host_instances
-            .evacuations_of(id)
-            .filter(|row| is_it(&row.destination));
-        let arrivals = incident.instances.values().filter(|one| is_it(&one.target));
-        let fit = (is_elsewhere(target), is_avoided(target));
-        (!is_healthy(target), attempts.count(), fit, arrivals.count())
-    };
-    let best = if must_name {
-        candidates.that(Fit::Has, guest).min_by_key(rank)?
-    } else {
-        candidates.all().min_by_key(rank)?
-    };
-    let is_replacement = is_healthy(best) && !is_elsewhere(best) && !is_avoided(best);
-    (must_name || is_replacement).then(|| best.host.clone())
 }

@@ -1,4 +1,6 @@
-//! The `evacuating` phase: plans, requests and tracks the evacuation of a fenced host's instances.
+//! The phases `evacuating` and `evacuated`: plans, requests and tracks the evacuation of a fenced host's instances.
+//!
+//! Both run the same loop. The incident is `evacuated` while it owes nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,50 +23,67 @@ const FAST_POLL_PERIOD: Duration = seconds(120);
 
 /// How often recovered guests are checked once all instances are settled.
 const REVIEW_INTERVAL: Duration = seconds(15);
+/// How often the host is surveyed after that. An owner may start an instance that has stayed there.
+const IDLE_INTERVAL: Duration = seconds(60);
 
-pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_forced_down: bool) {
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     take_answers(turn, incident);
     let host_instances = turn.fresh_host_instances();
     if let Some(host_instances) = host_instances {
+        forget_returned(incident, host_instances);
         ledger::enter_guests(turn, incident, host_instances);
         plan(turn, incident, host_instances);
         follow(turn, incident, host_instances);
     }
     reconciler::advance(turn, incident);
+    if incident.phase == Phase::Evacuated && incident.owes_evacuated_guests() {
+        return turn.enter(
+            incident,
+            Phase::Evacuating,
+            "an instance has yet to move or to run",
+        );
+    }
     if let Some(host_instances) = host_instances {
-        if is_forced_down {
+        if turn.service().is_some_and(|it| it.is_forced_down) {
             dispatch::request(turn, incident, host_instances);
         }
-        if is_complete(turn, incident, host_instances) {
+        if incident.phase == Phase::Evacuating && is_complete(turn, incident, host_instances) {
             return turn.enter(incident, Phase::Evacuated, &summary(incident));
         }
     }
-    if turn.memory.survey().is_none() {
+    if incident.phase == Phase::Evacuating && turn.memory.survey().is_none() {
         turn.wait("Nova has not listed the host's instances");
     }
     poll(turn, incident);
     instance_needs::list(turn, incident);
 }
 
-/// In the `evacuated` phase, returns to `evacuating` if a recovered guest has I/O errors or crashes.
-pub(crate) fn review(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if !incident.any_instance(|one| one.is_under_review(turn.timer)) {
-        return;
-    }
-    ledger::survey(turn, Some(incident), Pace::Routine(REVIEW_INTERVAL));
-    reconciler::advance(turn, incident);
-    if incident.owes_evacuated_guests() {
-        let why = "a guest has failed on its new host";
-        turn.enter(incident, Phase::Evacuating, why);
+/// Forgets the instances that had left and are on the host again, as in an incident from a backup.
+fn forget_returned(incident: &mut Incident, host_instances: HostInstances<'_>) {
+    for server in host_instances.residents() {
+        if incident.has_moved(&server.id) {
+            incident.instances.remove(&server.id);
+            incident.ledger.remove(&server.id);
+            incident.add_instance(
+                server,
+                host_instances.last_evacuation(),
+                incident.phase_since,
+            );
+        }
     }
 }
 
 impl Incident {
+    /// Whether the incident is in one of the two phases that evacuate instances.
+    pub(crate) fn is_evacuating(&self) -> bool {
+        matches!(self.phase, Phase::Evacuating | Phase::Evacuated)
+    }
+
     /// Whether an instance has yet to move or to run, or a guest that Nova has on another host has yet to run.
     fn owes_evacuated_guests(&self) -> bool {
         let is_stray =
             |(id, entry): (&String, &Entry)| entry.is_due() && !self.instances.contains_key(id);
-        !self.instances.values().all(Instance::is_settled) || self.ledger.iter().any(is_stray)
+        self.owed_instances().next().is_some() || self.ledger.iter().any(is_stray)
     }
 }
 
@@ -79,13 +98,32 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     } else {
         backoff(quiet_for)
     };
-    turn.poll_services(Pace::Routine(backoff(quiet_for)));
-    ledger::survey(turn, Some(incident), Pace::Urgent(interval));
-    turn.poll_rights();
+    let is_idle = incident.phase == Phase::Evacuated && !is_moving && !is_planned;
+    if is_idle && turn.memory.survey().is_some() {
+        let is_reviewing = incident.any_instance(|one| one.is_under_review(turn.timer));
+        ledger::survey(
+            turn,
+            Some(incident),
+            Pace::Routine(if is_reviewing {
+                REVIEW_INTERVAL
+            } else {
+                IDLE_INTERVAL
+            }),
+        );
+    } else {
+        turn.poll_services(Pace::Routine(backoff(quiet_for)));
+        ledger::survey(turn, Some(incident), Pace::Urgent(interval));
+        turn.poll_rights();
+    }
     let Some(level) = fencing::watched_level(turn, incident) else {
         return;
     };
-    turn.poll_power(&level, Pace::Urgent(interval.max(seconds(2))));
+    let pace = if is_idle {
+        Pace::Routine(interval.max(seconds(10)))
+    } else {
+        Pace::Urgent(interval.max(seconds(2)))
+    };
+    turn.poll_power(&level, pace);
     let is_by_level =
         matches!(&incident.fence, Some(fence) if matches!(fence.by, FencedBy::Level(_)));
     let is_unreadable = turn
@@ -107,7 +145,7 @@ pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
         if let Some((id, result)) = action.moved_instance().zip(result) {
             turn.memory.attempts.remove(&action);
             if let Some(instance) = incident.instances.get_mut(id) {
-                let change = instance.answered(result);
+                let change = instance.answered(result, turn.timer.now);
                 instances::apply(turn, id, instance, change);
             }
         }
@@ -165,16 +203,24 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInst
             None => Some((State::Deleted, String::new())),
         };
         instances::apply(turn, id, instance, change);
+        // Nova creates the migration before it hands an evacuation on, so none can follow an answer that has left none.
+        let surveyed_at = turn.memory.survey.as_ref().map(|it| it.sent_at);
+        if instance.state == State::Requested
+            && instance
+                .server_error_at
+                .is_some_and(|at| Some(at) < surveyed_at)
+        {
+            let change =
+                instance.refuse("Nova answered with an error, and has not begun it".to_owned());
+            instances::apply(turn, id, instance, Some(change));
+        }
         let has_reserve = incident
             .reserves
             .iter()
             .any(|it| it.is_untried_by(instance));
-        if instance.is_retry_due(
-            id,
-            host_instances,
-            has_new_target || has_reserve,
-            turn.timer,
-        ) {
+        if host_instances.server(id).is_some_and(|server| {
+            instance.is_retry_due(turn, server, host_instances, has_new_target || has_reserve)
+        }) {
             let change = instance.retry(id, host_instances);
             instances::apply(turn, id, instance, change);
         }

@@ -29,20 +29,23 @@ pub(crate) fn objection(
     if let Some(copy) = copies.next().or(left_behind) {
         return Some(describe(copy));
     }
-    // A host that is only blocklisted can still complete a live migration.
-    let ended_at = Some(down_since).filter(|_| !is_blocklisted);
-    unfinished_work(server, host_instances, given_up, ended_at).or_else(|| {
-        let is_unchecked = |host: &&String| {
-            !host_instances.has_listed(host, down_since)
-                && may_run_guests(turn, host, host_instances)
-        };
+    // A host that is only blocklisted can still complete a migration, unless the destination has dropped the incoming
+    // guest. That guest exists from when a live migration is running.
+    let is_cut_short = |row: &Migration| {
+        let has_begun = row.is_live() && row.status == "running" && !turn.case.host.responds();
+        (!is_blocklisted || has_begun) && host_instances.is_cut_short(row, server, down_since)
+    };
+    unfinished_work(server, host_instances, given_up, is_cut_short).or_else(|| {
         // A host without an agent never lists its guests. A rollback that Nova and the source agree on has to do.
         let is_rolled_back =
             server.vm_state == "active" && home.is_some_and(|it| it.state == GuestState::Running);
-        let mut hosts = host_instances
-            .stray_hosts(server, given_up)
-            .filter(|it| !is_rolled_back || has_agent(turn, it));
-        let host = hosts.find(is_unchecked)?;
+        let (_, host) = host_instances
+            .strays(server, given_up)
+            .find(|(row, host)| {
+                !host_instances.is_destination_clear(row, down_since)
+                    && may_run_guests(turn, host, host_instances)
+                    && (!is_rolled_back || has_agent(turn, host))
+            })?;
         Some(format!(
             "{host}, to which its migration failed, has not listed its guests"
         ))
@@ -70,7 +73,10 @@ pub(crate) fn blocker(
     ended_at: Option<UtcTime>,
 ) -> Option<String> {
     let copy = host_instances.copies(&server.id).next().map(describe);
-    copy.or_else(|| unfinished_work(server, host_instances, 0, ended_at))
+    let is_cut_short = |row: &Migration| {
+        row.is_live() && ended_at.is_some_and(|at| host_instances.is_cut_short(row, server, at))
+    };
+    copy.or_else(|| unfinished_work(server, host_instances, 0, is_cut_short))
 }
 
 fn describe(copy: &Guest) -> String {
@@ -82,17 +88,15 @@ fn describe(copy: &Guest) -> String {
     format!("{} {verb} it as {}", copy.host, copy.state)
 }
 
-/// Returns what Nova is doing to the instance. Evacuations with an ID up to `given_up` are ignored. `ended_at` is a
-/// time after which the source host cannot have handed a guest over.
+/// Returns what Nova is doing to the instance. Evacuations with an ID up to `given_up` are ignored.
 fn unfinished_work(
     server: &Server,
     host_instances: HostInstances<'_>,
     given_up: u64,
-    ended_at: Option<UtcTime>,
+    is_cut_short: impl Fn(&Migration) -> bool,
 ) -> Option<String> {
     let is_given_up = |row: &Migration| row.is_evacuation() && row.id <= given_up;
-    let is_cut_short =
-        |row| ended_at.is_some_and(|at| host_instances.is_cut_short(row, server, at));
+
     let open = || host_instances.open_migrations(server);
     if let Some(row) = open().find(|row| !is_given_up(row) && !is_cut_short(row)) {
         return Some(format!("migration {} is {}", row.id, row.status));
@@ -103,7 +107,7 @@ fn unfinished_work(
     Some(format!("its task state is {task}"))
 }
 
-/// Whether a host may run guests. It does not if it is fenced or if Nova no longer lists it. A service that is forced
+/// Whether a host may run guests. It does not if Nova no longer lists it. A service that is forced
 /// down counts only if the host has no agent, or was fenced and has stayed silent.
 fn may_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInstances<'_>) -> bool {
     let mut services = turn.services.by_host.iter();
@@ -119,7 +123,7 @@ fn may_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInstance
         .hosts
         .get(name)
         .is_none_or(|it| was_fenced && it.is_silent());
-    !(host_instances.is_fenced_off(nova_host) || history.service.is_forced_down && is_gone)
+    !(history.service.is_forced_down && is_gone)
 }
 
 fn has_agent(turn: &Turn<'_>, nova_host: &str) -> bool {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::turn::Turn;
 use crate::{
-    Hold, Incident, Instance, InstanceState as State, NeedCode, between, name_list, seconds,
+    Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase, between, name_list,
+    seconds,
 };
 
 /// An instance is escalated to an operator after it has been blocked for this long.
@@ -19,7 +20,7 @@ const RETRY_WAIT_MAX: Duration = seconds(90);
 const DISKS_WAIT_MAX: Duration = seconds(300);
 
 pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
-    let instances = || incident.instances.values();
+    let instances = || incident.owed_instances().map(|(_, one)| one);
     // Gaps in the evidence restart other timers, but must not delay notifying an operator.
     let held = |since| between(since, turn.timer.now);
     let is_stalled = (turn.may_act() || incident.has_need(NeedCode::InstanceBlocked))
@@ -36,9 +37,27 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
         .survey
         .as_ref()
         .is_some_and(|survey| survey.result.is_err());
-    if is_unlisted && held(incident.changed_at()) >= BLOCKED_MAX {
+    if is_unlisted
+        && incident.phase != Phase::Evacuated
+        && held(incident.changed_at()) >= BLOCKED_MAX
+    {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
         turn.need(NeedCode::NovaRefuses, message);
+    }
+    // A need lasts through a slow retry.
+    if instances().any(|it| it.is_retried_slowly() && (it.is_in_flight() || it.is_held_by(None))) {
+        let lasting = [
+            NeedCode::NoCapacity,
+            NeedCode::NovaRefuses,
+            NeedCode::EvacuationFailed,
+        ];
+        let is_lasting = |need: &&Need| {
+            lasting.contains(&need.code)
+                && !groups.contains_key(&need.code)
+                && turn.needs.iter().all(|it| it.code != need.code)
+        };
+        let needs = Vec::from_iter(incident.needs.iter().filter(is_lasting).cloned());
+        turn.needs.extend(needs);
     }
     for (code, group) in groups {
         let names = Vec::from_iter(group.iter().map(|one| one.name.as_str()));
@@ -62,7 +81,7 @@ fn code(instance: &Instance, held: Duration, is_stalled: bool) -> Option<NeedCod
         State::NoCapacity => NeedCode::NoCapacity,
         State::Refused => NeedCode::NovaRefuses,
         State::Unanswered => NeedCode::EvacuationUnanswered,
-        State::Failed if !instance.awaits_retry || held >= RETRY_WAIT_MAX => {
+        State::Failed if !instance.will_be_retried() || held >= RETRY_WAIT_MAX => {
             NeedCode::EvacuationFailed
         }
         State::DiskReplaced if are_disks_open => NeedCode::DiskReplaced,

@@ -9,31 +9,32 @@
 //!    └↔ ineligible, opted_out
 //! ```
 //!
-//! A request is retried automatically only if it has certainly ended and left no copy of the guest. An evacuation that
-//! someone else requested is detected and tracked in any state.
+//! A request is retried for as long as it takes, but only if it has certainly ended and left no copy of the guest. An
+//! evacuation that someone else requested is detected and tracked in any state.
 
 use std::time::Duration;
 
 use ha_model::UtcTime;
 
+use super::placement;
 use crate::memory::targets::Fit;
 use crate::survey::disks;
 use crate::survey::disks::Comparison;
 use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
-    EventKind, Failure, FailureKind, Hold, Incident, Instance, InstanceState as State, Migration,
-    Server, Timer, between, seconds,
+    EventKind, Failure, FailureKind, Goal, Hold, Incident, Instance, InstanceState as State,
+    Migration, Server, Timer, between, seconds,
 };
 
-/// Maximum number of retries of a refused, unsent or failed request.
+/// The number of quick retries of a refused, unsent or failed request. An operator is notified after them.
 const RETRIES_MAX: u32 = 3;
 
 /// How long Nova's records are searched for a request that got no answer.
 const TRACE_TIMEOUT: Duration = seconds(120);
 
-/// The increment of the linear backoff before a failed evacuation is retried.
-const FAILURE_PAUSE: Duration = seconds(10);
+/// The increment of the linear backoff of the quick retries.
+const RETRY_PAUSE: Duration = seconds(10);
 
 /// An evacuation counts as stuck if it has no target host after this long. The value is twice Nova's scheduler timeout.
 const SCHEDULING_MAX: Duration = seconds(120);
@@ -41,17 +42,41 @@ const SCHEDULING_MAX: Duration = seconds(120);
 /// An evacuation that has a target is stuck after this long.
 const MOVING_MAX: Duration = seconds(600);
 
-/// Freed capacity on an existing host is not visible in the service list, so an evacuation that ended in `error` is
-/// also retried at this interval.
-const CAPACITY_RETRY: Duration = seconds(300);
+/// The interval of the retries that follow the quick ones, for evacuations and starts.
+pub(crate) const SLOW_RETRY: Duration = seconds(300);
 
-/// After this many errors, an evacuation is retried only if a new target host appears or an operator approves a retry.
+/// After the scheduler has found no host this often, retries pause while Placement shows no room.
 const ERRORS_MAX: u32 = 12;
 
 /// An instance's new state, and the reason for it.
 pub(crate) type Change = (State, String);
 
 impl Incident {
+    /// The instances whose evacuation the incident waits for. One that should not run is tried, but if it cannot move,
+    /// it neither delays the incident nor notifies anyone.
+    pub(crate) fn owed_instances(&self) -> impl Iterator<Item = (&String, &Instance)> {
+        self.instances.iter().filter(|(id, one)| {
+            let is_idle = matches!(self.goal(id), Some(Goal::Off | Goal::Stop));
+            let stays = match one.state {
+                State::Ineligible | State::NoCapacity | State::Refused => true,
+                State::Planned => one.hold.is_some() || one.is_retried_slowly(),
+                State::Requested | State::Moving => one.is_retried_slowly(),
+                State::Failed => one.awaits_retry && one.is_retried_slowly(),
+                _ => false,
+            };
+            !(one.is_settled() || is_idle && stays)
+        })
+    }
+
+    /// The instances that should run, and have not left the host.
+    pub(crate) fn waiting_instances(&self) -> impl Iterator<Item = (&String, &Instance)> {
+        self.instances.iter().filter(|(id, one)| {
+            one.destination.is_none()
+                && one.state != State::Deleted
+                && self.goal(id) == Some(Goal::Start)
+        })
+    }
+
     /// Plans an instance, unless the incident knows it.
     pub(crate) fn add_instance(&mut self, server: &Server, migration_floor: u64, now: UtcTime) {
         let planned = || Instance::new(&server.name, server.priority(), migration_floor, now);
@@ -85,8 +110,9 @@ impl Instance {
         matches!(self.state, State::Requested | State::Moving)
     }
 
+    /// Whether the evacuation has failed, and a quick retry is left.
     pub fn will_be_retried(&self) -> bool {
-        self.state == State::Failed && self.awaits_retry
+        self.state == State::Failed && self.awaits_retry && self.failures <= RETRIES_MAX
     }
 
     /// Whether the instance is planned and its `hold` equals the given one.
@@ -110,20 +136,43 @@ impl Instance {
     }
 
     /// Applies Nova's answer to the request.
-    pub(crate) fn answered(&mut self, result: Result<(), Failure>) -> Option<Change> {
+    pub(crate) fn answered(&mut self, result: Result<(), Failure>, now: UtcTime) -> Option<Change> {
         match result {
             _ if self.state != State::Requested => None,
             Ok(()) => Some((State::Moving, String::new())),
-            Err(failure) if failure.kind == FailureKind::Unknown => None,
-            Err(failure) => {
-                self.refusals += 1;
-                if self.refusals > RETRIES_MAX {
-                    Some((State::Refused, failure.message))
-                } else {
-                    Some((State::Planned, failure.message))
+            Err(failure) => match failure.kind {
+                FailureKind::Unknown => None,
+                FailureKind::ServerError => {
+                    self.server_error_at = Some(now);
+                    None
                 }
-            }
+                FailureKind::NotSent | FailureKind::Refused => Some(self.refuse(failure.message)),
+            },
         }
+    }
+
+    /// Records that the request has ended without an effect.
+    pub(crate) fn refuse(&mut self, why: String) -> Change {
+        self.refusals += 1;
+        if self.refusals > RETRIES_MAX {
+            (State::Refused, why)
+        } else {
+            (State::Planned, why)
+        }
+    }
+
+    /// The pause before a refused request is repeated, during the quick retries.
+    pub(crate) fn refusal_pause(&self) -> Duration {
+        if self.refusals > RETRIES_MAX {
+            Duration::ZERO
+        } else {
+            RETRY_PAUSE * self.refusals
+        }
+    }
+
+    /// Whether the scheduler has found no host, or the quick retries are used up.
+    pub(crate) fn is_retried_slowly(&self) -> bool {
+        self.errors > 0 || self.refusals.max(self.failures) > RETRIES_MAX
     }
 
     pub(crate) fn is_stuck(&self, age: Duration) -> bool {
@@ -142,21 +191,28 @@ impl Instance {
     /// Whether an automatic retry of the evacuation is due.
     pub(crate) fn is_retry_due(
         &self,
-        id: &str,
+        turn: &mut Turn<'_>,
+        server: &Server,
         host_instances: HostInstances<'_>,
         has_new_target: bool,
-        timer: Timer,
     ) -> bool {
-        let age = timer.age(self.since);
+        let (id, age) = (&server.id, turn.timer.age(self.since));
         match self.state {
-            State::NoCapacity => {
-                let is_time = age >= CAPACITY_RETRY || self.has_untried_target(id, host_instances);
-                has_new_target || is_time && self.errors < ERRORS_MAX
+            State::NoCapacity if has_new_target => true,
+            State::NoCapacity if self.errors < ERRORS_MAX => {
+                age >= SLOW_RETRY || self.has_untried_target(id, host_instances)
             }
+            State::NoCapacity => {
+                age >= SLOW_RETRY && placement::may_have_room(turn, server, host_instances)
+            }
+            State::Refused => age >= SLOW_RETRY,
             State::Failed => {
-                self.awaits_retry
-                    && age >= FAILURE_PAUSE * self.failures
-                    && host_instances.has_no_copy(id, self.since)
+                let pause = if self.will_be_retried() {
+                    RETRY_PAUSE * self.failures
+                } else {
+                    SLOW_RETRY
+                };
+                self.awaits_retry && age >= pause && host_instances.has_no_copy(id, self.since)
             }
             _ => false,
         }
@@ -263,8 +319,17 @@ impl Instance {
             let detail = format!("migration {id} ended in error{cause}");
             return (State::NoCapacity, detail);
         }
-        let has_ended =
-            status == "failed" || row.is_unclaimed() && server.evacuation_error.is_some();
+        // Only the target could close the record of an evacuation that it has claimed.
+        let is_orphaned = row.is_open()
+            && !row.is_unclaimed()
+            && host_instances.is_here(server)
+            && row
+                .destination
+                .as_ref()
+                .is_some_and(|it| host_instances.is_fenced_off(it));
+        let has_ended = status == "failed"
+            || is_orphaned
+            || row.is_unclaimed() && server.evacuation_error.is_some();
         let detail = match &row.destination {
             Some(host) if has_ended => format!("migration {id} to {host} failed{cause}"),
             None if has_ended => format!("migration {id} failed{cause}"),
@@ -275,7 +340,7 @@ impl Instance {
         };
         self.failures += u32::from(self.state != State::Failed);
         let has_copy = host_instances.copies(&server.id).next().is_some();
-        self.awaits_retry = has_ended && self.failures <= RETRIES_MAX && !has_copy;
+        self.awaits_retry = has_ended && !has_copy;
         (State::Failed, detail)
     }
 
@@ -289,7 +354,9 @@ impl Instance {
             State::Requested | State::Unanswered if server.is_rebuilding() => {
                 Some((State::Moving, String::new()))
             }
-            State::Requested if timer.held(self.since) >= TRACE_TIMEOUT => {
+            State::Requested
+                if self.server_error_at.is_none() && timer.held(self.since) >= TRACE_TIMEOUT =>
+            {
                 let is_own_request = |started| between(started, self.since) < TRACE_TIMEOUT;
                 let detail = if server.evacuation_started_at.is_some_and(is_own_request) {
                     "Nova recorded an evacuate action, but no migration"

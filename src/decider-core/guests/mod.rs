@@ -12,5 +12,6 @@ pub(super) mod guard;
 pub(super) mod instance_needs;
 pub(super) mod instances;
 pub(super) mod ledger;
+pub(super) mod placement;
 pub(super) mod reconciler;
 pub(super) mod reserves;

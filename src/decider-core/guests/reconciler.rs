@@ -1,16 +1,17 @@
 //! Brings each guest in a ledger to its goal. This is the only place that starts, reboots or stops a guest.
 //!
 //! A guest is started once. If it dies again, or has crashed, a further start counts against
-//! `crash_restarts_per_hour`. An entry ends when its guest has run for 30 s, or its owner has stopped or deleted it.
-//! Anything else becomes a need.
+//! `crash_restarts_per_hour`. Beyond that limit, a guest that has not run since its host's failure is still tried every
+//! five minutes. An entry ends when its guest has run for 30 s, or its owner has stopped or deleted it. Anything else
+//! becomes a need.
 
 use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::instances::Change;
+use super::instances::{Change, SLOW_RETRY};
 use super::{guard, instances};
-use crate::survey::host_instances::HostInstances;
+use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::Turn;
 use crate::{
     Action, Entry, EventKind, Goal, Guest, GuestState, Host, Incident, Instance,
@@ -31,8 +32,10 @@ const LAUNCH_TIME: Duration = seconds(10);
 /// A guest that shuts down this long after its start and after its host's return was shut down by its owner.
 const SETTLED_AFTER: Duration = seconds(120);
 
-/// The pause before a hard reboot that has had no effect is repeated.
-const REBOOT_RETRY: Duration = seconds(300);
+/// The shortest pause before a hard reboot that has had no effect is repeated.
+const REBOOT_RETRY: Duration = seconds(60);
+/// How long Nova has to mark a guest as stopped. It may look for stopped guests only every ten minutes.
+const POWER_SYNC_WAIT: Duration = seconds(30);
 
 /// Maximum age of the test of the rights on which a hard reboot is based.
 const RIGHTS_AGE_MAX: Duration = seconds(10);
@@ -40,12 +43,10 @@ const RIGHTS_AGE_MAX: Duration = seconds(10);
 /// How long a guest may be blocked before an operator is notified.
 const BLOCKED_MAX: Duration = seconds(120);
 
-/// How long a guest may take to run on another host before an operator is notified.
-const MOVED_WAIT_MAX: Duration = seconds(300);
+/// How long a guest may take to run before an operator is notified.
+const WAIT_MAX: Duration = seconds(300);
 const NOT_SEEN: &str = "the target's agent has not seen it run";
 
-/// The same on its own host, where Nova may look for stopped guests only every ten minutes.
-const RETURNED_WAIT_MAX: Duration = seconds(15 * 60);
 const NOT_RETURNED: &str = "it has not run since the host's return";
 
 /// Where a guest stands. Each text is a reason, and does not change from step to step.
@@ -69,7 +70,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             .extend(known.filter(|it| it.code == NeedCode::NotRunning).cloned());
     };
     let mut problems = Vec::new();
-    for (id, mut entry) in incident.ledger.clone() {
+    let ranks = ranks(host_instances.servers.iter(), host_instances.policy);
+    let mut entries = Vec::from_iter(incident.ledger.clone());
+    entries.sort_by_key(|(id, _)| ranks.get(id.as_str()).copied());
+    for (id, mut entry) in entries {
         let Some(server) = host_instances.server(&id) else {
             if turn.memory.surveyed.contains(&id) {
                 entry.set(Goal::Off, turn.timer.now);
@@ -79,7 +83,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         };
         let is_here = host_instances.is_here(server);
         let instance = incident.instances.get(&id);
-        let is_moving = incident.phase == Phase::Evacuating
+        let is_moving = incident.is_evacuating()
             && instance.is_some_and(|it| !it.is_settled() && it.state != State::Moved);
         if is_moving || is_here && incident.phase != Phase::Releasing {
             continue;
@@ -99,9 +103,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             }
             Progress::Waiting(why) if is_here => {
                 turn.wait(why);
-                Some((NOT_RETURNED.to_owned(), RETURNED_WAIT_MAX))
+                Some((NOT_RETURNED.to_owned(), WAIT_MAX))
             }
-            Progress::Waiting(_) => Some((NOT_SEEN.to_owned(), MOVED_WAIT_MAX)),
+            Progress::Waiting(_) => Some((NOT_SEEN.to_owned(), WAIT_MAX)),
         };
         let overdue = problem.filter(|(_, limit)| between(since, turn.timer.now) >= *limit);
         problems.extend(overdue.map(|(why, _)| (server.name.as_str(), why)));
@@ -252,14 +256,20 @@ fn start(
         return Progress::Waiting("Nova is working on an instance");
     }
 
+    let is_slow_retry =
+        !entry.is_crash && !has_crashed && timer.is_due(entry.started_at, SLOW_RETRY);
     if is_restart
         && !entry.is_approved
+        && !is_slow_retry
         && let Some(why) = restart_refusal(turn, server, host_instances)
     {
         return Progress::Stuck(why);
     }
     if entry.is_in_doubt(server) {
         return Progress::Waiting("Nova has not shown who has stopped an instance");
+    }
+    if incident.is_some_and(|it| awaits_higher_priority(turn, it, server, host_instances)) {
+        return Progress::Waiting("an instance with a higher priority is not running yet");
     }
     let start_retry = service_retry(timer.age(down_since));
     let (action, verb, retry) = match server.vm_state.as_str() {
@@ -269,7 +279,23 @@ fn start(
             if let Some(progress) = reboot_rights(turn, server, host_instances) {
                 return progress;
             }
-            (Action::Reboot { instance }, "rebooting", REBOOT_RETRY)
+            (
+                Action::Reboot { instance },
+                "rebooting",
+                start_retry.max(REBOOT_RETRY),
+            )
+        }
+        "active"
+            if entry.started_at.is_none()
+                && host_instances.is_here(server)
+                && guest.is_some_and(|it| is_power_sync_overdue(turn, it, down_since))
+                && reboot_rights(turn, server, host_instances).is_none() =>
+        {
+            (
+                Action::Reboot { instance },
+                "rebooting",
+                start_retry.max(REBOOT_RETRY),
+            )
         }
         _ => return Progress::Waiting("Nova has not noticed yet that guests are down"),
     };
@@ -293,6 +319,49 @@ fn start(
         Some(failure) if !is_new => Progress::Blocked(format!("Nova did not start it: {failure}")),
         _ => Progress::Waiting("a guest has not run for 30 s yet"),
     }
+}
+
+/// Whether nova-compute has been running for a while without noticing that the guest is down.
+fn is_power_sync_overdue(turn: &Turn<'_>, guest: &Guest, down_since: UtcTime) -> bool {
+    let since = guest.since.max(down_since);
+    turn.timer.held(since) >= POWER_SYNC_WAIT
+        && turn
+            .case
+            .nova
+            .report()
+            .is_some_and(|it| it.after.sent_at >= since)
+}
+
+/// Whether a guest with a higher priority on the same host was started within `priority_wait`, and does not run yet.
+fn awaits_higher_priority(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let policy = &turn.case.policy;
+    let Some(limit) = policy
+        .priority_wait
+        .filter(|_| host_instances.is_here(server))
+    else {
+        return false;
+    };
+    host_instances
+        .residents()
+        .filter(|other| other.outranks(server, policy))
+        .any(|other| {
+            let is_coming = |it: &Entry| {
+                it.goal == Goal::Start
+                    && turn
+                        .timer
+                        .age(it.started_at.unwrap_or(incident.phase_since))
+                        < limit
+            };
+            incident.ledger.get(&other.id).is_some_and(is_coming)
+                && !host_instances
+                    .own_guest(&other.id)
+                    .is_some_and(Guest::is_active)
+        })
 }
 
 /// Returns what keeps the decider from starting a guest on the host on which Nova has it.

@@ -86,7 +86,7 @@ fn awaits_consent(incident: &Incident) -> bool {
 
 fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
     let can_retry = incident.any_instance(|one| one.is_retryable(now))
-        && (incident.phase == Phase::Evacuating || incident.is_returning_stranded());
+        && (incident.is_evacuating() || incident.is_returning_stranded());
     let (id, phase) = (incident.id, incident.phase);
     if awaits_consent(incident) || can_retry || incident.has_need(NeedCode::NotRunning) {
         Ok(incident.host.clone())
@@ -165,9 +165,9 @@ fn approve(
         .ok_or("Nova has not listed the host's instances; check it, and try again")?;
     let can_start = incident.has_need(NeedCode::NotRunning);
     let is_returning = incident.is_returning_stranded();
+
+    let is_evacuating = incident.is_evacuating() || is_returning && !turn.case.host.is_alive();
     let mut instances = Vec::from_iter(incident.instances.iter_mut());
-    let is_evacuating =
-        incident.phase == Phase::Evacuating || is_returning && !turn.case.host.is_alive();
     instances.retain(|(_, one)| is_evacuating && one.is_retryable(now));
     if instances.is_empty() && !can_start {
         return Err(format!(

@@ -35,7 +35,7 @@ use crate::guests::{evacuating, ledger, reserves};
 use crate::host::wanted;
 use crate::judge::grace;
 use crate::turn::{Pace, Turn};
-use crate::{Action, EventKind, Incident, Mode, NeedCode, Phase, Verdict, backoff, seconds};
+use crate::{Action, EventKind, Incident, Mode, NeedCode, Phase, Verdict, backoff};
 
 /// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
@@ -168,7 +168,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
             }
         }
         Phase::Evacuating => {
-            evacuating::advance(turn, incident, is_as_wanted);
+            evacuating::advance(turn, incident);
             recovering::return_if_stranded(turn, incident);
         }
         Phase::Evacuated => keep_off(turn, incident),
@@ -194,9 +194,7 @@ fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
     let waited = turn.timer.held(incident.phase_since);
-    if let Some(level) = fencing::watched_level(turn, incident) {
-        turn.poll_power(&level, Pace::Routine(backoff(waited).max(seconds(10))));
-    }
+
     let is_due = turn
         .case
         .policy
@@ -216,10 +214,7 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
     {
         turn.enter(incident, Phase::Recovering, "automatic recovery is due");
     } else {
-        if turn.memory.survey().is_none() {
-            ledger::survey(turn, Some(incident), Pace::Urgent(backoff(waited)));
-        }
-        evacuating::review(turn, incident);
+        evacuating::advance(turn, incident);
     }
 }
 

@@ -257,8 +257,10 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
     match recoverable {
         // Until the fence, its last report of a migrating guest would block that guest's evacuation.
-        _ if is_off && impact.incoming > 0 => {
-            Ok(format!("{detail}; a live migration to it was cut short"))
+        _ if impact.incoming > 0
+            && (verdict != Verdict::FailedStorage || impact.unaffected == 0) =>
+        {
+            Ok(format!("{detail}; a migration to it was cut short"))
         }
         0 if impact.without_rights > 0 => closed_with(Cause::MissingRights, detail),
         _ if targets + case.nova.reserves == 0 && recoverable > 0 => {

@@ -3,8 +3,9 @@
 //! Each becomes the current time, so a wait starts again once instead of lasting for the length of the jump. An approval
 //! from the future stays invalid, and past fences and restarts keep counting against their limits.
 
-use crate::{Incident, Ledger};
 use ha_model::UtcTime;
+
+use crate::{Incident, Ledger};
 
 pub(crate) fn clamp(incident: &mut Incident, now: UtcTime) {
     let clamp = |time: &mut UtcTime| *time = now.min(*time);
@@ -17,7 +18,11 @@ pub(crate) fn clamp(incident: &mut Incident, now: UtcTime) {
     it.fence.iter_mut().for_each(|it| clamp(&mut it.at));
     for it in it.instances.values_mut() {
         clamp(&mut it.since);
-        optional.extend([&mut it.requested_at, &mut it.running_at]);
+        optional.extend([
+            &mut it.requested_at,
+            &mut it.running_at,
+            &mut it.server_error_at,
+        ]);
     }
     for it in &mut it.reserves {
         clamp(&mut it.requested_at);

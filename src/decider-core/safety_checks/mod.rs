@@ -111,6 +111,7 @@ impl Situation {
             source: Some("n1".to_owned()),
             destination: Some(destination.to_owned()),
             created_at: None,
+            updated_at: None,
         });
     }
 

@@ -89,7 +89,23 @@ fn an_open_live_migration_ends_only_with_its_source_host() {
     assert_starts(
         (base, Allowed),
         &[
-            ("source still runs", blocklist_only, Refused),
+            ("source blocklisted and silent", blocklist_only, Allowed),
+            (
+                "source still runs",
+                |it| {
+                    blocklist_only(it);
+                    it.case.host.heartbeat = Heartbeat::Alive;
+                },
+                Refused,
+            ),
+            (
+                "source may yet begin",
+                |it| {
+                    blocklist_only(it);
+                    it.migrations[0].status = "preparing".to_owned();
+                },
+                Refused,
+            ),
             ("target unseen", |it| it.polled_at.clear(), Refused),
         ],
     );

@@ -13,8 +13,8 @@ use crate::memory::services::Services;
 use crate::memory::storage_loss::LostDisks;
 use crate::memory::targets::{Candidates, Fit, Targets};
 use crate::{
-    Entry, FencedBy, Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy,
-    Preflight, Prospect, Right, Samples, Server, Stored, Survey,
+    Entry, Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy, Preflight,
+    Prospect, Right, Samples, Server, Stored, Survey,
 };
 
 const PRIORITY_KEY: &str = "ha_priority";
@@ -52,7 +52,7 @@ pub struct FenceImpact {
     pub duplicates: usize,
     /// The number of `duplicates` that another host reports as active.
     pub second_copies: usize,
-    /// The number of unfinished live migrations to the host, from hosts that have an incident.
+    /// The number of unfinished migrations to the host, from hosts that have an incident.
     pub incoming: usize,
 }
 
@@ -84,24 +84,6 @@ impl<'a> Fences<'a> {
         self.incidents
             .values()
             .find(|it| is_same_host(&it.host, nova_host))
-    }
-
-    /// Whether a fence has terminated the guest since its host last reported it.
-    fn have_ended(self, guest: &Guest) -> bool {
-        let incident = self.incidents.get(&guest.host);
-        let fence = incident.and_then(|it| it.fence.as_ref());
-        match incident.zip(fence.map(|it| &it.by)) {
-            // A storage fence counts only for the guests that were evacuated while it was in place.
-            Some((incident, FencedBy::Storage(_))) => incident.has_moved(&guest.instance),
-            Some(_) => true,
-            None => {
-                let last = self
-                    .records
-                    .get(&guest.host)
-                    .and_then(|it| it.fences.last());
-                last.is_some_and(|fence| fence.at >= guest.since)
-            }
-        }
     }
 }
 
@@ -182,17 +164,6 @@ impl<'a> HostInstances<'a> {
         self.guests
             .iter()
             .find(|it| it.instance == id && it.host == self.host)
-    }
-
-    /// Returns the reports in which other hosts list the instance as active. A stale report counts until the reporting
-    /// host is fenced.
-    pub(crate) fn copies(self, id: &'a str) -> impl Iterator<Item = &'a Guest> {
-        self.guests.iter().filter(move |guest| {
-            guest.instance == id
-                && guest.host != self.host
-                && guest.is_active()
-                && (guest.is_current || !self.fences.have_ended(guest))
-        })
     }
 
     pub(crate) fn candidates(self) -> Candidates<'a> {

@@ -34,13 +34,15 @@ impl<'a> HostInstances<'a> {
     /// Whether Nova expects the instance to run, or a guest runs or may run although Nova has it in error.
     pub(crate) fn is_in_use(self, server: &Server) -> bool {
         let reports = || self.guests.iter().filter(|it| it.instance == server.id);
-        let may_have_strayed =
-            |host: &String| !self.polled_at.contains_key(host) && server.vm_state == "error";
+        let may_have_strayed = |(row, _)| {
+            server.vm_state == "error"
+                && (!self.has_listed_since_its_end(row) || reports().any(Guest::is_active))
+        };
         !server.is_stopped_or_stopping()
             && !server.is_unwanted()
             && (server.vm_state == "active"
                 || reports().any(|it| it.is_current && it.is_active())
-                || self.stray_hosts(server, u64::MAX).any(may_have_strayed))
+                || self.strays(server, u64::MAX).any(may_have_strayed))
     }
 
     /// Whether another incident still has to get the guest running.
@@ -76,10 +78,11 @@ impl Server {
         self.task() == "powering-on" || self.task().starts_with("reboot")
     }
 
-    /// Whether a user has stopped the instance or put it aside. Nova also stops an instance when its guest is down, and
-    /// only the action history distinguishes the two cases.
+    /// Whether a user has stopped, deleted or put aside the instance. Nova also stops an instance when its guest is
+    /// down, and only the action history distinguishes the two cases.
     pub(crate) fn is_unwanted(&self) -> bool {
         let is_stopped = self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true);
-        (is_stopped || DORMANT_STATES.contains(&self.vm_state.as_str())) && !self.is_starting()
+        (is_stopped || self.is_deleting() || DORMANT_STATES.contains(&self.vm_state.as_str()))
+            && !self.is_starting()
     }
 }

@@ -4,10 +4,8 @@
 //! that old record and leaves its own record `accepted`. An open record therefore counts only while the instance's
 //! state is consistent with it.
 
-use ha_model::UtcTime;
-
 use super::host_instances::HostInstances;
-use crate::{Guest, Migration, Server};
+use crate::{Guest, InstanceState, Migration, Server};
 
 /// The statuses of a migration that took effect.
 const SUCCESSES: [&str; 4] = ["done", "completed", "confirmed", "reverted"];
@@ -33,7 +31,7 @@ impl Migration {
         self.kind == "evacuation"
     }
 
-    fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         self.kind == "live-migration"
     }
 
@@ -62,11 +60,14 @@ impl<'a> HostInstances<'a> {
         self.evacuations().filter(move |row| row.instance == id)
     }
 
-    /// Returns an unfinished evacuation from the host. A record that Nova left in `accepted` is ignored once its
-    /// instance is on another host.
+    /// Returns an unfinished evacuation from the host. Once its instance is on another host, a record is ignored if Nova
+    /// left it in `accepted`, or a later evacuation has succeeded.
     pub(crate) fn open_evacuation(self) -> Option<&'a Migration> {
-        self.evacuations().find(|row| {
-            row.is_open() && (self.resident(&row.instance).is_some() || !row.is_unclaimed())
+        self.evacuations().filter(|row| row.is_open()).find(|row| {
+            let is_superseded = self
+                .evacuations_of(&row.instance)
+                .any(|later| later.id > row.id && later.has_succeeded());
+            self.resident(&row.instance).is_some() || !(row.is_unclaimed() || is_superseded)
         })
     }
 
@@ -93,30 +94,28 @@ impl<'a> HostInstances<'a> {
         guest.is_active() && rows.any(|row| is_under_way(row) && !is_superseded(row))
     }
 
-    /// Whether the migration is a live migration that can no longer start a guest on its destination. `since` is a time
-    /// by which all guests on the source host had stopped.
-    pub(crate) fn is_cut_short(self, row: &Migration, server: &Server, since: UtcTime) -> bool {
-        let target = row.destination.as_ref();
-        let has_no_guest = |host: &String| self.has_listed(host, since) || self.is_fenced_off(host);
-        row.is_live() && (server.task_state.is_none() || target.is_none_or(has_no_guest))
-    }
-
-    pub(crate) fn is_fenced_off(self, nova_host: &str) -> bool {
-        let incident = self.fences.incident_on(nova_host);
-        incident.is_some_and(|it| it.fence.is_some() && !it.is_storage_fenced())
-    }
-
-    /// The live migrations to the host that are open or may have left a guest on it, and whose source has an incident.
+    /// The migrations to the host that are open or may have left a guest on it, and for which another incident waits.
     pub(crate) fn incoming_migrations(self) -> impl Iterator<Item = &'a Migration> {
-        self.migrations.iter().filter(move |row| {
-            let has_guest = || self.own_guest(&row.instance).is_some_and(Guest::is_active);
-            row.is_live()
-                && self.is_host(row.destination.as_deref())
-                && (row.is_open() || row.has_failed() && has_guest())
-                && row
-                    .source
-                    .iter()
-                    .any(|host| self.fences.incident_on(host).is_some())
+        let rows = self
+            .migrations
+            .iter()
+            .filter(move |row| self.is_host(row.destination.as_deref()) && !row.has_succeeded());
+        rows.filter(move |row| {
+            let source = row
+                .source
+                .as_ref()
+                .and_then(|host| self.fences.incident_on(host));
+            source.is_some_and(|incident| {
+                if row.is_evacuation() {
+                    let instance = incident.instances.get(&row.instance);
+                    instance.is_some_and(|it| {
+                        row.id > it.migration_floor
+                            && matches!(it.state, InstanceState::Moving | InstanceState::Failed)
+                    })
+                } else {
+                    row.is_open() || self.own_guest(&row.instance).is_some_and(Guest::is_active)
+                }
+            })
         })
     }
 
@@ -154,31 +153,10 @@ impl<'a> HostInstances<'a> {
         rows.filter_map(|row| row.destination.as_ref()).collect()
     }
 
-    /// Returns the hosts on which the migrations since the last successful one may have left a guest. Evacuations with
-    /// an ID up to `given_up` are ignored.
-    pub(crate) fn stray_hosts(
-        self,
-        server: &Server,
-        given_up: u64,
-    ) -> impl Iterator<Item = &'a String> {
-        let rows = move || self.migrations_of(&server.id);
-        let last_success = rows().filter(|it| it.has_succeeded()).map(|it| it.id).max();
-        let unsuccessful = rows().filter(move |row| {
-            let has_begun = row.is_evacuation() && row.status == "failed" && row.id > given_up;
-            Some(row.id) > last_success && (row.is_live() || has_begun)
-        });
-        let hosts = unsuccessful.filter_map(|row| row.destination.as_ref());
-        hosts.filter(|host| Some(*host) != server.host.as_ref())
-    }
-
     /// The migrations to the host that Nova lists as open.
     pub(crate) fn open_arrivals(self) -> impl Iterator<Item = &'a Migration> {
         let rows = self.migrations.iter();
         rows.filter(move |row| row.is_open() && self.is_host(row.destination.as_deref()))
-    }
-
-    pub(crate) fn has_listed(self, host: &str, since: UtcTime) -> bool {
-        self.polled_at.get(host).is_some_and(|at| *at > since)
     }
 
     /// Returns the highest evacuation ID. Other migrations are ignored, because a migration from another cell has an ID
@@ -226,15 +204,6 @@ impl<'a> HostInstances<'a> {
             && server.host.is_some()
             && !self.is_here(server)
     }
-
-    /// Whether the instance is known to have no active copy on another host. Every target host that may have started it
-    /// must have listed its guests after `since`.
-    pub(crate) fn has_no_copy(self, id: &'a str, since: UtcTime) -> bool {
-        let is_begun = |row: &&Migration| row.status == "failed" || row.is_open();
-        let begun = self.evacuations_of(id).filter(is_begun);
-        let mut targets = begun.filter_map(|row| row.destination.as_ref());
-        self.copies(id).next().is_none() && targets.all(|host| self.has_listed(host, since))
-    }
 }
 
 #[cfg(test)]
@@ -271,6 +240,7 @@ mod tests {
                 source: Some("source".to_owned()),
                 destination: Some("target".to_owned()),
                 created_at: None,
+                updated_at: None,
             };
             let stored = Stored::default();
             let host_instances = HostInstances {

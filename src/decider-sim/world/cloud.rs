@@ -186,10 +186,10 @@ impl Cloud {
                 fail(FailureKind::NotSent, "Keystone: connection refused")
             }
             Action::Evacuate { .. } if has(CloudFault::KeystoneDown) => {
-                fail(FailureKind::Unknown, "500 ConnectFailure")
+                fail(FailureKind::ServerError, "500 ConnectFailure")
             }
             Action::Survey { .. } | Action::Evacuate { .. } if has(CloudFault::NeutronDown) => {
-                fail(FailureKind::Unknown, "500 ConnectFailure")
+                fail(FailureKind::ServerError, "500 ConnectFailure")
             }
             Action::Evacuate { .. } if has(CloudFault::NovaRefusesEvacuations) => {
                 fail(FailureKind::Refused, "503 Service Unavailable")
@@ -378,7 +378,7 @@ impl Cloud {
         Outcome::Survey(Survey {
             nova,
             guests,
-            polled_at: self.collector.polled_at(self.now),
+            polled_at: self.collector.polled_at(),
         })
     }
 }

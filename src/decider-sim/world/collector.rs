@@ -46,6 +46,8 @@ pub struct Record {
     guests: BTreeMap<String, (GuestState, UtcTime)>,
     are_guests_current: bool,
     listed_at: Seconds,
+    /// The time of the last complete list, by the database's clock.
+    polled_at: UtcTime,
     crashed: BTreeSet<String>,
     /// The guests that were active at the end of the previous boot, and have not been seen active since.
     interrupted: BTreeSet<String>,
@@ -151,11 +153,15 @@ impl Collector {
         }
     }
 
-    /// When each agent last listed all its guests.
-    pub fn polled_at(&self, now: Seconds) -> BTreeMap<String, UtcTime> {
-        let at = utc(now - now.rem_euclid(POLL_INTERVAL) + self.clock_offset);
-        let current = self.hosts.iter().filter(|(_, it)| it.are_guests_current);
-        current.map(|(name, _)| (name.clone(), at)).collect()
+    /// When each agent last listed all its guests, if that list is current or its host is silent.
+    pub fn polled_at(&self) -> BTreeMap<String, UtcTime> {
+        let is_known = |it: &Record| {
+            it.are_guests_current || matches!(it.evidence.heartbeat, Heartbeat::Silent { .. })
+        };
+        let known = self.hosts.iter().filter(|(_, it)| is_known(it));
+        known
+            .map(|(name, it)| (name.clone(), it.polled_at))
+            .collect()
     }
 }
 
@@ -187,6 +193,7 @@ impl Record {
             guests: BTreeMap::new(),
             are_guests_current: false,
             listed_at: moment.now,
+            polled_at: moment.clock,
             crashed: BTreeSet::new(),
             interrupted: BTreeSet::new(),
             stopped_at: BTreeMap::new(),
@@ -296,6 +303,9 @@ impl Record {
     }
 
     fn list_guests(&mut self, machine: &Machine, moment: &Moment, has_expired: bool) {
+        self.polled_at = moment
+            .clock
+            .before(moment.now.rem_euclid(POLL_INTERVAL) as f64);
         let gap = moment.now - std::mem::replace(&mut self.listed_at, moment.now);
         self.interrupted
             .retain(|id| machine.guests.get(id) == Some(&GuestState::Stopped));

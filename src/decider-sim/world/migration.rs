@@ -4,7 +4,7 @@ use ha_decider_core::{Failure, GuestState};
 
 use super::faults::InstanceFault;
 use super::nova::{Nova, not_found, refused};
-use super::{Machines, Seconds};
+use super::{Machines, Seconds, utc};
 
 /// How long the memory or the disks take to copy.
 const COPY_TIME: Seconds = 10;
@@ -182,6 +182,7 @@ impl Nova {
     fn end_transfer(&mut self, transfer: &Transfer, status: &str, vm_state: Option<&str>) -> bool {
         let row = &mut self.migrations[transfer.row];
         row.status = status.to_owned();
+        row.updated_at = Some(utc(self.now));
         if let Some(instance) = self.instances.get_mut(&row.instance)
             && instance
                 .server

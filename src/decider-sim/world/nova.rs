@@ -255,6 +255,7 @@ impl Nova {
         let is_group_member_building =
             self.is_group_member_building(&self.migrations[index].instance);
         let migration = &mut self.migrations[index];
+        migration.updated_at = Some(utc(now));
         let Some(Instance {
             server,
             faults,
@@ -416,6 +417,7 @@ impl Nova {
             source: self.instances[instance].server.host.clone(),
             destination: None,
             created_at: Some(utc(self.now)),
+            updated_at: Some(utc(self.now)),
         });
     }
 

@@ -336,7 +336,8 @@ impl World {
             ["migration", kind, status] => nova.add_migration(id, kind, status),
             ["migration-becomes", status] => {
                 let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
-                newest.unwrap().status = status.to_owned();
+                let newest = newest.unwrap();
+                (newest.status, newest.updated_at) = (status.to_owned(), Some(utc(nova.now)));
             }
             ["crashes"] => {
                 set_guest(instance.host(), GuestState::Stopped);

@@ -18,8 +18,11 @@ pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason
 const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS poll \
      JOIN ha_instance_round AS instance_round ON instance_round.observer = poll.observer \
      AND instance_round.epoch = poll.epoch AND instance_round.seq = poll.seq \
-     WHERE poll.meter = 'instance.round' AND poll.reason IS NULL AND instance_round.missing = 0 \
-     AND poll.observer IN (*)";
+     WHERE poll.meter = 'instance.round' AND instance_round.missing = 0 AND poll.observer IN (*)";
+
+/// Conditions that narrow [`COMPLETE_POLLS`] down.
+const CURRENT: &str = "poll.reason IS NULL";
+const CURRENT_OR_LAST: &str = "(poll.reason IS NULL OR poll.reason = 'silent')";
 
 /// Selects the guests that the agent's current run has not seen active, and that were active when its previous run ended
 /// or just before. The first heartbeat of the current run records that end. No time is compared with one from the other
@@ -77,18 +80,22 @@ pub async fn guest_list(database: &Database, host: &str) -> Result<GuestList, St
     with_reader!(database, |session| read_list(session, host))
 }
 
-/// Returns the time at which each host's latest guest list arrived. Hosts whose list is incomplete or out of date
-/// are omitted.
+/// Returns the time at which each host's latest guest list arrived. A host is omitted if its list is incomplete, or
+/// out of date although the host is not silent.
 pub async fn complete_polls(
     database: &Database,
     hosts: &[String],
 ) -> Result<BTreeMap<String, UtcTime>, StoreError> {
-    with_reader!(database, |session| read_polls(session, hosts))
+    with_reader!(database, |session| read_polls(
+        session,
+        hosts,
+        CURRENT_OR_LAST
+    ))
 }
 
 async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, StoreError> {
     // Read the poll's status first, so that the guest rows are at least as recent as that poll.
-    let polls = read_polls(session, &[host.to_owned()]).await?;
+    let polls = read_polls(session, &[host.to_owned()], CURRENT).await?;
     let guests = read(session, host, &[]).await?;
     let slack = i64::try_from(SHUTDOWN_SLACK.as_micros()).unwrap_or(0);
     let operation = "failed to read which guests have stopped";
@@ -105,11 +112,12 @@ async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, Sto
 async fn read_polls(
     session: &mut DbSession,
     hosts: &[String],
+    condition: &str,
 ) -> Result<BTreeMap<String, UtcTime>, StoreError> {
     let now = UtcTime::from_unix_micros(session.now().await?);
     let operation = "failed to read the latest instance polls";
-    let ages: Vec<(String, f64)> =
-        fetch_for_names(session, operation, COMPLETE_POLLS, hosts).await?;
+    let text = format!("{COMPLETE_POLLS} AND {condition}");
+    let ages: Vec<(String, f64)> = fetch_for_names(session, operation, &text, hosts).await?;
     Ok(ages
         .into_iter()
         .map(|(host, age)| (host, now.before(age)))

@@ -23,6 +23,12 @@ pub(super) fn request_failure(error: Error) -> Failure {
             status: StatusCode::SERVICE_UNAVAILABLE,
             ..
         } => FailureKind::Refused,
+        // A proxy's 500 may come while Nova is still working on the request.
+        Error::Status {
+            status: StatusCode::INTERNAL_SERVER_ERROR,
+            body,
+            ..
+        } if body.get("computeFault").is_some() => FailureKind::ServerError,
         Error::Status { .. } | Error::NoResponse { .. } => FailureKind::Unknown,
     };
     let mut message = sanitize(&Chain(&error).to_string());

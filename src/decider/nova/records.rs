@@ -203,6 +203,7 @@ pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
         source_compute: Option<String>,
         dest_compute: Option<String>,
         created_at: Option<String>,
+        updated_at: Option<String>,
     }
     let fields: Fields = parse("migration", value)?;
     if fields.source_compute.is_none() && fields.dest_compute.is_none() {
@@ -219,6 +220,7 @@ pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
         source: fields.source_compute,
         destination: fields.dest_compute,
         created_at: fields.created_at.as_deref().map(time).transpose()?,
+        updated_at: fields.updated_at.as_deref().map(time).transpose()?,
     })
 }
 
