@@ -48,12 +48,13 @@ pub use self::data::cloud::*;
 pub use self::data::commands::*;
 pub use self::data::explanation::*;
 pub use self::data::facts::*;
+use self::data::names::name_list;
 pub use self::data::policy::{Mode, Policy};
 pub use self::data::preflight::{Access, Group, Preflight, Right, Sample, Samples};
 pub use self::data::queue::{Departure, Queued};
 pub use self::data::records::*;
+use self::data::sorted::seek;
 use self::data::timer::{POWER_AGE_MAX, Timer, backoff, between, seconds, service_retry};
-use self::data::{names::name_list, sorted::seek};
 pub use self::judge::case::{Case, IncidentView, KdumpWait, NovaView};
 pub use self::judge::census::{Peers, Witness};
 pub use self::judge::identity::is_same_uuid;
@@ -82,3 +83,6 @@ pub const POWER_OFF_PERIOD: Duration = Duration::from_secs(3600);
 /// shutdown stops the agent and the guests concurrently, so the agent's last report may already show some guests as
 /// stopped.
 pub const SHUTDOWN_SLACK: Duration = Duration::from_secs(10);
+
+/// How long a guest stays interrupted through further boots, if its host starts no guest meanwhile.
+pub const INTERRUPTION_AGE_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -263,7 +263,8 @@ pub struct GuestList {
     /// Whether the agent's current run has listed all guests, and that list is current.
     pub is_complete: bool,
     /// The instances whose guests were active when the agent's previous run ended, or up to
-    /// [`SHUTDOWN_SLACK`](crate::SHUTDOWN_SLACK) earlier, and have not been active in its current run.
+    /// [`SHUTDOWN_SLACK`](crate::SHUTDOWN_SLACK) earlier, and have not been active in its current run. Earlier runs
+    /// count for [`INTERRUPTION_AGE_MAX`](crate::INTERRUPTION_AGE_MAX).
     pub interrupted: BTreeSet<String>,
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::{
     Duplicates, Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host,
-    Hosting, Probe, ProbeResult, SHUTDOWN_SLACK, Storage,
+    Hosting, INTERRUPTION_AGE_MAX, Probe, ProbeResult, SHUTDOWN_SLACK, Storage,
 };
 use ha_model::UtcTime;
 
@@ -51,6 +51,8 @@ pub struct Record {
     crashed: BTreeSet<String>,
     /// The guests that were active at the end of the previous boot, and have not been seen active since.
     interrupted: BTreeSet<String>,
+    /// When they were found stopped, unless the host has run a guest since.
+    idle_since: Option<Seconds>,
     /// When each guest's state last changed.
     stopped_at: BTreeMap<String, Seconds>,
     /// When each guest was last listed as active before its latest stop.
@@ -196,6 +198,7 @@ impl Record {
             polled_at: moment.clock,
             crashed: BTreeSet::new(),
             interrupted: BTreeSet::new(),
+            idle_since: None,
             stopped_at: BTreeMap::new(),
             ran_until: BTreeMap::new(),
             evidence: Host {
@@ -274,7 +277,13 @@ impl Record {
                 self.guests[*id].0 != GuestState::Stopped
                     || self.stopped_at.get(*id) >= Some(&earliest)
             };
-            self.interrupted = self.guests.keys().filter(was_active).cloned().collect();
+            let interrupted = BTreeSet::from_iter(self.guests.keys().filter(was_active).cloned());
+            let is_recent = self
+                .idle_since
+                .is_some_and(|at| moment.now - at < seconds(INTERRUPTION_AGE_MAX));
+            if !is_recent {
+                (self.interrupted, self.idle_since) = (interrupted, Some(moment.now));
+            }
         }
         (self.received_at, self.quiet_since) = (moment.now, moment.now);
         (self.evidence.heartbeat, self.announced) = (Heartbeat::Alive, None);
@@ -307,6 +316,8 @@ impl Record {
             .clock
             .before(moment.now.rem_euclid(POLL_INTERVAL) as f64);
         let gap = moment.now - std::mem::replace(&mut self.listed_at, moment.now);
+        self.idle_since
+            .take_if(|_| machine.guests.values().any(|it| *it != GuestState::Stopped));
         self.interrupted
             .retain(|id| machine.guests.get(id) == Some(&GuestState::Stopped));
         if !self.crashed.iter().eq(machine.crashed.keys()) {

@@ -6,7 +6,9 @@ use ha_db::database::{Database, with_reader};
 use ha_db::error::StoreError;
 use ha_db::queries::name_lists::fetch_for_names;
 use ha_db::session::{DbSession, FromRow, SqlRow, values};
-use ha_decider_core::{Guest, GuestDevices, GuestList, GuestState, SHUTDOWN_SLACK};
+use ha_decider_core::{
+    Guest, GuestDevices, GuestList, GuestState, INTERRUPTION_AGE_MAX, SHUTDOWN_SLACK,
+};
 use ha_model::{UtcTime, as_count, instance_state_name};
 use serde::Deserialize;
 
@@ -35,6 +37,18 @@ const INTERRUPTED: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS ha
      AND heartbeat.epoch = agent.epoch)) \
      AND NOT EXISTS (SELECT 1 FROM ha_change AS run WHERE run.observer = agent.observer AND run.meter = 'instance.state' \
      AND run.resource_id = halt.resource_id AND run.epoch = agent.epoch AND run.volume NOT IN (5, 6))";
+
+/// Selects the guests that stopped as an earlier run of the agent began, if that was recent and the host has started no
+/// guest since. A second power cut or a restart of the agent then hides nothing from a decider that was down.
+const INTERRUPTED_EARLIER: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS launch \
+     JOIN ha_change AS halt ON halt.observer = launch.observer WHERE launch.observer = ? \
+     AND launch.meter = 'compute.heartbeat' AND launch.since > ? \
+     AND halt.meter = 'instance.state' AND halt.volume IN (5, 6) AND halt.before_volume NOT IN (5, 6) \
+     AND halt.since + ? >= launch.before_until AND halt.before_until < launch.since \
+     AND NOT EXISTS (SELECT 1 FROM ha_change AS earlier WHERE earlier.observer = launch.observer \
+     AND earlier.meter = 'compute.heartbeat' AND earlier.epoch = launch.epoch AND earlier.id < launch.id) \
+     AND NOT EXISTS (SELECT 1 FROM ha_change AS run WHERE run.observer = launch.observer \
+     AND run.meter = 'instance.state' AND run.since >= launch.since AND run.volume NOT IN (5, 6))";
 
 /// Selects when each guest was last seen active before a recorded stop.
 const RUNS: &str = "SELECT observer, resource_id, max(before_until) FROM ha_change WHERE meter = 'instance.state' \
@@ -99,9 +113,19 @@ async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, Sto
     let guests = read(session, host, &[]).await?;
     let slack = i64::try_from(SHUTDOWN_SLACK.as_micros()).unwrap_or(0);
     let operation = "failed to read which guests have stopped";
-    let stopped: Vec<String> = session
+    let mut stopped: Vec<String> = session
         .fetch_all(operation, INTERRUPTED, values![host, slack])
         .await?;
+    let oldest =
+        UtcTime::from_unix_micros(session.now().await?).before(INTERRUPTION_AGE_MAX.as_secs_f64());
+    let earlier: Vec<String> = session
+        .fetch_all(
+            operation,
+            INTERRUPTED_EARLIER,
+            values![host, oldest.unix_micros(), slack],
+        )
+        .await?;
+    stopped.extend(earlier);
     Ok(GuestList {
         guests,
         is_complete: !polls.is_empty(),

@@ -443,6 +443,24 @@ async fn only_guests_running_before_a_reboot_are_listed_as_interrupted(scratch: 
         Vec::from_iter(list.interrupted),
         ["running", "stopped-by-shutdown"]
     );
+
+    // The host boots once more before a decider has started them.
+    fleet.run(15).await;
+    let mut agent = fleet.agents.remove("node").unwrap();
+    fleet.run(15).await;
+    agent.epoch += 1;
+    fleet.agents.insert("node".to_owned(), agent);
+    fleet.run(2).await;
+    let list = evidence::guest_list(&fleet.database, "node").await.unwrap();
+    assert_eq!(
+        Vec::from_iter(list.interrupted),
+        ["running", "stopped-by-shutdown"]
+    );
+
+    set(&mut fleet, "running", 1.0);
+    fleet.run(2).await;
+    let list = evidence::guest_list(&fleet.database, "node").await.unwrap();
+    assert!(list.interrupted.is_empty(), "{list:?}");
 }
 
 async fn probes_record_whether_a_host_answers_on_the_storage_network(scratch: Scratch) {
