@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use ha_model::Secret;
 
-use super::Subnet;
 use super::command::{CommandLine, PluginSpec};
 use super::container_mount::ContainerMount;
 use super::decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
@@ -28,9 +27,9 @@ use super::spec::{
     DEFAULT, Defaults, InvalidValue, OptionSpec, OptionType, Reader, TRANSPORT_URL, TypedOption,
     deferred, invalid, options,
 };
-use super::storage_entries;
 use super::transport::BrokerSettings;
 use super::value::{one_of, words};
+use super::{Subnet, storage_entries};
 
 /// Maximum `ping_count`. At the shortest spacing, 100 pings take a second; more would flood the gateway.
 const PING_COUNT_MAX: i64 = 100;
@@ -623,10 +622,13 @@ options! {
         parallel_evacuations: u16 = "8", range: 1.0..=100.0;
         /// Seconds that an instance waits for each one with a higher priority to run; 0 only orders the requests.
         priority_wait: Option<Duration> = "0", range: 0.0..=600.0;
-        /// Seconds until an evacuated host is powered on and returned to service; 0 waits for `compute-ha recover`.
+        /// Seconds until any evacuated host is powered on and returned to service, however it failed; 0 turns that off.
         auto_recover_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
-        /// Seconds after its fence until a host is powered on again, once, for instances that can run nowhere else;
-        /// 0 waits for `compute-ha recover`.
+        /// Seconds until an evacuated host that the decider itself switched off is returned to service, once a day at
+        /// most; 0 leaves it off. `auto_recover_after` takes precedence.
+        return_fenced_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
+        /// Seconds until a host that was found off is powered on for instances that can run nowhere else. One that the
+        /// decider switched off does not wait. With 0, both wait for `compute-ha recover`.
         return_stranded_after: Option<Duration> = "360", range: 0.0..=2_592_000.0;
         /// Seconds that a recovering host must reach its storage before it is enabled.
         recovery_probation: Duration = "300", range: 1.0..=86_400.0;

@@ -76,7 +76,11 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
         receive(policy, &mut state, facts, request, finished, report);
     }
-    state.returns.expire(policy.domain_grace, timer);
+    state
+        .stored
+        .fleet
+        .outages
+        .expire(policy.domain_grace, timer);
     let (rebooted, has_backlog) =
         boots::track_boots(policy, &mut state.stored, facts, &to_process.hosts, report);
     if !has_backlog {
@@ -85,6 +89,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     let mut agenda = agenda(policy, &state, facts, &to_process.hosts, now, &mut output);
     state.unfinished.clear();
     defer_surplus(&mut state, &mut agenda, &mut output.report);
+    let booted = rebooted.len();
     for name in rebooted {
         agenda.entry(name).or_default();
     }
@@ -93,9 +98,12 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
             policy,
             facts,
             decider: to_process.with_usable_standbys(&facts.decider),
-            census: Census::take(facts, &to_process, &state, timer),
+            census: Census::take(policy, facts, &to_process, &state, timer),
             timer,
         };
+        if context.census.is_mostly_down(booted) {
+            state.stored.fleet.outages.note_widespread(timer);
+        }
         for (name, commands) in &agenda {
             host_step::run(&context, &mut state, name, commands, &mut output);
         }

@@ -117,6 +117,8 @@ impl<'a> Turn<'a> {
             failed_at: incident.failed_at,
             approval: incident.approval.clone(),
             has_forced_down: incident.has_forced_down,
+            found_off_at: incident.found_off_at,
+            has_sent_off: !incident.levels_off.is_empty(),
             // A previous leader's power-off, force-down or journalled evacuation may still take effect late. That is
             // harmless during a failover, but not while the host returns to service.
             is_unsettled: self.is_inherited

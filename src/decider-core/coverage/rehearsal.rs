@@ -56,7 +56,7 @@ impl<'a> Rehearsal<'a> {
                 is_stopped: false,
                 ..to_process.with_usable_standbys(&facts.decider)
             },
-            census: Census::take(facts, &to_process, state, timer),
+            census: Census::take(&input.policy, facts, &to_process, state, timer),
             reserved: services.iter().filter(|(_, it)| it.is_reserved()).collect(),
             targets,
             input,
@@ -84,6 +84,7 @@ impl<'a> Rehearsal<'a> {
             peers: self.peers(name, host),
             nova: self.nova(name, host),
             power: None,
+            powered_at: None,
             crash: None,
             answered_at: None,
             impact: Some(impact),

@@ -50,8 +50,11 @@ pub struct Policy {
     /// The IDs of the trusted projects. Their instance metadata (`ha_priority`, `ha_never_stop`) may delay the recovery
     /// of other projects' instances.
     pub trusted_projects: BTreeSet<String>,
-    /// Delay before a fenced host is powered on again if its instances can run nowhere else. This happens only once.
+    /// Delay before a host that was found off is powered on for guests that can run nowhere else. If None, no host is
+    /// powered on for them.
     pub return_stranded_after: Option<Duration>,
+    /// How long an evacuated host stays off if the decider has switched it off, and only once within a day.
+    pub return_fenced_after: Option<Duration>,
     /// How long to wait for approval before a fence that would also stop guests unaffected by the storage failure.
     pub benefit_wait: Duration,
     /// How long a kdump notice may delay the power-off.
@@ -112,6 +115,7 @@ impl Default for Policy {
             parallel_evacuations: 8,
             priority_wait: None,
             auto_recover_after: None,
+            return_fenced_after: None,
             recovery_probation: Duration::from_secs(300),
             crash_restarts_per_hour: 0,
             drain_mode: None,

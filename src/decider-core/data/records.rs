@@ -59,6 +59,19 @@ pub struct FleetRecord {
     /// The instances that a drain migrated after an unsuccessful live migration, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<String>,
+    pub outages: Outages,
+}
+
+/// What is known of the outages that several hosts share.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outages {
+    /// The start time and host of the outages that have ended recently, earliest first.
+    pub ended: Vec<(UtcTime, String)>,
+    /// When the last of them ended.
+    pub returned_at: Option<UtcTime>,
+    /// When most hosts were last down or newly booted at once.
+    pub widespread_at: Option<UtcTime>,
 }
 
 /// The state of a host that persists between incidents.
@@ -235,8 +248,23 @@ pub struct Incident {
     /// In those releases, whether a reboot had stopped the guests in `running`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_starts: bool,
-    /// When the decider began to recover the host because instances could run nowhere else.
+    /// When the host began to return without a command. The next fence clears it.
     pub tried_return_at: Option<UtcTime>,
+    /// How often the decider has powered the host on without a command.
+    #[serde(default)]
+    pub returns: u32,
+    /// Whether the decider has switched the host off while it may have had power.
+    #[serde(default)]
+    pub is_switched_off: bool,
+    /// When the host was found off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub found_off_at: Option<UtcTime>,
+    /// The host's boot ID at its latest fence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fenced_boot_id: Option<String>,
+    /// Whether the host may run its own guests, but stays disabled until its probation ends.
+    #[serde(default)]
+    pub is_on_probation: bool,
     /// Whether a request to disable the Nova service may have been sent.
     pub has_disabled: bool,
     /// Whether a request to force the Nova service down may have been sent.
@@ -552,7 +580,7 @@ codes! {
         /// Confirmed off or blocklisted; forcing the Nova service down.
         Fenced = "fenced",
         Evacuating = "evacuating",
-        /// The host stays off and disabled until `recover`.
+        /// No guest is left to move, and the host stays fenced until it returns.
         Evacuated = "evacuated",
         /// The host is being powered on, or is on probation.
         Recovering = "recovering",

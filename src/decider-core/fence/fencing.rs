@@ -95,6 +95,7 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     };
     let Some(Attempt::Ended(ended, mark)) = turn.memory.attempts.get(&off).cloned() else {
         let is_sent = turn.act(off, format!("powering off through {level}"));
+        incident.is_switched_off |= is_sent && may_have_power(turn, incident);
         if is_sent && !incident.levels_off.contains(&level) {
             incident.levels_off.push(level);
         }
@@ -133,7 +134,16 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     }
     turn.memory.attempts.remove(&off);
     turn.memory.round.off_at = None;
+    incident.is_switched_off &= ended.result.is_ok();
     turn.memory.round.failed.push(level);
+}
+
+fn may_have_power(turn: &Turn<'_>, incident: &Incident) -> bool {
+    turn.case.host.responds()
+        || turn
+            .case
+            .power
+            .map_or(incident.found_off_at.is_none(), |it| it == Power::On)
 }
 
 /// Why a fence is not confirmed yet.
@@ -232,6 +242,10 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         .filter(|it| it.goal == Goal::Running)
         .for_each(|it| it.set(Goal::Start, at));
     turn.memory.confirmed_at = Some(at);
+    incident.fenced_boot_id.clone_from(&turn.case.host.boot_id);
+    incident.tried_return_at = None;
+    turn.memory.powered_at = None;
+    turn.memory.was_unpowered = !turn.case.host.responds() && turn.case.power != Some(Power::On);
     let why = match &by {
         FencedBy::Level(level) => {
             format!("{level} reported off twice, and heartbeats and pings have stopped")
@@ -261,12 +275,16 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         .report()
         .is_some_and(|it| it.after.id > turn.memory.phase_mark);
     let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
+    // No device would contradict a confirmation from a backup.
+    let is_by_operator = incident.is_confirmed_by_operator();
     if turn.case.host.is_alive() {
         Some("its heartbeats arrive".to_owned())
     } else if turn.case.host.answers_pings() {
         Some("it answers pings".to_owned())
     } else if was_off && has_reported {
         Some("its Nova service reports".to_owned())
+    } else if is_by_operator && turn.has_booted_since_fence(incident) {
+        Some("it has booted since".to_owned())
     } else {
         let level = watched_level(turn, incident)?;
         (turn.fresh_power(&level) == Some(Power::On)).then(|| format!("{level} reports power on"))
@@ -295,7 +313,30 @@ pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
     is_quiet && is_off && is_current && evidence_of_running(turn, incident).is_none()
 }
 
+impl Incident {
+    pub(crate) fn is_confirmed_by_operator(&self) -> bool {
+        matches!(&self.fence, Some(fence) if matches!(fence.by, FencedBy::Operator(_)))
+    }
+}
+
 impl Turn<'_> {
+    /// Whether an `off` has been sent in this round, and is not confirmed yet.
+    pub(crate) fn is_powering_off(&self) -> bool {
+        self.memory
+            .attempts
+            .keys()
+            .any(|it| matches!(it, Action::PowerOff { .. }))
+    }
+
+    pub(crate) fn has_booted_since_fence(&self, incident: &Incident) -> bool {
+        self.has_rebooted(
+            incident
+                .fenced_boot_id
+                .as_ref()
+                .or(incident.boot_id.as_ref()),
+        )
+    }
+
     /// Whether a device, Ceph or an operator has just confirmed the fence to this leader. The host cannot have been
     /// returned to service since.
     pub(crate) fn is_fence_recent(&self) -> bool {

@@ -226,20 +226,32 @@ fn read_back(
     Ok(())
 }
 
-/// Fences the host again if one of its addresses is missing from the blocklist. Returns whether the host should also be
-/// powered off.
-pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+/// Fences the host again if one of its addresses is missing from the blocklist. Returns whether it does.
+pub(crate) fn restore_entries(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let Some(blocklist) = &incident.blocklist else {
         return false;
     };
-    if let Some(address) = unblocked_address(turn, blocklist) {
-        let cluster = &blocklist.cluster;
-        let why = format!("{address} is not in the blocklist of ceph {cluster}");
-        fencing::repeat(turn, incident, &why);
-        // Try the storage level first, because the host may be writing now and the power levels have already failed.
-        turn.memory.round.is_storage_first = true;
+    let Some(address) = unblocked_address(turn, blocklist) else {
+        return false;
+    };
+    let why = format!(
+        "{address} is not in the blocklist of ceph {}",
+        blocklist.cluster
+    );
+    fencing::repeat(turn, incident, &why);
+    // Try the storage level first, because the host may be writing now and the power levels have already failed.
+    turn.memory.round.is_storage_first = true;
+    true
+}
+
+/// Keeps the entries in place. Returns whether the host should also be powered off.
+pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    if restore_entries(turn, incident) {
         return false;
     }
+    let Some(blocklist) = &incident.blocklist else {
+        return false;
+    };
     if turn.fresh_blocklist().is_some() {
         turn.memory.confirmed_at = Some(turn.timer.now);
     }
@@ -252,8 +264,7 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(interval));
 
     let is_unreadable = matches!(&turn.memory.blocked, Some(read) if read.result.is_err());
-    let mut attempts = turn.memory.attempts.keys();
-    let is_underway = attempts.any(|action| matches!(action, Action::PowerOff { .. }));
+    let is_underway = turn.is_powering_off();
     // A drill evacuates a running host, as a real failure may require.
     let is_rehearsing = is_drilled(turn, incident) && incident.phase != Phase::Evacuated;
     let needs_power_off = fencing::evidence_of_running(turn, incident).is_some() && !is_rehearsing

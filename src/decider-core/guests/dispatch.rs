@@ -115,6 +115,9 @@ fn evacuate(
     (instance.state, instance.since) = (State::Requested, now);
     instance.requested_at.get_or_insert(now);
     instance.server_error_at = None;
+    turn.memory
+        .room
+        .take_if(|_| incident.goal(id) == Some(Goal::Start));
     (instance.migration_floor, instance.target) = (host_instances.last_evacuation_of(id), target);
     if let Some(entry) = incident.ledger.get_mut(id) {
         entry.evacuate(server, now);
@@ -150,7 +153,7 @@ fn clean_up(
 }
 
 fn find_hold(
-    turn: &Turn<'_>,
+    turn: &mut Turn<'_>,
     incident: &Incident,
     server: &Server,
     instance: &Instance,
@@ -175,11 +178,21 @@ fn find_hold(
         Some((Hold::NoTarget, "no other host is up and enabled".to_owned()))
     } else if !placement::has_target(turn, &server.id, host_instances) {
         Some((Hold::NoTarget, "no other host is healthy".to_owned()))
-    } else if yields_to(turn, incident, server, Instance::lacks_room) {
+    } else if yields_to(turn, incident, server, |it| {
+        it.lacks_room() || it.errors > 0 && !it.is_settled()
+    }) {
         Some((
             Hold::Busy,
             "instances that should run need the room".to_owned(),
         ))
+    } else if incident.goal(&server.id) != Some(Goal::Start)
+        && !yields_to(turn, incident, server, |it| {
+            it.is_about_to_be_placed(turn.timer)
+        })
+        && placement::has_room(turn, server, host_instances) == Some(false)
+    {
+        // The attempt would put a stopped instance in error.
+        Some((Hold::Busy, "no other host has room for it".to_owned()))
     } else {
         let why = "it was evacuated twice within an hour";
         is_repeated.then(|| (Hold::Repeated, why.to_owned()))
@@ -223,6 +236,8 @@ fn wait(
         Some("an instance with a higher priority is not running yet")
     } else if yields_to(turn, incident, server, |it| it.is_about_to_be_placed(timer)) {
         Some("instances that should run are placed first")
+    } else if incident.goal(&server.id) != Some(Goal::Start) && turn.memory.room.is_none() {
+        Some("Placement has not answered")
     } else if is_group_moving(turn, incident, instance) {
         Some("another member of a server group is moving")
     } else {

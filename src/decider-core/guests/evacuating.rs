@@ -284,5 +284,5 @@ fn summary(incident: &Incident) -> String {
     } else {
         "off"
     };
-    format!("{text}; the host stays {state} until `compute-ha recover {id}`")
+    format!("{text}; the host is {state}, and `compute-ha recover {id}` returns it")
 }

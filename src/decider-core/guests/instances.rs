@@ -24,7 +24,7 @@ use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
     EventKind, Failure, FailureKind, Goal, Hold, Incident, Instance, InstanceState as State,
-    Migration, Server, Timer, between, seconds,
+    Migration, Phase, Server, Timer, between, seconds,
 };
 
 /// The number of quick retries of a refused, unsent or failed request. An operator is notified after them.
@@ -33,16 +33,13 @@ const RETRIES_MAX: u32 = 3;
 /// How long Nova's records are searched for a request that got no answer.
 const TRACE_TIMEOUT: Duration = seconds(120);
 
-/// The increment of the linear backoff of the quick retries.
-const RETRY_PAUSE: Duration = seconds(10);
-
 /// An evacuation counts as stuck if it has no target host after this long. The value is twice Nova's scheduler timeout.
 const SCHEDULING_MAX: Duration = seconds(120);
 
 /// An evacuation that has a target is stuck after this long.
 const MOVING_MAX: Duration = seconds(600);
 
-/// The interval of the retries that follow the quick ones, for evacuations and starts.
+/// The longest interval between retries, for evacuations and starts.
 pub(crate) const SLOW_RETRY: Duration = seconds(300);
 
 /// After the scheduler has found no host this often, retries pause while Placement shows no room.
@@ -59,6 +56,11 @@ impl Incident {
             let is_idle = matches!(self.goal(id), Some(Goal::Off | Goal::Stop));
             let stays = match one.state {
                 State::Ineligible | State::NoCapacity | State::Refused => true,
+                State::Planned | State::Requested | State::Moving
+                    if self.phase == Phase::Evacuated =>
+                {
+                    true
+                }
                 State::Planned => one.hold.is_some() || one.is_retried_slowly(),
                 State::Requested | State::Moving => one.is_retried_slowly(),
                 State::Failed => one.awaits_retry && one.is_retried_slowly(),
@@ -166,7 +168,7 @@ impl Instance {
         if self.refusals > RETRIES_MAX {
             Duration::ZERO
         } else {
-            RETRY_PAUSE * self.refusals
+            retry_pause(self.refusals)
         }
     }
 
@@ -203,16 +205,13 @@ impl Instance {
                 age >= SLOW_RETRY || self.has_untried_target(id, host_instances)
             }
             State::NoCapacity => {
-                age >= SLOW_RETRY && placement::may_have_room(turn, server, host_instances)
+                age >= SLOW_RETRY && placement::has_room(turn, server, host_instances) == Some(true)
             }
-            State::Refused => age >= SLOW_RETRY,
+            State::Refused => age >= retry_pause(self.refusals),
             State::Failed => {
-                let pause = if self.will_be_retried() {
-                    RETRY_PAUSE * self.failures
-                } else {
-                    SLOW_RETRY
-                };
-                self.awaits_retry && age >= pause && host_instances.has_no_copy(id, self.since)
+                self.awaits_retry
+                    && age >= retry_pause(self.failures)
+                    && host_instances.has_no_copy(id, self.since)
             }
             _ => false,
         }
@@ -376,6 +375,15 @@ impl Instance {
             }
             _ => None,
         }
+    }
+}
+
+/// The pause after this many refused or failed requests. Most outages of a control plane end within ten minutes.
+fn retry_pause(count: u32) -> Duration {
+    match count {
+        ..=RETRIES_MAX => seconds(10) * count,
+        4..=8 => seconds(120),
+        _ => SLOW_RETRY,
     }
 }
 

@@ -88,9 +88,11 @@ pub(crate) fn enter_guests(
 pub(crate) fn take_reboot(incident: &mut Incident, stopped: BTreeSet<String>, now: UtcTime) {
     let is_fenced = incident.fenced_at.is_some();
     for id in stopped {
-        let has_left = incident.has_moved(&id)
-            || incident.goal(&id) == Some(Goal::Done) && incident.phase != Phase::Releasing;
-        if !(is_fenced && has_left) {
+        let is_decided = matches!(
+            incident.goal(&id),
+            Some(Goal::Done | Goal::Off | Goal::Stop)
+        ) && incident.phase != Phase::Releasing;
+        if !(is_fenced && (is_decided || incident.has_moved(&id))) {
             incident.ledger.insert(id, Entry::new(Goal::Start, now));
         }
     }

@@ -52,31 +52,33 @@ pub(crate) fn has_target(turn: &Turn<'_>, id: &str, host_instances: HostInstance
         .any(|it| unfit_for(turn, it, id, host_instances).is_none())
 }
 
-/// Whether Placement shows room for the instance, or cannot be read. Keeps that reading up to date.
-pub(crate) fn may_have_room(
+/// Whether Placement shows room for the instance, or cannot be read; None before its first answer. Keeps that reading
+/// up to date.
+pub(crate) fn has_room(
     turn: &mut Turn<'_>,
     server: &Server,
     host_instances: HostInstances<'_>,
-) -> bool {
+) -> Option<bool> {
     let pace = Pace::Routine(ROOM_INTERVAL);
     if turn.is_due(turn.memory.room.as_ref(), pace) {
         turn.read(Action::MeasureRoom, pace);
     }
-    let Some(read) = &turn.memory.room else {
-        return false;
+    let Ok(free) = &turn.memory.room.as_ref()?.result else {
+        return Some(true);
     };
-    let Ok(free) = &read.result else { return true };
     let providers = HostNames::from_iter(free.keys().map(String::as_str));
-    host_instances
-        .candidates()
-        .all()
-        .any(|target| match providers.resolve(&target.host) {
-            Resolved::Host(provider) => free
-                .get(provider)
-                .copied()
-                .is_some_and(|mut it| it.take(server.size)),
-            Resolved::Ambiguous(_) | Resolved::Unknown => true,
-        })
+    let has_room =
+        host_instances
+            .candidates()
+            .all()
+            .any(|target| match providers.resolve(&target.host) {
+                Resolved::Host(provider) => free
+                    .get(provider)
+                    .copied()
+                    .is_some_and(|mut it| it.take(server.size)),
+                Resolved::Ambiguous(_) | Resolved::Unknown => true,
+            });
+    Some(has_room)
 }
 
 /// Avoids the hosts that are unfit, have failed to rebuild the instance, or are in maintenance.
@@ -142,7 +144,9 @@ pub(crate) fn choose_target(
             .evacuations_of(id)
             .filter(|row| is_it(&row.destination));
         let arrivals = incident.instances.values().filter(|one| is_it(&one.target));
-        let fit = (is_elsewhere(target), is_avoided(target));
+        let host = turn.facts.hosts.get(&target.agent);
+        let is_foreign = host.is_some_and(|it| it.cluster != incident.cluster);
+        let fit = (is_elsewhere(target), is_avoided(target), is_foreign);
         (!is_healthy(target), attempts.count(), fit, arrivals.count())
     };
     let best = if must_name {

@@ -8,8 +8,8 @@ use crate::judge::census::has_lost_storage;
 use crate::memory::host_memory::HostMemory;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Devices, EventKind, Excuse, Heartbeat, Host, Incident, KdumpWait, Phase, Power,
-    ProbeResult, Storage, Verdict, backoff, seconds,
+    Action, Devices, EventKind, Excuse, Failure, Heartbeat, Host, Incident, KdumpWait, Phase,
+    Power, ProbeResult, Storage, Verdict, backoff, seconds,
 };
 
 /// A verdict that opens no incident is journalled only after it has lasted this long, so that brief interruptions leave
@@ -47,6 +47,22 @@ impl HostMemory {
         }
         if host.responds() {
             self.off_since.clear();
+        }
+    }
+
+    /// Notices that the power of a silent host has returned. `reading` is its BMC's latest answer.
+    pub(crate) fn follow_power(
+        &mut self,
+        host: &Host,
+        reading: Option<&Result<Power, Failure>>,
+        now: UtcTime,
+    ) {
+        if host.is_alive() {
+            (self.was_unpowered, self.powered_at) = (false, None);
+        } else if !host.answers_pings() && reading != Some(&Ok(Power::On)) {
+            self.was_unpowered |= reading.is_some();
+        } else if self.was_unpowered {
+            self.powered_at.get_or_insert(now);
         }
     }
 

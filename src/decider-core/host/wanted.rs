@@ -3,9 +3,9 @@
 //! | phase | service | maintenance | power |
 //! |---|---|---|---|
 //! | `failed` | disabled, while the host must be fenced | ended | |
-//! | `fenced`, `evacuating`, `evacuated` | disabled and forced down | ended | off; see `fence` |
+//! | `fenced`, `evacuating`, `evacuated` | disabled and forced down | ended | off, while `incident::power` has a reason |
 //! | `recovering` | | ended | on, unless that is unsafe |
-//! | `releasing` | restored | ended | on |
+//! | `releasing` | restored; enabled only after the probation | ended | on |
 //! | `draining` | disabled | once the host is empty | |
 //! | `drained` | disabled | yes | |
 //! | no incident | | ended | |
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::memory::services::disabled_reason;
 use crate::turn::{Pace, Turn};
-use crate::{Action, Guest, Incident, NeedCode, Phase, Service, between, seconds};
+use crate::{Action, Guest, Incident, NeedCode, Phase, Service, Storage, between, seconds};
 
 /// How long Nova may take to force the service down before an operator is notified.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
@@ -43,6 +43,7 @@ pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
             return false;
         }
     }
+    incident.is_on_probation &= !turn.has_passed_probation();
     let is_empty = incident.drain.as_ref().is_some_and(|it| it.is_empty);
     let is_excused =
         incident.phase == Phase::Drained || incident.phase == Phase::Draining && is_empty;
@@ -90,7 +91,8 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
     if is_wanted {
         let host = turn.facts.hosts.get(&turn.case.name);
         let is_set = host.is_none_or(|it| it.is_in_maintenance());
-        if !is_set && is_seen_empty(turn) {
+        // A crashed guest in the host's ledger is about to be restarted.
+        if !is_set && turn.case.record.ledger.is_empty() && is_seen_empty(turn) {
             let what = "starting the host's maintenance";
             turn.case.record.has_maintenance |= turn.ensure(start, MAINTENANCE_RETRY, what);
         }
@@ -180,7 +182,7 @@ fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     let (action, what) = if incident.has_forced_down && service.is_forced_down {
         let what = "clearing forced_down on the Nova service";
         (forcing(service, false), what)
-    } else if service.is_disabled_for(incident.id) {
+    } else if service.is_disabled_for(incident.id) && !incident.is_on_probation {
         (Action::Enable { service: id }, "enabling the Nova service")
     } else {
         return true;
@@ -203,6 +205,7 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     {
         return;
     }
+    (incident.is_switched_off, incident.found_off_at) = (false, None);
     if incident.fence.take().is_some() && incident.levels_off.is_empty() {
         incident
             .levels_off
@@ -222,5 +225,14 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
         if is_done.is_none() {
             return;
         }
+    }
+}
+
+impl Turn<'_> {
+    pub(crate) fn has_passed_probation(&self) -> bool {
+        let Storage::Reachable { since } = self.case.host.storage else {
+            return false;
+        };
+        self.case.host.is_alive() && self.timer.held(since) >= self.case.policy.recovery_probation
     }
 }

@@ -74,6 +74,7 @@ impl Turn<'_> {
         incident.reserves.retain(|it| !it.is_released);
         (incident.approval, incident.fenced_at) = (None, None);
         (incident.kdump_at, incident.migration_floor) = (None, None);
+        (incident.tried_return_at, incident.returns) = (None, 0);
         self.memory.survey = None;
         self.case.impact = None;
         self.enter(incident, Phase::Failed, why);

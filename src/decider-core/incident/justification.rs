@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::failed;
+use super::{failed, power};
 use crate::fence::{fencing, storage_fence};
 use crate::guests::ledger;
 use crate::survey::host_instances::HostInstances;
@@ -87,7 +87,16 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     else {
         return without_nova(turn, incident);
     };
-    // The decider has powered this host on in vain, and nobody has returned it to service.
+    // A new leader reads Nova only now, and a host that did not boot in time may have done so since.
+    let is_starting = if incident.tried_return_at.is_some() || incident.blocklist.is_some() {
+        turn.case.host.is_healthy()
+    } else {
+        fencing::evidence_of_running(turn, incident).is_some()
+    };
+    if is_starting && !turn.memory.round.is_storage_first && power::leave_on(turn, incident) {
+        return false;
+    }
+    // This host has failed to return, and nobody has returned it to service.
     let has_stayed_down = incident.tried_return_at.is_some()
         && service.is_forced_down
         && !turn.case.host.is_healthy();

@@ -2,7 +2,7 @@
 
 use ha_model::{HostNames, Resolved, UtcTime};
 
-use super::{queued, recovering};
+use super::{power, queued};
 use crate::drain::drain_order;
 use crate::fence::fencing;
 use crate::guests::instances;
@@ -86,7 +86,7 @@ fn awaits_consent(incident: &Incident) -> bool {
 
 fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
     let can_retry = incident.any_instance(|one| one.is_retryable(now))
-        && (incident.is_evacuating() || incident.is_returning_stranded());
+        && (incident.is_evacuating() || incident.is_returning_by_itself());
     let (id, phase) = (incident.id, incident.phase);
     if awaits_consent(incident) || can_retry || incident.has_need(NeedCode::NotRunning) {
         Ok(incident.host.clone())
@@ -164,14 +164,14 @@ fn approve(
         .host_instances()
         .ok_or("Nova has not listed the host's instances; check it, and try again")?;
     let can_start = incident.has_need(NeedCode::NotRunning);
-    let is_returning = incident.is_returning_stranded();
+    let is_returning = incident.is_returning_by_itself();
 
     let is_evacuating = incident.is_evacuating() || is_returning && !turn.case.host.is_alive();
     let mut instances = Vec::from_iter(incident.instances.iter_mut());
     instances.retain(|(_, one)| is_evacuating && one.is_retryable(now));
     if instances.is_empty() && !can_start {
         return Err(format!(
-            "{host} is back, and starts its instances after its probation"
+            "{host} is back, and its instances will be started there"
         ));
     }
     let what = if instances.is_empty() {
@@ -249,7 +249,7 @@ fn recover(
     // The next phase checks again with a fresh survey.
     if let Some(blocker) = turn
         .host_instances()
-        .and_then(|it| recovering::power_on_blocker(&assured, it))
+        .and_then(|it| power::power_on_blocker(&assured, it))
     {
         return Err(format!("{host} must stay off: {blocker}"));
     }

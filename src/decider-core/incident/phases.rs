@@ -13,10 +13,10 @@
 //! - `fencing` → `fenced`: a device or an operator confirmed that the host is off, or Ceph that it is blocklisted.
 //! - `fenced` → `evacuating`: its Nova service is forced down.
 //! - `evacuating` → `evacuated`: two surveys show nothing left to do.
-//! - back to `fencing`: a host that was off is running again, or a blocklist entry is missing.
+//! - back to `fencing`: a host that must be off is running again, or a blocklist entry is missing.
 //! - back to `fenced`: a host that was only blocklisted is confirmed off.
-//! - `evacuating` or `evacuated` → `recovering`: `recover` was ordered, or instances can run nowhere else.
-//! - `recovering` → `releasing`: the host has booted and passed its probation.
+//! - from `fenced` on → `recovering`: `recover` was ordered, or `power` wants the host on.
+//! - `recovering` → `releasing`: the host has booted, and has passed its probation or has guests to start.
 //! - `recovering` → `fencing`: the host runs a duplicate, or its return has failed or proved unsafe.
 //! - `releasing` → `failed`: it has failed again, or runs a duplicate.
 //!
@@ -28,7 +28,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::watchdog::UNFENCED_MAX;
-use super::{drill, failed, justification, queued, recovering, releasing, watchdog};
+use super::{drill, failed, justification, power, queued, recovering, releasing, watchdog};
 use crate::drain::draining;
 use crate::fence::{fencing, storage_fence};
 use crate::guests::{evacuating, ledger, reserves};
@@ -89,6 +89,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.read(Action::HandOver, Pace::URGENT);
     }
     queued::track(turn, incident);
+    power::track(turn, incident);
+    turn.refresh(Some(incident));
     for _ in Phase::ALL {
         let phase = incident.phase;
         turn.needs.clear();
@@ -114,6 +116,13 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
     let phase = incident.phase;
     incident.drain.take_if(|_| incident.fenced_at.is_some());
     let is_fenced = matches!(phase, Phase::Fenced | Phase::Evacuating | Phase::Evacuated);
+    if is_fenced
+        && power::is_starting(turn, incident)
+        && !turn.is_powering_off()
+        && power::leave_on(turn, incident)
+    {
+        return;
+    }
     if is_fenced && incident.is_storage_fenced() {
         if storage_fence::maintain(turn, incident) && justification::holds(turn, incident) {
             fencing::try_power(turn, incident);
@@ -167,11 +176,20 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
                 turn.poll_power(&level, pace);
             }
         }
-        Phase::Evacuating => {
-            evacuating::advance(turn, incident);
-            recovering::return_if_stranded(turn, incident);
+        Phase::Evacuated if incident.drill.is_some() => {
+            // A blocklisted host must reboot, so it is powered off first if that is possible.
+            if !incident.is_storage_fenced() || turn.memory.round.has_failed {
+                turn.enter(
+                    incident,
+                    Phase::Recovering,
+                    "the drill brings the host back",
+                );
+            }
         }
-        Phase::Evacuated => keep_off(turn, incident),
+        Phase::Evacuating | Phase::Evacuated => {
+            evacuating::advance(turn, incident);
+            power::return_if_wanted(turn, incident);
+        }
         Phase::Recovering => recovering::advance(turn, incident),
         Phase::Releasing => releasing::advance(turn, incident, is_as_wanted),
         Phase::Degraded | Phase::Draining | Phase::Drained => draining::advance(turn, incident),
@@ -190,32 +208,6 @@ fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
     }
     fencing::report_failure(turn, incident);
-}
-
-fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let waited = turn.timer.held(incident.phase_since);
-
-    let is_due = turn
-        .case
-        .policy
-        .auto_recover_after
-        .is_some_and(|after| waited >= after);
-    if incident.drill.is_some() {
-        // A blocklisted host must reboot, so it is powered off first if that is possible.
-        if !incident.is_storage_fenced() || turn.memory.round.has_failed {
-            let why = "the drill brings the host back";
-            turn.enter(incident, Phase::Recovering, why);
-        }
-    } else if is_due
-        && turn.may_act()
-        && turn.case.host.excuse.is_none()
-        && incident.is_queue_harmless()
-        && !recovering::would_start_copies(turn, incident)
-    {
-        turn.enter(incident, Phase::Recovering, "automatic recovery is due");
-    } else {
-        evacuating::advance(turn, incident);
-    }
 }
 
 impl Turn<'_> {

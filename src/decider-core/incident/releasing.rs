@@ -17,12 +17,17 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     turn.poll_services(pace);
     if !is_restored {
         turn.wait("the host is not healthy yet, or Nova has not accepted it again");
-        if waited >= RELEASE_TIMEOUT && turn.may_act() && incident.levels_off.is_empty() {
+        if waited >= RELEASE_TIMEOUT
+            && turn.timer.is_due(turn.memory.restored_at, RELEASE_TIMEOUT)
+            && turn.may_act()
+            && incident.levels_off.is_empty()
+        {
             let message = "Nova does not accept the host again; restart its nova-compute, and check Nova and the decider's role";
             turn.need(NeedCode::NovaRefuses, message);
         }
         return;
     }
+    turn.memory.restored_at = Some(turn.timer.now);
     let is_migrating = migrating::confirm_cold(turn, incident);
     reconciler::advance(turn, incident);
     if incident.owes_guests() || is_migrating {
@@ -30,6 +35,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
             turn.wait("Nova has not listed the host's instances");
         }
         ledger::survey(turn, Some(incident), pace);
+    } else if incident.is_on_probation {
+        turn.wait("the host has to pass its probation");
     } else if turn.may_act() && !turn.has_new_boot() && !turn.requests.has_effect(&incident.host) {
         finish(turn, incident);
     }

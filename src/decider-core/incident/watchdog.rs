@@ -32,7 +32,11 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
         Phase::Failed if turn.memory.is_empty && !incident.owes_guests() => return,
         Phase::Failed | Phase::Fencing => (NeedCode::NotFenced, STALLED_AFTER),
         Phase::Fenced | Phase::Evacuating => (NeedCode::InstanceBlocked, STALLED_AFTER),
+        Phase::Recovering if turn.is_in_repair(incident) && !incident.has_waiting_guests() => {
+            return;
+        }
         Phase::Recovering => (NeedCode::RecoveryStalled, boot_time),
+        Phase::Releasing if incident.is_on_probation => (NeedCode::RecoveryStalled, boot_time),
         Phase::Releasing => (NeedCode::RecoveryStalled, STALLED_AFTER),
         Phase::Draining if is_moving => (NeedCode::DrainStalled, migrating::MOVING_MAX),
         Phase::Degraded | Phase::Draining => (NeedCode::DrainStalled, STALLED_AFTER),

@@ -29,6 +29,8 @@ pub struct Case {
     pub nova: NovaView,
     /// The latest power state that the host's first verified fence level reported.
     pub power: Option<Power>,
+    /// When the power of the silent host returned.
+    pub powered_at: Option<UtcTime>,
     /// A crash that the host's verified BMC has recorded since its last check.
     pub crash: Option<HostCrash>,
     /// When the host last answered a ping, if that was during the current failure.
@@ -81,6 +83,10 @@ pub struct IncidentView {
     pub failed_at: UtcTime,
     pub approval: Option<Approval>,
     pub has_forced_down: bool,
+    /// Whether an `off` may have been sent.
+    #[serde(default)]
+    pub has_sent_off: bool,
+    pub found_off_at: Option<UtcTime>,
     /// Whether the host is being returned to service while a previous leader's last request may still be in flight.
     pub is_unsettled: bool,
     /// The fence level that a drill tests.
@@ -127,6 +133,13 @@ impl Case {
             self.has_duplicates() && (!self.host.responds() || self.has_second_copy());
         match approval.filter(|it| it.at <= self.at && self.at < it.until) {
             Some(approval) => Some(&approval.by),
+            // Only completing the fence gets the guests of such a host running again.
+            None if self.incident.as_ref()?.has_sent_off
+                && self.power == Some(Power::Off)
+                && !self.host.responds() =>
+            {
+                Some("the earlier power-off")
+            }
             None if !is_duplicated || self.mode() == Mode::Approve => None,
             None if self.has_evacuated_guests() => Some("an evacuation in Nova"),
             None => Some("a second copy of a guest"),

@@ -13,8 +13,8 @@ use crate::memory::hosts_to_process::HostsToProcess;
 use crate::memory::outages::has_companion;
 use crate::memory::storage_loss::Losses;
 use crate::{
-    Facts, Gateway, Host, HostRecord, Incident, Phase, State, Storage, Timer, Verdict, seconds,
-    seek,
+    Facts, Gateway, Host, HostRecord, Incident, Phase, Policy, State, Storage, Timer, Verdict,
+    seconds, seek,
 };
 
 /// Storage is lost after this many consecutive failed rounds.
@@ -26,6 +26,8 @@ const CONFIRMATIONS: usize = 2;
 /// How long a host still counts toward a mass failure after it was fenced, or after it failed without instances.
 const RECENT_FENCE: Duration = seconds(30 * 60);
 
+/// A host that was fenced this long ago is not part of a new outage.
+const HANDLED_AFTER: Duration = seconds(60);
 /// How long a host must have had access to its storage before it can be a witness. Hosts recover from a shared outage
 /// one by one, and the first to recover must not make the others look failed.
 const WITNESS_AFTER: Duration = seconds(10);
@@ -47,7 +49,9 @@ pub struct Peers {
     pub worst_domain: Option<(String, usize)>,
     /// Whether another host's outage began at about the same time as this host's.
     pub has_companion: bool,
-    /// When a host in the cluster last recovered from an outage, if that was recent.
+    /// Whether most hosts of the fleet were down during this host's outage.
+    pub is_widespread: bool,
+    /// When any host last recovered from an outage, if that was recent.
     pub returned_at: Option<UtcTime>,
     /// One of the host's roles, and another host with that role that is down.
     pub role_down: Option<(String, String)>,
@@ -83,15 +87,27 @@ pub(crate) struct Census<'a> {
     silent: Vec<&'a str>,
     /// The hosts that count as failed, sorted by name.
     failed: Vec<&'a str>,
+    /// Their number in each failure domain.
+    domains: BTreeMap<&'a str, usize>,
+    /// The start time and host of each of their outages, earliest first.
+    outages: Vec<(UtcTime, &'a str)>,
+    attendance: Attendance,
+}
+
+/// Counts the compute hosts of all clusters that were working until recently.
+#[derive(Debug, Default)]
+struct Attendance {
+    expected: usize,
+    silent: usize,
+    /// Those without usable readings.
+    unknown: usize,
 }
 
 #[derive(Debug, Default)]
 struct Cluster<'a> {
     size: usize,
     failed: usize,
-    domains: BTreeMap<&'a str, usize>,
-    /// The start time and host of each ongoing outage, earliest first.
-    outages: Vec<(UtcTime, &'a str)>,
+
     gateways: BTreeMap<Target<'a>, Users<'a>>,
 }
 
@@ -107,6 +123,7 @@ struct Users<'a> {
 
 impl<'a> Census<'a> {
     pub(crate) fn take(
+        policy: &Policy,
         facts: &'a Facts,
         to_process: &HostsToProcess<'a>,
         state: &State,
@@ -115,6 +132,7 @@ impl<'a> Census<'a> {
         let mut census = Census::default();
         for (name, size) in &to_process.cluster_sizes {
             census.clusters.entry(*name).or_default().size = *size;
+            census.attendance.expected += size;
         }
         let marked = state.fenced_or_abandoned.iter();
         let records = marked.filter_map(|name| state.stored.hosts.get_key_value(name));
@@ -145,25 +163,38 @@ impl<'a> Census<'a> {
             // Anyone with an agent's secret can invent hosts, but cannot invent their Nova services.
             if !host.is_compute || unknown.contains(name) {
                 cluster.size -= usize::from(host.is_compute);
+                census.attendance.expected -= usize::from(host.is_compute);
                 continue;
             }
             let began = memory.and_then(|it| it.down_since);
+            let failed_at = incident
+                .filter(|it| it.phase == Phase::Failed)
+                .map(|it| it.failed_at);
+            let is_old = began
+                .or(failed_at)
+                .or(host.silent_since())
+                .is_some_and(|at| !timer.is_within(at, policy.domain_grace));
+            let is_handled = incident
+                .and_then(|it| it.fenced_at)
+                .is_some_and(|at| !timer.is_within(at, HANDLED_AFTER));
+            census.attendance.count(host, verdict, is_old || is_handled);
             let is_retired = memory.is_some_and(|it| it.is_empty)
                 && began.is_some_and(|at| !timer.is_within(at, RECENT_FENCE));
             let is_present = !is_absent && !is_retired;
             let is_failing = is_present && is_failing(host, incident, verdict);
             let is_failed = is_failing || was_fenced(record, timer);
             if is_failed {
-                cluster.count_failure(host);
-                cluster.outages.extend(began.map(|at| (at, name.as_str())));
+                cluster.failed += 1;
+                for domain in &host.domains {
+                    *census.domains.entry(domain).or_default() += 1;
+                }
+                census.outages.extend(began.map(|at| (at, name.as_str())));
                 census.failed.push(name);
             } else if !is_present {
                 cluster.size -= 1;
             }
         }
-        for cluster in census.clusters.values_mut() {
-            cluster.outages.sort_by_key(|(began, _)| *began);
-        }
+        census.outages.sort_by_key(|(began, _)| *began);
         census.find_witnesses(facts, to_process, state, timer);
         census
     }
@@ -204,9 +235,20 @@ impl<'a> Census<'a> {
     }
 
     /// Whether another host has an ongoing outage that started at about `began`.
-    pub(crate) fn has_companion(&self, name: &str, host: &Host, began: UtcTime) -> bool {
-        let cluster = self.clusters.get(&host.cluster_key());
-        cluster.is_some_and(|it| has_companion(&it.outages, name, began))
+    pub(crate) fn has_companion(&self, name: &str, began: UtcTime) -> bool {
+        has_companion(&self.outages, name, began)
+    }
+
+    /// Whether over half of the fleet has just gone down or booted. Missing readings alone show nothing, but beside a
+    /// new boot they are what a cold start looks like.
+    pub(crate) fn is_mostly_down(&self, booted: usize) -> bool {
+        let Attendance {
+            expected,
+            silent,
+            unknown,
+        } = self.attendance;
+        let affected = silent + booted + if booted > 0 { unknown } else { 0 };
+        affected > 1 && 2 * affected > expected
     }
 
     /// Returns the state of the other hosts for assessing `host`. The witnesses are not filled in.
@@ -228,7 +270,7 @@ impl<'a> Census<'a> {
             return peers;
         };
         (peers.cluster_size, peers.failed) = (cluster.size, cluster.failed);
-        let failures = |domain: &String| Some((domain.clone(), *cluster.domains.get(&**domain)?));
+        let failures = |domain: &String| Some((domain.clone(), *self.domains.get(&**domain)?));
         let domains = host.domains.iter().filter_map(failures);
         peers.worst_domain = domains.max_by_key(|(_, count)| *count);
         peers
@@ -261,14 +303,22 @@ impl<'a> Census<'a> {
     }
 }
 
-impl<'a> Cluster<'a> {
-    fn count_failure(&mut self, host: &'a Host) {
-        self.failed += 1;
-        for domain in &host.domains {
-            *self.domains.entry(domain).or_default() += 1;
+impl Attendance {
+    fn count(&mut self, host: &Host, verdict: Option<Verdict>, is_old: bool) {
+        if host.is_alive() || host.is_agent_stopped || verdict == Some(Verdict::AgentDown) {
+            return;
+        }
+        if is_old || host.excuse.is_some() {
+            self.expected -= 1;
+        } else if host.is_silent() {
+            self.silent += 1;
+        } else {
+            self.unknown += 1;
         }
     }
+}
 
+impl<'a> Cluster<'a> {
     /// Whether the candidate list is complete, so that no additional host could be a better witness. All witnesses that
     /// had access to the storage before the loss are equally good.
     fn has_full_choice(&self, host: &Host) -> bool {

@@ -54,15 +54,20 @@ impl Context<'_> {
             None => memory.faulty_paths = FaultyPaths::default(),
         }
         if let Some(began) = memory.follow_outage(&host, incident) {
-            state.returns.add(&host.cluster, name, began, timer.now);
+            state
+                .stored
+                .fleet
+                .outages
+                .add_return(name, began, timer.now);
         }
         let mut peers = self.census.peers(name, &host);
-        let returns = state.returns.of(&host.cluster);
-        peers.returned_at = returns.map(|(_, at)| *at);
-        peers.has_companion = memory.down_since.is_some_and(|began| {
-            self.census.has_companion(name, &host, began)
-                || returns.is_some_and(|(ended, _)| has_companion(ended, name, began))
-        });
+        let outages = &state.stored.fleet.outages;
+        peers.returned_at = outages.returned_at;
+        if let Some(began) = memory.down_since {
+            peers.has_companion = self.census.has_companion(name, began)
+                || has_companion(&outages.ended, name, began);
+            peers.is_widespread = outages.is_widespread(began);
+        }
         self.census.add_witnesses(&mut peers, &host, &memory.losses);
         let devices = facts.devices.get(name).cloned().unwrap_or_default();
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
@@ -82,7 +87,8 @@ impl Context<'_> {
         let survey_error = memory
             .survey
             .as_ref()
-            .and_then(|it| it.result.as_ref().err());
+            .and_then(|it| it.result.as_ref().err())
+            .map(ToString::to_string);
         let error = state.nova_error().map(str::to_owned);
         let level = devices
             .levels
@@ -90,6 +96,8 @@ impl Context<'_> {
             .find(|level| record.is_verified(level, &host));
         let power = level.and_then(|level| memory.power.get(level));
         let power = power.filter(|it| host.silent_since().is_some_and(|at| it.sent_at >= at));
+        let power = power.map(|reading| reading.result.clone());
+        memory.follow_power(&host, power.as_ref(), timer.now);
         let mark = record.valid_log_mark(&host, &devices);
         let crash = mark
             .zip(memory.bmc_log.as_ref())
@@ -103,14 +111,15 @@ impl Context<'_> {
             peers,
             nova: NovaView {
                 listing: state.services.listing,
-                error: error.or(survey_error.map(ToString::to_string)),
+                error: error.or(survey_error),
                 history: history.cloned(),
                 other_report: state.services.other_report(name),
                 resumed_at: state.services.resumed_at,
                 targets: state.services.targets.count(&host.hosting, service),
                 reserves: service.map_or(0, |it| reserves(it).len()),
             },
-            power: power.and_then(|reading| reading.result.clone().ok()),
+            power: power.and_then(Result::ok),
+            powered_at: memory.powered_at,
             crash,
             answered_at: memory.answered_at,
             impact,

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::case::{Case, EVIDENCE_AGE_MAX};
-use crate::{Cause, FenceImpact, Gate, GateReport, Mode, Opener, ProbeResult, Verdict, seconds};
+use crate::{
+    Cause, FenceImpact, Gate, GateReport, Mode, Opener, Power, ProbeResult, Verdict, seconds,
+};
 
 /// The function that evaluates a gate. It returns a description that includes the relevant numbers: `Ok` if the gate is
 /// open, `Err` if it is closed. It must test first for the causes that an approval cannot override.
@@ -262,6 +264,13 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
         {
             Ok(format!("{detail}; a migration to it was cut short"))
         }
+        _ if (recoverable == impact.stopped || targets + case.nova.reserves == 0)
+            && is_power_cycle_due(case, verdict, impact) =>
+        {
+            Ok(format!(
+                "{detail}; the host is powered on again for its guests"
+            ))
+        }
         0 if impact.without_rights > 0 => closed_with(Cause::MissingRights, detail),
         _ if targets + case.nova.reserves == 0 && recoverable > 0 => {
             closed_with(Cause::NoTarget, detail)
@@ -273,6 +282,27 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
         _ if verdict == Verdict::FailedStorage => weigh_storage_failure(case, impact, detail),
         _ => Ok(detail),
     }
+}
+
+/// Whether guests wait for a host that has had the time to come back by itself, and that its BMC can restart.
+fn is_power_cycle_due(case: &Case, verdict: Verdict, impact: FenceImpact) -> bool {
+    let Some(return_after) = case
+        .policy
+        .return_stranded_after
+        .filter(|_| impact.wanted > 0)
+    else {
+        return false;
+    };
+    let wait = match (verdict, case.power) {
+        (Verdict::FailedPoweredOff, _) => return_after,
+        (Verdict::FailedDead | Verdict::Hung, Some(Power::On)) if impact.never_stop == 0 => {
+            case.policy.domain_grace
+        }
+        _ => return false,
+    };
+    case.trouble_since()
+        .max(case.powered_at)
+        .is_some_and(|since| case.timer().held(since) >= wait)
 }
 
 /// Weighs the benefit of a fence after a storage failure against its cost: the fence also stops guests that may still

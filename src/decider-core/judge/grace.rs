@@ -9,11 +9,20 @@ use crate::{Grace, KDUMP_WAIT, Verdict, seconds};
 /// iSCSI clients can wait a minute or more between retries.
 const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
 
+/// How much the returns of other hosts add to the grace period of a host that is off. Fencing it stops no guest.
+const OFF_EXTENSION_MAX: Duration = seconds(90);
+
 /// The grace period of a failed host.
 pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
-    if verdict == Verdict::FailedPoweredOff || case.has_duplicates() {
+    let may_be_switched_on = case.peers.is_widespread && case.approver().is_none();
+    if verdict == Verdict::FailedPoweredOff && !may_be_switched_on || case.has_duplicates() {
         return Some(report(Duration::ZERO, Duration::ZERO, &[]));
     }
+    let found_off_at = case
+        .incident
+        .as_ref()
+        .and_then(|it| it.found_off_at)
+        .filter(|_| verdict == Verdict::FailedPoweredOff);
     let (mut starts, is_single) = match verdict {
         Verdict::FailedStorage => {
             let witnesses = &case.peers.witnesses;
@@ -25,6 +34,7 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
                 (case.unreachable_since().len() == 1).then_some("doubled for a single observer");
             (case.last_signs(), single)
         }
+        Verdict::FailedPoweredOff => (Vec::from_iter(found_off_at), None),
         Verdict::Hung => (Vec::new(), None),
         _ => return None,
     };
@@ -34,6 +44,7 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     if let Some(why) = shared_cause(case, verdict).filter(|_| case.approver().is_none()) {
         period = period.max(case.policy.domain_grace);
         notes = vec![format!("extended because {why}")];
+        starts.extend(case.powered_at);
         if let Some(at) = case
             .peers
             .returned_at
@@ -53,10 +64,14 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     // to the most recent event.
     let held = starts.into_iter().map(|start| case.timer().held(start));
     let held = held.min().unwrap_or_default();
-    if verdict == Verdict::FailedDead && case.proven_crash().is_some() {
+    if verdict == Verdict::FailedDead && case.proven_crash().is_some() && !may_be_switched_on {
         (period, notes) = (Duration::ZERO, Vec::new());
     }
     let mut remaining = period.saturating_sub(held);
+    if let Some(at) = found_off_at {
+        remaining =
+            remaining.min((period + OFF_EXTENSION_MAX).saturating_sub(case.timer().held(at)));
+    }
     if let Some((wait, note)) = kdump(case, verdict, held) {
         remaining = remaining.max(wait);
         period = period.max(held + wait);
@@ -70,6 +85,7 @@ fn shared_cause(case: &Case, verdict: Verdict) -> Option<String> {
     match &case.peers.worst_domain {
         Some((domain, count @ 2..)) => Some(format!("{count} hosts in {domain} have failed")),
         _ if case.peers.has_companion => Some("another host failed at the same time".to_owned()),
+        _ if case.peers.is_widespread => Some("most hosts were down at once".to_owned()),
         _ if verdict == Verdict::FailedDead && case.has_lost_an_observer() => {
             Some("an observer is silent too".to_owned())
         }
@@ -80,7 +96,7 @@ fn shared_cause(case: &Case, verdict: Verdict) -> Option<String> {
 /// Returns how much longer the fence may wait for kdump. `held` is how long the host has been down.
 fn kdump(case: &Case, verdict: Verdict, held: Duration) -> Option<(Duration, &'static str)> {
     match case.kdump {
-        _ if verdict == Verdict::FailedStorage => None,
+        _ if matches!(verdict, Verdict::FailedStorage | Verdict::FailedPoweredOff) => None,
         KdumpWait::Over => None,
         KdumpWait::Listening => {
             // The kdump listener starts after the host falls silent, and later still if it is busy.

@@ -10,7 +10,11 @@ use crate::{Incident, Ledger};
 pub(crate) fn clamp(incident: &mut Incident, now: UtcTime) {
     let clamp = |time: &mut UtcTime| *time = now.min(*time);
     let it = incident;
-    let mut optional = vec![&mut it.tried_return_at, &mut it.would_fence_at];
+    let mut optional = vec![
+        &mut it.tried_return_at,
+        &mut it.would_fence_at,
+        &mut it.found_off_at,
+    ];
     optional.extend([&mut it.returned_at, &mut it.fenced_at, &mut it.kdump_at]);
     for time in [&mut it.failed_at, &mut it.opened_at, &mut it.phase_since] {
         clamp(time);

@@ -36,6 +36,8 @@ pub(crate) struct HostMemory {
     pub(crate) booted_at: Option<UtcTime>,
     /// When a device, Ceph or an operator last confirmed to this leader that the host is fenced.
     pub(crate) confirmed_at: Option<UtcTime>,
+    /// When the host was last in the state that `releasing` wants.
+    pub(crate) restored_at: Option<UtcTime>,
     pub(crate) waits: Waits,
     /// The latest verdict and the time at which it was first reached.
     pub(crate) verdict: Option<(Verdict, UtcTime)>,
@@ -46,6 +48,10 @@ pub(crate) struct HostMemory {
     pub(crate) healthy_since: Option<UtcTime>,
     /// When a ping was last answered.
     pub(crate) answered_at: Option<UtcTime>,
+    /// Whether the silent host's BMC has reported off, or has not answered.
+    pub(crate) was_unpowered: bool,
+    /// When the host first showed power after that, in this outage or since its fence.
+    pub(crate) powered_at: Option<UtcTime>,
     pub(crate) duplicates: Sightings,
     pub(crate) losses: Losses,
     pub(crate) faulty_paths: FaultyPaths,
@@ -162,6 +168,17 @@ impl HostMemory {
                 }
             }
         }
+    }
+
+    /// When a level last accepted `on` in the current phase.
+    pub(crate) fn switched_on_at(&self) -> Option<UtcTime> {
+        let times = self.attempts.iter().filter_map(|attempt| match attempt {
+            (Action::PowerOn { .. }, Attempt::Ended(ended, _)) if ended.result.is_ok() => {
+                Some(ended.at)
+            }
+            _ => None,
+        });
+        times.max()
     }
 
     pub(crate) fn verdict(&self) -> Option<Verdict> {

@@ -1,11 +1,12 @@
 //! Finds hosts that failed at the same time, for example because a switch rebooted. This works without failure domain
-//! tags.
+//! tags, across clusters, and across a change of leader.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::data::timer::{Timer, between, seconds};
 use ha_model::UtcTime;
+
+use crate::Outages;
+use crate::data::timer::{Timer, between, seconds};
 
 /// Failures that start within this interval are assumed to have a common cause.
 const TOGETHER: Duration = seconds(15);
@@ -14,15 +15,8 @@ const TOGETHER: Duration = seconds(15);
 /// cluster would delay its failovers.
 const OUTAGE_MIN: Duration = seconds(10);
 
-/// Maximum number of ended outages kept per cluster, in case hosts keep failing and recovering.
-const RETURNS_MAX: usize = 1000;
-
-/// The start time and host of each outage, earliest first.
-type Outages = Vec<(UtcTime, String)>;
-
-/// The recently ended outages of each cluster, and the time at which the last of them ended.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Returns(BTreeMap<String, (Outages, UtcTime)>);
+/// Maximum number of ended outages that are stored.
+const ENDED_MAX: usize = 100;
 
 /// Whether another host's outage began at about the same time as `began`. `outages` must be sorted by start time.
 pub(crate) fn has_companion(
@@ -36,24 +30,40 @@ pub(crate) fn has_companion(
     close.any(|(_, other)| other.as_ref() != host)
 }
 
-impl Returns {
-    pub(crate) fn add(&mut self, cluster: &str, host: &str, began: UtcTime, now: UtcTime) {
+impl Outages {
+    pub(crate) fn add_return(&mut self, host: &str, began: UtcTime, now: UtcTime) {
         if between(began, now) >= OUTAGE_MIN {
-            let entry = self.0.entry(cluster.to_owned());
-            let (outages, latest) = entry.or_insert((Outages::default(), now));
-            let place = outages.partition_point(|(at, _)| *at <= began);
-            outages.insert(place, (began, host.to_owned()));
-            outages.drain(..outages.len().saturating_sub(RETURNS_MAX));
-            *latest = now;
+            let place = self.ended.partition_point(|(at, _)| *at <= began);
+            self.ended.insert(place, (began, host.to_owned()));
+            self.ended
+                .drain(..self.ended.len().saturating_sub(ENDED_MAX));
+            self.returned_at = Some(now);
         }
     }
 
-    /// Removes the clusters in which no host has recovered within `period`.
+    /// Forgets the ended outages once no host has returned for `period`.
     pub(crate) fn expire(&mut self, period: Duration, timer: Timer) {
-        self.0.retain(|_, (_, at)| timer.held(*at) < period);
+        if self
+            .returned_at
+            .take_if(|at| timer.held(*at) >= period)
+            .is_some()
+        {
+            self.ended.clear();
+        }
+        // The clock may have been set back.
+        self.widespread_at = self.widespread_at.min(Some(timer.now));
     }
 
-    pub(crate) fn of(&self, cluster: &str) -> Option<&(Outages, UtcTime)> {
-        self.0.get(cluster)
+    /// Records that most hosts are down now. The record changes only every few seconds, since each change is committed.
+    pub(crate) fn note_widespread(&mut self, timer: Timer) {
+        if timer.is_due(self.widespread_at, TOGETHER) {
+            self.widespread_at = Some(timer.now);
+        }
+    }
+
+    /// Whether a host that has been down since `began` was down together with most others.
+    pub(crate) fn is_widespread(&self, began: UtcTime) -> bool {
+        self.widespread_at
+            .is_some_and(|at| between(at, began) <= TOGETHER)
     }
 }

@@ -7,7 +7,6 @@ use ha_model::UtcTime;
 use super::duplicates::DuplicateSearch;
 use super::host_memory::HostMemory;
 use super::legacy;
-use super::outages::Returns;
 use super::requests::Requests;
 use super::services::Services;
 use crate::{Crash, Stored};
@@ -31,7 +30,7 @@ pub struct State {
     pub(crate) unfinished: Vec<String>,
     /// The index of the host batch that the last step assessed. Hosts are assessed in batches during a mass outage.
     pub(crate) rotation: usize,
-    pub(crate) returns: Returns,
+
     /// When crashed guests were last listed, and the result.
     pub(crate) crashes: Option<(UtcTime, Vec<Crash>)>,
     pub(crate) duplicates: DuplicateSearch,

@@ -212,6 +212,7 @@ fn powered_off_host() -> Case {
             ..NovaView::default()
         },
         power: Some(Power::Off),
+        powered_at: None,
         crash: None,
         answered_at: None,
         impact: Some(FenceImpact {

@@ -32,6 +32,8 @@ const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
 pub struct FenceImpact {
     pub instances: usize,
     pub recoverable: usize,
+    /// The number of instances that should run, whether or not they are recoverable.
+    pub wanted: usize,
     /// The number of running guests that have no disk on the lost storage but would be stopped by a fence.
     pub unaffected: usize,
     /// The number of `unaffected` guests marked `ha_never_stop`. A mark is ignored if it would delay the recovery of
@@ -252,13 +254,15 @@ impl<'a> HostInstances<'a> {
         // The recoverable instances that were running and may need the lost storage, with their projects.
         let mut rescued = BTreeMap::new();
         for server in self.residents() {
+            let entry = incident.and_then(|it| it.ledger.get(&server.id));
+            let is_owed = |it: &Entry| it.should_run() && !it.is_in_doubt(server);
+            let is_wanted = entry.map_or_else(|| self.is_in_use(server), is_owed);
+            impact.wanted += usize::from(is_wanted);
             match self.exclusion(server) {
                 None => {
                     impact.recoverable += 1;
                     impact.is_unchecked |= !self.is_checked(server);
-                    let entry = incident.and_then(|it| it.ledger.get(&server.id));
-                    let is_owed = |it: &Entry| it.should_run() && !it.is_in_doubt(server);
-                    if entry.map_or_else(|| self.is_in_use(server), is_owed) {
+                    if is_wanted {
                         rescued.insert(&server.id, &server.project);
                     } else {
                         impact.stopped += 1;

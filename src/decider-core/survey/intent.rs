@@ -3,7 +3,7 @@
 use ha_model::{UtcTime, is_same_host};
 
 use super::host_instances::HostInstances;
-use crate::{Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server, between};
+use crate::{CRASH_AGE_MAX, Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server, between};
 
 /// The states in which Nova expects no guest.
 const DORMANT_STATES: [&str; 4] = ["suspended", "shelved", "shelved_offloaded", "soft-delete"];
@@ -23,7 +23,10 @@ impl<'a> HostInstances<'a> {
             let is_relisted = record
                 .relisted_at
                 .is_some_and(|at| guest.since <= at && is_near(at));
-            guest.is_active() || is_near(failed_at) && !is_relisted
+            let awaits_restart = guest.has_crashed
+                && self.policy.crash_restarts_per_hour > 0
+                && between(guest.since, failed_at) < CRASH_AGE_MAX;
+            guest.is_active() || awaits_restart || is_near(failed_at) && !is_relisted
         };
         server.vm_state == "active"
             || self.own_guest(&server.id).is_some_and(is_victim)

@@ -75,6 +75,7 @@ impl Cloud {
             && is_reporting
             && service.disabled.is_none()
             && !service.is_forced_down
+            && !self.is_blocklisted(host)
     }
 
     /// Performs an action that was sent `age` seconds ago; None if it has to wait longer.
@@ -258,7 +259,10 @@ impl Cloud {
                     } else {
                         machine.slots
                     };
-                    let cpus = slots.min(1000).saturating_sub(machine.guests.len()) as u64;
+                    let cpus = slots
+                        .min(1000)
+                        .saturating_sub(machine.guests.len() + self.nova.moving_to(name))
+                        as u64;
                     (
                         name.clone(),
                         Resources {

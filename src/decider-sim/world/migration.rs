@@ -139,8 +139,10 @@ impl Nova {
         let has_target =
             machines[target].reaches_nova() && (!is_live || machines[target].incoming.contains(id));
         let instance = self.instances.get(id);
-        let is_failing =
-            is_broken || instance.is_none_or(|it| it.faults.has(InstanceFault::FailsEarly));
+        let has_died = is_live && has_source && !machines[source].may_run(id);
+        let is_failing = is_broken
+            || has_died
+            || instance.is_none_or(|it| it.faults.has(InstanceFault::FailsEarly));
         if has_source && has_target && !is_failing {
             transfer.connected_at = now;
             if now - transfer.began_at < COPY_TIME {

@@ -342,7 +342,7 @@ impl Nova {
         true
     }
 
-    fn moving_to(&self, host: &str) -> usize {
+    pub(super) fn moving_to(&self, host: &str) -> usize {
         let rows = self.migrations.iter().rev().take(RECENT_MIGRATIONS);
         rows.filter(|it| it.status == "pre-migrating" && it.destination.as_deref() == Some(host))
             .count()

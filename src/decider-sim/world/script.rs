@@ -205,6 +205,17 @@ impl World {
                     }
                 }
             }
+            // As the runbook demands, the entries stay while the host has an evacuated guest.
+            ["admin-unblocklists"] => {
+                let machine = &self.cloud.machines[host];
+                let is_at_home =
+                    |id: &String| nova.instances.get(id).is_none_or(|it| it.host() == host);
+                if machine.guests.keys().all(is_at_home) {
+                    self.cloud
+                        .blocklist
+                        .retain(|it| machine.ips().all(|own| own != *it));
+                }
+            }
             ["no-nova-service"] => drop(nova.services.remove(host)),
             ["admin-returns"] => {
                 if nova.force_down(host, false, now).is_ok() {
@@ -279,6 +290,7 @@ impl World {
                 if instance.server.task_state.is_some()
                     || !(source.may_run(id) && is_running(source) && is_running(&machines[host]))
                     || instance.host() == host
+                    || nova.services[host].disabled.is_some()
                 {
                     return;
                 }

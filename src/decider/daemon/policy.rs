@@ -2,8 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_config::DeciderSettings;
-use ha_config::{ClusterMode, DeciderMode, DrainMode};
+use ha_config::{ClusterMode, DeciderMode, DeciderSettings, DrainMode};
 use ha_decider_core::{Mode, Policy};
 
 pub(super) fn policy(settings: &DeciderSettings) -> Policy {
@@ -33,6 +32,7 @@ pub(super) fn policy(settings: &DeciderSettings) -> Policy {
         parallel_evacuations: settings.parallel_evacuations.into(),
         priority_wait: settings.priority_wait,
         auto_recover_after: settings.auto_recover_after,
+        return_fenced_after: settings.return_fenced_after,
         recovery_probation: settings.recovery_probation,
         crash_restarts_per_hour: settings.crash_restarts_per_hour.into(),
         drain_mode: match settings.drain_mode {

@@ -1,7 +1,6 @@
 //! Runs whole incidents, kills the decider at every step that writes to the journal, and checks how each incident ends.
 
 use ha_decider_core::Action;
-
 use ha_decider_sim::scenario::final_facts;
 use ha_decider_sim::world::trace::{Trace, starts_with_words};
 use ha_decider_sim::world::{CrashPoint, Seconds, World};
@@ -76,8 +75,13 @@ fn approved_failover_with_lost_reply_survives_decider_crashes() {
 
 #[test]
 fn failover_survives_decider_crashes_when_host_power_returns() {
-    let timeline = [(1, "n1 power-loss"), (14, "n1 power-on")];
+    let timeline = [(1, "n1 power-loss"), (90, "n1 power-on")];
     crash_everywhere_in(&["n1 guests-start-on-boot"], &timeline, &EVACUATED);
+}
+
+#[test]
+fn return_for_a_stranded_guest_survives_decider_crashes() {
+    crash_everywhere_in(&["vm2 vtpm"], &[(1, "n1 storage-cut for 80")], &IN_SERVICE);
 }
 
 #[test]

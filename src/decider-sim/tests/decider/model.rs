@@ -5,16 +5,15 @@
 //! placement of up to `Check::mishaps` faults. Between the faults, time and the cloud advance deterministically.
 
 use ha_decider_core::{Action, InstanceState, NeedCode, Phase};
-use stateright::{Checker, Model, Property};
-
 use ha_decider_sim::world::cloud::timed_out;
 use ha_decider_sim::world::faults::HostFault;
 use ha_decider_sim::world::invariants::Rule;
 use ha_decider_sim::world::machine::Run;
 use ha_decider_sim::world::trace::Trace;
 use ha_decider_sim::world::{Call, CrashPoint, Seconds, World, seconds};
+use stateright::{Checker, Model, Property};
 
-const CLOUD: [&str; 12] = [
+const CLOUD: [&str; 13] = [
     "c1,c2 controller",
     "n1,n2,n3 compute",
     "vm1 on n1",
@@ -27,6 +26,7 @@ const CLOUD: [&str; 12] = [
     "policy api_timeout 6s",
     "policy parallel_evacuations 1",
     "policy hung_after 20s",
+    "policy recovery_probation 4s",
 ];
 /// A run that has not ended by this time counts as stuck.
 const HORIZON: Seconds = 600;

@@ -1,7 +1,6 @@
 //! Runs short seeded simulations; `benches/decider.rs` runs long ones. `SEED=N` selects another seed.
 
 use ha_decider_core::step;
-
 use ha_decider_sim::fleet::{Mix, Site, Tally, simulate};
 use ha_decider_sim::world::World;
 use ha_decider_sim::world::trace::Trace;
@@ -22,6 +21,14 @@ fn every_failure_is_recovered_or_escalated_at_high_fault_rates() {
 fn clouds_that_depend_on_the_blocklist_are_recovered_or_escalated() {
     for site in Site::WITH_BLOCKLIST {
         assert!(run(site, Mix::HOSTILE, 0.4).fences_of_failed_hosts > 0);
+    }
+}
+
+#[test]
+fn guests_of_small_clouds_are_down_for_less_time_than_without_a_decider() {
+    for site in Site::SMALL {
+        let guests = run(site, Mix::HOSTILE, 0.5).guests;
+        assert!(guests.with_decider < guests.without_decider);
     }
 }
 

@@ -1,0 +1,294 @@
+//! Derives whether a fenced host should have power.
+//!
+//! | the host | is on if |
+//! |---|---|
+//! | boots by itself | nothing is a reason to keep it off |
+//! | was switched off by the decider | the same, and a guest needs it or `return_fenced_after` has passed |
+//! | was found off | the same, and a guest needs it and `return_stranded_after` has passed |
+//!
+//! The reasons are an open evacuation, a copy that could start, a replaced disk, a repeated failure, and an operator's
+//! word. `booting` watches the host from there.
+
+use std::time::Duration;
+
+use crate::fence::fencing;
+use crate::survey::host_instances::HostInstances;
+use crate::turn::Turn;
+use crate::{
+    Entry, Goal, Hold, Incident, Instance, InstanceState, Migration, Phase, Power, between, seconds,
+};
+
+/// How long a reserved host may take to make room before the failed host is powered on instead.
+const RESERVE_WAIT: Duration = seconds(75);
+
+impl Incident {
+    /// Whether the host is returning without a command, so that the decider may also end that return.
+    pub(crate) fn is_returning_by_itself(&self) -> bool {
+        self.phase == Phase::Recovering && self.tried_return_at == Some(self.phase_since)
+    }
+
+    /// Whether a guest that should run has not left the host.
+    pub(crate) fn has_waiting_guests(&self) -> bool {
+        self.ledger
+            .iter()
+            .any(|(id, it)| it.goal == Goal::Start && !self.has_moved(id))
+    }
+}
+
+impl Instance {
+    /// Whether no other host can take the instance for now, although its own could run it.
+    fn is_stranded(&self) -> bool {
+        match self.state {
+            InstanceState::Ineligible
+            | InstanceState::OptedOut
+            | InstanceState::NoCapacity
+            | InstanceState::Refused => true,
+            InstanceState::Failed => !self.will_be_retried(),
+            InstanceState::Planned => matches!(self.hold, Some(Hold::NoTarget | Hold::Repeated)),
+            _ => false,
+        }
+    }
+}
+
+/// Records when the host was found off.
+pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
+    match turn.case.power {
+        Some(Power::Off) if incident.phase != Phase::Recovering => {
+            incident.found_off_at.get_or_insert(turn.timer.now);
+        }
+        Some(Power::On) => incident.found_off_at = None,
+        _ if turn.case.host.is_alive() => incident.found_off_at = None,
+        _ => {}
+    }
+}
+
+/// Whether a fenced host shows that it is starting, or has started.
+pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
+    if !incident.is_storage_fenced() || turn.case.host.is_alive() {
+        return fencing::evidence_of_running(turn, incident).is_some();
+    }
+    // A blocklisted host may have been running all along, so instances that can leave do not wait for its boot.
+    let can_leave = |it: &Instance| it.is_held_by(None) || it.is_held_by(Some(Hold::Withheld));
+    turn.memory.powered_at.is_some()
+        && !incident.instances.is_empty()
+        && !incident.any_instance(can_leave)
+}
+
+/// Lets a fenced host that is starting recover, unless it must be off. Returns whether it does.
+pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    let host = &turn.case.host;
+    // A host that someone has returned to service has nothing to recover from.
+    let is_out_of_service =
+        incident.phase == Phase::Fenced || turn.service().is_some_and(|it| it.is_forced_down);
+    let is_safe = match turn.host_instances() {
+        Some(host_instances) => is_boot_safe(incident, host_instances),
+        None => {
+            turn.memory.confirmed_at.is_some()
+                && incident.departures.is_empty()
+                && !incident
+                    .any_instance(|it| it.requested_at.is_some() && it.server_error_at.is_none())
+        }
+    };
+    let is_wanted =
+        !has_failed_repeatedly(turn) || incident.has_waiting_guests() || host.is_in_maintenance();
+    let may_stay_on = incident.drill.is_none()
+        && is_out_of_service
+        && is_safe
+        && is_wanted
+        && !runs_old_boot(turn, incident)
+        && turn.case.misplaced == 0;
+    if may_stay_on {
+        (incident.fence, incident.is_switched_off) = (None, false);
+        // The host may be running on only some of its outlets.
+        incident
+            .levels_off
+            .retain(|it| turn.case.devices.external.contains(it));
+        begin_return(
+            turn,
+            incident,
+            "the host is starting, and nothing requires it to be off",
+        );
+    }
+    may_stay_on
+}
+
+/// Whether the host reports from the boot in which it was fenced, and so may still have its old guests.
+pub(crate) fn runs_old_boot(turn: &Turn<'_>, incident: &Incident) -> bool {
+    // A blocklisted host may have rebooted before its entries were restored.
+    let is_repaired = turn.case.host.is_healthy()
+        && incident
+            .blocklist
+            .as_ref()
+            .is_some_and(|it| turn.has_rebooted(it.boot_id.as_ref()));
+    turn.case.host.is_alive() && !turn.has_booted_since_fence(incident) && !is_repaired
+}
+
+/// Begins to power a fenced host on if it is wanted, and nothing requires it to be off.
+pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if !incident.is_evacuating() || !turn.may_act() || turn.case.host.excuse.is_some() {
+        return;
+    }
+    let is_scheduled = has_rested(turn, incident, turn.case.policy.auto_recover_after);
+    let demand = demand(turn, incident);
+    let Some(host_instances) = turn
+        .host_instances()
+        .filter(|_| is_scheduled || demand.is_some())
+    else {
+        return;
+    };
+    if starts_copies(incident, host_instances) {
+        turn.wait("the host stays off, since libvirt may start evacuated guests when it boots");
+    }
+    match demand {
+        _ if !is_boot_safe(incident, host_instances) => {}
+        Some(why) => {
+            incident.returns += 1;
+            begin_return(turn, incident, why);
+        }
+        None => turn.enter(incident, Phase::Recovering, "automatic recovery is due"),
+    }
+}
+
+fn begin_return(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
+    incident.tried_return_at = Some(turn.timer.now);
+    turn.enter(incident, Phase::Recovering, why);
+}
+
+fn has_rested(turn: &Turn<'_>, incident: &Incident, period: Option<Duration>) -> bool {
+    incident.phase == Phase::Evacuated
+        && period.is_some_and(|it| turn.timer.held(incident.phase_since) >= it)
+}
+
+/// Returns why a host that is off should be powered on now.
+fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
+    let (policy, fence) = (&turn.case.policy, incident.fence.as_ref()?);
+    // An operator who has confirmed the fence may be working on the machine.
+    if incident.is_confirmed_by_operator()
+        || incident.is_storage_fenced()
+            && (turn.case.power != Some(Power::Off) || turn.requests.has_effect(&incident.host))
+    {
+        return None;
+    }
+    // The wait counts from the fence, unless the host was found off after it, or a gate has delayed it.
+    let found_off_at = incident
+        .found_off_at
+        .filter(|at| *at > fence.at || between(*at, fence.at) > fencing::CONFIRM_TIMEOUT);
+    let off_for = turn.timer.held(found_off_at.unwrap_or(fence.at));
+    let is_available = policy
+        .return_stranded_after
+        .is_some_and(|wait| incident.is_switched_off || off_for >= wait)
+        && !is_still_placing(turn, incident);
+    let is_routine = incident.is_switched_off
+        && incident.returns == 0
+        && policy.auto_recover_after.is_none()
+        && !has_failed_repeatedly(turn);
+    if is_available && incident.waiting_instances().any(|(_, it)| it.is_stranded()) {
+        Some("the remaining instances can run nowhere else")
+    } else if is_available && incident.phase == Phase::Evacuated && is_room_needed(turn) {
+        Some("the guests of another host need room")
+    } else {
+        (is_routine && has_rested(turn, incident, policy.return_fenced_after))
+            .then_some("automatic recovery is due")
+    }
+}
+
+/// Whether a guest that should run may be about to leave.
+fn is_still_placing(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let has_reserve = turn.case.nova.reserves > 0 || !incident.reserves.is_empty();
+    let awaits_reserve = has_reserve && turn.timer.age(incident.changed_at()) < RESERVE_WAIT;
+    let is_outdated = incident.phase == Phase::Evacuating && turn.fresh_host_instances().is_none();
+    is_outdated
+        || incident.waiting_instances().any(|(_, it)| {
+            it.is_held_by(None) || it.will_be_retried() || awaits_reserve && it.lacks_room()
+        })
+}
+
+/// Whether another failed host of this cluster and cell has guests for which there is no room.
+fn is_room_needed(turn: &Turn<'_>) -> bool {
+    let own = &turn.case.host;
+    turn.other_incidents.values().any(|other| {
+        let host = turn.facts.hosts.get(&other.host);
+        let is_peer = host.is_some_and(|it| {
+            !it.is_healthy() && it.cluster == own.cluster && it.hosting.cell == own.hosting.cell
+        });
+        let has_no_target = other.phase == Phase::Failed
+            && turn.case.nova.targets == 0
+            && other.ledger.values().any(Entry::should_run);
+        is_peer
+            && turn.case.nova.reserves == 0
+            && (has_no_target || other.waiting_instances().any(|(_, it)| it.lacks_room()))
+    })
+}
+
+/// Whether the host was fenced twice within a day while it may have been running.
+fn has_failed_repeatedly(turn: &Turn<'_>) -> bool {
+    turn.case
+        .record
+        .fences
+        .iter()
+        .filter(|it| !it.was_off)
+        .count()
+        > 1
+}
+
+/// Whether the host can boot without an operator's judgement.
+fn is_boot_safe(incident: &Incident, host_instances: HostInstances<'_>) -> bool {
+    power_on_blocker(incident, host_instances).is_none()
+        && incident.is_queue_harmless()
+        && !starts_copies(incident, host_instances)
+        && !incident.any_instance(|it| it.state == InstanceState::Unanswered)
+}
+
+/// Whether libvirt may start a guest on boot that has been evacuated. A blocklist keeps the guests that it has released
+/// from writing.
+pub(crate) fn starts_copies(incident: &Incident, host_instances: HostInstances<'_>) -> bool {
+    host_instances.own_guests().any(|guest| {
+        let has_left = incident.has_moved(&guest.instance)
+            || incident.departures.contains_key(&guest.instance);
+        let is_blocked = incident
+            .blocklist
+            .as_ref()
+            .is_some_and(|it| it.covers(host_instances.server(&guest.instance), Some(guest)));
+        guest.starts_on_boot && has_left && !is_blocked
+    })
+}
+
+/// Returns the reason why the host must stay off, if any. When nova-compute starts, it destroys the local guests that
+/// it believes were evacuated.
+pub(crate) fn power_on_blocker(
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
+    let instances = || incident.instances.values();
+    let describe = |row: &Migration| format!("migration {} of {}", row.id, row.instance);
+    if let Some(row) = host_instances.open_evacuation() {
+        return Some(format!("{} is {}", describe(row), row.status));
+    }
+    if let Some(Instance { name, .. }) = instances().find(|one| one.is_in_flight()) {
+        return Some(format!("the evacuation of {name} is in progress"));
+    }
+    if let Some(Instance { name, .. }) = instances().find(|one| one.may_have_left_a_disk()) {
+        return Some(format!(
+            "{name} is not known to have kept its disks, and the host would delete the originals; see --accept-disks"
+        ));
+    }
+    if let Some(requests) = incident.queued_requests() {
+        return Some(requests);
+    }
+    let floor = incident.migration_floor.unwrap_or(0);
+    let may_have_copy = |row: &&Migration| {
+        let id = &row.instance;
+        match incident.instances.get(id) {
+            _ if row.status != "failed" || row.id < host_instances.last_evacuation_of(id) => false,
+            Some(one) if one.state == InstanceState::Failed => {
+                !host_instances.has_no_copy(id, one.since)
+            }
+            Some(one) if one.state == InstanceState::Deleted => false,
+            // An evacuation is given up only without a copy. Nova may record its retry in an earlier migration.
+            Some(one) if row.id <= one.given_up => false,
+            _ => row.id > floor,
+        }
+    };
+    let row = host_instances.evacuations().find(may_have_copy)?;
+    Some(format!("{} failed, and a copy may run", describe(row)))
+}
