@@ -6,7 +6,7 @@
 //!
 //! A second that has an [`Excuse`] counts for neither rule, and starts the ten minutes again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::Action;
 
@@ -22,6 +22,8 @@ use crate::world::{Seconds, World};
 
 const EXTRA_MAX: Seconds = 120;
 const WAIT_MAX: Seconds = 600;
+/// A guest that dies within this time has not recovered from its crash.
+const RUNNING_MIN: Seconds = 30;
 
 pub(super) struct Downtime {
     /// The same cloud and timeline without a decider.
@@ -39,6 +41,11 @@ struct Account {
     without_decider: Seconds,
     /// The part of the difference between the two that has an excuse.
     extra_excused: Seconds,
+    /// When the guest last died by a fault of its own, or was still down from that.
+    died_at: Option<Seconds>,
+    has_failed_to_launch: bool,
+    /// The hosts on which it has been down.
+    homes: BTreeSet<String>,
     /// The boot time that a power-off of its running host allows.
     boot: Seconds,
     /// For how long there has been a safe way to run it.
@@ -59,7 +66,7 @@ impl Downtime {
     pub(super) fn new(world: &World) -> Self {
         Downtime {
             baseline: world.without_decider(),
-            history: History::default(),
+            history: History::new(world),
             guests: BTreeMap::new(),
             facts_read: 0,
         }
@@ -97,7 +104,21 @@ impl Downtime {
                 (account.waited, account.waited_unexcused, account.cause) = (0, 0, None);
                 continue;
             }
-            let excuse = self.history.excuse(world, instance);
+            let has_died = world.cloud.machines[instance.host()]
+                .crashed
+                .contains_key(id)
+                || account
+                    .died_at
+                    .is_some_and(|at| world.now() - at <= RUNNING_MIN);
+            account.died_at = has_died.then_some(world.now());
+            if !account.homes.contains(instance.host()) {
+                account.homes.insert(instance.host().to_owned());
+            }
+            let excuse = self
+                .history
+                .excuse(world, instance, &account.homes)
+                .or(has_died.then_some(Excuse::SecondFailure));
+            account.has_failed_to_launch |= instance.faults.has(InstanceFault::LaunchFails);
             account.with_decider += 1;
             account.wait(
                 truth::has_safe_way(&world.cloud, instance),
@@ -105,11 +126,17 @@ impl Downtime {
                 world.now(),
             );
             if !is_twin_down {
+                let doubt = self
+                    .history
+                    .doubtful_destination(world, id)
+                    .map(|_| Excuse::SecondWriter);
                 let has_moved = twin.is_some_and(|it| it.host() != instance.host());
                 let has_failed_again = has_moved && self.history.was_troubled(instance.host())
-                    || instance.faults.has(InstanceFault::LaunchFails);
+                    || account.has_failed_to_launch;
                 account.fall_behind(
-                    excuse.or(has_failed_again.then_some(Excuse::SecondFailure)),
+                    excuse
+                        .or(doubt)
+                        .or(has_failed_again.then_some(Excuse::SecondFailure)),
                     world.now(),
                 );
             }
@@ -130,6 +157,14 @@ impl Downtime {
 
     /// Records that a person has acted on a host.
     pub(super) fn note_person(&mut self, world: &World, host: &str) {
+        if world
+            .timeline
+            .values()
+            .flatten()
+            .any(|line| *line == format!("{host} power-loss"))
+        {
+            self.history.taken_over.insert(host.to_owned());
+        }
         for (id, account) in &mut self.guests {
             if world
                 .cloud

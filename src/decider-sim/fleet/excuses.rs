@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_decider_core::{InstanceState, Queued};
 
 use super::truth;
-use crate::world::faults::{CloudFault, HostFault, InstanceFault};
+use crate::world::faults::{CloudFault, HostFault};
 use crate::world::machine::{Machine, Run};
 use crate::world::nova::Instance;
 use crate::world::{Seconds, World, seconds, utc};
@@ -17,10 +17,12 @@ const DAY: Seconds = 86_400;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Excuse {
-    /// An operator has put the host into maintenance, or abandoned its incident.
+    /// An operator has put the host into maintenance, has switched it off, or has abandoned its incident.
     Operator,
     /// A start could give a disk two writers.
     SecondWriter,
+    /// The host runs on under its blocklist, which only a reboot may end, and no device can reboot it.
+    Blocklisted,
     /// The evidence would be the same if the host or some of its guests were working.
     MayBeHealthy,
     /// Too many hosts have failed, or this host or guest has failed too often.
@@ -38,6 +40,7 @@ impl Excuse {
         match self {
             Excuse::Operator => "an operator has taken the host over",
             Excuse::SecondWriter => "a start could add a second writer",
+            Excuse::Blocklisted => "the blocklisted host cannot be rebooted",
             Excuse::MayBeHealthy => "the host may be healthy",
             Excuse::Limit => "a limit on failures is reached",
             Excuse::ControlPlane => "the control plane is down",
@@ -55,11 +58,69 @@ pub(super) struct History {
     /// The hosts that an operator has taken over.
     pub taken_over: BTreeSet<String>,
 
+    /// The index of the episode's first migration.
+    first_migration: usize,
     clock_offset: Seconds,
-    is_decider_down: bool,
+    /// When a decider may act again: after its startup period, and once no earlier leader can.
+    decider_ready_at: Seconds,
 }
 
 impl History {
+    pub(super) fn new(world: &World) -> Self {
+        History {
+            first_migration: world.cloud.nova.migrations.len(),
+            clock_offset: world.cloud.collector.clock_offset,
+            ..History::default()
+        }
+    }
+
+    /// Returns a host to which a migration of the instance has not succeeded, and that is neither fenced nor reporting.
+    pub(super) fn doubtful_destination<'a>(
+        &self,
+        world: &'a World,
+        id: &str,
+    ) -> Option<&'a String> {
+        let rows = world.cloud.nova.migrations[self.first_migration..]
+            .iter()
+            .rev()
+            .filter(|row| row.instance == id);
+        let unsuccessful = rows.take_while(|row| !row.has_succeeded());
+        let mut destinations =
+            unsuccessful.filter_map(|row| Some((row, row.destination.as_ref()?)));
+        let doubtful = destinations.find(|(row, host)| {
+            let machine = &world.cloud.machines[*host];
+            let incident = world
+                .database
+                .stored
+                .incidents
+                .get(*host)
+                .filter(|it| it.fence.is_some());
+            let is_fenced = incident.is_some_and(|it| !(it.is_storage_fenced() && row.is_open()));
+            !is_fenced
+                && (!machine.sends_readings()
+                    || machine.faults.has(HostFault::LibvirtHung)
+                    || row.is_open() && !(machine.is_working() && machine.reaches_nova()))
+        });
+        doubtful.map(|(_, host)| host)
+    }
+
+    /// Whether the host is not known to be off, and another has just returned from an outage.
+    fn may_return_too(&self, world: &World, host: &str) -> bool {
+        let has_returned =
+            |(other, at): (&String, &Seconds)| other != host && world.now() - at == 1;
+        !is_seen_off(&world.cloud.machines[host]) && self.troubled_at.iter().any(has_returned)
+    }
+
+    /// Whether a host cannot or may not be powered off.
+    fn is_untouchable(&self, world: &World, host: &str) -> bool {
+        let machine = &world.cloud.machines[host];
+        machine.is_working()
+            || !truth::has_power_control(machine)
+            || self.taken_over.contains(host)
+            || may_be_healthy(world, host)
+            || self.is_over_a_limit(world, host)
+    }
+
     pub(super) fn observe(&mut self, world: &World) {
         let cloud = &world.cloud;
         for (host, machine) in cloud.machines.iter().filter(|(_, it)| it.is_compute) {
@@ -79,7 +140,10 @@ impl History {
             .is_some_and(|it| world.daemons[it].is_working(cloud));
         let offset = cloud.collector.clock_offset;
         let has_jumped = std::mem::replace(&mut self.clock_offset, offset) != offset;
-        self.is_decider_down = !has_leader || has_jumped || cloud.faults.has_any(&outages);
+        if !has_leader || has_jumped || cloud.faults.has_any(&outages) {
+            self.decider_ready_at = cloud.now + seconds(world.policy.startup);
+        }
+        self.decider_ready_at = self.decider_ready_at.max(world.database.settled_at);
     }
 
     pub(super) fn was_troubled(&self, host: &str) -> bool {
@@ -87,7 +151,12 @@ impl History {
     }
 
     /// Returns what excuses that the guest is down in this second.
-    pub(super) fn excuse(&self, world: &World, instance: &Instance) -> Option<Excuse> {
+    pub(super) fn excuse(
+        &self,
+        world: &World,
+        instance: &Instance,
+        homes: &BTreeSet<String>,
+    ) -> Option<Excuse> {
         let (cloud, host) = (&world.cloud, instance.host());
         let machine = &cloud.machines[host];
         let is_unfenced = !machine.is_working()
@@ -100,27 +169,31 @@ impl History {
         let is_not_ready = !machine.sends_readings()
             || !machine.reaches_nova()
             || machine.faults.has(HostFault::LibvirtHung)
-            || machine.storage_probes.loses_pings()
-            || truth::lacks_storage(cloud, machine) && !instance.is_on_ceph();
-        if self.taken_over.contains(host) {
+            || machine.storage_probes.loses_pings();
+        let is_left_without_storage =
+            truth::lacks_storage(cloud, machine) && !instance.is_on_ceph();
+        if !self.taken_over.is_disjoint(homes) {
             Some(Excuse::Operator)
-        } else if self.is_decider_down || !truth::has_api(cloud, instance) {
+        } else if cloud.now < self.decider_ready_at || !truth::has_api(cloud, instance) {
             Some(Excuse::ControlPlane)
-        } else if risks_second_writer(world, instance) {
+        } else if risks_second_writer(world, instance)
+            || self
+                .doubtful_destination(world, &instance.server.id)
+                .is_some_and(|it| self.is_untouchable(world, it))
+        {
             Some(Excuse::SecondWriter)
-        } else if is_unfenced && may_be_healthy(world, host) {
+        } else if is_stuck_in_blocklist(world, instance) {
+            Some(Excuse::Blocklisted)
+        } else if is_unfenced && (may_be_healthy(world, host) || self.may_return_too(world, host)) {
             Some(Excuse::MayBeHealthy)
         } else if is_unfenced && self.is_over_a_limit(world, host) {
             Some(Excuse::Limit)
         } else if machine.runs_daemons()
             && truth::has_disks(cloud, machine, instance)
             && is_not_ready
+            || is_left_without_storage
         {
             Some(Excuse::HostNotReady)
-        } else if instance.faults.has(InstanceFault::LaunchFails)
-            || machine.crashed.contains_key(&instance.server.id)
-        {
-            Some(Excuse::SecondFailure)
         } else {
             None
         }
@@ -191,15 +264,27 @@ fn may_be_healthy(world: &World, host: &str) -> bool {
             .filter(|(name, _)| *name != host)
             .map(|(_, it)| it)
     };
-    let has_witness =
-        others().any(|it| it.is_compute && it.reaches_nova() && !truth::lacks_storage(cloud, it));
+
     if machine.is_connected() {
+        let is_witness = |name: &String| {
+            cloud.is_in_service(name) && !cloud.machines[name].faults.has(HostFault::Maintenance)
+        };
+        let has_witness = cloud
+            .nova
+            .services
+            .keys()
+            .filter(|it| is_witness(it))
+            .count()
+            >= (cloud.nova.services.len() - 1).min(2);
         let has_working_guest = cloud
             .nova
             .instances
             .values()
             .any(|it| it.host() == host && truth::works(cloud, it));
-        return has_working_guest || !has_witness || machine.devices.levels.is_empty();
+        return has_working_guest
+            || holds_a_quorum(world, host)
+            || !has_witness
+            || machine.devices.levels.is_empty();
     }
     let is_observed = others()
         .filter(|it| it.is_observer)
@@ -207,11 +292,30 @@ fn may_be_healthy(world: &World, host: &str) -> bool {
     machine
         .faults
         .has_any(&[HostFault::Hung, HostFault::AgentStopped])
-        || !(is_seen_off(machine) || is_observed && has_witness)
+        || !(is_seen_off(machine)
+            || is_observed && others().any(|it| it.is_compute && it.reaches_nova()))
 }
 
 fn is_seen_off(machine: &Machine) -> bool {
     machine.run == Run::Off
         && !machine.devices.levels.is_empty()
         && machine.power_at("bmc").is_some()
+}
+
+fn is_stuck_in_blocklist(world: &World, instance: &Instance) -> bool {
+    let (cloud, host) = (&world.cloud, instance.host());
+    let machine = &cloud.machines[host];
+    cloud.is_blocklisted(host)
+        && machine.may_run(&instance.server.id)
+        && (!truth::has_power_control(machine) || holds_a_quorum(world, host))
+        && !truth::can_run_elsewhere(cloud, instance)
+}
+
+/// Whether the host has a storage or control role, and another host with one is down.
+fn holds_a_quorum(world: &World, host: &str) -> bool {
+    let machines = &world.cloud.machines;
+    !machines[host].roles.is_empty()
+        && machines.iter().any(|(name, it)| {
+            name != host && !it.roles.is_empty() && !(it.is_working() && it.is_connected())
+        })
 }

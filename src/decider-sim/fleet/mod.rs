@@ -111,11 +111,19 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
 }
 
 /// Builds a cloud without failure domains. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
-/// Every fourth probes two storage paths. The BMCs have each restore policy in turn. Some instances are stopped,
+/// Every fourth, and all of a small cloud, probe two storage paths.
+/// The BMCs have each restore policy in turn. Some instances are stopped,
 /// suspended or in error, and some have a volume, a vTPM or a server group.
 fn new_cloud(site: Site, hosts: &[String]) -> World {
     let mut lines = vec!["c1,c2 controller".to_owned(), "c1,c2 decider".to_owned()];
-    lines.extend(["policy drain_mode auto", "policy crash_restarts_per_hour 2"].map(str::to_owned));
+    lines.extend(
+        [
+            "policy drain_mode auto",
+            "policy crash_restarts_per_hour 2",
+            "policy return_fenced_after 600s",
+        ]
+        .map(str::to_owned),
+    );
     for (index, host) in hosts.iter().enumerate() {
         lines.push(format!("{host} compute"));
         lines.extend(site.words.iter().map(|words| format!("{host} {words}")));
@@ -125,7 +133,7 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
             ["a", "b"]
                 .map(|portal| format!("{host} probes iscsi://{portal}:3260"))
                 .into_iter()
-                .filter(|_| index % 4 == 1),
+                .filter(|_| index % 4 == 1 || hosts.len() < mix::RACK),
         );
         lines.push(format!("vm-{host}-a,vm-{host}-b on {host}"));
         lines.extend((index % 5 == 0).then(|| format!("vm-{host}-b disks local:sda")));

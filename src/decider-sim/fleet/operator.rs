@@ -131,6 +131,7 @@ impl Operator {
                 // The incident was abandoned.
                 None if machine.is_compute && !world.cloud.is_in_service(host) => {
                     lines.push(format!("{host} nova-compute-restarts"));
+                    lines.push(format!("{host} admin-unblocklists"));
                     lines.push(format!("{host} admin-returns"));
                 }
                 _ => {}

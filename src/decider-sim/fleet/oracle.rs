@@ -45,10 +45,19 @@ impl Oracle {
 
     fn observe_crashes(&mut self, world: &World) {
         let cloud = &world.cloud;
-        let outages = [CloudFault::CollectorDown, CloudFault::DatabaseDown];
+        let outages = [
+            CloudFault::CollectorDown,
+            CloudFault::DatabaseDown,
+            CloudFault::CommitsFail,
+        ];
         let can_work = !cloud.faults.has_any(&outages) && world.leader().is_some();
+        let can_see = |host: &String| {
+            can_work
+                && !cloud.machines[host].faults.has(HostFault::LosesEvents)
+                && cloud.machines[host].sends_readings()
+        };
         self.crashes.retain(|id, (host, seconds)| {
-            *seconds += u32::from(can_work);
+            *seconds += u32::from(can_see(host));
             let has_moved = cloud
                 .nova
                 .instances
@@ -59,7 +68,11 @@ impl Oracle {
             }
             cloud.machines[host].crashed.contains_key(id)
         });
-        for (host, machine) in cloud.machines.iter().filter(|_| !can_work) {
+        for (host, machine) in cloud
+            .machines
+            .iter()
+            .filter(|(host, it)| !it.crashed.is_empty() && !can_see(host))
+        {
             for (id, _) in machine
                 .crashed
                 .iter()
@@ -133,6 +146,15 @@ impl Oracle {
             self.taken_over.contains(host)
                 || !trace.times(&format!("{host} closed abandoned")).is_empty()
         };
-        is_called || trace.log.iter().any(is_given_up) || homes().any(is_taken_over)
+        // This verdict opens no incident, and has an alert of its own.
+        let host = world.cloud.nova.instances[id].host();
+        let lacks_storage = world.cloud.machines[host].faults.has(HostFault::StorageCut)
+            && !trace
+                .times(&format!("{host} verdict shared_storage_outage"))
+                .is_empty();
+        is_called
+            || lacks_storage
+            || trace.log.iter().any(is_given_up)
+            || homes().any(is_taken_over)
     }
 }

@@ -67,7 +67,12 @@ fn can_run_at_home(cloud: &Cloud, instance: &Instance) -> bool {
         || cloud.is_blocklisted(instance.host())
             && machine.guests.keys().any(|id| machine.may_run(id));
     let is_booting = matches!(machine.run, Run::Booting { .. });
+    let is_stuck_in_boot = machine
+        .faults
+        .has_any(&[HostFault::Frozen, HostFault::Hung])
+        && (machine.is_nova_compute_starting || !matches!(machine.run, Run::Up { .. }));
     !machine.faults.has_any(&defects)
+        && !is_stuck_in_boot
         && has_disks(cloud, machine, instance)
         && (!needs_boot || is_booting || has_bmc)
 }
