@@ -83,6 +83,7 @@ class Plays(unittest.TestCase):
         self.assertIn("@192.0.2.1:3306/", written["database"]["connection"])
         self.assertEqual(written["database"]["sparse_history"], "true")
         self.assertEqual(written["decider"]["crash_restarts_per_hour"], "3")
+        self.assertEqual(written["decider"]["return_fenced_after"], "600")
         self.assertEqual(written["compute"]["host_tags"], "rack:r1, control:false, storage:true")
         self.assertEqual(written["compute"]["container_mounts"], "/var/lib/nova-nfs:/var/lib/nova")
         self.assertEqual((self.directory / "proxy").read_text(), "192.0.2.250:3306")
