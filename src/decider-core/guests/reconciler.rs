@@ -307,7 +307,10 @@ fn start(
     } else {
         verb
     };
-    if turn.ensure(action, retry, &format!("{verb} {}", server.label())) {
+    // The agent may not have reported yet that an earlier start has worked.
+    let is_early =
+        matches!(action, Action::Reboot { .. }) && !timer.is_due(entry.started_at, retry);
+    if !is_early && turn.ensure(action, retry, &format!("{verb} {}", server.label())) {
         (entry.started_at, entry.is_approved) = (Some(timer.now), false);
         if is_restart {
             turn.case
