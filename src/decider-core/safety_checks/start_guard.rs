@@ -224,3 +224,33 @@ fn an_instance_of_a_running_host_is_moved_only_without_a_copy_or_unfinished_work
         ],
     );
 }
+
+#[test]
+fn an_old_list_of_the_target_counts_if_it_clearly_follows_the_migration() {
+    fn end(it: &mut Situation, seconds_ago: f64) {
+        it.migrations[0].updated_at = Some(NOW.before(seconds_ago));
+    }
+    fn fail(it: &mut Situation) {
+        it.server().vm_state = "error".to_owned();
+    }
+    let base: Change = |it| {
+        it.migrates("live-migration", "error", "n2");
+        it.polled_at.insert("n2".to_owned(), NOW.before(500.0));
+        end(it, 600.0);
+    };
+    assert_starts(
+        (base, Allowed),
+        &[
+            ("within the skew", |it| end(it, 510.0), Refused),
+            ("left in error", fail, Refused),
+            (
+                "left in error days ago",
+                |it| {
+                    fail(it);
+                    end(it, 200_000.0);
+                },
+                Allowed,
+            ),
+        ],
+    );
+}

@@ -12,6 +12,8 @@ use crate::{FencedBy, Guest, Migration, Server, between, seconds};
 
 /// How far Nova's clock may be behind the database's.
 const CLOCK_SKEW_MAX: Duration = seconds(30);
+/// The same margin for a migration that has left its instance in error, which is the likely cause of a copy.
+const SUSPECT_FOR: Duration = seconds(24 * 3600);
 
 impl Fences<'_> {
     /// Whether a fence has terminated the guest since its host last reported it.
@@ -68,18 +70,27 @@ impl<'a> HostInstances<'a> {
         let Some(host) = &row.destination else {
             return true;
         };
-        // A migration that has left its instance in error is the likely cause of a copy, so Nova's clock is not trusted.
+
         let is_suspect = self
             .server(&row.instance)
             .is_some_and(|it| it.vm_state == "error")
             && self.last_migration_of(&row.instance) == Some(row);
+        let margin = if is_suspect {
+            SUSPECT_FOR
+        } else {
+            CLOCK_SKEW_MAX
+        };
         self.polled_at.get(host).is_some_and(|at| *at > ended_by)
-            || !is_suspect && self.has_listed_since_its_end(row)
+            || self.has_listed_after(row, margin)
             || self.is_fenced_off(host)
             || row.has_failed() && self.is_blocklisted_for(host, &row.instance)
     }
 
     pub(super) fn has_listed_since_its_end(self, row: &Migration) -> bool {
+        self.has_listed_after(row, CLOCK_SKEW_MAX)
+    }
+
+    fn has_listed_after(self, row: &Migration, margin: Duration) -> bool {
         let listed_at = row
             .destination
             .as_ref()
@@ -88,7 +99,7 @@ impl<'a> HostInstances<'a> {
             && row
                 .updated_at
                 .zip(listed_at)
-                .is_some_and(|(ended_at, at)| between(ended_at, *at) > CLOCK_SKEW_MAX)
+                .is_some_and(|(ended_at, at)| between(ended_at, *at) > margin)
     }
 
     pub(crate) fn is_fenced_off(self, nova_host: &str) -> bool {
