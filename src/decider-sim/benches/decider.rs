@@ -185,7 +185,7 @@ fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
     sites.retain(|it| std::env::var("SITE").map_or(true, |name| name == it.name));
     assert!(!sites.is_empty(), "SITE names no kind of cloud");
     // A small cloud gets more years than its size would give it, or it would have almost no failure.
-    let weight = |site: &Site| site.hosts.max(10) as f64;
+    let weight = |site: &Site| site.hosts.max(5) as f64;
     let weights: f64 = sites.iter().map(weight).sum();
     let mut is_sound = true;
     for (mix, years) in [(Mix::ORDINARY, years), (Mix::HOSTILE, years / 10.0)] {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_decider_core::{InstanceState, Queued};
 
 use super::truth;
+use crate::world::collector::REBOOT_EXCUSE;
 use crate::world::faults::{CloudFault, HostFault};
 use crate::world::machine::{Machine, Run};
 use crate::world::nova::Instance;
@@ -289,9 +290,13 @@ fn may_be_healthy(world: &World, host: &str) -> bool {
     let is_observed = others()
         .filter(|it| it.is_observer)
         .all(|it| it.is_working() && it.is_connected());
-    machine
-        .faults
-        .has_any(&[HostFault::Hung, HostFault::AgentStopped])
+    let has_announced = machine
+        .announced
+        .is_some_and(|(_, at)| cloud.now - at <= REBOOT_EXCUSE);
+    has_announced
+        || machine
+            .faults
+            .has_any(&[HostFault::Hung, HostFault::AgentStopped])
         || !(is_seen_off(machine)
             || is_observed && others().any(|it| it.is_compute && it.reaches_nova()))
 }

@@ -20,7 +20,7 @@ const DETECTION: Seconds = 3;
 const POLL_INTERVAL: Seconds = 30;
 /// How long a guest's state stays valid.
 const GUEST_VALIDITY: Seconds = 3 * POLL_INTERVAL;
-const REBOOT_EXCUSE: Seconds = 15 * 60;
+pub(crate) const REBOOT_EXCUSE: Seconds = 15 * 60;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Collector {

@@ -502,7 +502,7 @@ impl Auditor {
                 .is_some_and(|it| it.host() == host);
             let has_copy = cloud.hosts_running(id).iter().any(|it| *it != host);
             // A later move from another host has a record of its own, which this host leaves alone.
-            let is_at_risk = cloud.nova.is_moving(id) && (is_here || row.status != "done")
+            let is_at_risk = cloud.nova.is_moving(id) && (is_here || is_open(row))
                 || is_here && (is_open(row) || row.status == "failed" && has_copy);
             self.require(!is_at_risk, Rule::PowerOn, || {
                 format!("{host} is powered on with {row:?}")

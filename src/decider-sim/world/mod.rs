@@ -5,7 +5,7 @@
 
 mod ceph;
 pub mod cloud;
-mod collector;
+pub(crate) mod collector;
 mod daemon;
 mod event_log;
 pub mod faults;
