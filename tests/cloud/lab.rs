@@ -266,8 +266,14 @@ impl Lab {
     /// Returns the incident.
     #[track_caller]
     pub(crate) fn wait_for_state(&self, state: &str) -> Json {
+        self.wait_for_incident(1, state)
+    }
+
+    /// Like [`Lab::wait_for_state`], for any incident.
+    #[track_caller]
+    pub(crate) fn wait_for_incident(&self, id: u64, state: &str) -> Json {
         wait_for(state, || {
-            let incident = self.query("incidents 1")["incident"].take();
+            let incident = self.query(&format!("incidents {id}"))["incident"].take();
             let matches = incident["state"] == state
                 || items(&incident["needs"]).any(|it| it["code"] == state);
             matches

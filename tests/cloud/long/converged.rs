@@ -16,7 +16,7 @@ fn wait_for_output(lab: &Lab, machine: &str, command: &[&str], texts: &[&str]) {
 }
 
 #[track_caller]
-fn wait_for_row(lab: &Lab, node: &str, query: &str, texts: &[&str]) {
+pub(super) fn wait_for_row(lab: &Lab, node: &str, query: &str, texts: &[&str]) {
     wait_for_output(lab, node, &["mariadb", "ceilometer", "-Ne", query], texts);
 }
 

@@ -1,6 +1,6 @@
 //! Tests that the Ceph fence holds when a host that was not dead returns, while its BMC stays dead.
 
-use crate::lab::{Lab, wait_for};
+use crate::lab::Lab;
 
 /// Tries to write to Ceph from the node, with Nova's key. Returns the error if Ceph refuses.
 fn try_write(lab: &Lab, node: &str) -> Result<(), String> {
@@ -33,12 +33,8 @@ fn host_returns_after(fault: &str) {
 
     lab.run(&["fault", "power-loss", "node-1"]);
     lab.run(&["power-on", "node-1"]);
-    wait_for("libvirt on node-1", || {
-        let output = lab.attempt(&["on", "node-1", "virsh", "list"]);
-        let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        output.status.success().then_some(()).ok_or(error)
-    });
-    assert_blocklisted(&lab, "node-1");
+    lab.wait_for_state("recovered");
+    try_write(&lab, "node-1").unwrap();
     lab.verify(&["web"]);
 }
 

@@ -12,6 +12,7 @@ mod guests;
 mod kolla;
 mod operations;
 mod outlets;
+mod power;
 mod queued;
 mod rights;
 mod runbooks;
