@@ -256,6 +256,9 @@ pub struct Incident {
     /// Whether the decider has switched the host off while it may have had power.
     #[serde(default)]
     pub is_switched_off: bool,
+    /// Whether the latest survey showed that the host could boot safely. It may boot while Nova does not answer.
+    #[serde(default)]
+    pub is_boot_safe: bool,
     /// When the host was found off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub found_off_at: Option<UtcTime>,

@@ -157,7 +157,10 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         let (action, what) = (forcing(service, true), "forcing the Nova service down");
         incident.has_forced_down |= turn.change(incident, action, what);
     }
-    if turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT && turn.may_act() {
+    if turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT
+        && turn.services.attempt.is_some()
+        && turn.may_act()
+    {
         let message = match turn.service() {
             Some(_) => "the Nova service cannot be forced down; check Nova and the decider's role",
             None => "Nova lists no service for this host; check Nova and the host's name",

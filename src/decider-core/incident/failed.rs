@@ -75,6 +75,7 @@ impl Turn<'_> {
         (incident.approval, incident.fenced_at) = (None, None);
         (incident.kdump_at, incident.migration_floor) = (None, None);
         (incident.tried_return_at, incident.returns) = (None, 0);
+        incident.is_boot_safe = false;
         self.memory.survey = None;
         self.case.impact = None;
         self.enter(incident, Phase::Failed, why);

@@ -100,6 +100,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             break;
         }
     }
+    if incident.phase == Phase::Fencing || incident.fence.is_some() {
+        power::assess_boot(turn, incident);
+    }
     reserves::advance(turn, incident);
     queued::advance(turn, incident);
     use Phase::{Degraded, Drained, Evacuated, Failed};

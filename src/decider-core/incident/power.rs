@@ -50,8 +50,19 @@ impl Instance {
     }
 }
 
+/// Updates [`Incident::is_boot_safe`], if Nova has answered.
+pub(crate) fn assess_boot(turn: &Turn<'_>, incident: &mut Incident) {
+    if let Some(host_instances) = turn.host_instances() {
+        incident.is_boot_safe = is_boot_safe(incident, host_instances);
+    }
+}
+
 /// Records when the host was found off.
-pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
+pub(crate) fn track(turn: &mut Turn<'_>, incident: &mut Incident) {
+    // A new leader has not seen the BMC fail, but that is why the host was blocklisted.
+    let is_new_leader = turn.memory.since == turn.timer.now;
+    turn.memory.was_unpowered |=
+        is_new_leader && incident.is_storage_fenced() && !turn.case.host.responds();
     match turn.case.power {
         Some(Power::Off) if incident.phase != Phase::Recovering => {
             incident.found_off_at.get_or_insert(turn.timer.now);
@@ -79,21 +90,13 @@ pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let host = &turn.case.host;
     // A host that someone has returned to service has nothing to recover from.
     let is_out_of_service =
-        incident.phase == Phase::Fenced || turn.service().is_some_and(|it| it.is_forced_down);
-    let is_safe = match turn.host_instances() {
-        Some(host_instances) => is_boot_safe(incident, host_instances),
-        None => {
-            turn.memory.confirmed_at.is_some()
-                && incident.departures.is_empty()
-                && !incident
-                    .any_instance(|it| it.requested_at.is_some() && it.server_error_at.is_none())
-        }
-    };
+        incident.phase == Phase::Fenced || turn.service().is_none_or(|it| it.is_forced_down);
+    assess_boot(turn, incident);
     let is_wanted =
         !has_failed_repeatedly(turn) || incident.has_waiting_guests() || host.is_in_maintenance();
     let may_stay_on = incident.drill.is_none()
         && is_out_of_service
-        && is_safe
+        && incident.is_boot_safe
         && is_wanted
         && !runs_old_boot(turn, incident)
         && turn.case.misplaced == 0;
@@ -165,7 +168,7 @@ fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
     // An operator who has confirmed the fence may be working on the machine.
     if incident.is_confirmed_by_operator()
         || incident.is_storage_fenced()
-            && (turn.case.power != Some(Power::Off) || turn.requests.has_effect(&incident.host))
+            && (turn.case.power != Some(Power::Off) || turn.is_powering_off())
     {
         return None;
     }

@@ -18,6 +18,19 @@ pub(crate) const BOOT_TIMEOUT: Duration = seconds(30 * 60);
 /// Powers the host on and waits for its probation period to pass.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let waited = turn.timer.age(incident.phase_since);
+    let was_returned = incident.has_forced_down
+        && turn.has_rebooted(incident.boot_id.as_ref())
+        && turn
+            .fresh_service()
+            .is_some_and(|it| !it.is_forced_down && !it.is_disabled_for(incident.id));
+    if was_returned && (turn.case.host.is_silent() || turn.finding.verdict.is_failure()) {
+        // The incident comes from a backup, or someone has returned the host by hand.
+        (incident.fence, incident.blocklist, incident.levels_off) = (None, None, Vec::new());
+        return turn.fail_again(
+            incident,
+            "the host was back in service, and has failed again",
+        );
+    }
     if incident.is_returning_by_itself() {
         if incident.fence.is_some() && turn.case.host.excuse.is_some() {
             return turn.enter(

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::case::{Case, KdumpWait};
-use crate::{Grace, KDUMP_WAIT, Verdict, seconds};
+use crate::{Grace, KDUMP_WAIT, Verdict, between, seconds};
 
 /// The grace period for hosts that are the last to recover from a shared outage of a storage service or path. NFS and
 /// iSCSI clients can wait a minute or more between retries.
@@ -54,6 +56,15 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
             notes.push("restarted when another host returned".to_owned());
         }
     }
+    if let Some(at) = boots_for_its_guests(case)
+        .filter(|_| verdict == Verdict::FailedDead && period < case.policy.domain_grace)
+    {
+        period = case.policy.domain_grace;
+        starts.push(at);
+        notes = vec![
+            "extended because its power has returned, and guests can run nowhere else".to_owned(),
+        ];
+    }
     let is_late = verdict == Verdict::FailedStorage && case.is_recovering_late();
     if is_late && case.approver().is_none() && period < LATE_RECOVERY_GRACE {
         period = LATE_RECOVERY_GRACE;
@@ -78,6 +89,16 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         notes.push(note.to_owned());
     }
     Some(report(period, remaining, &notes))
+}
+
+/// Returns when the power of a host returned that could not be fenced without it, if some of its guests cannot move.
+fn boots_for_its_guests(case: &Case) -> Option<UtcTime> {
+    let (at, impact) = case.powered_at.zip(case.impact)?;
+    let is_needed = impact.wanted + impact.stopped > impact.recoverable;
+    (is_needed
+        && case.approver().is_none()
+        && between(case.trouble_since()?, at) > case.policy.grace)
+        .then_some(at)
 }
 
 /// Returns the evidence that the host's failure is part of a larger outage.
