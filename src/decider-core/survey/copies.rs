@@ -86,8 +86,17 @@ impl<'a> HostInstances<'a> {
             || row.has_failed() && self.is_blocklisted_for(host, &row.instance)
     }
 
-    pub(super) fn has_listed_since_its_end(self, row: &Migration) -> bool {
-        self.has_listed_after(row, CLOCK_SKEW_MAX)
+    /// Whether a migration's destination has listed its guests since the guest was last active on this host.
+    pub(super) fn has_listed_since_its_stop(self, row: &Migration) -> bool {
+        let listed_at = row
+            .destination
+            .as_ref()
+            .and_then(|host| self.polled_at.get(host));
+        let stopped_at = self
+            .own_guest(&row.instance)
+            .map(|it| it.ran_until.unwrap_or(it.since));
+        listed_at.copied() > stopped_at && self.has_listed_after(row, CLOCK_SKEW_MAX)
+            || self.has_listed_after(row, SUSPECT_FOR)
     }
 
     fn has_listed_after(self, row: &Migration, margin: Duration) -> bool {

@@ -39,7 +39,7 @@ impl<'a> HostInstances<'a> {
         let reports = || self.guests.iter().filter(|it| it.instance == server.id);
         let may_have_strayed = |(row, _)| {
             server.vm_state == "error"
-                && (!self.has_listed_since_its_end(row) || reports().any(Guest::is_active))
+                && (!self.has_listed_since_its_stop(row) || reports().any(Guest::is_active))
         };
         !server.is_stopped_or_stopping()
             && !server.is_unwanted()
