@@ -22,7 +22,8 @@ const DISKS_WAIT_MAX: Duration = seconds(300);
 pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
     let instances = || incident.owed_instances().map(|(_, one)| one);
     // Gaps in the evidence restart other timers, but must not delay notifying an operator.
-    let held = |since| between(since, turn.timer.now);
+    let now = turn.timer.now;
+    let held = |since| between(since, now);
     let is_stalled = (turn.may_act() || incident.has_need(NeedCode::InstanceBlocked))
         && !instances().any(Instance::is_in_flight)
         && held(incident.changed_at()) >= BLOCKED_MAX;
@@ -45,18 +46,21 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
         turn.need(NeedCode::NovaRefuses, message);
     }
     // A need lasts through a slow retry.
-    if instances().any(|it| it.is_retried_slowly() && (it.is_in_flight() || it.is_held_by(None))) {
+    if instances().any(|it| {
+        it.is_retried_slowly()
+            && held(it.since) < BLOCKED_MAX
+            && (it.is_in_flight() || it.is_held_by(None))
+    }) {
         let lasting = [
             NeedCode::NoCapacity,
             NeedCode::NovaRefuses,
             NeedCode::EvacuationFailed,
         ];
         let is_lasting = |need: &&Need| {
-            lasting.contains(&need.code)
-                && !groups.contains_key(&need.code)
-                && turn.needs.iter().all(|it| it.code != need.code)
+            lasting.contains(&need.code) && turn.needs.iter().all(|it| it.code != need.code)
         };
         let needs = Vec::from_iter(incident.needs.iter().filter(is_lasting).cloned());
+        groups.retain(|code, _| needs.iter().all(|it| it.code != *code));
         turn.needs.extend(needs);
     }
     for (code, group) in groups {

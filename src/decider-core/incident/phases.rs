@@ -166,6 +166,10 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         Phase::Fencing => {
             evacuating::take_answers(turn, incident);
             fence(turn, incident);
+            if incident.tried_return_at.is_some() && turn.needs.is_empty() {
+                // The guests for which the host was powered on are still down.
+                turn.needs.clone_from(&incident.needs);
+            }
         }
         Phase::Fenced if is_as_wanted => {
             let why = "the Nova service is forced down";
