@@ -20,7 +20,9 @@ use crate::world::tenant::Intent;
 use crate::world::trace::Trace;
 use crate::world::{Seconds, World};
 
+/// How much longer a guest may be down with the decider than without it.
 const EXTRA_MAX: Seconds = 120;
+/// How long a guest may wait once there is a safe way to run it.
 const WAIT_MAX: Seconds = 600;
 /// A guest that dies within this time has not recovered from its crash.
 const RUNNING_MIN: Seconds = 30;

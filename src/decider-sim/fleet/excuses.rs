@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_decider_core::{InstanceState, Queued};
+use ha_decider_core::{InstanceState, Migration, Queued};
 
 use super::truth;
 use crate::world::collector::REBOOT_EXCUSE;
@@ -24,6 +24,8 @@ pub(super) enum Excuse {
     SecondWriter,
     /// The host runs on under its blocklist, which only a reboot may end, and no device can reboot it.
     Blocklisted,
+    /// The host would delete the original of a disk that its new host has not confirmed.
+    UnconfirmedDisk,
     /// The evidence would be the same if the host or some of its guests were working.
     MayBeHealthy,
     /// Too many hosts have failed, or this host or guest has failed too often.
@@ -42,6 +44,7 @@ impl Excuse {
             Excuse::Operator => "an operator has taken the host over",
             Excuse::SecondWriter => "a start could add a second writer",
             Excuse::Blocklisted => "the blocklisted host cannot be rebooted",
+            Excuse::UnconfirmedDisk => "a boot could delete a disk",
             Excuse::MayBeHealthy => "the host may be healthy",
             Excuse::Limit => "a limit on failures is reached",
             Excuse::ControlPlane => "the control plane is down",
@@ -110,6 +113,19 @@ impl History {
         let has_returned =
             |(other, at): (&String, &Seconds)| other != host && world.now() - at == 1;
         !is_seen_off(&world.cloud.machines[host]) && self.troubled_at.iter().any(has_returned)
+    }
+
+    /// Whether an instance was evacuated from the host to one whose agent has not reported it.
+    fn holds_an_unconfirmed_disk(&self, world: &World, host: &str) -> bool {
+        let cloud = &world.cloud;
+        let rows = cloud.nova.migrations[self.first_migration..].iter();
+        rows.filter(|row| row.status == "done" && row.source.as_deref() == Some(host))
+            .any(|row| {
+                let reports = cloud.collector.guests("", &[&row.instance]);
+                reports
+                    .iter()
+                    .all(|it| Some(&it.host) != row.destination.as_ref())
+            })
     }
 
     /// Whether a host cannot or may not be powered off.
@@ -185,6 +201,10 @@ impl History {
             Some(Excuse::SecondWriter)
         } else if is_stuck_in_blocklist(world, instance) {
             Some(Excuse::Blocklisted)
+        } else if self.holds_an_unconfirmed_disk(world, host)
+            && !truth::can_run_elsewhere(cloud, instance)
+        {
+            Some(Excuse::UnconfirmedDisk)
         } else if is_unfenced && (may_be_healthy(world, host) || self.may_return_too(world, host)) {
             Some(Excuse::MayBeHealthy)
         } else if is_unfenced && self.is_over_a_limit(world, host) {
@@ -248,7 +268,15 @@ fn risks_second_writer(world: &World, instance: &Instance) -> bool {
         .get(host)
         .into_iter()
         .flat_map(|it| it.instances.values());
-    world.auditor.strays.contains(id)
+    let is_resizing =
+        |row: &Migration| row.instance == *id && row.kind == "migration" && row.is_open();
+    // A source that is only blocklisted could still complete a resize.
+    let may_complete = cloud.is_blocklisted(host)
+        && !truth::has_power_control(&cloud.machines[host])
+        && instance.server.task_state.is_some()
+        && cloud.nova.migrations.iter().any(is_resizing);
+    may_complete
+        || world.auditor.strays.contains(id)
         || world.auditor.duplicated.contains(id)
         || requests.any(|it| it.state == InstanceState::Unanswered)
         || !truth::can_run_elsewhere(cloud, instance) && cloud.nova.instances.iter().any(is_queued)

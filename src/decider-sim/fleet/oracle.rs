@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_decider_core::CRASH_AGE_MAX;
+
 use crate::world::World;
 use crate::world::faults::{CloudFault, HostFault};
 use crate::world::tenant::Intent;
@@ -19,8 +21,8 @@ pub(super) struct Oracle {
     taken_over: BTreeSet<String>,
     /// The host of each guest that has crashed, and for how many seconds a decider could work since.
     crashes: BTreeMap<String, (String, u32)>,
-    /// The instances that someone has moved before a decider could see their crash.
-    moved_unseen: BTreeSet<String>,
+    /// The instances whose crash no decider could see before it was too old, or before someone moved them.
+    crashed_unseen: BTreeSet<String>,
 }
 
 impl Oracle {
@@ -63,8 +65,12 @@ impl Oracle {
                 .instances
                 .get(id)
                 .is_some_and(|it| it.host() != host);
-            if has_moved && *seconds < LISTED_WITHIN {
-                self.moved_unseen.insert(id.clone());
+            let is_too_old = cloud.machines[&*host]
+                .crashed
+                .get(id)
+                .is_some_and(|at| cloud.now - at > crate::world::seconds(CRASH_AGE_MAX));
+            if (has_moved || is_too_old) && *seconds < LISTED_WITHIN {
+                self.crashed_unseen.insert(id.clone());
             }
             cloud.machines[host].crashed.contains_key(id)
         });
@@ -113,7 +119,7 @@ impl Oracle {
                 .iter()
                 .any(|it| cloud.machines[*it].is_working())
         };
-        let down = Self::down(world).filter(|id| !self.moved_unseen.contains(*id));
+        let down = Self::down(world).filter(|id| !self.crashed_unseen.contains(*id));
         let down = down.filter(runs_nowhere).find(is_unnoticed);
         let unwanted = Self::unwanted(world).find(is_unnoticed);
         let mut twice = cloud

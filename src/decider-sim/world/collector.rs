@@ -303,9 +303,9 @@ impl Record {
         let is_current = !machine.faults.has(HostFault::LibvirtHung);
         // A state's `since` restarts after a gap that has outlasted its validity.
         let has_expired = moment.now - self.listed_at > GUEST_VALIDITY && !self.are_guests_current;
-        self.are_guests_current = is_current;
+        let was_current = std::mem::replace(&mut self.are_guests_current, is_current);
         self.evidence.libvirt_host.clone_from(&machine.libvirt_host);
-        let is_polling = moment.now.rem_euclid(POLL_INTERVAL) == 0;
+        let is_polling = !was_current || moment.now.rem_euclid(POLL_INTERVAL) == 0;
         if is_current && (is_polling || !machine.faults.has(HostFault::LosesEvents)) {
             self.list_guests(hypervisor, moment, has_expired);
         }

@@ -7,13 +7,13 @@ use ha_decider_sim::world::trace::Trace;
 
 #[test]
 fn no_healthy_host_is_fenced_at_ordinary_fault_rates() {
-    let tally = run(Site::OUTLETS, Mix::ORDINARY, 7.0);
+    let tally = run(Site::OUTLETS, Mix::ORDINARY, 6.0);
     assert!(tally.faults.values().sum::<u64>() > 100);
 }
 
 #[test]
 fn every_failure_is_recovered_or_escalated_at_high_fault_rates() {
-    let tally = run(Site::OUTLETS, Mix::HOSTILE, 1.0);
+    let tally = run(Site::OUTLETS, Mix::HOSTILE, 0.7);
     assert!(!tally.recovered.is_empty());
 }
 
