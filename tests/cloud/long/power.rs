@@ -20,12 +20,12 @@ fn last_for(seconds: u64) {
 }
 
 fn boot_guests(lab: &Lab) {
-    lab.boot([
+    let [_, _, db] = lab.boot([
         "web:node-1:port,boot-volume",
         "pair:node-1:port,affinity",
         "db:node-2:port,boot-volume",
     ]);
-    lab.wait_until_protected("node-2");
+    lab.wait_for_coverage(&db, "protected", &[]);
 }
 
 fn cut_all(lab: &Lab, fault: &str) {
@@ -151,22 +151,23 @@ fn a_failover_outlasts_five_minutes_without_neutron() {
 /// Starts a new Galera cluster from the member with the latest commit, as the manual describes.
 fn restart_galera(lab: &Lab) {
     let position = |node: &&str| {
-        let log = lab.run(&[
-            "on",
-            node,
-            "sh",
-            "-c",
-            "mariadbd --wsrep-recover 2>&1 | grep 'Recovered position'",
-        ]);
-        let number = log
-            .trim()
-            .rsplit(':')
-            .next()
-            .unwrap()
-            .split(',')
-            .next()
-            .unwrap();
-        number.parse::<i64>().unwrap()
+        wait_for("a member's last commit", || {
+            // The file appears once the booting machine has mounted its disk.
+            let script = "test -e /var/lib/mysql/grastate.dat && mariadbd --wsrep-recover";
+            let log =
+                String::from_utf8(lab.attempt(&["on", node, "sh", "-c", script]).stderr).unwrap();
+            let line = log.lines().find(|it| it.contains("Recovered position"));
+            let number = line.and_then(|it| {
+                it.rsplit(':')
+                    .next()?
+                    .split(',')
+                    .next()?
+                    .trim()
+                    .parse::<i64>()
+                    .ok()
+            });
+            number.ok_or(log)
+        })
     };
     let latest = NODES.into_iter().max_by_key(position).unwrap();
     let bootstrap = "sed -i 's/safe_to_bootstrap: 0/safe_to_bootstrap: 1/' /var/lib/mysql/grastate.dat; touch /var/lib/new-cluster";
