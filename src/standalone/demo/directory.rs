@@ -112,6 +112,7 @@ fn configuration(listen: SocketAddr) -> io::Result<String> {
          stop_file = stop\n\
          startup_period = 10\n\
          auto_recover_after = 20\n\
+         return_stranded_after = 0\n\
          recovery_probation = 10\n",
         secret::generate()?
     ))
