@@ -74,7 +74,7 @@ fn a_queued_start_does_not_run_when_a_pulled_cord_is_plugged_in() {
     lab.run(&["repair", "node-1"]);
     lab.run(&["power-on", "node-1"]);
     lab.wait_for_entries(POWERED_OFF, 1);
-    lab.wait_for_entries("the host stays off until", 1);
+    lab.wait_for_entries("the host is off, and", 1);
     delete_the_queue_and_recover(&lab);
     assert_eq!(executor_of_the_start(&lab, &web), None);
 }

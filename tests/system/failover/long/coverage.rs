@@ -7,13 +7,14 @@ use std::path::Path;
 use serde_json::{Value as Json, json};
 use tempfile::NamedTempFile;
 
+use super::with_options;
 use crate::failover::hardware::domains;
-use crate::failover::region::{Region, STEP_LIMIT, Setup};
+use crate::failover::region::{Region, STEP_LIMIT};
 use crate::support::wait_within;
 
 #[test]
 fn coverage_report_predicts_which_instances_a_failover_recovers() {
-    let region = Region::start(Setup::default());
+    let region = Region::start(with_options("return_stranded_after = 0"));
     let lab = &region.lab;
     let report = region.compute_ha(&["coverage"]);
     let summary = &report["summary"];
