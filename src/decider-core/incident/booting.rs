@@ -42,10 +42,10 @@ pub(crate) fn interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<S
     if turn.case.host.is_healthy() {
         return None;
     }
-    let is_unsafe = |it: HostInstances<'_>| {
+    let is_at_risk = |it: HostInstances<'_>| {
         it.open_evacuation().is_some() || power::starts_copies(incident, it)
     };
-    if turn.fresh_host_instances().is_some_and(is_unsafe) {
+    if turn.fresh_host_instances().is_some_and(is_at_risk) {
         return Some("someone has evacuated the starting host".to_owned());
     }
     let why = reports_off(turn, incident).or_else(|| gives_way(turn, incident).map(str::to_owned));
