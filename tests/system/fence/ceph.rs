@@ -211,15 +211,20 @@ async fn short_lived_entry_missing_rights_or_hung_monitor_never_count_as_fenced(
             .await
             .is_err()
     );
-    let children = fs::read_to_string("/proc/thread-self/children").unwrap();
-    let arguments = children
-        .split_whitespace()
-        .map(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")));
-    let arguments = String::from_iter(arguments.flatten());
-    assert!(
-        arguments.contains("dump") && !arguments.contains(&key),
-        "{arguments}"
-    );
+    // The kernel shows a new program's arguments only a moment after its parent has resumed.
+    let arguments = wait_until("ceph to start", || {
+        let children = fs::read_to_string("/proc/thread-self/children").unwrap();
+        let arguments = children
+            .split_whitespace()
+            .map(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")));
+        let arguments = String::from_iter(arguments.flatten());
+        if arguments.contains("dump") {
+            Ok(arguments)
+        } else {
+            Err(arguments)
+        }
+    });
+    assert!(!arguments.contains(&key), "{arguments}");
     let failure = read.await.unwrap_err();
     assert_eq!(failure.message, "ceph main: osd dump: timed out after 3 s");
     assert!(!format!("{short_timeout:?}").contains(&key));
