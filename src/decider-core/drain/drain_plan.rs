@@ -3,9 +3,8 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use ha_model::{HostNames, Resolved};
-
 use crate::guests::instances::Change;
+use crate::guests::placement;
 use crate::memory::requests::Finished;
 use crate::survey::host_instances::HostInstances;
 use crate::survey::obstacle::Obstacle;
@@ -122,16 +121,11 @@ fn free_capacity(
         .as_ref()
         .ok_or("Placement has not answered")?;
     let free = read.result.as_ref().map_err(ToString::to_string)?;
-    let providers = HostNames::from_iter(free.keys().map(String::as_str));
     let targets = host_instances.candidates().all().filter(|target| {
         let host = turn.facts.hosts.get(&target.agent);
         host.is_none_or(|it| it.is_healthy() && it.cluster == turn.case.host.cluster)
     });
-    let room = targets.filter_map(|target| match providers.resolve(&target.host) {
-        Resolved::Host(provider) => free.get(provider).copied(),
-        Resolved::Ambiguous(_) | Resolved::Unknown => None,
-    });
-    Ok(room.collect())
+    Ok(placement::free_resources(free, targets).flatten().collect())
 }
 
 impl HostInstances<'_> {

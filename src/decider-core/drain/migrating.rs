@@ -260,7 +260,7 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostIns
     let mut servers = Vec::from_iter(host_instances.residents());
     servers.sort_by_key(|it| ranks.get(it.id.as_str()));
     for server in servers {
-        let target = placement::choose_target(turn, incident, &server.id, &[], host_instances);
+        let target = placement::choose_target(turn, incident, &server.id, &[], &[], host_instances);
         let timer = turn.timer;
         let instance = incident.instances.get_mut(&server.id);
         let is_due = |it: &&mut Instance| {

@@ -1,5 +1,6 @@
 //! Chooses where an instance may go, and keeps it from hosts that Nova wrongly takes for working.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ha_model::{HostNames, Resolved};
@@ -7,7 +8,7 @@ use ha_model::{HostNames, Resolved};
 use crate::memory::targets::{Fit, Target};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Action, Incident, Instance, Server, Storage, seconds};
+use crate::{Action, Incident, Instance, Resources, Server, Storage, seconds};
 
 /// How long Nova may still schedule to a dead host: its default `service_down_time`, and the age of a listing.
 const DOWN_WITHIN: Duration = seconds(90);
@@ -66,19 +67,25 @@ pub(crate) fn has_room(
     let Ok(free) = &turn.memory.room.as_ref()?.result else {
         return Some(true);
     };
-    let providers = HostNames::from_iter(free.keys().map(String::as_str));
+    let fit = host_instances
+        .candidates()
+        .all()
+        .filter(|it| unfit_for(turn, it, &server.id, host_instances).is_none());
     let has_room =
-        host_instances
-            .candidates()
-            .all()
-            .any(|target| match providers.resolve(&target.host) {
-                Resolved::Host(provider) => free
-                    .get(provider)
-                    .copied()
-                    .is_some_and(|mut it| it.take(server.size)),
-                Resolved::Ambiguous(_) | Resolved::Unknown => true,
-            });
+        free_resources(free, fit).any(|free| free.is_none_or(|mut it| it.take(server.size)));
     Some(has_room)
+}
+
+/// Looks up each target in a reading of Placement. Yields None for one without a provider of its name.
+pub(crate) fn free_resources<'a>(
+    free: &BTreeMap<String, Resources>,
+    targets: impl Iterator<Item = &'a Target>,
+) -> impl Iterator<Item = Option<Resources>> {
+    let providers = HostNames::from_iter(free.keys().map(String::as_str));
+    targets.map(move |target| match providers.resolve(&target.host) {
+        Resolved::Host(provider) => free.get(provider).copied(),
+        Resolved::Ambiguous(_) | Resolved::Unknown => None,
+    })
 }
 
 /// Avoids the hosts that are unfit, have failed to rebuild the instance, or are in maintenance.
@@ -102,32 +109,40 @@ pub(crate) fn destination(
         if age.is_some() || is_excused || failed.contains(&&target.host) {
             avoided.push(&target.host);
         }
-        unfit.extend(age);
+        unfit.extend(age.map(|age| (&target.host, age)));
     }
     // A named target may be full, which would put a stopped instance in error.
     let may_name = instance.errors + instance.refusals == 0 && server.vm_state != "stopped";
-    let is_temporary = unfit.iter().all(|age| *age < DOWN_WITHIN);
+    let is_temporary = unfit.iter().all(|(_, age)| *age < DOWN_WITHIN);
+    let excluded = Vec::from_iter(
+        unfit
+            .iter()
+            .filter(|_| !is_temporary)
+            .map(|(host, _)| *host),
+    );
     if !may_name && is_temporary {
         avoided.clear();
     }
-    match choose_target(turn, incident, id, &avoided, host_instances) {
+    match choose_target(turn, incident, id, &avoided, &excluded, host_instances) {
         Some(host) => Destination::Named(host),
         None if is_temporary && !unfit.is_empty() => Destination::NotYet,
         None => Destination::Any,
     }
 }
 
-/// Returns None if the scheduler may choose the target. A target is named if some host lacks the guest's storage, or if
-/// a healthy host in the same zone can replace `avoided`. The scheduler still validates that host.
+/// Returns None if the scheduler may choose the target. A target is named if some host lacks the guest's storage or is
+/// `excluded`, or if a healthy host in the same zone can replace `avoided`. The scheduler still validates that host.
 pub(crate) fn choose_target(
     turn: &Turn<'_>,
     incident: &Incident,
     id: &str,
     avoided: &[&String],
+    excluded: &[&String],
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
     let (candidates, guest) = (host_instances.candidates(), host_instances.own_guest(id)?);
-    let must_name = candidates.are_mixed(guest);
+    let are_mixed = candidates.are_mixed(guest);
+    let must_name = are_mixed || !excluded.is_empty();
     if !must_name && avoided.is_empty() {
         return None;
     }
@@ -147,9 +162,15 @@ pub(crate) fn choose_target(
         let host = turn.facts.hosts.get(&target.agent);
         let is_foreign = host.is_some_and(|it| it.cluster != incident.cluster);
         let fit = (is_elsewhere(target), is_avoided(target), is_foreign);
-        (!is_healthy(target), attempts.count(), fit, arrivals.count())
+        (
+            excluded.contains(&&target.host),
+            !is_healthy(target),
+            attempts.count(),
+            fit,
+            arrivals.count(),
+        )
     };
-    let best = if must_name {
+    let best = if are_mixed {
         candidates.that(Fit::Has, guest).min_by_key(rank)?
     } else {
         candidates.all().min_by_key(rank)?
