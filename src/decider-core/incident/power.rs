@@ -67,7 +67,11 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: &mut Incident) {
         Some(Power::Off) if incident.phase != Phase::Recovering => {
             incident.found_off_at.get_or_insert(turn.timer.now);
         }
-        Some(Power::On) => incident.found_off_at = None,
+        Some(Power::On) => {
+            incident.found_off_at = None;
+            // Someone may have switched the host on just before the `off` arrived.
+            incident.is_switched_off |= turn.is_powering_off();
+        }
         _ if turn.case.host.is_alive() => incident.found_off_at = None,
         _ => {}
     }
