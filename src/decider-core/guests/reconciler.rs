@@ -268,7 +268,7 @@ fn start(
     if entry.is_in_doubt(server) {
         return Progress::Waiting("Nova has not shown who has stopped an instance");
     }
-    if incident.is_some_and(|it| awaits_higher_priority(turn, it, server, host_instances)) {
+    if incident.is_some_and(|it| awaits_earlier_start(turn, it, server, host_instances)) {
         return Progress::Waiting("an instance with a higher priority is not running yet");
     }
     let start_retry = service_retry(timer.age(down_since));
@@ -336,7 +336,7 @@ fn is_power_sync_overdue(turn: &Turn<'_>, guest: &Guest, down_since: UtcTime) ->
 }
 
 /// Whether a guest with a higher priority on the same host was started within `priority_wait`, and does not run yet.
-fn awaits_higher_priority(
+fn awaits_earlier_start(
     turn: &Turn<'_>,
     incident: &Incident,
     server: &Server,
@@ -396,6 +396,7 @@ fn readiness(
             Some(it) if it.destination == server.host => {
                 return Some(Progress::Waiting("its disks are not compared yet"));
             }
+            _ if host_instances.has_migrated(server) => {}
             // After a failed migration, the disks and ports on that host may be the outdated ones.
             _ => {
                 let why = format!("Nova has it on {home}, where it does not run");
@@ -403,8 +404,17 @@ fn readiness(
             }
         }
     }
+    let is_reporting = host_instances.is_here(server)
+        && incident.is_some_and(|it| it.has_forced_down)
+        && turn
+            .case
+            .nova
+            .report()
+            .is_some_and(|it| it.after.id > turn.memory.phase_mark)
+        && turn.case.service_still_for() < Some(turn.case.stale_period());
     let is_ready = service.is_some_and(|(name, it)| {
-        it.service.is_up && turn.facts.hosts.get(name).is_some_and(Host::is_healthy)
+        (it.service.is_up || is_reporting)
+            && turn.facts.hosts.get(name).is_some_and(Host::is_healthy)
     });
     let why = "the host's storage or its Nova service is not up yet";
     (!is_ready).then_some(Progress::Waiting(why))

@@ -90,10 +90,12 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     let is_back = turn.case.host.is_healthy()
         && is_new_boot
-        && is_cleaned == Some(true)
         && incident.blocklist.is_none()
         && incident.levels_off.is_empty();
-    if is_back && (is_stable || incident.fence.is_none() && incident.has_waiting_guests()) {
+    let is_needed = incident.fence.is_none()
+        && incident.has_waiting_guests()
+        && host_instances.is_some_and(HostInstances::has_no_old_guest);
+    if is_back && (is_needed || is_stable && is_cleaned == Some(true)) {
         (incident.fence, incident.is_on_probation) = (None, !is_stable);
         let why = if is_stable {
             "the host has booted and its storage is stable"

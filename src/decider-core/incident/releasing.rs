@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::drain::{draining, migrating};
 use crate::guests::{ledger, reconciler};
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{Ending, Incident, NeedCode, Verdict, backoff, between, seconds};
 
@@ -24,6 +25,15 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
         {
             let message = "Nova does not accept the host again; restart its nova-compute, and check Nova and the decider's role";
             turn.need(NeedCode::NovaRefuses, message);
+        }
+        // A migration that stays `done` keeps the service forced down, but Nova starts a guest all the same.
+        if incident.owes_guests()
+            && !turn
+                .host_instances()
+                .is_some_and(HostInstances::is_cleaned_up)
+        {
+            reconciler::advance(turn, incident);
+            ledger::survey(turn, Some(incident), pace);
         }
         return;
     }

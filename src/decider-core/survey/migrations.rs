@@ -76,6 +76,20 @@ impl<'a> HostInstances<'a> {
         self.open_evacuation().is_none() && !self.evacuations().any(|row| row.status == "done")
     }
 
+    /// Like [`Self::is_cleaned_up`], but accepts the agent's list for a migration that is still `done`. Nova leaves it so if
+    /// nova-compute has started during the evacuation.
+    pub(crate) fn has_no_old_guest(self) -> bool {
+        let mut done = self.evacuations().filter(|row| row.status == "done");
+        self.open_evacuation().is_none() && done.all(|row| self.own_guest(&row.instance).is_none())
+    }
+
+    /// Whether the instance's latest migration has completed on its present host, and was no evacuation.
+    pub(crate) fn has_migrated(self, server: &Server) -> bool {
+        self.last_migration_of(&server.id).is_some_and(|row| {
+            row.has_succeeded() && !row.is_evacuation() && row.destination == server.host
+        })
+    }
+
     /// Whether the agent last reported this guest as active although Nova has evacuated it or is evacuating it.
     pub(crate) fn is_duplicated(self, guest: &Guest) -> bool {
         let is_under_way = |row: &Migration| match self.resident(&guest.instance) {
