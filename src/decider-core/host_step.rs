@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::data::commands::{Command, Order, Response};
 use super::data::explanation::{HostReport, Preview};
-use super::data::records::{HostRecord, Incident, Need, Phase, Verdict, Write};
+use super::data::records::{HostRecord, Incident, Need, Write};
+use super::data::states::{Phase, Verdict};
 use super::data::timer::seconds;
 use super::drain::{degradation, drain_order};
 use super::guests::{crashes, duplicates};

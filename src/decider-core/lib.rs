@@ -54,6 +54,7 @@ pub use self::data::preflight::{Access, Group, Preflight, Right, Sample, Samples
 pub use self::data::queue::{Departure, Queued};
 pub use self::data::records::*;
 use self::data::sorted::seek;
+pub use self::data::states::*;
 use self::data::timer::{POWER_AGE_MAX, Timer, backoff, between, seconds, service_retry};
 pub use self::judge::case::{Case, IncidentView, KdumpWait, NovaView};
 pub use self::judge::census::{Peers, Witness};

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::data::codes::codes;
 use super::data::commands::Answer;
 use super::data::explanation::{Assessment, Preview};
-use super::data::records::{HostRecord, Verdict, Write};
+use super::data::records::{HostRecord, Write};
+use super::data::states::Verdict;
 use super::judge::case::Case;
 use ha_model::UtcTime;
 

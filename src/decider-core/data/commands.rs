@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::explanation::{HostReport, Prospect};
-use super::records::InstanceState;
+use super::states::InstanceState;
 use ha_model::UtcTime;
 
 /// An operator's command. It is answered in the step that receives it, except that `Explain` may wait a few seconds for

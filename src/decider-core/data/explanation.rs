@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::causes::{Cause, Opener};
 use super::codes::codes;
 use super::policy::Mode;
-use super::records::{Incident, Verdict};
+use super::records::Incident;
+use super::states::Verdict;
 use ha_model::UtcTime;
 
 /// The answer to `explain`.

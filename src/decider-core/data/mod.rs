@@ -14,4 +14,5 @@ pub(super) mod preflight;
 pub(super) mod queue;
 pub(super) mod records;
 pub(super) mod sorted;
+pub(super) mod states;
 pub(super) mod timer;
