@@ -73,6 +73,10 @@ pub struct Domain {
     pub(super) volumes: usize,
     pub(super) has_encrypted_volume: bool,
     pub(super) has_tpm: bool,
+    /// Whether libvirt keeps UEFI variables for it on this host.
+    pub(super) has_nvram: bool,
+    /// Whether it has a virtiofs device, through which Nova attaches a Manila share.
+    pub(super) has_share: bool,
     /// The sample metadata that is independent of host and state.
     metadata: Metadata,
 }
@@ -196,6 +200,8 @@ pub fn parse(xml: &str) -> Result<Domain, DomainError> {
         volumes: volumes.len(),
         has_encrypted_volume: volumes.iter().any(is_encrypted),
         has_tpm: devices(root, "tpm").next().is_some(),
+        has_nvram: child(root, "os").is_some_and(has_nvram),
+        has_share: devices(root, "filesystem").any(is_virtiofs),
         uuid,
         name,
         nova,
@@ -361,6 +367,17 @@ fn bounded<'a>(pairs: impl Iterator<Item = (impl Into<String>, Option<&'a str>)>
         }
     }
     kept
+}
+
+fn has_nvram(os: Node<'_, '_>) -> bool {
+    let is_stateless =
+        child(os, "loader").is_some_and(|it| it.attribute("stateless") == Some("yes"));
+    // Until the first start, libvirt may not have chosen a firmware and its file.
+    child(os, "nvram").is_some() || os.attribute("firmware") == Some("efi") && !is_stateless
+}
+
+fn is_virtiofs(file_system: Node<'_, '_>) -> bool {
+    child(file_system, "driver").is_some_and(|it| it.attribute("type") == Some("virtiofs"))
 }
 
 fn devices<'a>(root: Node<'a, 'a>, name: &'static str) -> impl Iterator<Item = Node<'a, 'a>> {

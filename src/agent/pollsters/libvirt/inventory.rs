@@ -299,6 +299,8 @@ impl Instance {
                 domain.is_some_and(|it| it.has_encrypted_volume),
             ),
             ("tpm", domain.is_some_and(|it| it.has_tpm)),
+            ("nvram", domain.is_some_and(|it| it.has_nvram)),
+            ("share", domain.is_some_and(|it| it.has_share)),
             ("io_errors", self.io_error_at.is_some_and(is_recent)),
         ] {
             metadata.extend(is_set.then(|| (key.to_owned(), Value::Bool(true))));
