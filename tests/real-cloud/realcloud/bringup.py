@@ -17,7 +17,8 @@ from .layout import (CONTROL_PLANE, MACHINES, NODES, RACK, STORAGE, Failed, Lab,
 from .machines import run_on
 
 POOLS = ["images", "vms", "volumes"]
-FLAVORS: dict[str, dict[str, Any]] = {"tiny": {}, "scratch": {"swap": 16, "OS-FLV-EXT-DATA:ephemeral": 1}}
+FLAVORS: dict[str, dict[str, Any]] = {
+    "tiny": {}, "swap": {"swap": 16}, "scratch": {"swap": 16, "OS-FLV-EXT-DATA:ephemeral": 1}}
 SCHEMA_SCRIPTS = [
     """
     nova-manage api_db sync

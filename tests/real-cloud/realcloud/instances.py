@@ -11,6 +11,7 @@ FEATURES = {
     "data-volume": "a second volume, which gets every record too",
     "encrypted-volume": "the same, encrypted; needs `up --barbican`",
     "config-drive": "a config drive",
+    "swap": "a swap disk",
     "scratch": "swap and ephemeral disks",
     "anti-affinity": "membership in an anti-affinity group that allows two instances per host",
     "affinity": "membership in an affinity group"}
@@ -55,7 +56,7 @@ def disks(wish: Wish) -> list[Json]:
 def create(client: Client, wish: Wish) -> str:
     # `host` is a hint for this boot only. An availability zone of the form nova:HOST would pin evacuations too.
     fields: Json = {"name": wish.name, "host": wish.node, "networks": "none",
-                    "flavorRef": "scratch" if "scratch" in wish.features else "tiny",
+                    "flavorRef": min(wish.features & {"scratch", "swap"}, default="tiny"),
                     "config_drive": "config-drive" in wish.features, "block_device_mapping_v2": disks(wish)}
     if "boot-volume" not in wish.features:
         fields["imageRef"] = IMAGE

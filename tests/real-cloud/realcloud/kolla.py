@@ -20,6 +20,7 @@ HOSTS = CONTROLLERS + NODES
 VIP = f"{PREFIXES['mgmt']}.250"
 CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
 CEPH_USER = "openstack"
+NOVA_VOLUME = "/var/lib/docker/volumes/nova_compute/_data"
 GLOBALS = {
     "kolla_base_distro": "debian", "kolla_internal_vip_address": VIP, "network_interface": "mgmt",
     "kolla_enable_tls_internal": "yes", "kolla_copy_ca_into_containers": "yes", "openstack_cacert": CA_BUNDLE,
@@ -43,8 +44,9 @@ def scripts(lab: Lab) -> dict[str, str]:
         group=/sys/fs/cgroup/{cgroup(lab)}/$(cat /proc/sys/kernel/random/uuid)
         mkdir -p $group
         echo $$ >$group/cgroup.procs
+        [ ! -d upper{NOVA_VOLUME} ] || volume=--bind=/var/lib/nova:{NOVA_VOLUME}
         exec systemd-nspawn --boot --register=no --keep-unit --console=pipe --directory=root --machine=$(hostname) \\
-            --resolv-conf=off --capability=CAP_IPC_LOCK,CAP_SYS_NICE --bind=$PWD/kolla:/etc/kolla"""
+            --resolv-conf=off --capability=CAP_IPC_LOCK,CAP_SYS_NICE --bind=$PWD/kolla:/etc/kolla $volume"""
     return {"host": f"exec unshare --mount sh -ec {shlex.quote(boot)}",
             "haproxy": f"ip address replace {VIP}/32 dev mgmt\nexec haproxy -db -f {lab.root(RACK)}/haproxy.cfg"}
 
@@ -70,6 +72,9 @@ def configure_host(lab: Lab, host: str) -> None:
           "[Service]\nExecStartPre=+/usr/bin/install -m 0444 /etc/lab-system-uuid "
           "%t/ceilometer-polling-ha/system_uuid\n")
     if host in NODES:
+        # Nova's directory is a named volume, which only root may reach.
+        (upper / NOVA_VOLUME[1:]).mkdir(parents=True)
+        (upper / "var/lib/docker").chmod(0o710)
         # QEMU gets the monitors from Cinder, and the key from libvirt.
         shutil.rmtree(etc / "ceph")
         # A machine mounts only the directories that exist when it boots.

@@ -42,8 +42,26 @@ def debian_packages(module: AnsibleModule) -> dict[str, str]:
     return dict(re.findall(r"^installed (\S+) (\S+)$", output, re.MULTILINE))
 
 
+def nova_mounts(volumes: list[str], volumes_directory: str) -> list[str]:
+    """Returns the container's volumes below /var/lib/nova as HOST_PATH:CONTAINER_PATH.
+
+    The agent may not search a named volume, so links are resolved here. One that leads elsewhere is left out.
+    """
+    mounts: list[str] = []
+    for source, target in (it.split(":")[:2] for it in volumes if ":" in it):
+        path = Path(source) if source.startswith("/") else Path(volumes_directory, source, "_data").resolve()
+        is_usable = source.startswith("/") or path.is_dir() and not (path / "instances").is_symlink()
+        is_same = path == Path(target) and not mounts
+        if is_usable and not is_same and Path(target).is_relative_to("/var/lib/nova"):
+            mounts.append(f"{path}:{Path(target)}")
+    return mounts
+
+
 def main() -> None:
-    module = AnsibleModule({"kolla_directory": {"type": "path", "required": True}}, supports_check_mode=True)
+    arguments = {"kolla_directory": {"type": "path", "required": True},
+                 "volumes_directory": {"type": "path", "required": True},
+                 "nova_volumes": {"type": "list", "elements": "str", "required": True}}
+    module = AnsibleModule(arguments, supports_check_mode=True)
     paths = {name: Path(module.params["kolla_directory"], path) for name, path in SERVICES.items()}
     services = []
     path = ETC / "ceilometer_ha.conf"
@@ -71,6 +89,7 @@ def main() -> None:
         packages=debian_packages(module),
         ceph_configs=sorted(it.name for it in ETC.glob("ceph/*.conf")),
         runs_ceph=any(glob.glob(f"/var/lib/ceph/{it}") for it in CEPH_DAEMONS),
+        nova_mounts=nova_mounts(module.params["nova_volumes"], module.params["volumes_directory"]),
         services=services)
 
 

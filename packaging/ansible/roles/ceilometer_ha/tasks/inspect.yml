@@ -3,6 +3,10 @@
 - name: Read what is installed
   ceilometer_ha_inspect: &inspect
     kolla_directory: "{{ node_config_directory | default('/etc/kolla') }}"
+    volumes_directory: "{{ container_engine_volumes_path | default('/var/lib/docker/volumes') }}"
+    nova_volumes: >-
+      {{ [nova_instance_datadir_volume | default('/var/lib/nova') ~ ':/var/lib/nova']
+         + nova_libvirt_extra_volumes | default(nova_extra_volumes | default(default_extra_volumes | default([]))) }}
   register: ceilometer_ha_own
   ignore_unreachable: true
   ignore_errors: true

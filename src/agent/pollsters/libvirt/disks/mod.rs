@@ -15,6 +15,7 @@ pub(crate) mod services;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
 
 use ha_config::ContainerMount;
@@ -241,11 +242,12 @@ impl Resolver {
                 return self.follow(&parent.join(components), links_left);
             }
             walked.push(component);
-            if !is_local(&walked) {
-                break;
-            }
-            let Ok(found) = fs::symlink_metadata(&walked) else {
-                break;
+            let found = match is_local(&walked).then(|| fs::symlink_metadata(&walked)) {
+                Some(Ok(found)) => found,
+                Some(Err(error)) if error.kind() != ErrorKind::PermissionDenied => break,
+                // Only root may search a container engine's volumes, so the mount table has to do.
+                _ if self.is_declared(path) => return Some(path.to_owned()),
+                _ => break,
             };
             if found.is_symlink() {
                 let (Ok(target), Some(left)) = (fs::read_link(&walked), links_left.checked_sub(1))
@@ -265,6 +267,11 @@ impl Resolver {
             }
         }
         (!is_local(path)).then(|| path.to_owned())
+    }
+
+    /// Whether `container_mounts` says that libvirt sees this path of the host.
+    fn is_declared(&self, path: &Path) -> bool {
+        !path.starts_with(NOVA_MOUNTS) && self.container.iter().any(|it| path.starts_with(&it.host))
     }
 
     fn mount(&self, path: &Path) -> Option<&Mount> {

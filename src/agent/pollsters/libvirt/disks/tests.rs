@@ -1,7 +1,8 @@
 //! Resolves disks against a mount table and a sysfs tree made for the test.
 
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 
+use nix::unistd::{Uid, setfsuid};
 use tempfile::TempDir;
 
 use super::super::domain;
@@ -314,4 +315,50 @@ fn host_without_guests_reads_its_storage_from_nova_conf() {
     let (stores, ceph_fsid) = (vec!["rbd:rbd".to_owned()], Some(UUID.to_owned()));
     assert_eq!(storage(&[]), HostStorage { stores, ceph_fsid });
     assert_eq!(storage(&["rbd:vms".to_owned()]).stores, ["rbd:vms"]);
+}
+
+#[test]
+fn volume_that_only_root_may_search_is_resolved_by_the_mount_table() {
+    let host = Host::new();
+    host.write("local/disk", "");
+    let set_mode = |mode| {
+        fs::set_permissions(host.root.join("local"), PermissionsExt::from_mode(mode)).unwrap();
+    };
+    set_mode(0o000);
+    let user = setfsuid(Uid::from_raw(65534));
+    let found = ["disk", "disk.swap"].map(|name| {
+        host.describe(&format!(
+            "<disk type='file'><source file='/var/lib/nova/fast/{name}'/></disk>"
+        ))
+    });
+    setfsuid(user);
+    set_mode(0o755);
+    assert_eq!(found, [vec!["local:sda"], vec![]]);
+}
+
+#[test]
+fn uefi_variables_and_manila_shares_are_recognised() {
+    for (xml, expected) in [
+        (
+            "<os><loader type='pflash'/><nvram>/a_VARS.fd</nvram></os>",
+            (true, false),
+        ),
+        ("<os firmware='efi'/>", (true, false)),
+        (
+            "<os firmware='efi'><loader stateless='yes'/></os>",
+            (false, false),
+        ),
+        (
+            "<devices><filesystem><driver type='virtiofs'/></filesystem></devices>",
+            (false, true),
+        ),
+        (
+            "<os/><devices><filesystem type='mount'/></devices>",
+            (false, false),
+        ),
+    ] {
+        let domain = format!("<domain><uuid>{UUID}</uuid><name>n</name>{xml}</domain>");
+        let domain = domain::parse(&domain).unwrap();
+        assert_eq!((domain.has_nvram, domain.has_share), expected, "{xml}");
+    }
 }
