@@ -127,6 +127,18 @@ class Fleet(unittest.TestCase):
         merged = devices(installed, one, ["a", "c"], [], True, "keep")
         self.assertEqual((yaml.safe_load(merged["text"]), merged["unmatched"]), (yaml.safe_load(one), []))
 
+    def test_ceph_addresses_follow_the_variables_of_the_deployed_nodes(self):
+        def last_levels(text):
+            return [it["levels"][-1] for it in yaml.safe_load(text)["hosts"].values()]
+
+        both, keys = bmcs(a="192.0.2.1", b="192.0.2.2"), {"addresses": ["fd00::1"], "ignore_addresses": []}
+        listed = {"ceph": "main", "addresses": ["fd00::1"]}
+        installed = devices("", both, ["a", "b", "c"], [], True, "yes", ["c"], dict.fromkeys("abc", keys))["text"]
+        self.assertEqual(last_levels(installed), [listed] * 3)
+        self.assertNotIn("&", installed)
+        limited = devices(installed, both, ["a"], [], False, "keep", ["c"], {"a": {"addresses": []}})["text"]
+        self.assertEqual(last_levels(limited), [{"ceph": "main"}, listed, listed])
+
     def test_unread_hosts_stay_scrape_targets(self):
         first, second, old, new = (machine(*it) for it in [("ctl-1", 11), ("ctl-2", 12), ("old", 21), ("new", 22)])
         installed = yaml.safe_dump(scrape_jobs("", [first, second, old], [first, second], []))

@@ -91,3 +91,21 @@ class Plays(unittest.TestCase):
         self.assertEqual({name: it.split() for name, it in texts.items()},
                          {"east.conf": ["[global]", "mon_host", "=", "198.51.100.10", "[client]"]})
         self.assertEqual((repositories, skipped), (["highavailability"], ["off"]))
+
+    def test_named_volume_and_ceph_addresses_are_found(self):
+        self.write("hosts", HOSTS)
+        self.write("host_vars/on", "ceilometer_ha_ceph_addresses: ['fd00::1']")
+        self.write("disk/nova_compute/_data/instances/locks", "")
+        (self.directory / "volumes").symlink_to("disk")
+        results = "{{ [ceilometer_ha_own.nova_mounts, ceilometer_ha_ceph_level_keys.values() | list] }}"
+        role = {"role": "ceilometer_ha", "ceilometer_ha_stage": "prepare", "ceilometer_ha_state": "absent"}
+        self.write("deploy.yml", json.dumps([{"hosts": "compute", "gather_facts": False, "roles": [role],
+                                              "tasks": [{"copy": {"content": results, "dest": "results.json"}}]}]))
+        self.play({"kolla_action": "deploy", "CONFIG_DIR": str(self.directory), "api_interface": "lo",
+                   "kolla_internal_vip_address": "192.0.2.250", "nova_instance_datadir_volume": "nova_compute",
+                   "container_engine_volumes_path": f"{self.directory}/volumes", "ceilometer_ha_force": True,
+                   "nova_extra_volumes": ["/etc/a:/etc/a:ro", "", "/nfs:/var/lib/nova/instances/:shared"]})
+        mounts, keys = json.loads((self.directory / "results.json").read_text())
+        self.assertEqual(mounts, [f"{self.directory}/disk/nova_compute/_data:/var/lib/nova",
+                                  "/nfs:/var/lib/nova/instances"])
+        self.assertEqual(keys, [{"addresses": ["fd00::1"], "ignore_addresses": []}])

@@ -47,6 +47,11 @@ ceilometer_ha_ceph_keyring: "{{ ceilometer_ha_directory }}/ceph.client.compute-h
 # a new installation has a Ceph login, and otherwise keeps what is installed.
 ceilometer_ha_ceph_fence: auto
 
+# The keys `addresses` and `ignore_addresses` of a node's Ceph level, as host variables. They are needed only if the
+# level fails its check, since each agent reports from where it reaches the monitors.
+ceilometer_ha_ceph_addresses: []
+ceilometer_ha_ceph_ignore_addresses: []
+
 # Compute nodes that are fenced by the Ceph blocklist alone. Read its limits in docs/guide/fence-devices.md first.
 ceilometer_ha_hosts_without_bmc: []
 

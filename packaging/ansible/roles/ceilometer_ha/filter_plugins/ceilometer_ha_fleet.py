@@ -60,24 +60,40 @@ def bmcs_of(entry: Record) -> set[tuple[str, ...]]:
     return {(it["ip"], it.get("ipport", ""), it.get("systems_uri", "")) for it in levels}
 
 
+def power_levels(entry: Record) -> list[Record]:
+    return [it for it in entry.get("levels", []) if "ceph" not in it]
+
+
+def ceph_level_of(name: str, installed: Record, addresses: Mapping[str, Record]) -> dict[str, Any]:
+    """Returns the host's Ceph level. One that this run has not deployed keeps its installed addresses."""
+    given = [it for host, it in addresses.items() if is_among(host, [name])]
+    kept = [it for it in installed.get("levels", []) if "ceph" in it]
+    keys = [*given, *kept, CEPH_LEVEL][0]
+    return {**CEPH_LEVEL, **{key: deepcopy(value) for key, value in keys.items() if value}}
+
+
 def devices(installed: str, imported: str, nodes: Sequence[str], removed: Sequence[str],
-            is_complete: bool, ceph_level: str = "no", without_bmc: Sequence[str] = ()) -> dict[str, Any]:
+            is_complete: bool, ceph_level: str = "no", without_bmc: Sequence[str] = (),
+            addresses: Mapping[str, Record] | None = None) -> dict[str, Any]:
     """Merges two fence devices files. A BMC that does not answer cannot be matched, but its host keeps its entry.
 
     `nodes` were deployed by this run. If those are all nodes, the entries of other hosts are dropped. `ceph_level` is
-    "yes", "no", or "keep", which follows the installed hosts that have a BMC, and is "yes" without any.
+    "yes", "no", or "keep", which follows the installed hosts that have a BMC, and is "yes" without any. `addresses` has
+    the further keys of each deployed node's Ceph level.
     """
-    old = {name: entry for name, entry in hosts_of(installed).items() if entry.get("levels") != [CEPH_LEVEL]}
-    has_level = not old or any(CEPH_LEVEL in it.get("levels", []) for it in old.values())
-    last = [CEPH_LEVEL] if ceph_level == "yes" or ceph_level == "keep" and has_level else []
+    before = hosts_of(installed)
+    old = {name: entry for name, entry in before.items() if power_levels(entry)}
+    has_level = not old or any(it["levels"] != power_levels(it) for it in old.values())
     new = hosts_of(imported)
     taken = {bmc for entry in new.values() for bmc in bmcs_of(entry)}
     kept = {name: entry for name, entry in old.items()
             if not is_among(name, [*new, *removed, *without_bmc]) and not bmcs_of(entry) & taken
             and (is_among(name, nodes) or not is_complete)}
-    hosts = {name: {**entry, "levels": [it for it in entry.get("levels", []) if it != CEPH_LEVEL] + deepcopy(last)}
-             for name, entry in {**kept, **new}.items()}
-    hosts |= {name: {"levels": [dict(CEPH_LEVEL)]} for name in without_bmc if not is_among(name, [*new, *removed])}
+    hosts = {name: {**entry, "levels": power_levels(entry)} for name, entry in {**kept, **new}.items()}
+    hosts |= {name: {"levels": []} for name in without_bmc if not is_among(name, [*new, *removed])}
+    for name, entry in hosts.items():
+        if ceph_level == "yes" or ceph_level == "keep" and has_level or not entry["levels"]:
+            entry["levels"].append(ceph_level_of(name, before.get(name, {}), addresses or {}))
     text = yaml.safe_dump({"hosts": hosts}, default_style='"', width=1 << 30)
     return {"text": "# Managed by Ansible. Edit the list of BMCs instead.\n" + text, "unmatched": among(kept, nodes)}
 

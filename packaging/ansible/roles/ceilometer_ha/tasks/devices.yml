@@ -52,7 +52,7 @@
     merged: >-
       {{ ceilometer_ha_previous.content | default('') | b64decode | ceilometer_ha_devices(
            ceilometer_ha_imported.content | default('') | b64decode, ceilometer_ha_node_names, ceilometer_ha_removed, ceilometer_ha_is_complete,
-           ceilometer_ha_ceph_level, ceilometer_ha_hosts_without_bmc) }}
+           ceilometer_ha_ceph_level, ceilometer_ha_hosts_without_bmc, ceilometer_ha_ceph_level_keys) }}
   block:
     - name: Give the deciders the devices
       ansible.builtin.copy:

@@ -153,6 +153,14 @@ ceilometer_ha_ceph_monitors: >-
 ceilometer_ha_ceph_level: >-
   {{ ('yes' if ceilometer_ha_ceph_fence | bool else 'no') if ceilometer_ha_ceph_fence != 'auto'
      else 'no' if not ceilometer_ha_has_ceph_login else 'yes' if ceilometer_ha_ceph_keyring is file else 'keep' }}
+ceilometer_ha_ceph_level_keys: >-
+  {%- set keys = {} -%}
+  {%- for host in ceilometer_ha_reached | select('in', ceilometer_ha_computes) -%}
+  {%- set _ = keys.update({hostvars[host].ceilometer_ha_network.name: {
+        'addresses': hostvars[host].ceilometer_ha_ceph_addresses | default([]),
+        'ignore_addresses': hostvars[host].ceilometer_ha_ceph_ignore_addresses | default([])}}) -%}
+  {%- endfor -%}
+  {{ keys }}
 ceilometer_ha_ceph_advice: >-
   Run this as Ceph's administrator, without any backslashes, and save its output as {{ ceilometer_ha_ceph_keyring }}:
   ceph auth get-or-create client.compute-ha mon 'allow command "osd blocklist", allow command "osd dump", allow command "mon dump",
