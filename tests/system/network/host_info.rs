@@ -79,6 +79,51 @@ fn the_host_reports_its_identity_and_only_its_own_addresses() {
 }
 
 #[test]
+fn the_host_reports_from_where_it_reaches_ceph_unless_that_address_may_move() {
+    let lab = Lab::new();
+    lab.inside(
+        "node",
+        "ip addr add 10.9.0.2/32 dev lo; ip route add 10.8.0.0/24 via 10.77.1.11 src 10.9.0.2",
+    );
+    let _collector = lab.collector();
+    let config = lab.agent_config(&AgentConfig::new(&[
+        "ceph://10.8.0.1:3300",
+        "ceph://[fd77:1::11]:3300",
+    ]));
+    let mut command = lab.command("node", &program("ceilometer-polling-ha"));
+    let _agent = Process::start(
+        command.arg("--config-file").arg(config),
+        &lab.path("agent.log"),
+    );
+    let wait_for_address = |address: &str| {
+        wait_for_metadata(&lab, "compute.host", |host| {
+            host["addresses"]
+                .as_array()
+                .unwrap()
+                .contains(&json!(address))
+        })
+    };
+    let host = wait_for_address("10.9.0.2/32");
+    assert_eq!(host["ceph_monitors"], json!(["10.8.0.1", "fd77:1::11"]));
+    assert_eq!(host["ceph_sources"], json!(["10.9.0.2", "fd77:1::2"]));
+
+    // The running clients keep their address when the route is withdrawn.
+    lab.inside("node", "ip route replace default via 10.77.2.1; ip route del 10.8.0.0/24; ip addr add 10.1.0.2/24 dev mg0");
+    assert_eq!(
+        wait_for_address("10.1.0.2/24")["ceph_sources"],
+        host["ceph_sources"]
+    );
+
+    // Linux prefers this virtual IP, because it is closer to the monitor's address.
+    lab.inside("node", "ip addr add fd77:1::10/128 dev st0 nodad");
+    let host = wait_for_metadata(&lab, "compute.host", |host| {
+        host["ceph_sources"] == json!([])
+    });
+    assert_eq!(host["ceph_monitors"], json!([]));
+    assert!(!host["addresses"].to_string().contains("fd77:1::10"));
+}
+
+#[test]
 fn observer_reports_its_host_info_but_is_not_listed_as_a_compute_node() {
     let lab = Lab::new();
     let _collector = lab.collector();

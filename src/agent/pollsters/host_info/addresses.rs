@@ -3,16 +3,21 @@
 //! A ping reply from one of these addresses counts as evidence that the host is alive. The list therefore omits
 //! addresses that can move to another machine or that also exist on other machines.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
 use nix::net::if_::if_indextoname;
 
+use super::ceph_sources::CephSources;
 use crate::pollsters::ping::netlink::KernelAddress;
 use crate::pollsters::ping::routes::{LOOPBACK, Routes};
 
-/// Maximum number of reported addresses, so that the reading fits a small datagram. IPv4 addresses are kept first.
+/// Maximum number of reported addresses, so that the reading fits a small datagram. Those that reach Ceph are kept
+/// first, then IPv4 addresses.
 const ADDRESSES_MAX: usize = 16;
+/// Maximum number of reported monitors, for the same reason.
+const MONITORS_MAX: usize = 8;
 
 /// Name prefixes of NAT bridges, which have the same address on every host.
 const NAT_BRIDGES: [&str; 7] = [
@@ -21,46 +26,76 @@ const NAT_BRIDGES: [&str; 7] = [
 
 /// The host's addresses, as last read.
 #[derive(Default)]
-pub(super) struct Addresses(Vec<KernelAddress>);
+pub(super) struct Addresses {
+    stable: Vec<KernelAddress>,
+    ceph: CephSources,
+}
+
+/// The lists that `compute.host` reports.
+pub(super) struct Lists {
+    /// Each is `ADDRESS/PREFIX`.
+    pub(super) addresses: BTreeSet<String>,
+    pub(super) ceph_monitors: BTreeSet<String>,
+    pub(super) ceph_sources: BTreeSet<String>,
+}
 
 impl Addresses {
-    /// The current addresses as sorted `ADDRESS/PREFIX` strings.
-    pub(super) fn read(&mut self) -> io::Result<Vec<String>> {
+    /// Returns the current addresses, which include those from which the host reaches these Ceph monitors.
+    pub(super) fn read(&mut self, monitors: &[IpAddr]) -> io::Result<Lists> {
         let mut routes = Routes::open()?;
         let mut current = routes.addresses()?;
+        let sources = self.ceph.read(&mut routes, monitors, &current)?;
         current.retain(|address| is_stable(address) && !is_on_nat_bridge(address));
         // Keep the previous addresses of a link without carrier, because NetworkManager and systemd-networkd remove
         // them.
-        for previous in &self.0 {
+        for previous in &self.stable {
             let is_present = current.iter().any(|one| one.address == previous.address);
             if !is_present && routes.lacks_carrier(previous.interface)? {
                 current.push(*previous);
             }
         }
-        current.sort_by_key(|one| one.address);
+        self.stable.clone_from(&current);
+        current.extend(sources.values());
+        current.sort_by_key(|one| {
+            (
+                sources.values().all(|it| it.address != one.address),
+                one.address,
+            )
+        });
         current.dedup_by_key(|one| one.address);
         current.truncate(ADDRESSES_MAX);
-        let text = |one: &KernelAddress| format!("{}/{}", one.address, one.prefix);
-        let mut texts: Vec<String> = current.iter().map(text).collect();
-        texts.sort();
-        self.0 = current;
-        Ok(texts)
+        Ok(Lists {
+            addresses: current
+                .iter()
+                .map(|one| format!("{}/{}", one.address, one.prefix))
+                .collect(),
+            ceph_monitors: sources
+                .keys()
+                .take(MONITORS_MAX)
+                .map(IpAddr::to_string)
+                .collect(),
+            ceph_sources: sources
+                .values()
+                .map(|one| one.address.to_string())
+                .collect(),
+        })
     }
 }
 
-/// Returns whether the address is a stable global unicast address: it is not temporary and does not look like a virtual
-/// IP.
-fn is_stable(one: &KernelAddress) -> bool {
+/// Whether the address is the host's own, and does not look like a virtual IP.
+pub(super) fn is_stable(one: &KernelAddress) -> bool {
+    let bits = if one.address.is_ipv4() { 32 } else { 128 };
+    is_own(one) && one.prefix < bits && one.interface != LOOPBACK
+}
+
+/// Whether the address is a global unicast address that is neither secondary nor temporary.
+pub(super) fn is_own(one: &KernelAddress) -> bool {
     // For IPv6, the secondary flag marks temporary addresses. Cluster managers add IPv6 virtual IPs as deprecated.
     let excluded = libc::IFA_F_SECONDARY | libc::IFA_F_DEPRECATED | libc::IFA_F_DADFAILED;
-    let is_in_subnet = match one.address {
-        IpAddr::V4(address) => one.prefix < 32 && !address.is_link_local(),
-        IpAddr::V6(_) => one.prefix < 128,
-    };
-    is_in_subnet
+    let is_link_local = matches!(one.address, IpAddr::V4(address) if address.is_link_local());
+    !is_link_local
         && one.scope == libc::RT_SCOPE_UNIVERSE
         && u32::from(one.flags) & excluded == 0
-        && one.interface != LOOPBACK
         && !one.address.is_multicast()
 }
 

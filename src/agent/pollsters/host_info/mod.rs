@@ -1,14 +1,19 @@
 //! Produces `compute.host`: the host's boot ID, system UUID and addresses.
 
 mod addresses;
+mod ceph_sources;
 pub(crate) mod identity;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use ha_model::storage_probe::ProbeKind;
 use ha_model::{Metadata, Sample, Value, metadata, meters};
 use ha_support::clock;
 
 use self::addresses::Addresses;
+use super::storage::names::host_of;
+use super::storage_memory::SharedMemory;
 use super::{Context, Pollster};
 
 /// The pollster's name.
@@ -23,6 +28,9 @@ pub(crate) struct HostInfo {
     host: String,
     metadata: Metadata,
     addresses: Addresses,
+    /// The names or addresses of the probed Ceph monitors.
+    monitors: Vec<String>,
+    memory: SharedMemory,
     next_check: Option<Instant>,
 }
 
@@ -36,9 +44,15 @@ impl HostInfo {
         ] {
             metadata.extend(value.map(|value| (key.to_owned(), value.into())));
         }
+        let probes = context.settings.compute.storage_server_address.iter();
+        let monitors = probes
+            .filter(|it| ProbeKind::of(it) == ProbeKind::Ceph)
+            .filter_map(|it| host_of(it));
         HostInfo {
             host,
             metadata,
+            monitors: monitors.map(str::to_owned).collect(),
+            memory: context.memory.clone(),
             addresses: Addresses::default(),
             next_check: None,
         }
@@ -48,10 +62,25 @@ impl HostInfo {
     fn refresh(&mut self) -> bool {
         let now = clock::now();
         self.next_check = Some(now + CHECK_INTERVAL);
-        match self.addresses.read() {
-            Ok(addresses) => {
-                let list = Value::List(addresses.into_iter().map(Value::from).collect());
-                self.metadata.insert("addresses".to_owned(), list.clone()) != Some(list)
+        let monitors = self
+            .monitors
+            .iter()
+            .flat_map(|it| self.memory.addresses_of(it));
+        match self.addresses.read(&Vec::from_iter(monitors)) {
+            Ok(lists) => {
+                let before = self.metadata.clone();
+                let list = |texts: BTreeSet<String>| {
+                    Value::List(texts.into_iter().map(Value::from).collect())
+                };
+                self.metadata
+                    .insert("addresses".to_owned(), list(lists.addresses));
+                if !self.monitors.is_empty() {
+                    self.metadata
+                        .insert("ceph_monitors".to_owned(), list(lists.ceph_monitors));
+                    self.metadata
+                        .insert("ceph_sources".to_owned(), list(lists.ceph_sources));
+                }
+                self.metadata != before
             }
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => false,
             Err(error) => {
