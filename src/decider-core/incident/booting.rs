@@ -95,7 +95,12 @@ fn gives_way(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
         && !turn.case.peers.is_widespread
         && !chances.is_empty()
         && chances.iter().all(|it| *it == Chance::New);
-    if is_unneeded || !host.is_alive() && incident.any_instance(is_approved) {
+    if is_unneeded
+        || !host.is_alive()
+            && incident.any_instance(is_approved)
+            && (!chances.contains(&Chance::None)
+                || incident.any_instance(|it| it.hold == Some(Hold::Repeated)))
+    {
         return Some("the host has not come back yet, and its instances may now run elsewhere");
     }
     if !is_dark && !turn.finding.verdict.is_failure() {
@@ -154,7 +159,7 @@ fn chance(
         _ if !is_possible => Chance::None,
         Some(it) if it.is_held_by(Some(Hold::Repeated)) => Chance::None,
         Some(it)
-            if it.lacks_room()
+            if (it.lacks_room() || it.is_approved)
                 && placement::has_room(turn, server, host_instances) != Some(true) =>
         {
             Chance::None

@@ -20,6 +20,8 @@ use crate::{
 
 /// How long a reserved host may take to make room before the failed host is powered on instead.
 const RESERVE_WAIT: Duration = seconds(75);
+/// How long after a fence a migration's destination may take to list its guests, which the start guard waits for.
+const LIST_WAIT: Duration = seconds(40);
 
 impl Incident {
     /// Whether the host is returning without a command, so that the decider may also end that return.
@@ -203,10 +205,17 @@ fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
 fn is_still_placing(turn: &Turn<'_>, incident: &Incident) -> bool {
     let has_reserve = turn.case.nova.reserves > 0 || !incident.reserves.is_empty();
     let awaits_reserve = has_reserve && turn.timer.age(incident.changed_at()) < RESERVE_WAIT;
+    let awaits_list = incident
+        .fence
+        .as_ref()
+        .is_some_and(|it| turn.timer.age(it.at) < LIST_WAIT);
     let is_outdated = incident.phase == Phase::Evacuating && turn.fresh_host_instances().is_none();
     is_outdated
         || incident.waiting_instances().any(|(_, it)| {
-            it.is_held_by(None) || it.will_be_retried() || awaits_reserve && it.lacks_room()
+            it.is_held_by(None)
+                || it.will_be_retried()
+                || awaits_reserve && it.lacks_room()
+                || awaits_list && it.is_held_by(Some(Hold::Busy))
         })
 }
 

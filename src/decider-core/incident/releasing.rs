@@ -27,7 +27,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
             turn.need(NeedCode::NovaRefuses, message);
         }
         // A migration that stays `done` keeps the service forced down, but Nova starts a guest all the same.
-        if incident.owes_guests()
+        if incident.has_forced_down
+            && incident.owes_guests()
             && !turn
                 .host_instances()
                 .is_some_and(HostInstances::is_cleaned_up)

@@ -44,8 +44,19 @@ impl<'a> HostInstances<'a> {
                 && guest.host != self.host
                 && guest.is_active()
                 && (guest.is_current
-                    || !(self.fences.have_ended(guest) || self.was_handed_over(guest)))
+                    || !(self.fences.have_ended(guest)
+                        || self.was_handed_over(guest)
+                        || self.is_blocked_arrival(guest)))
         })
+    }
+
+    /// Whether the guest is what a failed migration has left on a host that is now cut off from its disks.
+    fn is_blocked_arrival(self, guest: &Guest) -> bool {
+        self.resident(&guest.instance).is_some()
+            && self
+                .last_migration_of(&guest.instance)
+                .is_some_and(Migration::has_failed)
+            && self.is_blocklisted_for(&guest.host, &guest.instance)
     }
 
     /// Whether the latest migration that involves the guest's host has taken the guest away from it.
