@@ -590,7 +590,7 @@ options! {
         nova_report_interval: Duration = "10", range: 1.0..=600.0;
         /// Seconds without a Nova service report until a silent host that answers pings counts as hung.
         hung_after: Duration = "300", range: 1.0..=86_400.0;
-        /// Fence hung hosts without approval. Their instances may still be working.
+        /// Fence hung hosts without approval even if Ceph does not show that their guests are gone. They may be working.
         fence_hung_hosts: bool = "false";
         /// Seconds that an unfenced host must be healthy again before its incident is cancelled.
         cancel_after: Duration = "60", range: 1.0..=86_400.0;

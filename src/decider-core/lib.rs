@@ -58,6 +58,7 @@ pub use self::data::states::*;
 use self::data::timer::{POWER_AGE_MAX, Timer, backoff, between, seconds, service_retry};
 pub use self::judge::case::{Case, IncidentView, KdumpWait, NovaView};
 pub use self::judge::census::{Peers, Witness};
+pub use self::judge::ceph_witness::CephClients;
 pub use self::judge::identity::is_same_uuid;
 pub use self::memory::services::{History, Listing, ServiceReport};
 pub use self::memory::state::State;

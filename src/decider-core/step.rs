@@ -18,6 +18,7 @@ use super::host_step;
 use super::host_step::Output;
 use super::incident::orders;
 use super::judge::census::Census;
+use super::judge::ceph_witness;
 use super::judge::context::Context;
 use super::memory::hosts_to_process::HostsToProcess;
 use super::memory::requests::Finished;
@@ -114,6 +115,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         state.requests.send_once(search, now);
     }
     check_devices(&mut state, facts, timer);
+    ceph_witness::poll(&mut state, facts, timer);
 
     let mut report = output.report;
     if state.stored.fleet != fleet {
@@ -177,6 +179,10 @@ fn receive(
         Action::ListDuplicates { known } => {
             let found = finished.narrow(Outcome::try_as_duplicates_ref).result;
             return state.duplicates.record(found.ok(), known.is_none(), at);
+        }
+        Action::ListSessions { cluster, .. } => {
+            let sessions = finished.narrow(Outcome::try_as_sessions_ref);
+            return ceph_witness::record(state, facts, &cluster, &sessions);
         }
         Action::CheckDevices => return record_check(state, facts, &request, finished, report),
         Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {

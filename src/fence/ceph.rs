@@ -72,6 +72,7 @@ impl Cluster {
             daemons: in_quorum.chain(osds).collect(),
             metadata_servers: metadata_servers.into_iter().collect(),
             clients: None,
+            listed: maps::listed(&blocklist),
             monitors,
             blocked: maps::lasting(&blocklist, clock::utc()),
         })

@@ -3,7 +3,7 @@
 //! The monitors' sessions show each client's address and nonce, so this needs no access to any image. A session
 //! outlasts its client's power loss by minutes. The nonce is new for every client, so its entry affects no other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -85,6 +85,15 @@ pub(super) async fn list(
     cluster: &Cluster,
     deadline: Deadline,
 ) -> Result<Vec<CephClient>, Failure> {
+    let lists = by_monitor(cluster, deadline).await?;
+    Ok(lists.into_values().flatten().collect())
+}
+
+/// Like [`list`], by the monitor's name.
+pub(super) async fn by_monitor(
+    cluster: &Cluster,
+    deadline: Deadline,
+) -> Result<BTreeMap<String, Vec<CephClient>>, Failure> {
     let monitors = cluster
         .query(&["mon", "dump"], maps::quorum, deadline)
         .await?;
@@ -94,7 +103,11 @@ pub(super) async fn list(
             .map(|(name, _)| sessions(cluster, name, deadline)),
     )
     .await;
-    Ok(lists.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+    monitors
+        .into_iter()
+        .zip(lists)
+        .map(|((name, _), list)| Ok((name, list?)))
+        .collect()
 }
 
 /// Blocklists the clients at these addresses for Ceph's default period, as librbd would. Returns the result of each

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use ha_model::UtcTime;
 use serde::Deserialize;
 
-/// Maps each blocklist entry to its expiry time.
+/// Maps each blocklist entry to its expiry time. An entry is `ADDRESS:PORT/NONCE`, or `cidr:ADDRESS:0/PREFIX`.
 pub(super) type Blocklist = BTreeMap<String, String>;
 
 #[derive(Default, Deserialize)]
@@ -73,6 +73,9 @@ pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
     struct OsdMap {
         osds: Vec<Osd>,
         blocklist: Blocklist,
+        /// Older monitors have no ranges.
+        #[serde(default)]
+        range_blocklist: Blocklist,
     }
     #[derive(Deserialize)]
     struct Osd {
@@ -80,7 +83,8 @@ pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
         #[serde(flatten)]
         daemon: Daemon,
     }
-    let map: OsdMap = serde_json::from_str(output).ok()?;
+    let mut map: OsdMap = serde_json::from_str(&with_finite_numbers(output)).ok()?;
+    map.blocklist.extend(map.range_blocklist);
     let up = map.osds.into_iter().filter(|it| it.up != 0);
     let up = Vec::from_iter(up.map(|it| it.daemon));
     let osds = addresses(&up).map(|address| address.ip()).collect();
@@ -120,6 +124,30 @@ pub(super) fn lasting(blocklist: &Blocklist, now: UtcTime) -> BTreeSet<IpAddr> {
     blocklist.iter().filter_map(whole).collect()
 }
 
+/// Returns the addresses and ranges at which all clients are blocklisted, as `ADDRESS/PREFIX`.
+pub(super) fn listed(blocklist: &Blocklist) -> BTreeSet<String> {
+    let range = |entry: &String| {
+        let (address, number) = entry.trim_start_matches("cidr:").rsplit_once('/')?;
+        let address: SocketAddr = address.parse().ok()?;
+        let prefix = match (address.port(), number) {
+            _ if entry.starts_with("cidr:") => number,
+            (0, "0") if address.is_ipv4() => "32",
+            (0, "0") => "128",
+            _ => return None,
+        };
+        Some(format!("{}/{prefix}", address.ip()))
+    };
+    blocklist.keys().filter_map(range).collect()
+}
+
+/// Replaces the bare `inf` and `nan` that some releases of Ceph 18 and 19 print as a large cluster's read balance.
+fn with_finite_numbers(output: &str) -> String {
+    let values = ["\":inf", "\":-inf", "\":nan", "\":-nan"].into_iter();
+    values.fold(output.to_owned(), |text, value| {
+        text.replace(value, "\":null")
+    })
+}
+
 fn addresses(daemons: &[Daemon]) -> impl Iterator<Item = SocketAddr> {
     let vectors = daemons
         .iter()
@@ -149,7 +177,7 @@ mod tests {
 
     #[test]
     fn only_long_lived_whole_address_entries_count_as_blocked() {
-        let output = r#"{"osds":[],"range_blocklist":{"10.0.1.0:0/24":"2058-09-03T04:13:20.1+0000"},"blocklist":{
+        let output = r#"{"osds":[],"range_blocklist":{"cidr:10.0.1.0:0/24":"2058-09-03T04:13:20.1+0000"},"blocklist":{
             "10.0.0.1:0/0":"2058-09-03T04:13:20.1+0000","[fd00::1]:0/0":"2058-09-03 04:13:20",
             "10.0.0.2:0/0":"2027-01-01T00:30:00.0+0000","10.0.0.3:0/3271":"2058-09-03T04:13:20.1+0000",
             "10.0.0.4:6800/0":"2058-09-03T04:13:20.1+0000","10.0.0.5:0/0":"3600.000000"}}"#;
@@ -157,6 +185,23 @@ mod tests {
         let blocked = lasting(&osd_map(output).unwrap().1, now);
         assert_eq!(texts(blocked), ["10.0.0.1", "fd00::1"]);
         assert_eq!(osd_map(r#"{"osds":[]}"#), None);
+    }
+
+    #[test]
+    fn ranges_and_short_lived_entries_are_listed_but_single_clients_are_not() {
+        let output = r#"{"osds":[],"range_blocklist":{"cidr:10.0.1.0:0/24":"","cidr:[fd00::]:0/64":""},
+            "blocklist":{"10.0.0.1:0/0":"","[fd01::1]:0/0":"","10.0.0.3:0/24":"","10.0.0.4:6800/0":""}}"#;
+        assert_eq!(
+            Vec::from_iter(listed(&osd_map(output).unwrap().1)),
+            ["10.0.0.1/32", "10.0.1.0/24", "fd00::/64", "fd01::1/128"]
+        );
+    }
+
+    #[test]
+    fn infinite_read_balance_does_not_hide_the_blocklist() {
+        let output = r#"{"pools":[{"pool_name":":inf\":nan","read_balance":{"score_acting":inf,"score_stable":-inf,
+            "optimal_score":nan,"raw_score_acting":-nan}}],"osds":[],"blocklist":{"10.0.0.1:0/0":""}}"#;
+        assert_eq!(osd_map(output).unwrap().1.len(), 1);
     }
 
     #[test]

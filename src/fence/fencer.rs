@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ha_decider_core::{
-    BmcLog, CephCluster, Devices, Failure, FailureKind, LevelCheck, LogEntry, Power, StorageLevel,
+    BmcLog, CephCluster, Devices, Failure, FailureKind, LevelCheck, LogEntry, Power, Sessions,
+    StorageLevel,
 };
 use ha_model::{HostNames, Resolved};
 
@@ -16,6 +17,9 @@ use super::device::{Device, HostEntry, Level};
 use super::file::DevicesFile;
 use super::process::Deadline;
 use super::{agent, bmc_log, ceph_clients, kdump, redfish, system_uuid};
+
+/// A monitor that takes longer to list its sessions has probably left the quorum, so a new reading is more useful.
+const SESSIONS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The fence devices of the known hosts. Cheap to clone.
 ///
@@ -142,6 +146,23 @@ impl Fencer {
     pub async fn inspect_ceph(&self, cluster: &str) -> Result<CephCluster, Failure> {
         let deadline = Deadline::after(self.timeout);
         self.cluster(cluster)?.inspect(deadline).await
+    }
+
+    /// Reads the sessions of every monitor in the quorum. The caller fills in [`Sessions::expected`].
+    pub async fn sessions(&self, cluster: &str) -> Result<Sessions, Failure> {
+        let deadline = Deadline::after(self.timeout.min(SESSIONS_TIMEOUT));
+        let lists = ceph_clients::by_monitor(self.cluster(cluster)?, deadline).await?;
+        // Each monitor must at least show the session through which it was asked.
+        if lists.is_empty() || lists.values().any(Vec::is_empty) {
+            return Err(not_sent(format!(
+                "ceph {cluster}: a monitor lists no client"
+            )));
+        }
+        Ok(Sessions {
+            clients: lists.values().flatten().map(|it| it.address.ip()).collect(),
+            quorum: lists.into_keys().collect(),
+            expected: BTreeSet::new(),
+        })
     }
 
     /// The addresses at which every client is blocklisted for more than a year.

@@ -62,6 +62,8 @@ fn healthy_host(_: &str) -> Host {
         addresses: Vec::new(),
         libvirt_host: None,
         storage: Storage::Reachable { since: now() },
+        ceph_monitors: Vec::new(),
+        ceph_sources: Vec::new(),
         lost_storage: Vec::new(),
         gateways: Vec::new(),
         probes: OBSERVERS.map(probe).into(),
@@ -436,7 +438,7 @@ const GAPS: &[(Protection, &str, Inject)] = &[
         for name in ["a", "b"] { site.host(name).roles = vec!["storage".into()]; }
         site.silence("b");
     }),
-    (NeedsApproval, "flapping:", |site| site.record().fences = vec![PastFence { at: now(), was_off: false }; 2]),
+    (NeedsApproval, "flapping:", |site| site.record().fences = vec![PastFence { at: now(), was_gone: false, was_off: false }; 2]),
     (Protected, "agent_silent:", |site| site.silence("a")),
     (Protected, "no_storage_reading:", |site| site.host("a").storage = Storage::Unknown),
     (Protected, "ping_only:", |site| site.probe_storage(&["192.0.2.1", "filer"])),
@@ -462,6 +464,8 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     (Unprotected, ":unknown_disk", |site| site.disk("unknown:file")),
     (Unprotected, ":unknown_disk", |site| drop(site.input.guests.remove(0))),
     (Protected, ":disk_rebuilt", |site| { site.disk("local:vdb"); site.input.policy.evacuate_local_disks = true; }),
+    (Protected, ":uefi_variables", |site| site.input.guests[0].devices.has_nvram = true),
+    (Unprotected, ":manila_share", |site| site.input.guests[0].devices.has_share = true),
     (Protected, ":starts_on_boot", |site| site.input.guests[0].starts_on_boot = true),
     (Unprotected, ":instance_state", |site| site.server().vm_state = "paused".into()),
     (Protected, ":", |site| site.server().vm_state = "stopped".into()),
@@ -697,4 +701,76 @@ fn report_for_a_host_with_many_instances_takes_linear_time() {
         site.input.guests = ids().map(|id| guest("a", id)).collect();
     });
     assert_eq!(coverage.summary.instances.protected, 50);
+}
+
+/// Puts `a` and `b` into a rack, gives them a Ceph level, and adds an empty fifth host. One host may fail without Ceph.
+fn add_rack(site: &mut Site) {
+    site.add_ceph_level();
+    let (devices, record) = (site.devices().clone(), site.record().clone());
+    let monitors = Vec::from_iter(record.ceph_monitors.iter().map(ToString::to_string));
+    site.stored.hosts.insert("b".into(), record);
+    let input = &mut site.input;
+    input.facts.devices.insert("b".into(), devices);
+    input
+        .guests
+        .iter_mut()
+        .for_each(|it| it.rbd_monitors.clone_from(&monitors));
+    input.facts.hosts.insert("e".into(), healthy_host("e"));
+    input.cloud.services.push(service("e"));
+    input.cloud.free.as_mut().unwrap().insert(
+        "e".into(),
+        Resources {
+            cpus: 4,
+            memory_mb: 8192,
+        },
+    );
+    input.policy.mass_failure_hosts = 1;
+    for host in ["a", "b"] {
+        site.host(host).domains.push("rack=r1".into());
+    }
+}
+
+#[test]
+fn the_loss_of_a_rack_is_judged_by_ceph_the_limits_and_the_room() {
+    let check = |expected: &[(Reason, usize)], change: &dyn Fn(&mut Site)| {
+        let coverage = report(|site| {
+            add_rack(site);
+            change(site);
+        });
+        let [rack] = &coverage.summary.domains[..] else {
+            panic!("{:?}", coverage.summary)
+        };
+        assert_eq!(Vec::from_iter(rack.reasons.clone()), expected);
+        assert_eq!(rack.recovered + rack.waiting, 2 * rack.hosts);
+    };
+    let add_to_rack = |site: &mut Site, name: &str| {
+        let controller = Host {
+            is_compute: false,
+            domains: vec!["rack=r1".into()],
+            ..healthy_host(name)
+        };
+        site.input.facts.hosts.insert(name.into(), controller);
+    };
+    check(&[], &|_| {});
+    check(&[(Reason::PowerOffLimit, 2)], &|site| {
+        site.input.policy.power_offs_per_hour = 1;
+    });
+    check(&[(Reason::NoCapacityEstimated, 1)], &|site| {
+        site.input
+            .cloud
+            .free
+            .as_mut()
+            .unwrap()
+            .insert("e".into(), SIZE);
+    });
+    check(&[(Reason::MassFailure, 6)], &|site| {
+        site.host("c").domains.push("rack=r1".into());
+    });
+    check(&[(Reason::MassFailure, 2)], &|site| {
+        site.devices().storage = None;
+    });
+    check(&[(Reason::OwnHost, 4)], &|site| add_to_rack(site, "ctl-1"));
+    check(&[(Reason::NoStorageObserver, 4)], &|site| {
+        add_to_rack(site, "ctl-2");
+    });
 }

@@ -1,7 +1,7 @@
 //! Estimates whether the other hosts have room for a failed host's instances, by CPUs and memory alone.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ha_model::{HostNames, Resolved};
 
@@ -92,16 +92,35 @@ impl<'a> Spare<'a> {
         }
     }
 
+    /// Returns the free capacity that is left for the instances of these failed hosts, reserved hosts included.
+    pub(super) fn without(&self, failed: &BTreeSet<&str>) -> Vec<Resources> {
+        let mut reserves = Vec::new();
+        for (host, service) in failed
+            .iter()
+            .filter_map(|it| self.agents.get(*it).zip(self.services.get(*it)))
+        {
+            for (name, _) in
+                matching_reserves(self.reserved.iter().copied(), self.agents, host, service)
+            {
+                if !reserves.contains(&name) {
+                    reserves.push(name);
+                }
+            }
+        }
+        let reserves = reserves
+            .into_iter()
+            .filter_map(|name| Some((name.as_str(), *self.free.get(name.as_str())?)));
+        let targets = self.emptiest.iter().copied().chain(reserves);
+        targets
+            .filter(|(name, _)| !failed.contains(name))
+            .map(|(_, free)| free)
+            .collect()
+    }
+
     /// Simulates placing the evacuable instances in the order that a failover would use. Adds a finding to each
     /// instance that does not fit.
     pub(super) fn place(&self, host: &str, residents: &mut [Resident<'_>], policy: &Policy) {
-        let others = self.emptiest.iter().filter(|(name, _)| *name != host);
-        let mut free = Vec::from_iter(others.map(|(_, free)| *free));
-        if let Some((failed, service)) = self.agents.get(host).zip(self.services.get(host)) {
-            let reserved =
-                matching_reserves(self.reserved.iter().copied(), self.agents, failed, service);
-            free.extend(reserved.iter().filter_map(|it| self.free.get(&**it.0)));
-        }
+        let mut free = self.without(&[host].into());
         let ranks = ranks(residents.iter().map(|one| &one.workload.server), policy);
         residents.sort_by_cached_key(|one| {
             let id = one.workload.server.id.as_str();

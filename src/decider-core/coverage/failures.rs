@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 
+use super::Finding;
 use super::reasons::{Protection, Reason};
 use super::rows::HostRow;
 use crate::data::codes::codes;
@@ -37,6 +38,16 @@ pub struct FailureOutcome {
 }
 
 impl HostFailure {
+    /// Returns the first reason among these findings for which an instance waits for a person after this failure.
+    pub(super) fn obstacle<'a>(
+        self,
+        findings: impl Iterator<Item = &'a Finding>,
+    ) -> Option<Reason> {
+        let obstacles = findings
+            .filter(|it| it.effect != Protection::Protected || self.is_stopped_by(it.reason));
+        obstacles.map(|it| it.reason).min()
+    }
+
     /// Whether a warning means that this failure waits for a person.
     pub fn is_stopped_by(self, reason: Reason) -> bool {
         use Reason::{
@@ -62,17 +73,10 @@ pub fn outcomes(hosts: &[HostRow]) -> [FailureOutcome; 3] {
             .iter()
             .flat_map(|it| it.instances.iter().map(move |one| (it, one)));
         for (host, instance) in all {
-            if instance
-                .findings
-                .iter()
-                .any(|it| it.reason == Reason::OptedOut)
-            {
+            if instance.is_opted_out() {
                 continue;
             }
-            let obstacles = host.findings.iter().chain(&instance.findings).filter(|it| {
-                it.effect != Protection::Protected || failure.is_stopped_by(it.reason)
-            });
-            match obstacles.map(|it| it.reason).min() {
+            match failure.obstacle(host.findings.iter().chain(&instance.findings)) {
                 Some(reason) => *reasons.entry(reason).or_default() += 1,
                 None => recovered += 1,
             }

@@ -54,6 +54,15 @@ pub(super) fn open_incident(incident: &Incident) -> Finding {
     Reason::OpenIncident.because(message)
 }
 
+/// Returns the findings of the gates that are closed for a dead host.
+pub(super) fn of_gates(case: &Case) -> Vec<Finding> {
+    let closed = closed_gates(case, Verdict::FailedDead);
+    closed
+        .iter()
+        .filter_map(|gate| of_gate(case, gate))
+        .collect()
+}
+
 fn closed_gates(case: &Case, verdict: Verdict) -> Vec<GateReport> {
     let mut gates = gates::check_all(case, verdict);
     gates.retain(|gate| !gate.is_open);

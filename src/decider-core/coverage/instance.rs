@@ -94,6 +94,10 @@ impl<'a> Reports<'a> {
         (residents, impact)
     }
 
+    pub(super) fn guests_on(&self, host: &str) -> &[&'a Guest] {
+        self.by_host.get(host).map_or(&[], Vec::as_slice)
+    }
+
     /// Returns the migrations from or to the instance's host, which are the only ones that a failover lists.
     fn migrations_of(&self, server: &Server) -> Vec<Migration> {
         let is_host = |name: &Option<String>| {
@@ -164,6 +168,7 @@ impl<'a> Reports<'a> {
             rebuilt,
             right.map(|problem| Reason::RightUnverified.because(problem)),
             groups,
+            guest.and_then(uefi_variables),
             self.outside_ceph(server, host_instances),
             guest.and_then(|guest| storage_of_targets(server, guest, host_instances)),
         ];
@@ -200,11 +205,20 @@ fn ineligible(obstacle: &Obstacle) -> Finding {
         Obstacle::Disk(_) | Obstacle::UnreportedDisks => Reason::UnknownDisk,
         Obstacle::NoStorage(_) => Reason::NoStorageTarget,
         Obstacle::Vtpm => Reason::Vtpm,
+        Obstacle::Share => Reason::ManilaShare,
         Obstacle::Affinity(_) => Reason::Affinity,
         Obstacle::Right(_, Access::Denied(_)) => Reason::MissingRight,
         Obstacle::Right(..) | Obstacle::UnreadMarks => Reason::RightUnverified,
     };
     reason.because(obstacle.to_string())
+}
+
+fn uefi_variables(guest: &Guest) -> Option<Finding> {
+    let message = "an evacuation resets its UEFI variables, such as boot entries and enrolled keys";
+    guest
+        .devices
+        .has_nvram
+        .then(|| Reason::UefiVariables.because(message))
 }
 
 fn autostart(server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {

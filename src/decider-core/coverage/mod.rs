@@ -9,12 +9,14 @@
 //! | `rehearsal` | the case of a host's death |
 //! | `host`, `instance` | the findings about each |
 //! | `failures` | the outcome of a crash, a storage loss and a power loss |
+//! | `domains` | the outcome of the loss of each failure domain |
 //! | `capacity`, `headroom` | the estimates of spare capacity |
 //! | `settings` | the settings and marks that have no effect |
 //! | `blockers` | the findings that stop a failover |
 
 mod blockers;
 mod capacity;
+mod domains;
 mod failures;
 mod headroom;
 mod host;
@@ -33,6 +35,7 @@ use ha_model::{HostNames, Resolved};
 pub use self::blockers::Blocker;
 pub use self::blockers::blockers;
 use self::capacity::Spare;
+use self::domains::Domains;
 pub use self::failures::{FailureOutcome, HostFailure, outcomes};
 pub use self::input::*;
 use self::instance::{Reports, Resident};
@@ -93,12 +96,22 @@ pub fn assess(input: &Input) -> Coverage {
             spare.place(&name, &mut residents, &input.policy);
         }
         let findings = host::findings(&rehearsal, &name, impact);
-        host_row(input, name, findings, residents)
+        (host_row(input, name, findings, residents), impact)
     };
-    let hosts = Vec::from_iter(names.into_iter().map(row));
+    let (hosts, impacts): (Vec<_>, Vec<_>) = names.into_iter().map(row).unzip();
+    let rows = hosts.iter().zip(impacts);
+    let domains = Domains {
+        rehearsal: &rehearsal,
+        reports: &reports,
+        spare: spare.as_ref(),
+        hosts: rows
+            .map(|(row, impact)| (row.host.as_str(), (row, impact)))
+            .collect(),
+    };
     Coverage {
         summary: Summary {
             absorbable_failures: headroom::by_cluster(clusters),
+            domains: domains.outcomes(),
             ..summarize(input, &hosts, caveat)
         },
         hosts,
@@ -238,5 +251,6 @@ fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>)
         findings,
         rights: input.preflight.rights.clone(),
         absorbable_failures: BTreeMap::new(),
+        domains: Vec::new(),
     }
 }

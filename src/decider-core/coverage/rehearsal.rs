@@ -12,8 +12,8 @@ use crate::judge::census::Census;
 use crate::memory::hosts_to_process::HostsToProcess;
 use crate::memory::targets::{Targets, matching_reserves};
 use crate::{
-    Case, Decider, FenceImpact, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView,
-    Peers, Policy, ProbeResult, Service, Timer,
+    Case, CephClients, Decider, FenceImpact, Heartbeat, History, Host, KdumpWait, Listing, Mode,
+    NovaView, Peers, Policy, ProbeResult, Service, Timer,
 };
 
 /// A time so early that every waiting period has elapsed.
@@ -89,10 +89,15 @@ impl<'a> Rehearsal<'a> {
             answered_at: None,
             impact: Some(impact),
             misplaced: 0,
+            ceph_clients: CephClients::Unknown,
             kdump: KdumpWait::Over,
             auto_since: None,
             incident: None,
         }
+    }
+
+    pub(super) fn counts_as_failed(&self, name: &str) -> bool {
+        self.census.counts_as_failed(name)
     }
 
     fn dead(&self, name: &str, host: &Host) -> Host {
@@ -112,8 +117,8 @@ impl<'a> Rehearsal<'a> {
     }
 
     fn peers(&self, name: &str, host: &Host) -> Peers {
-        let mut peers = self.census.peers(name, host);
-        peers.failed += usize::from(!self.census.counts_as_failed(name));
+        let mut peers = self.census.peers(name, host, self.timer.now);
+        peers.failed += usize::from(!self.counts_as_failed(name));
         peers
     }
 

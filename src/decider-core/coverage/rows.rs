@@ -52,6 +52,24 @@ pub struct Summary {
     /// the capacity is unknown.
     #[serde(default)]
     pub absorbable_failures: BTreeMap<String, usize>,
+    /// What the loss of each failure domain would lead to, sorted by name.
+    #[serde(default)]
+    pub domains: Vec<DomainOutcome>,
+}
+
+/// What becomes of the instances if a failure domain loses all power. Opted-out instances are left out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DomainOutcome {
+    /// The tag, such as `rack=r1`.
+    pub domain: String,
+    /// The number of its compute hosts.
+    pub hosts: usize,
+    /// The number of instances that are recovered without a person.
+    pub recovered: usize,
+    /// The number of instances that may wait for a person.
+    pub waiting: usize,
+    /// Those instances, counted by their first reason.
+    pub reasons: BTreeMap<Reason, usize>,
 }
 
 /// The number of hosts or instances at each protection level.
@@ -115,6 +133,12 @@ impl FromIterator<Protection> for Counts {
             }
         }
         counts
+    }
+}
+
+impl InstanceRow {
+    pub(super) fn is_opted_out(&self) -> bool {
+        self.findings.iter().any(|it| it.reason == Reason::OptedOut)
     }
 }
 

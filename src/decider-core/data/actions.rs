@@ -72,6 +72,14 @@ pub enum Action {
     InspectCeph { cluster: String },
     /// Reads only the blocklist of a Ceph cluster: [`Outcome::Blocked`].
     ReadBlocklist { cluster: String },
+    /// Reads the sessions of every monitor in a Ceph cluster's quorum: [`Outcome::Sessions`].
+    ListSessions {
+        cluster: String,
+        /// The cluster's monitors, which identify the guests that use it.
+        monitors: BTreeSet<SocketAddr>,
+        /// Healthy hosts whose sessions would show that the reading is complete.
+        bystanders: BTreeSet<String>,
+    },
     /// Waits up to [`KDUMP_WAIT`](crate::KDUMP_WAIT) for a kdump notice: [`Outcome::Kdump`].
     AwaitKdump,
     /// Lists the guests that crashed within [`CRASH_AGE_MAX`](crate::CRASH_AGE_MAX) and are still down:
@@ -153,6 +161,7 @@ impl Action {
                 | Action::ReadBmcLog { .. }
                 | Action::InspectCeph { .. }
                 | Action::ReadBlocklist { .. }
+                | Action::ListSessions { .. }
                 | Action::AwaitKdump
                 | Action::ListCrashes
                 | Action::ListDuplicates { .. }
@@ -202,6 +211,7 @@ pub enum Outcome {
     Ceph(CephCluster),
     /// The same as [`CephCluster::blocked`].
     Blocked(BTreeSet<IpAddr>),
+    Sessions(Sessions),
     /// Whether a kdump notice arrived.
     Kdump(bool),
     Crashes(Vec<Crash>),
@@ -300,4 +310,16 @@ pub struct CephCluster {
     pub clients: Option<BTreeSet<IpAddr>>,
     /// The addresses at which every client is blocklisted for more than a year.
     pub blocked: BTreeSet<IpAddr>,
+    /// The addresses and ranges at which every client is blocklisted, for however long, as `ADDRESS/PREFIX`.
+    pub listed: BTreeSet<String>,
+}
+
+/// The clients that have a session at a Ceph cluster's monitors.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Sessions {
+    /// The names of the monitors in the quorum. All have answered.
+    pub quorum: BTreeSet<String>,
+    pub clients: BTreeSet<IpAddr>,
+    /// Those of the requested bystanders that run a guest on this cluster, and so must have a session.
+    pub expected: BTreeSet<String>,
 }

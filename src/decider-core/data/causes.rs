@@ -18,6 +18,8 @@ codes! {
         /// Nova's services, the host's instances or the decider's permissions on those instances have not been read
         /// yet.
         AwaitingNova = "awaiting_nova",
+        /// Ceph may soon show that the host's guests are gone. An approval opens the gate too.
+        AwaitingCeph = "awaiting_ceph",
 
         NoFenceDevice = "no_fence_device",
         WrongFenceDevice = "wrong_fence_device",
@@ -46,6 +48,8 @@ codes! {
         Hung = "hung",
         TooFewObservers = "too_few_observers",
         NoStorageObserver = "no_storage_observer",
+        /// The host looks dead, but its Ceph sessions have outlasted their timeout.
+        CephClientAlive = "ceph_client_alive",
         /// Nova has evacuated guests of a running host, but no other host reports them.
         CopyUnseen = "copy_unseen",
         /// The host has only a Ceph level, and may be running.
@@ -79,6 +83,7 @@ impl Cause {
             Cause::NoCredentials => "Nova is not configured",
             Cause::OpenStackUnavailable => "OpenStack is unavailable",
             Cause::AwaitingNova => "Nova has not answered yet",
+            Cause::AwaitingCeph => "Ceph has not shown yet whether its guests still work",
             Cause::NoFenceDevice => "no fence device is configured",
             Cause::WrongFenceDevice => "its fence devices control another machine",
             Cause::IdentityUnverified => "no fence level is verified",
@@ -102,6 +107,7 @@ impl Cause {
             Cause::Hung => "the host is silent but answers pings: it is hung, or only its management network is down",
             Cause::CopyUnseen => "Nova has evacuated its guests, but no second copy has been seen",
             Cause::NoPowerLevel => "the host is running, and only the Ceph blocklist can fence it",
+            Cause::CephClientAlive => "the host answers nowhere, but a client there still reaches Ceph",
             Cause::TooFewObservers => "too few observers confirm the failure",
             Cause::NoStorageObserver => "no observer probes the host on the storage network",
         }
@@ -117,6 +123,7 @@ impl Cause {
             Cause::StaleEvidence => (Waiting, "the next read of the database"),
             Cause::OpenStackUnavailable => (Waiting, "an answer from Keystone and Nova"),
             Cause::AwaitingNova => (Waiting, "an answer from Nova"),
+            Cause::AwaitingCeph => (Waiting, "the end of its Ceph sessions, or an approval"),
             Cause::NoCredentials => (Configuration, "OpenStack credentials in clouds.yaml"),
             Cause::NoFenceDevice => (Configuration, "an entry in the fence devices file"),
             Cause::OwnHost => (Operator, "a decider on another host"),

@@ -183,6 +183,12 @@ pub struct GuestDevices {
     pub volumes: usize,
     pub has_encrypted_volume: bool,
     pub has_tpm: bool,
+    /// Whether it has UEFI variables, which libvirt keeps on the host.
+    #[serde(default)]
+    pub has_nvram: bool,
+    /// Whether it has a Manila share.
+    #[serde(default)]
+    pub has_share: bool,
 }
 
 /// By instance, the agents that currently report its guest as running, if there are several.

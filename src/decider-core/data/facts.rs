@@ -84,6 +84,12 @@ pub struct Host {
     /// The addresses that the agent reported during this boot, as `ADDRESS/PREFIX`.
     #[serde(default)]
     pub addresses: Vec<String>,
+    /// The Ceph monitors that the host is known to reach from one of those addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ceph_monitors: Vec<IpAddr>,
+    /// The addresses from which it reaches them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ceph_sources: Vec<IpAddr>,
     pub storage: Storage,
     /// The reading's `lost_storage`, if a service or path probe detected the loss. Empty if only pings detected it.
     #[serde(default)]

@@ -106,6 +106,15 @@ pub struct HostRecord {
     /// Whether that check found guests on the cluster, but no client at the addresses that the level would block.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_unlisted_clients: bool,
+    /// The latest boot in which a monitor had a session at those addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceph_client_boot: Option<String>,
+    /// The address of a metadata server on the host. Ceph forgets a dead one before its host is fenced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata_server: Option<IpAddr>,
+    /// The reported addresses that another host has too, and from which this one does not reach the monitors.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub shared_addresses: BTreeSet<IpAddr>,
     /// The end of the BMC's log at the last device check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_mark: Option<Box<LogMark>>,
@@ -220,6 +229,9 @@ pub struct PastFence {
     pub at: UtcTime,
     /// Whether the host was already powered off.
     pub was_off: bool,
+    /// Whether Ceph had shown that its guests were gone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_gone: bool,
 }
 
 /// One failure or drain of one host.

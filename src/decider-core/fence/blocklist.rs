@@ -26,10 +26,11 @@ impl StorageLevel {
         }
     }
 
-    /// The addresses to blocklist: those that the agent reports, and the configured ones.
-    pub(crate) fn clients(&self, host: &Host) -> BTreeSet<IpAddr> {
+    /// The addresses to blocklist: the host's own among those that the agent reports, and the configured ones.
+    pub(crate) fn clients(&self, host: &Host, record: &HostRecord) -> BTreeSet<IpAddr> {
         let reported = self.subnets(host).map(|subnet| subnet.address());
-        reported.chain(self.addresses.iter().copied()).collect()
+        let own = reported.filter(|address| !record.shared_addresses.contains(address));
+        own.chain(self.addresses.iter().copied()).collect()
     }
 
     /// Returns a configured address that the agent does not report. Such an address may belong to another machine.
@@ -44,42 +45,50 @@ impl StorageLevel {
         &self,
         name: &str,
         host: &Host,
+        record: &HostRecord,
         facts: &Facts,
-        cluster: &CephCluster,
     ) -> Option<String> {
         if host.addresses.is_empty() && self.addresses.is_empty() {
             return Some("the agent has reported no address of the host".to_owned());
         }
-        let mut monitors = cluster.monitors.iter().map(SocketAddr::ip);
-        if let Some(monitor) = monitors.find(|monitor| !self.knows_source(host, *monitor)) {
+        if let Some(monitor) = self.monitor_without_source(host, &record.ceph_monitors) {
             return Some(format!(
                 "the address from which the host reaches the monitor {monitor} is unknown; list it in addresses"
             ));
         }
-        let clients = self.clients(host);
-        if let Some(address) = clients.intersection(&cluster.metadata_servers).next() {
+        if let Some(address) = record.metadata_server {
             return Some(format!(
                 "{address} is also the address of a Ceph metadata server"
             ));
         }
-        let others = facts.hosts.iter().filter(|(other, _)| *other != name);
-        let mut addresses = others.flat_map(|(other, host)| {
-            let level = facts.devices.get(other).and_then(|it| it.storage.as_ref());
-            let configured = level.into_iter().flat_map(|it| &it.addresses).copied();
-            let all = reported(host).map(|it| it.address()).chain(configured);
-            all.map(move |address| (other, address))
-        });
-        let (other, address) = addresses.find(|(_, address)| clients.contains(address))?;
+        let clients = self.clients(host, record);
+        let (other, address) =
+            addresses_of_others(name, facts).find(|(_, address)| clients.contains(address))?;
         Some(format!("{address} is also an address of {other}"))
     }
 
-    /// Whether the host's source address for connections to `monitor` is known. On an IPv4 subnet, Linux sends from the
-    /// primary address, which the agent reports. Through a router or with IPv6, it may choose one that the agent omits,
-    /// such as a /32 or a temporary address.
-    fn knows_source(&self, host: &Host, monitor: IpAddr) -> bool {
-        let mut configured = self.addresses.iter();
-        configured.any(|address| address.is_ipv4() == monitor.is_ipv4())
-            || monitor.is_ipv4() && self.subnets(host).any(|subnet| subnet.contains(monitor))
+    /// Returns a monitor that the host may reach from an address that would not be listed. Through a router or with IPv6,
+    /// Linux may send from a /32 or a temporary address, so the agent or the operator has to name it. On an IPv4 subnet, it
+    /// sends from the primary address, which every agent reports.
+    fn monitor_without_source(
+        &self,
+        host: &Host,
+        monitors: &BTreeSet<SocketAddr>,
+    ) -> Option<IpAddr> {
+        let monitors = || monitors.iter().map(SocketAddr::ip);
+        // A client keeps the address that its first monitor saw, so only the monitors that the host is given matter.
+        let is_learned = monitors().any(|it| host.ceph_monitors.contains(&it))
+            && host
+                .ceph_sources
+                .iter()
+                .all(|it| !self.ignored.contains(it));
+        let is_known = |monitor: &IpAddr| {
+            self.addresses
+                .iter()
+                .any(|address| address.is_ipv4() == monitor.is_ipv4())
+                || monitor.is_ipv4() && self.subnets(host).any(|subnet| subnet.contains(*monitor))
+        };
+        monitors().find(|it| !is_learned && !is_known(it))
     }
 
     fn subnets(&self, host: &Host) -> impl Iterator<Item = Subnet> {
@@ -88,6 +97,29 @@ impl StorageLevel {
 }
 
 impl HostRecord {
+    /// Records what an inspection of the level's cluster shows about the host.
+    pub(crate) fn note_cluster(
+        &mut self,
+        name: &str,
+        host: &Host,
+        level: &StorageLevel,
+        facts: &Facts,
+        cluster: &CephCluster,
+    ) {
+        self.ceph_monitors.clone_from(&cluster.monitors);
+        let may_be_source = |subnet: &Subnet| {
+            host.ceph_sources.contains(&subnet.address())
+                || cluster.monitors.iter().any(|it| subnet.contains(it.ip()))
+        };
+        let unused = level.subnets(host).filter(|it| !may_be_source(it));
+        let unused = BTreeSet::from_iter(unused.map(|it| it.address()));
+        let of_others = addresses_of_others(name, facts).map(|(_, address)| address);
+        self.shared_addresses = of_others.filter(|it| unused.contains(it)).collect();
+        let clients = level.clients(host, self);
+        let server = clients.intersection(&cluster.metadata_servers).next();
+        self.metadata_server = server.copied().or(self.metadata_server);
+    }
+
     /// A configured address that neither the agent nor an operator has confirmed as the host's.
     pub(crate) fn unconfirmed(&self, level: &StorageLevel, host: &Host) -> Option<IpAddr> {
         let is_confirmed = self.is_verified(&level.id, host)
@@ -136,10 +168,22 @@ pub(crate) fn unfenced_instance(
 }
 
 impl CephCluster {
-    /// Whether a guest has a disk on this cluster.
-    pub fn serves(&self, guest: &Guest) -> bool {
-        let mut monitors = guest.rbd_monitors.iter().flat_map(|list| list.split(','));
-        monitors.any(|one| is_among(one, &self.monitors))
+    /// Describes the blocklist entry that covers an address, if there is one.
+    pub(crate) fn listing(&self, address: IpAddr) -> Option<String> {
+        let covers =
+            |range: &&String| Subnet::from_cidr(range).is_some_and(|it| it.contains(address));
+        let range = self.listed.iter().find(covers)?;
+        Some(format!(
+            "{address} is blocklisted, although the host has no incident (the entry covers {range})"
+        ))
+    }
+}
+
+impl Guest {
+    /// Whether the guest has a disk on the Ceph cluster with these monitors.
+    pub fn uses_ceph(&self, monitors: &BTreeSet<SocketAddr>) -> bool {
+        let mut own = self.rbd_monitors.iter().flat_map(|list| list.split(','));
+        own.any(|one| is_among(one, monitors))
     }
 }
 
@@ -177,6 +221,19 @@ fn is_among(monitor: &str, monitors: &BTreeSet<SocketAddr>) -> bool {
 pub(crate) fn reported(host: &Host) -> impl Iterator<Item = Subnet> {
     let addresses = host.addresses.iter();
     addresses.filter_map(|text| Subnet::from_cidr(text))
+}
+
+fn addresses_of_others<'a>(
+    name: &str,
+    facts: &'a Facts,
+) -> impl Iterator<Item = (&'a String, IpAddr)> {
+    let others = facts.hosts.iter().filter(move |(other, _)| *other != name);
+    others.flat_map(|(other, host)| {
+        let level = facts.devices.get(other).and_then(|it| it.storage.as_ref());
+        let configured = level.into_iter().flat_map(|it| &it.addresses).copied();
+        let all = reported(host).map(|it| it.address()).chain(configured);
+        all.map(move |address| (other, address))
+    })
 }
 
 fn address_list(addresses: &BTreeSet<IpAddr>) -> String {

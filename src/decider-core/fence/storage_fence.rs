@@ -123,11 +123,14 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
         return Ok(());
     };
     let cluster = read.result.map_err(|failure| failure.message)?;
+    let case = &mut turn.case;
+    case.record
+        .note_cluster(&case.name, &case.host, level, turn.facts, &cluster);
     if let Some(why) = refusal(turn, incident, level, &cluster) {
         return Err(why);
     }
     // Ceph must confirm the failure of a host that runs its daemons. They may return while the host is listed.
-    let clients = level.clients(&turn.case.host);
+    let clients = level.clients(&turn.case.host, &turn.case.record);
     let daemon = clients.intersection(&cluster.daemons).next();
     if let Some(address) = daemon.filter(|_| incident.blocklist.is_none()) {
         turn.wait("Ceph has not marked the host's monitor or OSD as down");
@@ -160,7 +163,7 @@ fn refusal(
     cluster: &CephCluster,
 ) -> Option<String> {
     let case = &turn.case;
-    if let Some(problem) = level.problem(&case.name, &case.host, turn.facts, cluster) {
+    if let Some(problem) = level.problem(&case.name, &case.host, &case.record, turn.facts) {
         return Some(problem);
     }
     if let Some(address) = case.record.unconfirmed(level, &case.host) {
@@ -304,7 +307,9 @@ fn must_keep_role(turn: &mut Turn<'_>, incident: &Incident) -> bool {
 /// entry.
 fn unblocked_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
     let level = turn.case.devices.storage.as_ref();
-    let clients = level.map_or(BTreeSet::new(), |level| level.clients(&turn.case.host));
+    let clients = level.map_or(BTreeSet::new(), |level| {
+        level.clients(&turn.case.host, &turn.case.record)
+    });
     let new = clients.difference(&blocklist.addresses).next();
     let removed = || {
         blocklist

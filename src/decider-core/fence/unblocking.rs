@@ -4,10 +4,14 @@ use std::time::Duration;
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Guest, Incident, InstanceState, name_list, seconds};
+use crate::{EventKind, Guest, Incident, InstanceState, name_list, seconds};
 
 /// The pause before a failed removal is repeated.
 const UNBLOCK_RETRY: Duration = seconds(60);
+
+/// The host has booted while it was listed, and cephadm's units give up after five failed starts.
+const AFTERMATH: &str = "Ceph serves the host again; if it has gateways or CephFS mounts, check `ceph orch ps`, run \
+    `ceph orch daemon restart` for each failed daemon, and mount again";
 
 /// Removes the blocklist entries once the host has rebooted and has none of the evacuated guests. If something prevents
 /// the removal and an operator could fix it, returns a message for the operator.
@@ -25,6 +29,7 @@ pub(crate) fn lift(
     let result = turn.ended(&action).map(|ended| ended.result.is_ok());
     if result == Some(true) {
         incident.blocklist = None;
+        turn.log(EventKind::Device, AFTERMATH);
         return None;
     }
     let is_failing = result.is_some() || blocklist.has_removal_failed;
@@ -37,10 +42,9 @@ pub(crate) fn lift(
         return Some("the host has not rebooted since it was blocklisted; reboot it".to_owned());
     }
     let host_instances = turn.host_instances()?;
-    // Someone may have evacuated a guest by hand. The next survey reads it by its ID.
+    // A guest may have been evacuated or deleted. The next survey reads it by its ID.
     let is_unread = |it: &Guest| {
         host_instances.server(&it.instance).is_none()
-            && !incident.instances.contains_key(&it.instance)
             && !turn.memory.surveyed.contains(&it.instance)
     };
     if host_instances.own_guests().any(is_unread) {
@@ -64,13 +68,16 @@ pub(crate) fn lift(
 /// Returns the libvirt domains that remain on the host although their instances have moved away. Stopped domains are
 /// included, because they could start on boot.
 fn leftovers<'a>(incident: &Incident, host_instances: HostInstances<'a>) -> Vec<&'a str> {
-    let has_left = |id: &&str| match (host_instances.server(id), incident.instances.get(*id)) {
-        (Some(server), _) => !host_instances.is_here(server),
+    let has_left = |guest: &&Guest| match host_instances.server(&guest.instance) {
+        Some(server) => !host_instances.is_here(server),
+        // Nova removes the domain of a deleted instance only once it can list the pool again.
+        None if !guest.is_active() && !guest.starts_on_boot => false,
         // The `Ineligible` state here marks a guest that Nova never listed, so that guest has not moved away.
-        (None, instance) => instance.is_some_and(|it| it.state != InstanceState::Ineligible),
+        None => incident
+            .instances
+            .get(&guest.instance)
+            .is_some_and(|it| it.state != InstanceState::Ineligible),
     };
-    let ids = host_instances
-        .own_guests()
-        .map(|guest| guest.instance.as_str());
-    ids.filter(has_left).collect()
+    let guests = host_instances.own_guests().filter(has_left);
+    guests.map(|guest| guest.instance.as_str()).collect()
 }

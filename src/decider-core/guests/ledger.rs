@@ -154,7 +154,10 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
     let others = guests
         .map(|it| &it.instance)
         .chain(incoming.map(|it| &it.instance));
-    let untracked = others.filter(|id| incident.is_none_or(|it| !it.instances.contains_key(*id)));
+    let is_unblocking = turn.case.host.is_alive()
+        && incident.is_some_and(|it| it.phase == Phase::Recovering && it.blocklist.is_some());
+    let untracked = others
+        .filter(|id| is_unblocking || incident.is_none_or(|it| !it.instances.contains_key(*id)));
 
     let reviewed = instances().filter(|(_, one)| one.is_under_review(timer));
     let mut reviewed = Vec::from_iter(reviewed.map(|(id, _)| id));

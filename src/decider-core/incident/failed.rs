@@ -7,8 +7,8 @@ use crate::guests::ledger;
 use crate::host::observing;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Assessment, Cause, Ending, Entry, EventKind, Gate, GateReport, Goal, Incident, Mode, NeedCode,
-    Opener, Phase, Power, Verdict, between, seconds,
+    Assessment, Cause, CephClients, Ending, Entry, EventKind, Gate, GateReport, Goal, Incident,
+    Mode, NeedCode, Opener, Phase, Power, Verdict, between, seconds,
 };
 
 /// Delay after an incident opens before closed gates are reported. This gives the first reads time to complete.
@@ -103,7 +103,10 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         return turn.wait("Nova or the fence device has not answered the last check");
     }
     let duplication = turn.case.duplication();
-    let why = duplication.unwrap_or("the grace period has ended and all gates are open");
+    let why = duplication.unwrap_or(match turn.case.ceph_clients {
+        CephClients::Gone => "its Ceph sessions have ended and all gates are open",
+        _ => "the grace period has ended and all gates are open",
+    });
     if turn.may_act() {
         turn.enter(incident, Phase::Fencing, why);
         turn.memory.round.deferred = fencing::unresponsive_level(turn);

@@ -137,7 +137,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         let why = format!("the fenced host is running: {sign}");
         return fencing::repeat(turn, incident, &why);
     }
-    if phase == Phase::Releasing && turn.finding.verdict.is_failure() {
+    if phase == Phase::Releasing && (turn.finding.verdict.is_failure() || turn.is_missing()) {
         return turn.fail_again(incident, "the host has failed again");
     }
     // A blocklist keeps the copies of a recovering host from writing.
@@ -234,9 +234,7 @@ impl Turn<'_> {
     }
 
     pub(crate) fn needs_incident(&self) -> bool {
-        self.must_be_fenced()
-            || self.is_unreachable() && self.has_waited(UNFENCED_MAX)
-            || self.has_lost_its_agent()
+        self.must_be_fenced() || self.is_missing() || self.has_lost_its_agent()
     }
 
     /// Whether the host responds again after what may have been a reboot, but its agent has stayed silent. Only the
@@ -257,10 +255,14 @@ impl Turn<'_> {
         since.min(self.timer.now)
     }
 
-    /// Whether the host is silent and answers no pings, but the evidence is insufficient for a verdict.
-    fn is_unreachable(&self) -> bool {
-        let host = &self.case.host;
-        self.finding.verdict == Verdict::Unknown && host.is_silent() && !host.answers_pings()
+    /// Whether the host has long been unreachable or hung, but the evidence is insufficient for a verdict.
+    pub(crate) fn is_missing(&self) -> bool {
+        let case = &self.case;
+        let may_be_hung = case.service_still_for() >= Some(2 * case.policy.hung_after)
+            && self.has_waited(2 * case.policy.hung_after);
+        self.finding.verdict == Verdict::Unknown
+            && case.host.is_silent()
+            && (may_be_hung || !case.host.answers_pings() && self.has_waited(UNFENCED_MAX))
     }
 
     /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::recovering;
 use crate::drain::migrating;
 use crate::turn::Turn;
-use crate::{Incident, Instance, Mode, Need, NeedCode, Phase, between, seconds};
+use crate::{Cause, Incident, Instance, Mode, Need, NeedCode, Phase, between, seconds};
 
 /// An incident is escalated to an operator if its host has been down for this long without being fenced.
 pub(crate) const UNFENCED_MAX: Duration = seconds(300);
@@ -73,7 +73,8 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
         return turn.need(NeedCode::NotFenced, message);
     }
     // Missing evidence does not show that the host has recovered. The decider may even have powered it off.
-    let is_down = turn.finding.verdict.is_failure() || !turn.case.host.responds();
+    let is_down =
+        turn.finding.verdict.is_failure() || !turn.case.host.responds() || turn.is_missing();
     let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
     if !is_down || !is_unfenced || !turn.needs.is_empty() || !turn.has_waited(UNFENCED_MAX) {
         return;
@@ -87,7 +88,12 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
         Phase::Fencing => !turn.timer.has_passed(incident.phase_since, UNFENCED_MAX),
         _ if assessment.grace.is_none() => false,
         _ if !turn.timer.has_passed(incident.phase_since, GRACE_SLACK) => true,
-        _ => assessment.is_due() && assessment.closed_gates().next().is_none(),
+        _ => {
+            assessment.is_due()
+                && assessment
+                    .closed_gates()
+                    .all(|it| it.cause == Some(Cause::AwaitingCeph))
+        }
     };
     let was_reported = incident.has_need(NeedCode::NotFenced);
     if !is_under_way && (was_reported || turn.has_waited(period + GRACE_SLACK)) {

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::census::Peers;
 use crate::{
-    Approval, Cause, Decider, Devices, FenceImpact, Heartbeat, History, Host, HostCrash,
-    HostRecord, Listing, Mode, Policy, Power, ProbeResult, ServiceReport, Storage, Timer, between,
-    seconds,
+    Approval, Cause, CephClients, Decider, Devices, FenceImpact, Heartbeat, History, Host,
+    HostCrash, HostRecord, Listing, Mode, Policy, Power, ProbeResult, ServiceReport, Storage,
+    Timer, between, seconds,
 };
 
 /// Maximum age of the evidence on which an effect may be based.
@@ -41,6 +41,8 @@ pub struct Case {
     /// The number of guests that are proven to run here and on another host, while Nova has them elsewhere.
     #[serde(default)]
     pub misplaced: usize,
+    #[serde(default)]
+    pub ceph_clients: CephClients,
     pub kdump: KdumpWait,
     /// When the host's cluster entered `auto` mode.
     pub auto_since: Option<UtcTime>,

@@ -13,8 +13,8 @@ use crate::memory::hosts_to_process::HostsToProcess;
 use crate::memory::outages::has_companion;
 use crate::memory::storage_loss::Losses;
 use crate::{
-    Facts, Gateway, Host, HostRecord, Incident, Phase, Policy, State, Storage, Timer, Verdict,
-    seconds, seek,
+    Facts, Gateway, Host, HostRecord, Incident, PastFence, Phase, Policy, State, Storage, Timer,
+    Verdict, between, seconds, seek,
 };
 
 /// Storage is lost after this many consecutive failed rounds.
@@ -23,7 +23,8 @@ pub(crate) const LOST_ROUNDS: u32 = 3;
 /// The number of observers, and of witnesses, that must confirm a failure if the cluster has that many.
 const CONFIRMATIONS: usize = 2;
 
-/// How long a host still counts toward a mass failure after it was fenced, or after it failed without instances.
+/// How long a host still counts toward a mass failure after it was fenced or failed without instances, and toward
+/// that of a host that fails later.
 const RECENT_FENCE: Duration = seconds(30 * 60);
 
 /// A host that was fenced this long ago is not part of a new outage.
@@ -45,6 +46,10 @@ pub struct Peers {
     /// The number of those hosts that have failed, may be failing, or were fenced recently. Hosts found powered off do
     /// not count.
     pub failed: usize,
+    /// How many of them are unfenced, and failed over 30 min before this host.
+    pub failed_earlier: usize,
+    /// How many of the rest are gone from Ceph.
+    pub gone: usize,
     /// The host's failure domain with the most failed hosts, and their number.
     pub worst_domain: Option<(String, usize)>,
     /// Whether another host's outage began at about the same time as this host's.
@@ -87,8 +92,8 @@ pub(crate) struct Census<'a> {
     silent: Vec<&'a str>,
     /// The hosts that count as failed, sorted by name.
     failed: Vec<&'a str>,
-    /// Their number in each failure domain.
-    domains: BTreeMap<&'a str, usize>,
+    /// Their failures by failure domain.
+    domains: BTreeMap<&'a str, Failures>,
     /// The start time and host of each of their outages, earliest first.
     outages: Vec<(UtcTime, &'a str)>,
     attendance: Attendance,
@@ -106,9 +111,33 @@ struct Attendance {
 #[derive(Debug, Default)]
 struct Cluster<'a> {
     size: usize,
-    failed: usize,
+    failed: Failures,
+    gone: Failures,
 
     gateways: BTreeMap<Target<'a>, Users<'a>>,
+}
+
+/// When each of some hosts failed, earliest first. One that is fenced, or has no known outage, counts as failing now.
+#[derive(Debug, Default)]
+struct Failures(Vec<UtcTime>);
+
+impl Failures {
+    fn add(&mut self, began: UtcTime) {
+        self.0
+            .insert(self.0.partition_point(|at| *at <= began), began);
+    }
+
+    fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Counts the failures that may share a cause with one that began then.
+    fn count_for(&self, began: UtcTime) -> usize {
+        self.count()
+            - self
+                .0
+                .partition_point(|at| between(*at, began) > RECENT_FENCE)
+    }
 }
 
 /// A probe's target: its name and, for a path, the backing storage, since one name can denote different storage.
@@ -147,7 +176,8 @@ impl<'a> Census<'a> {
             let verdict = memory.and_then(HostMemory::verdict);
             let is_absent = host.excuse.is_some()
                 || record.is_some_and(|record| record.is_abandoned)
-                || incident.is_some_and(|incident| incident.fenced_at.is_some());
+                || incident
+                    .is_some_and(|it| it.fenced_at.is_some() && it.phase != Phase::Releasing);
             if is_absent {
                 census.absent.push(name);
             } else if host.is_silent() {
@@ -182,11 +212,20 @@ impl<'a> Census<'a> {
                 && began.is_some_and(|at| !timer.is_within(at, RECENT_FENCE));
             let is_present = !is_absent && !is_retired;
             let is_failing = is_present && is_failing(host, incident, verdict);
-            let is_failed = is_failing || was_fenced(record, timer);
-            if is_failed {
-                cluster.failed += 1;
+            let fence = recent_fence(record, timer);
+            if is_failing || fence.is_some() {
+                let since = began.filter(|_| fence.is_none()).unwrap_or(timer.now);
+                cluster.failed.add(since);
+                let is_gone = if is_failing {
+                    memory.is_some_and(|it| it.is_gone)
+                } else {
+                    fence.is_some_and(|it| it.was_gone)
+                };
+                if is_gone {
+                    cluster.gone.add(since);
+                }
                 for domain in &host.domains {
-                    *census.domains.entry(domain).or_default() += 1;
+                    census.domains.entry(domain).or_default().add(since);
                 }
                 census.outages.extend(began.map(|at| (at, name.as_str())));
                 census.failed.push(name);
@@ -251,8 +290,9 @@ impl<'a> Census<'a> {
         affected > 1 && 2 * affected > expected
     }
 
-    /// Returns the state of the other hosts for assessing `host`. The witnesses are not filled in.
-    pub(crate) fn peers(&self, name: &str, host: &Host) -> Peers {
+    /// Returns the state of the other hosts for assessing `host`, whose outage `began` then. The witnesses are not
+    /// filled in.
+    pub(crate) fn peers(&self, name: &str, host: &Host, began: UtcTime) -> Peers {
         let observers = host.probes.iter().map(|probe| probe.observer.as_str());
         let observers = observers.filter(|observer| self.absent.binary_search(observer).is_err());
         let is_silent = |observer: &&str| self.silent.binary_search(observer).is_ok();
@@ -269,8 +309,15 @@ impl<'a> Census<'a> {
         let Some(cluster) = self.clusters.get(&host.cluster_key()) else {
             return peers;
         };
-        (peers.cluster_size, peers.failed) = (cluster.size, cluster.failed);
-        let failures = |domain: &String| Some((domain.clone(), *self.domains.get(&**domain)?));
+        (peers.cluster_size, peers.failed) = (cluster.size, cluster.failed.count());
+        peers.failed_earlier = peers.failed - cluster.failed.count_for(began);
+        peers.gone = cluster.gone.count_for(began);
+        let failures = |domain: &String| {
+            Some((
+                domain.clone(),
+                self.domains.get(&**domain)?.count_for(began),
+            ))
+        };
         let domains = host.domains.iter().filter_map(failures);
         peers.worst_domain = domains.max_by_key(|(_, count)| *count);
         peers
@@ -421,9 +468,11 @@ pub(crate) fn has_lost_storage(host: &Host) -> bool {
         && host.ping_veto().is_none()
 }
 
-fn was_fenced(record: Option<&HostRecord>, timer: Timer) -> bool {
-    let mut fences = record.into_iter().flat_map(|record| &record.fences);
-    fences.any(|fence| !fence.was_off && timer.is_within(fence.at, RECENT_FENCE))
+fn recent_fence(record: Option<&HostRecord>, timer: Timer) -> Option<&PastFence> {
+    record?
+        .fences
+        .iter()
+        .rfind(|fence| !fence.was_off && timer.is_within(fence.at, RECENT_FENCE))
 }
 
 /// Whether a host counts as failing.

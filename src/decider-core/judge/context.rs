@@ -1,17 +1,18 @@
 //! Assembles one host's case from the facts and the state.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::case::{Case, NovaView};
 use super::census::Census;
+use super::ceph_witness;
 use crate::memory::faulty_paths::FaultyPaths;
 use crate::memory::host_memory::HostMemory;
 use crate::memory::outages::has_companion;
 use crate::memory::targets::matching_reserves;
 use crate::survey::host_instances::{Fences, HostInstances};
 use crate::{
-    Decider, Excuse, Facts, Heartbeat, Host, Incident, Phase, Policy, State, Timer, seconds,
+    CephClients, Decider, Excuse, Facts, Heartbeat, Host, Incident, Phase, Policy, State, Timer,
+    seconds,
 };
 
 /// Margin added to the maximum wait for a previous leader, which is otherwise twice the duration of the longest effect.
@@ -60,7 +61,9 @@ impl Context<'_> {
                 .outages
                 .add_return(name, began, timer.now);
         }
-        let mut peers = self.census.peers(name, &host);
+        let mut peers = self
+            .census
+            .peers(name, &host, memory.down_since.unwrap_or(timer.now));
         let outages = &state.stored.fleet.outages;
         peers.returned_at = outages.returned_at;
         if let Some(began) = memory.down_since {
@@ -73,10 +76,11 @@ impl Context<'_> {
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
         let history = state.services.by_host.get(name);
         let (preflight, service) = (memory.preflight(), state.services.of(name));
+        let (survey, hosting) = (memory.survey().cloned(), host.hosting.clone());
         let host_instances = HostInstances::new(
             name,
-            &host.hosting,
-            memory.survey().map(Arc::as_ref),
+            &hosting,
+            survey.as_deref(),
             preflight.as_deref(),
             policy,
             &state.services,
@@ -103,7 +107,7 @@ impl Context<'_> {
             .zip(memory.bmc_log.as_ref())
             .and_then(|(mark, it)| mark.crash(it, timer));
         let reserves = |it| matching_reserves(state.services.reserves(), &facts.hosts, &host, it);
-        let case = Case {
+        let mut case = Case {
             at: timer.now,
             policy: policy.clone(),
             decider: self.decider.clone(),
@@ -124,6 +128,7 @@ impl Context<'_> {
             answered_at: memory.answered_at,
             impact,
             misplaced: 0,
+            ceph_clients: CephClients::Unknown,
             kdump: memory.kdump_wait(&devices, incident),
             auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
             incident: None,
@@ -131,6 +136,8 @@ impl Context<'_> {
             devices,
             record,
         };
+        case.ceph_clients = ceph_witness::consult(&mut case, state, host_instances);
+        memory.is_gone = case.ceph_clients == CephClients::Gone && !case.host.responds();
         (memory, case)
     }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::case::{Case, EVIDENCE_AGE_MAX};
 use crate::{
-    Cause, FenceImpact, Gate, GateReport, Mode, Opener, Power, ProbeResult, Verdict, seconds,
+    Cause, CephClients, FenceImpact, Gate, GateReport, Mode, Opener, Power, ProbeResult, Verdict,
+    seconds,
 };
 
 /// The function that evaluates a gate. It returns a description that includes the relevant numbers: `Ok` if the gate is
@@ -160,20 +161,46 @@ fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
     }
 }
 
-fn mass_failure(case: &Case, _: Verdict) -> Result<String, Closed> {
+fn mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if case.exceeds_power_off_limit() {
         let count = case.decider.powered_off.len();
         let detail = format!("this decider has powered off {count} hosts within an hour");
         return closed_with(Cause::PowerOffLimit, detail);
     }
-    let (failed, size) = (case.peers.failed, case.peers.cluster_size);
+    let peers = &case.peers;
+    let failed = peers.failed.saturating_sub(peers.failed_earlier);
+    let size = peers.cluster_size.saturating_sub(peers.failed_earlier);
     let allowed = case.policy.failures_allowed(size);
     let detail =
         format!("{failed} of {size} hosts failed or were fenced recently, {allowed} allowed");
-    if failed > allowed {
-        closed_with(Cause::MassFailure, detail)
+    if failed <= allowed {
+        return Ok(detail);
+    }
+    if 2 * failed >= size {
+        return closed_with(Cause::MassFailure, detail);
+    }
+    let is_dead = matches!(verdict, Verdict::FailedDead | Verdict::FailedPoweredOff);
+    let detail = detail + case.ceph_clients.remark();
+    match case.ceph_clients {
+        CephClients::Gone if is_dead => Ok(detail),
+        CephClients::Gone | CephClients::Absent if failed <= allowed + peers.gone => Ok(format!(
+            "{detail}; {} are gone from Ceph, and do not count",
+            peers.gone
+        )),
+        _ if is_dead => closed_until_ceph_answers(case, Cause::MassFailure, detail),
+        _ => closed_with(Cause::MassFailure, detail),
+    }
+}
+
+/// Closes a gate that Ceph's sessions could open. No approval is asked for while they may still end.
+fn closed_until_ceph_answers<T>(case: &Case, cause: Cause, detail: String) -> Result<T, Closed> {
+    if case.ceph_clients == CephClients::Awaited
+        && case.approver().is_none()
+        && case.mode() != Mode::Approve
+    {
+        closed_with(Cause::AwaitingCeph, detail)
     } else {
-        Ok(detail)
+        closed_with(cause, detail)
     }
 }
 
@@ -347,6 +374,10 @@ fn operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     check_evidence(case, verdict)?;
     match case.mode() {
         Mode::Approve => closed(Cause::ApproveMode),
+        Mode::Observe | Mode::Auto if case.ceph_clients == CephClients::Gone => Ok(format!(
+            "no approval is required{}",
+            case.ceph_clients.remark()
+        )),
         Mode::Observe | Mode::Auto => Ok("no approval is required".to_owned()),
     }
 }
@@ -360,7 +391,7 @@ fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
         .iter()
         .any(|it| matches!(it.result, ProbeResult::Down { on_storage, .. } if on_storage));
     match verdict {
-        Verdict::FailedStorage | Verdict::Hung if case.devices.sole_storage().is_some() => {
+        Verdict::FailedStorage if case.devices.sole_storage().is_some() => {
             closed(Cause::NoPowerLevel)
         }
         Verdict::FailedStorage if case.host.may_have_filtered_pings() => {
@@ -372,13 +403,25 @@ fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
         }
         _ if !verdict.is_failure() => Ok(()),
         _ if case.host.is_agent_stopped => closed(Cause::AgentStopped),
-        Verdict::Hung if !case.policy.fence_hung_hosts => closed(Cause::Hung),
+        Verdict::Hung => check_hung(case),
         Verdict::FailedDead if observers < required && !case.has_lost_an_observer() => {
             let detail =
                 format!("only {observers} of {required} required observers confirm the failure");
             closed_with(Cause::TooFewObservers, detail)
         }
+        Verdict::FailedDead if case.has_live_ceph_client() => closed(Cause::CephClientAlive),
         Verdict::FailedDead if !is_probed_on_storage => closed(Cause::NoStorageObserver),
         _ => Ok(()),
     }
+}
+
+fn check_hung(case: &Case) -> Result<(), Closed> {
+    let cause = match case.devices.sole_storage() {
+        _ if case.ceph_clients == CephClients::Gone => return Ok(()),
+        Some(_) => Cause::NoPowerLevel,
+        None if case.policy.fence_hung_hosts => return Ok(()),
+        None => Cause::Hung,
+    };
+    let detail = format!("{}{}", cause.summary(), case.ceph_clients.remark());
+    closed_until_ceph_answers(case, cause, detail)
 }

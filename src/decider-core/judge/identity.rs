@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::{
-    DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power, StorageLevel,
-    Timer, Verification, seconds,
+    DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power, Storage,
+    StorageLevel, Timer, Verification, between, seconds,
 };
 use ha_model::UtcTime;
 
@@ -14,6 +14,9 @@ const RECHECK_PROBLEM_EVERY: Duration = seconds(300);
 /// The delay before a device that reported off is checked again. A host that has just lost power still counts as
 /// running for some seconds, so one such report is inconclusive.
 const RECHECK_OFF_AFTER: Duration = seconds(30);
+
+/// How long after a boot or an outage a metadata server may still be missing from Ceph's map.
+const DAEMON_START_MAX: Duration = seconds(15 * 60);
 
 /// Why a level is refused if [`HostRecord::has_unlisted_clients`] is set.
 pub(crate) const UNLISTED_CLIENTS: &str = "the host's guests use Ceph, but no monitor has a client at the host's \
@@ -144,23 +147,28 @@ impl HostRecord {
         check: &LevelCheck,
         now: UtcTime,
     ) -> Vec<String> {
-        let clients = level.clients(host);
-        if let Some(cluster) = &check.ceph {
-            self.ceph_monitors.clone_from(&cluster.monitors);
-            self.has_unlisted_clients = cluster.clients.iter().any(|it| it.is_disjoint(&clients));
-        }
         let message = match &check.ceph {
             None => check.power.clone().err(),
-            Some(cluster) => level.problem(name, host, facts, cluster).or_else(|| {
-                let Some(address) = clients.intersection(&cluster.blocked).next() else {
-                    return self
-                        .has_unlisted_clients
-                        .then(|| UNLISTED_CLIENTS.to_owned());
-                };
-                Some(format!(
-                    "{address} is blocklisted, although the host has no incident"
-                ))
-            }),
+            Some(cluster) => {
+                if matches!(host.storage, Storage::Reachable { since } if between(since, now) >= DAEMON_START_MAX)
+                {
+                    self.metadata_server = None;
+                }
+                self.note_cluster(name, host, level, facts, cluster);
+                let clients = level.clients(host, self);
+                let has_session = cluster.clients.as_ref().map(|it| !it.is_disjoint(&clients));
+                self.has_unlisted_clients = has_session == Some(false);
+                if has_session == Some(true) {
+                    self.ceph_client_boot.clone_from(&host.boot_id);
+                }
+                level
+                    .problem(name, host, self, facts)
+                    .or_else(|| clients.iter().find_map(|it| cluster.listing(*it)))
+                    .or_else(|| {
+                        self.has_unlisted_clients
+                            .then(|| UNLISTED_CLIENTS.to_owned())
+                    })
+            }
         };
         let is_sound = message.is_none();
         let problem = message.map(|message| DeviceProblem::new(message, false));

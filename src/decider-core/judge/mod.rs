@@ -3,6 +3,7 @@
 pub(super) mod assessment;
 pub(super) mod case;
 pub(super) mod census;
+pub(super) mod ceph_witness;
 pub(super) mod context;
 pub(super) mod crash_proof;
 pub(super) mod gates;

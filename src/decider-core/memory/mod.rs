@@ -9,6 +9,7 @@ pub(super) mod legacy;
 pub(super) mod outages;
 pub(super) mod requests;
 pub(super) mod services;
+pub(super) mod sessions;
 pub(super) mod state;
 pub(super) mod storage_loss;
 pub(super) mod targets;

@@ -67,6 +67,11 @@ impl Requests {
         pending.filter(move |request| discriminant(&request.action) == kind)
     }
 
+    pub(crate) fn is_listing_sessions(&self, name: &str) -> bool {
+        let mut actions = self.pending.iter().map(|(request, _)| &request.action);
+        actions.any(|it| matches!(it, Action::ListSessions { cluster, .. } if cluster == name))
+    }
+
     /// Whether an effect on this host awaits its reply.
     pub(crate) fn has_effect(&self, host: &str) -> bool {
         let mut pending = self.pending.iter();
@@ -126,6 +131,7 @@ fn timeout(action: &Action, policy: &Policy) -> Duration {
         | Action::EvictCephClients { .. }
         | Action::InspectCeph { .. }
         | Action::ReadBlocklist { .. }
+        | Action::ListSessions { .. }
         | Action::Blocklist { .. }
         | Action::Unblocklist { .. }
         | Action::PowerOff { .. }

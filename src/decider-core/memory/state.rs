@@ -9,6 +9,7 @@ use super::host_memory::HostMemory;
 use super::legacy;
 use super::requests::Requests;
 use super::services::Services;
+use super::sessions::SessionHistory;
 use crate::{Crash, Stored};
 
 /// The decider's state between steps. Only the [`Stored`] part survives a restart; the rest is read again.
@@ -34,6 +35,8 @@ pub struct State {
     /// When crashed guests were last listed, and the result.
     pub(crate) crashes: Option<(UtcTime, Vec<Crash>)>,
     pub(crate) duplicates: DuplicateSearch,
+    /// The sessions of each Ceph cluster on which an unfenced host is down.
+    pub(crate) sessions: BTreeMap<String, SessionHistory>,
     /// The last time that a search for due device checks found none.
     pub(crate) devices_idle_at: Option<UtcTime>,
     /// The host at which the search for due device checks resumes; empty to start from the first.

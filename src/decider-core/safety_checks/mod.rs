@@ -221,6 +221,7 @@ fn powered_off_host() -> Case {
             ..FenceImpact::default()
         }),
         misplaced: 0,
+        ceph_clients: CephClients::Unknown,
         kdump: KdumpWait::Over,
         auto_since: None,
         incident: None,

@@ -209,6 +209,9 @@ impl<'a> HostInstances<'a> {
         if server.has_vtpm == Some(true) || guest.is_some_and(|guest| guest.devices.has_tpm) {
             return Some(Obstacle::Vtpm);
         }
+        if guest.is_some_and(|guest| guest.devices.has_share) {
+            return Some(Obstacle::Share);
+        }
         if !EVACUABLE_STATES.contains(&server.vm_state.as_str()) {
             return Some(Obstacle::State(server.vm_state.clone()));
         }

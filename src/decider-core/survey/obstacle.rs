@@ -15,6 +15,8 @@ pub(crate) enum Obstacle {
     NoStorage(String),
     #[error("Nova does not evacuate an instance with a vTPM")]
     Vtpm,
+    #[error("Nova does not evacuate an instance with a Manila share")]
+    Share,
     #[error("its server group {0} has the policy affinity, so the scheduler accepts no other host")]
     Affinity(String),
     #[error("{}", .1.problem(*.0).unwrap_or_default())]
@@ -32,7 +34,7 @@ impl Obstacle {
                 "repair the host, since evacuating it by hand may lose a disk"
             }
             Obstacle::NoStorage(_) => "enable such a host, or repair this one",
-            Obstacle::Vtpm => "repair the host",
+            Obstacle::Vtpm | Obstacle::Share => "repair the host",
             Obstacle::Affinity(_) => "delete the group to have it evacuated",
             Obstacle::UnreadMarks => "it is evacuated once Nova and Glance show that it is marked",
             Obstacle::Right(..) => "it is evacuated once that is fixed",

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use ha_decider_core::{Action, CephCluster, Failure, FailureKind, Outcome};
+use ha_decider_core::{Action, CephCluster, Failure, FailureKind, Outcome, Sessions};
 
 use super::cloud::Cloud;
-use super::faults::CloudFault;
+use super::faults::{CloudFault, HostFault};
 use super::machine::Machine;
 use super::{Seconds, failure};
 
@@ -15,19 +15,33 @@ pub(crate) const MONITOR: &str = "10.0.255.1:6789";
 const OSD: &str = "10.0.255.2";
 /// How long Ceph takes to mark a silent OSD as down.
 pub(crate) const OSD_GRACE: Seconds = 29;
+/// How long a silent metadata server stays in the map: `mds_beacon_grace`.
+pub const MDS_GRACE: Seconds = 15;
+/// How long a silent client keeps its session: `mon_session_timeout`.
+pub const SESSION_TIMEOUT: Seconds = 300;
+/// How long the clients of a monitor that has hung take to reach another.
+pub(crate) const RECONNECT_TIME: Seconds = 40;
 
 impl Cloud {
     pub fn ceph(&self) -> Result<CephCluster, Failure> {
         if self.faults.has(CloudFault::CephUnreachable) {
             return Err(failure(FailureKind::Unknown, "ceph main: timed out"));
         }
+        let entries = self
+            .blocklist
+            .iter()
+            .map(|it| format!("{it}/{}", if it.is_ipv4() { 32 } else { 128 }));
         let is_up = |it: &Machine| it.ceph_heard_at.is_some_and(|at| self.now - at < OSD_GRACE);
         Ok(CephCluster {
             monitors: [MONITOR.parse().unwrap()].into(),
             daemons: &daemons() | &self.addresses(is_up),
-            metadata_servers: self.addresses(|it| it.runs_metadata_server),
+            metadata_servers: self.addresses(|it| {
+                it.metadata_server_heard_at
+                    .is_some_and(|at| self.now - at < MDS_GRACE)
+            }),
             clients: None,
             blocked: self.blocklist.clone(),
+            listed: entries.chain(self.blocked_ranges.iter().cloned()).collect(),
         })
     }
 
@@ -37,6 +51,29 @@ impl Cloud {
         Ok(CephCluster {
             clients: is_client(host).then(|| self.addresses(is_client)),
             ..self.ceph()?
+        })
+    }
+
+    fn sessions(&self, bystanders: &BTreeSet<String>) -> Result<Sessions, Failure> {
+        if self.faults.has(CloudFault::StorageDown) {
+            return Err(failure(FailureKind::Unknown, "ceph main: timed out"));
+        }
+        // At worst, the lost monitor had every client.
+        let is_reconnecting = self
+            .elected_at
+            .is_some_and(|at| self.now - at < RECONNECT_TIME);
+        let has_session = |it: &Machine| {
+            !is_reconnecting
+                && !it.faults.has(HostFault::MonitorsBlocked)
+                && it
+                    .client_heard_at
+                    .is_some_and(|at| self.now - at < SESSION_TIMEOUT)
+        };
+        let runs_guest = |host: &&String| self.machines[*host].client_heard_at == Some(self.now);
+        Ok(Sessions {
+            quorum: [format!("elected at {:?}", self.elected_at)].into(),
+            clients: self.addresses(has_session),
+            expected: bystanders.iter().filter(runs_guest).cloned().collect(),
         })
     }
 
@@ -50,6 +87,9 @@ impl Cloud {
         let cluster = self.ceph()?;
         match action {
             Action::InspectCeph { .. } => return Ok(Outcome::Ceph(cluster)),
+            Action::ListSessions { bystanders, .. } => {
+                return self.sessions(bystanders).map(Outcome::Sessions);
+            }
             Action::ReadBlocklist { .. } => return Ok(Outcome::Blocked(cluster.blocked)),
             _ if self.faults.has(CloudFault::CephDeniesChanges) => {
                 return Err(failure(FailureKind::Unknown, "ceph main: access denied"));

@@ -19,6 +19,8 @@ use super::{Machines, Seconds, failure, seconds, utc};
 /// How long a fence agent tries to reach a device.
 const CONNECT_TIMEOUT: Seconds = 5;
 pub(super) const SLOW_BMC: Seconds = 15;
+/// Nova's `running_deleted_instance_poll_interval`.
+const REAP_INTERVAL: Seconds = 1800;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Cloud {
@@ -28,6 +30,10 @@ pub struct Cloud {
     pub collector: Collector,
     pub faults: Faults<CloudFault>,
     pub blocklist: BTreeSet<IpAddr>,
+    /// The range entries of others, as `ADDRESS/PREFIX`.
+    pub blocked_ranges: BTreeSet<String>,
+    /// When the monitors last lost a member.
+    pub elected_at: Option<Seconds>,
     /// Whether the blocklist has ever had an entry. If so, a blocked guest can regain write access at any time, so
     /// duplicate writers are checked every second.
     pub has_blocklisted: bool,
@@ -48,13 +54,31 @@ impl Cloud {
                 booted.push(name.clone());
             }
         }
+        self.nova.lose_shutdowns(&self.machines);
         if !self
             .faults
             .has_any(&[CloudFault::NovaDown, CloudFault::ConductorDown])
         {
             self.nova.tick(&mut self.machines, before, self.now);
+            if self.now.div_euclid(REAP_INTERVAL) > before.div_euclid(REAP_INTERVAL) {
+                self.reap_deleted();
+            }
         }
         booted
+    }
+
+    /// Removes the domains of deleted instances. nova-compute lists the pool first, which fails while it is blocklisted.
+    fn reap_deleted(&mut self) {
+        for machine in self.machines.values_mut() {
+            if machine.reaches_nova()
+                && machine.is_working()
+                && !machine.ips().any(|it| self.blocklist.contains(&it))
+            {
+                machine
+                    .guests
+                    .retain(|id, _| !self.nova.deleted.contains(id));
+            }
+        }
     }
 
     pub fn collect(&mut self) {
@@ -124,6 +148,7 @@ impl Cloud {
             Action::PowerOn { level } => self.switch(policy, host, level, Power::On),
             Action::InspectCeph { .. }
             | Action::ReadBlocklist { .. }
+            | Action::ListSessions { .. }
             | Action::Blocklist { .. }
             | Action::EvictCephClients { .. }
             | Action::Unblocklist { .. } => {
@@ -375,7 +400,14 @@ impl Cloud {
                 .as_ref()
                 .map(|it| it.iter().filter(|it| !it.starts_with("iscsi:")));
             guest.nova_storage = others.map(|disks| disks.cloned().collect());
-            guest.rbd_monitors = instance.map_or(Vec::new(), |it| it.rbd_monitors.clone());
+            let on_rbd = instance.filter(|it| {
+                it.disks
+                    .iter()
+                    .flatten()
+                    .any(|disk| disk.starts_with("rbd:"))
+            });
+            guest.devices = instance.map(|it| it.devices).unwrap_or_default();
+            guest.rbd_monitors = on_rbd.map_or(Vec::new(), |it| it.rbd_monitors.clone());
             let reported = instance.filter(|it| !it.faults.has(InstanceFault::VolumeUnreported));
             guest.devices.volumes = reported.map_or(0, |it| it.server.volumes.len());
         }

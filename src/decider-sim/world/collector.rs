@@ -2,6 +2,7 @@
 //! `docs/reference/evidence.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use ha_decider_core::{
     Duplicates, Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host,
@@ -9,6 +10,7 @@ use ha_decider_core::{
 };
 use ha_model::UtcTime;
 
+use super::ceph::MONITOR;
 use super::faults::{CloudFault, Faults, HostFault};
 use super::machine::Machine;
 use super::{Machines, Seconds, seconds, utc};
@@ -20,7 +22,7 @@ const DETECTION: Seconds = 3;
 const POLL_INTERVAL: Seconds = 30;
 /// How long a guest's state stays valid.
 const GUEST_VALIDITY: Seconds = 3 * POLL_INTERVAL;
-pub(crate) const REBOOT_EXCUSE: Seconds = 15 * 60;
+const REBOOT_EXCUSE: Seconds = 15 * 60;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Collector {
@@ -213,6 +215,8 @@ impl Record {
                 boot_id: None,
                 system_uuid: None,
                 addresses: Vec::new(),
+                ceph_monitors: Vec::new(),
+                ceph_sources: Vec::new(),
                 storage: Storage::Unknown,
                 lost_storage: Vec::new(),
                 gateways: Vec::from_iter(gateway),
@@ -292,7 +296,17 @@ impl Record {
             self.evidence.system_uuid = Some(machine.system_uuid());
             self.evidence.boot_id = Some(format!("boot-{}", machine.boots));
         }
-        let reported = || machine.addresses.iter().filter(|it| !it.ends_with("/32"));
+        let knows_source = machine.faults.has(HostFault::ReportsCephSource);
+        if knows_source {
+            self.evidence.ceph_monitors = vec![MONITOR.parse::<SocketAddr>().unwrap().ip()];
+            self.evidence.ceph_sources = machine.ips().take(1).collect();
+        }
+        let reported = || {
+            machine
+                .addresses
+                .iter()
+                .filter(|it| knows_source || !it.ends_with("/32"))
+        };
         if !self.evidence.addresses.iter().eq(reported()) {
             self.evidence.addresses = reported().cloned().collect();
         }

@@ -119,6 +119,10 @@ NovaIgnoresHostFilter = "nova-ignores-host-filter",
         PduDead = "pdu-dead",
         /// Ceph keeps hearing from the host's OSD.
         OsdStaysUp = "osd-stays-up",
+        /// The host's clients reach the OSDs, but have no session at a monitor.
+        MonitorsBlocked = "monitors-blocked",
+        /// The agent reports the address from which it reaches the monitors.
+        ReportsCephSource = "reports-ceph-source",
     }
 
     /// A fault that affects the evacuations of one instance.

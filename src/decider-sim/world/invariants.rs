@@ -415,7 +415,7 @@ impl Auditor {
 
     fn blocklist(&mut self, cloud: &Cloud, incident: &Incident, addresses: &BTreeSet<IpAddr>) {
         let others = cloud.machines.iter().filter(|it| *it.0 != incident.host);
-        let servers = &daemons() | &cloud.addresses(|it| it.runs_metadata_server);
+        let servers = &daemons() | &cloud.addresses(|it| it.metadata_server_heard_at.is_some());
         let mut foreign = others.flat_map(|(_, it)| it.ips()).chain(servers);
         let victim = foreign.find(|address| addresses.contains(address));
         self.require(victim.is_none(), Rule::Harm, || {

@@ -50,7 +50,10 @@ pub struct Machine {
     pub devices: Devices,
     /// If the host runs a Ceph monitor and an OSD, the last second in which the rest of the cluster heard from them.
     pub ceph_heard_at: Option<Seconds>,
-    pub runs_metadata_server: bool,
+    /// The same for a metadata server.
+    pub metadata_server_heard_at: Option<Seconds>,
+    /// The last second in which a guest sent a keepalive to a monitor, unless it has closed its session.
+    pub client_heard_at: Option<Seconds>,
     pub faults: Faults<HostFault>,
     pub storage_probes: StorageProbes,
     /// The host's cell and storage. If `nova_storage` is empty, the host has every instance's storage.
@@ -105,7 +108,8 @@ impl Machine {
                 storage: None,
             },
             ceph_heard_at: None,
-            runs_metadata_server: false,
+            metadata_server_heard_at: None,
+            client_heard_at: None,
             faults: Faults::default(),
             storage_probes: StorageProbes::default(),
             hosting: Hosting::default(),
@@ -233,6 +237,14 @@ impl Machine {
         }
         if self.is_working() || self.faults.has(OsdStaysUp) {
             self.ceph_heard_at = self.ceph_heard_at.map(|_| now);
+        }
+        if self.is_working() {
+            self.metadata_server_heard_at = self.metadata_server_heard_at.map(|_| now);
+            self.client_heard_at = self
+                .guests
+                .values()
+                .any(|it| *it != GuestState::Stopped)
+                .then_some(now);
         }
         self.crashed
             .retain(|id, _| self.guests.get(id) == Some(&GuestState::Stopped));

@@ -3,7 +3,7 @@
 //! Each simulated second has three stages, between which a test can inject faults: [`World::decide`], [`World::commit`]
 //! and [`World::act`]. An action takes effect in the next second, and its reply usually arrives in that second too.
 
-mod ceph;
+pub mod ceph;
 pub mod cloud;
 pub(crate) mod collector;
 mod daemon;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::{
-    Failure, FailureKind, Group, GuestState, Inventory, Migration, Server, Service,
+    Failure, FailureKind, Group, GuestDevices, GuestState, Inventory, Migration, Server, Service,
 };
 
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
@@ -63,6 +63,7 @@ pub struct Instance {
     pub disks: Option<Vec<String>>,
     /// The Ceph monitors of the instance's disks; empty if the agent does not report them.
     pub rbd_monitors: Vec<String>,
+    pub devices: GuestDevices,
     pub faults: Faults<InstanceFault>,
     pub group: Option<Group>,
     /// The target host of the latest evacuation request.

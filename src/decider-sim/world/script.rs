@@ -4,8 +4,8 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use ha_decider_core::{
-    Command, DrainOrder, DrillOrder, Excuse, Group, GuestState, Order, Resources, Server,
-    StorageLevel,
+    Command, DrainOrder, DrillOrder, Excuse, Group, GuestDevices, GuestState, Order, Resources,
+    Server, StorageLevel,
 };
 use serde_json::{Value, json};
 
@@ -45,6 +45,10 @@ impl World {
             ["operator", ..] => self.command(&words[1..]),
             ["cloud", "clock-jumps", by] => self.cloud.collector.clock_offset += time(by),
             ["cloud", "blocklist-cleared"] => self.cloud.blocklist.clear(),
+            ["cloud", "blocklist-range", range] => {
+                self.cloud.blocked_ranges.insert(range.to_owned());
+            }
+            ["cloud", "monitor-election"] => self.cloud.elected_at = Some(self.now()),
             ["cloud", "backup"] => self.database.backup = Some(self.database.stored.clone()),
             ["cloud", "restore"] => {
                 self.database.stored = self.database.backup.take().expect("a backup");
@@ -205,11 +209,14 @@ impl World {
                     }
                 }
             }
-            // As the runbook demands, the entries stay while the host has an evacuated guest.
+            // As the runbook demands, the evacuated guests are undefined first, and the entries stay while one runs.
             ["admin-unblocklists"] => {
-                let machine = &self.cloud.machines[host];
+                let machine = self.cloud.machines.get_mut(host).unwrap();
                 let is_at_home =
                     |id: &String| nova.instances.get(id).is_none_or(|it| it.host() == host);
+                machine
+                    .guests
+                    .retain(|id, state| is_at_home(id) || *state != GuestState::Stopped);
                 if machine.guests.keys().all(is_at_home) {
                     self.cloud
                         .blocklist
@@ -262,6 +269,8 @@ impl World {
                 instance.group = Some(Group { id, is_affine });
             }
             ["vtpm"] => instance.server.has_vtpm = Some(true),
+
+            ["share"] => instance.devices.has_share = true,
             ["group-deleted"] => instance.group = None,
             ["rbd-monitors", "none"] => instance.rbd_monitors.clear(),
             ["rbd-monitors", monitors] => instance.rbd_monitors = list(monitors),
@@ -401,7 +410,8 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["reads-libvirt-of", host] => machine.libvirt_host = Some(host.to_owned()),
         ["kdump"] => machine.devices.has_kdump = true,
         ["runs-ceph"] => machine.ceph_heard_at = Some(now),
-        ["runs-mds"] => machine.runs_metadata_server = true,
+        ["runs-mds"] => machine.metadata_server_heard_at = Some(now),
+        ["stops-mds"] => machine.metadata_server_heard_at = None,
         ["ceph-login"] => machine.devices.has_ceph = true,
         ["bmc-log", ref rest @ ..] => machine.event_log.change(rest, now),
         // A real crash that the BMC records.
@@ -456,6 +466,7 @@ fn new_instance(id: &str, host: &str) -> Instance {
         owner: Owner::default(),
         disks: Some(list("rbd:vms")),
         rbd_monitors: list(MONITOR),
+        devices: GuestDevices::default(),
         faults: Faults::default(),
         group: None,
         target: None,

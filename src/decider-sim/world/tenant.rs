@@ -72,6 +72,10 @@ impl Nova {
     pub(super) fn act_as_owner(&mut self, id: &str, verb: &str, machines: &mut Machines) -> bool {
         let (now, instance) = (self.now, self.instances.get_mut(id).unwrap());
         let machine = machines.get_mut(instance.host()).unwrap();
+        let is_service_down = self
+            .services
+            .get(instance.host())
+            .is_some_and(|it| !it.is_up(now));
         let Instance { server, owner, .. } = instance;
         let is_in = |state| server.vm_state == state && server.task_state.is_none();
         let is_running = is_in("active") && machine.may_run(id) && machine.is_working();
@@ -107,7 +111,9 @@ impl Nova {
                 let is_live = verb == "admin-migrates" && is_running;
                 self.begin_migration(id, None, is_live, machines, true);
             }
-            "owner-deletes" if server.task_state.is_none() && machine.reaches_nova() => {
+            "owner-deletes"
+                if server.task_state.is_none() && (machine.reaches_nova() || is_service_down) =>
+            {
                 self.delete(id, machines);
             }
             "owner-stops" | "owner-starts" | "halts" | "is-killed" | "owner-resizes"
@@ -120,9 +126,30 @@ impl Nova {
     pub(super) fn delete(&mut self, id: &str, machines: &mut Machines) {
         self.instances.remove(id);
         self.deleted.insert(id.to_owned());
-        machines
-            .values_mut()
-            .for_each(|machine| _ = machine.guests.remove(id));
+        // For a host that is down, Nova only changes its database.
+        for (host, machine) in machines {
+            if machine.reaches_nova()
+                && self.services.get(host).is_some_and(|it| it.is_up(self.now))
+            {
+                machine.guests.remove(id);
+            }
+        }
+    }
+
+    /// Makes the owner's wish unknowable if a guest's host fails before Nova has noticed its shutdown.
+    pub(super) fn lose_shutdowns(&mut self, machines: &Machines) {
+        let is_halted =
+            |it: &&mut Instance| it.owner.down_since.is_some() && it.owner.intent == Intent::Off;
+        for instance in self.instances.values_mut().filter(is_halted) {
+            let machine = &machines[instance.host()];
+            let is_seen = machine.reaches_nova()
+                && !machine.is_nova_compute_starting
+                && machine.is_working()
+                && machine.sends_readings();
+            if !is_seen {
+                instance.owner.intent = Intent::Either;
+            }
+        }
     }
 
     /// Ends the guests whose launch fails, and lets each reachable host notice the guests that are down.
@@ -153,10 +180,6 @@ impl Nova {
             let machine = machines.get_mut(instance.host()).unwrap();
             let is_ready = machine.reaches_nova() && !machine.is_nova_compute_starting;
             let Instance { server, owner, .. } = instance;
-            let is_seen = is_ready && machine.is_working() && machine.sends_readings();
-            if owner.intent == Intent::Off && !is_seen {
-                owner.intent = Intent::Either;
-            }
             if is_ready
                 && server.task_state.is_none()
                 && owner

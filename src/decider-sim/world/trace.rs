@@ -156,6 +156,7 @@ impl Trace {
             | Action::Survey { .. }
             | Action::InspectCeph { .. }
             | Action::ReadBlocklist { .. }
+            | Action::ListSessions { .. }
             | Action::ReadBmcLog { .. }
             | Action::PowerStatus { .. } => return,
             _ => format!("{host} {name}"),

@@ -1,12 +1,13 @@
 //! Runs the core's actions against Nova, the fence devices and the database. It makes no choices and never retries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ha_db::{Database, StoreError};
 use ha_decider_core::{
     Action, Failure, FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck, Outcome, Request,
-    Survey, find_duplicates, match_services,
+    Sessions, Survey, find_duplicates, match_services,
 };
 use ha_fence::{CHECK_REUSE, Fencer};
 use ha_model::{HostNames, Maintenance, Resolved, UtcTime};
@@ -98,6 +99,14 @@ impl Executor {
                 let inspection = self.fencer()?.inspect_ceph(cluster);
                 inspection.await.map(Outcome::Ceph)
             }
+            Action::ListSessions {
+                cluster,
+                monitors,
+                bystanders,
+            } => self
+                .sessions(cluster, monitors, bystanders)
+                .await
+                .map(Outcome::Sessions),
             Action::ReadBlocklist { cluster } => {
                 self.fencer()?.blocked(cluster).await.map(Outcome::Blocked)
             }
@@ -160,22 +169,46 @@ impl Executor {
     async fn check_devices(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
         let mut checks = self.fencer()?.check(host).await?;
         for cluster in checks.iter_mut().filter_map(|it| it.ceph.as_mut()) {
-            let now = self.query(self.database.now()).await?;
-            let list = self
-                .query(evidence::guest_list(&self.database, host))
-                .await?;
-            // The list of clients may be cached, and so lack a guest that has just started.
-            let is_client = |guest: &Guest| {
-                guest.is_current
-                    && guest.state == GuestState::Running
-                    && now.seconds_since(guest.since) > 2.0 * CHECK_REUSE.as_secs_f64()
-                    && cluster.serves(guest)
-            };
-            if !list.guests.iter().any(is_client) {
+            if !self.has_ceph_client(host, &cluster.monitors).await? {
                 cluster.clients = None;
             }
         }
         Ok(checks)
+    }
+
+    async fn sessions(
+        &self,
+        cluster: &str,
+        monitors: &BTreeSet<SocketAddr>,
+        bystanders: &BTreeSet<String>,
+    ) -> Result<Sessions, Failure> {
+        let mut sessions = self.fencer()?.sessions(cluster).await?;
+        for host in bystanders {
+            if self.has_ceph_client(host, monitors).await? {
+                sessions.expected.insert(host.clone());
+            }
+        }
+        Ok(sessions)
+    }
+
+    /// Whether the host runs a guest that must have a session at these monitors.
+    async fn has_ceph_client(
+        &self,
+        host: &str,
+        monitors: &BTreeSet<SocketAddr>,
+    ) -> Result<bool, Failure> {
+        let now = self.query(self.database.now()).await?;
+        let list = self
+            .query(evidence::guest_list(&self.database, host))
+            .await?;
+        // A list of clients may be cached, and so lack a guest that has just started.
+        let is_client = |guest: &Guest| {
+            guest.is_current
+                && guest.state == GuestState::Running
+                && now.seconds_since(guest.since) > 2.0 * CHECK_REUSE.as_secs_f64()
+                && guest.uses_ceph(monitors)
+        };
+        Ok(list.guests.iter().any(is_client))
     }
 
     async fn survey(

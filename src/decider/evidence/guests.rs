@@ -77,6 +77,10 @@ struct Metadata {
     #[serde(deserialize_with = "or_default")]
     tpm: bool,
     #[serde(deserialize_with = "or_default")]
+    nvram: bool,
+    #[serde(deserialize_with = "or_default")]
+    share: bool,
+    #[serde(deserialize_with = "or_default")]
     io_errors: bool,
 }
 
@@ -229,6 +233,8 @@ impl FromRow for GuestRow {
                 volumes: metadata.volumes,
                 has_encrypted_volume: metadata.encrypted,
                 has_tpm: metadata.tpm,
+                has_nvram: metadata.nvram,
+                has_share: metadata.share,
             },
         }))
     }

@@ -69,6 +69,12 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         boot_id: rows.boot_id().cloned(),
         system_uuid: rows.machine().and_then(|it| it.system_uuid.clone()),
         addresses: rows.machine().map_or(Vec::new(), |it| it.addresses.clone()),
+        ceph_monitors: rows
+            .machine()
+            .map_or(Vec::new(), |it| it.ceph_monitors.clone()),
+        ceph_sources: rows
+            .machine()
+            .map_or(Vec::new(), |it| it.ceph_sources.clone()),
         storage: rows.storage(),
         lost_storage: rows.lost_storage(),
         gateways: rows.gateways().filter_map(gateway).collect(),
@@ -238,6 +244,9 @@ impl HostRows {
             let configured = topology.storage_networks.iter().copied();
             let mut subnets = self.gateway_subnets().chain(configured);
             subnets.any(|subnet| subnet.contains(address))
+                || self
+                    .machine()
+                    .is_some_and(|it| it.ceph_sources.contains(&address))
         })
     }
 

@@ -1,6 +1,7 @@
 //! Reads the stored rows of selected hosts: agent records, the hosts' own readings, and external probes of them.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use ha_db::error::StoreError;
 use ha_db::queries::name_lists::fetch_for_names;
@@ -88,6 +89,10 @@ pub(super) struct Metadata {
     pub(super) role: Option<String>,
     #[serde(deserialize_with = "or_default")]
     pub(super) addresses: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) ceph_monitors: Vec<IpAddr>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) ceph_sources: Vec<IpAddr>,
     #[serde(deserialize_with = "or_default")]
     pub(super) gateway: Option<String>,
     #[serde(deserialize_with = "or_default")]

@@ -120,6 +120,8 @@ fn healthy() -> Host {
         addresses: Vec::new(),
         libvirt_host: None,
         storage: Storage::Reachable { since: ago(3600) },
+        ceph_monitors: Vec::new(),
+        ceph_sources: Vec::new(),
         lost_storage: Vec::new(),
         gateways: vec![Gateway {
             address: "192.0.2.1".to_owned(),
