@@ -2,7 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_decider_core::coverage::{FailureOutcome, HostFailure, Summary};
+use std::collections::BTreeMap;
+
+use ha_decider_core::coverage::{HostFailure, Reason, Summary};
 use ha_support::text::printable;
 
 /// Risks that the report cannot check, because neither Nova's listings nor the agents show them. Each could prevent a
@@ -11,7 +13,7 @@ pub(super) const UNCHECKED: [&str; 5] = [
     "guests that libvirt-guests or Nova starts at boot",
     "whether every API server has the same policy",
     "the targets' network agents",
-    "Manila shares and accelerator ports",
+    "accelerator ports",
     "scheduler constraints such as zones, anti-affinity, NUMA and PCI devices",
 ];
 
@@ -24,10 +26,10 @@ pub(super) fn failure_name(failure: HostFailure) -> &'static str {
 }
 
 /// Such as `1 of 3 recovered; 2 wait for a person (bmc_only)`.
-pub(super) fn describe_outcome(outcome: &FailureOutcome) -> String {
-    let (recovered, waiting) = (outcome.recovered, outcome.waiting);
+pub(super) fn describe_outcome(recovered: usize, reasons: &BTreeMap<Reason, usize>) -> String {
+    let waiting: usize = reasons.values().sum();
     let text = format!("{recovered} of {} recovered", recovered + waiting);
-    let reasons = Vec::from_iter(outcome.reasons.keys().map(|it| it.as_str())).join(", ");
+    let reasons = Vec::from_iter(reasons.keys().map(|it| it.as_str())).join(", ");
     match waiting {
         0 => text,
         1 => format!("{text}; 1 waits for a person ({reasons})"),

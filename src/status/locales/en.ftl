@@ -644,4 +644,5 @@ column-waiting = Waiting for a person
 failure-crash = Crash
 failure-storage_loss = Storage loss
 failure-power_loss = Total power loss
+failure-of-domain = Loss of { $domain }
 coverage-headroom = Host failures that the other hosts have room for, by an estimate: { $counts }.

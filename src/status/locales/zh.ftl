@@ -547,6 +547,7 @@ column-waiting = 等待人工处理
 failure-crash = 崩溃
 failure-storage_loss = 存储中断
 failure-power_loss = 完全断电
+failure-of-domain = { $domain } 整体断电
 coverage-headroom = 据估算，其余主机可容纳的主机故障数：{ $counts }。
 
 ## Gateway statuses and pollster failure reasons, by code name

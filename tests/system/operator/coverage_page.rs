@@ -5,8 +5,8 @@ use std::time::Duration;
 use ha_decider::journal::Journal;
 use ha_decider_core::Mode;
 use ha_decider_core::coverage::{
-    Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest, Protection, Reason,
-    Summary,
+    DomainOutcome, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest,
+    Protection, Reason, Summary,
 };
 use ha_support::clock;
 use serde_json::json;
@@ -57,6 +57,13 @@ async fn publish(journal: &Journal, hosts: &[HostRow], changed: usize, error: Op
     let instances = hosts.iter().flat_map(|host| &host.instances);
     let summary = Summary {
         absorbable_failures: [("east".to_owned(), 2)].into(),
+        domains: vec![DomainOutcome {
+            domain: "rack=<b>r1".to_owned(),
+            hosts: 12,
+            recovered: 20,
+            waiting: 4,
+            reasons: [(Reason::PowerOffLimit, 4)].into(),
+        }],
         at: clock::utc(),
         hosts: hosts.iter().map(|host| host.protection).collect(),
         instances: instances.map(|instance| instance.protection).collect(),
@@ -91,6 +98,7 @@ async fn coverage_page_stays_short_for_a_large_report_and_can_be_filtered() {
         "First 200 of 1000 hosts",
     ];
     let page = served.shows("/coverage", &texts);
+    assert!(page.contains("rack=&lt;b&gt;r1") && page.contains("power_off_limit"));
     assert!(
         page.len() < 150_000 && !page.contains("<b>"),
         "{}",

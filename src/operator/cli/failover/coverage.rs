@@ -10,8 +10,8 @@ use ha_app::{ConfigArgs, DaemonError};
 use ha_config::Settings;
 use ha_decider::journal::Journal;
 use ha_decider_core::coverage::{
-    Counts, FailureOutcome, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME,
-    Latest, Protection, Reason, Summary, add_incidents, outcomes,
+    Counts, DomainOutcome, FailureOutcome, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND,
+    LATEST_NAME, Latest, Protection, Reason, Summary, add_incidents, outcomes,
 };
 use ha_decider_core::{Access, Order, Response};
 use ha_model::UtcTime;
@@ -166,11 +166,8 @@ impl Report {
         let shown = self.hosts.iter();
         let shown = Vec::from_iter(shown.filter(|row| is_full || !row.reasons().is_empty()));
         host_table(&mut page, &shown);
-        gaps(
-            &mut page,
-            &shown,
-            if is_full { usize::MAX } else { SHOWN_MAX },
-        );
+        let limit = if is_full { usize::MAX } else { SHOWN_MAX };
+        gaps(&mut page, &shown, limit);
         for row in shown
             .iter()
             .filter(|row| is_full && !row.instances.is_empty())
@@ -213,12 +210,38 @@ impl Report {
         page.field("Not checked", &self.unchecked.join("; "));
         for outcome in &self.failures {
             let label = format!("After a {}", failure_name(outcome.failure));
-            page.item(&label, 26, &describe_outcome(outcome));
+            page.item(
+                &label,
+                26,
+                &describe_outcome(outcome.recovered, &outcome.reasons),
+            );
         }
+        domains(&mut page, &self.summary.domains, limit);
         let instances = self.hosts.iter().flat_map(|row| &row.instances);
         let counts = Counts::from_iter(instances.map(|one| one.protection));
         page.field("Summary", &totals(counts, self.hosts.len()));
         page.finish()
+    }
+}
+
+/// Describes the loss of each failure domain, the worst first.
+fn domains(page: &mut Page, domains: &[DomainOutcome], limit: usize) {
+    let mut domains = Vec::from_iter(domains);
+    domains.sort_by_key(|it| Reverse(it.waiting));
+    for outcome in domains.iter().take(limit) {
+        let label = format!("After losing {} ", printable(&outcome.domain));
+        page.item(
+            &label,
+            26,
+            &describe_outcome(outcome.recovered, &outcome.reasons),
+        );
+    }
+    if domains.len() > limit {
+        page.item(
+            "",
+            26,
+            &format!("and {} more; see --all", domains.len() - limit),
+        );
     }
 }
 

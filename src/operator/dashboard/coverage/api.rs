@@ -6,7 +6,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use ha_decider_core::coverage::{
-    Counts, FailureOutcome, Finding, HostRow, InstanceRow, Summary, outcomes,
+    Counts, DomainOutcome, FailureOutcome, Finding, HostRow, InstanceRow, Summary, outcomes,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -46,6 +46,23 @@ struct CoverageSummary<'a> {
     findings: Vec<CoverageFinding<'a>>,
     /// By cluster, an estimate of how many hosts may fail with room left for their instances, up to 10.
     absorbable_failures: std::collections::BTreeMap<String, usize>,
+    /// What the loss of each failure domain would lead to.
+    domains: Vec<DomainCoverage<'a>>,
+}
+
+/// What becomes of the instances if a failure domain loses all power. Opted-out instances are left out.
+#[derive(Debug, Serialize, ToSchema)]
+struct DomainCoverage<'a> {
+    /// The tag, such as `rack=r1`.
+    domain: &'a str,
+    /// The number of its compute hosts.
+    hosts: usize,
+    /// The number of instances that are recovered without a person.
+    recovered: usize,
+    /// The number of instances that may wait for a person.
+    waiting: usize,
+    /// Those instances, counted by their first reason.
+    reasons: std::collections::BTreeMap<String, usize>,
 }
 
 /// What becomes of the instances after one kind of failure of their hosts. Opted-out instances are left out.
@@ -160,7 +177,21 @@ fn summary(summary: &Summary) -> CoverageSummary<'_> {
         instances: counts(summary.instances),
         instances_without_host: summary.instances_without_host,
         absorbable_failures: summary.absorbable_failures.clone(),
+        domains: summary.domains.iter().map(domain).collect(),
         findings: summary.findings.iter().map(finding).collect(),
+    }
+}
+
+fn domain(outcome: &DomainOutcome) -> DomainCoverage<'_> {
+    let reasons = outcome.reasons.iter();
+    DomainCoverage {
+        domain: &outcome.domain,
+        hosts: outcome.hosts,
+        recovered: outcome.recovered,
+        waiting: outcome.waiting,
+        reasons: reasons
+            .map(|(reason, count)| (reason.to_string(), *count))
+            .collect(),
     }
 }
 

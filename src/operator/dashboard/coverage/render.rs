@@ -36,7 +36,7 @@ pub(super) fn page(
             p { (cx.text("coverage-age")) " " (live_duration(failover.now, Some(failover.now.seconds_since(summary.at)))) }
             (counts(cx, summary.instances))
             @if !summary.absorbable_failures.is_empty() { p { (tr!(cx.language, "coverage-headroom", counts = describe_headroom(summary))) } }
-            (failures(cx, &report.hosts))
+            (failures(cx, summary, &report.hosts))
             (gaps(cx, &report.hosts))
             (form(cx, filter))
             @match filter.apply(&report.hosts) {
@@ -96,7 +96,7 @@ fn counts(cx: Context, counts: Counts) -> Markup {
 }
 
 /// Renders what each kind of failure would lead to.
-fn failures(cx: Context, hosts: &[HostRow]) -> Markup {
+fn failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Markup {
     let rows = html! {
         @for outcome in outcomes(hosts) {
             tr {
@@ -106,6 +106,14 @@ fn failures(cx: Context, hosts: &[HostRow]) -> Markup {
                 td .wide {
                     @for reason in outcome.reasons.keys() { a href=(format!("?reason={reason}")) translate="no" { (reason) } " " }
                 }
+            }
+        }
+        @for outcome in &summary.domains {
+            tr {
+                th scope="row" { (tr!(cx.language, "failure-of-domain", domain = sanitize(&outcome.domain).to_string())) }
+                td { (outcome.recovered) }
+                td { (outcome.waiting) }
+                td .wide translate="no" { @for reason in outcome.reasons.keys() { (reason) " " } }
             }
         }
     };
