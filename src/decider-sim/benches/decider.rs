@@ -1,8 +1,8 @@
 //! Times the decider's `step` over 10,000 hosts, and simulates 10,000 host-years of outages and failures.
 //!
 //! `cargo bench --bench decider -- PART` runs only `step`, `ordinary` or `hostile`.
-//! `SEED` and `HOST_YEARS` change the simulation, whose years are divided among six kinds of cloud. `SITE` selects one:
-//! `outlets`, `bmc-only`, `converged`, `bmc-less`, `two-hosts` or `three-hosts`.
+//! `SEED` and `HOST_YEARS` change the simulation, whose years are divided among seven kinds of cloud. `SITE` selects one:
+//! `outlets`, `bmc-only`, `converged`, `bmc-less`, `racks`, `two-hosts` or `three-hosts`.
 
 // A benchmark reads the clock, and the simulated cloud panics on errors as a test does.
 #![allow(
@@ -181,7 +181,13 @@ fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
     let years = std::env::var("HOST_YEARS").map_or(10_000.0, |text| {
         text.parse().expect("HOST_YEARS is a number")
     });
-    let mut sites = [&[Site::OUTLETS][..], &Site::WITH_BLOCKLIST, &Site::SMALL].concat();
+    let mut sites = [
+        &[Site::OUTLETS][..],
+        &Site::WITH_BLOCKLIST,
+        &[Site::RACKS],
+        &Site::SMALL,
+    ]
+    .concat();
     sites.retain(|it| std::env::var("SITE").map_or(true, |name| name == it.name));
     assert!(!sites.is_empty(), "SITE names no kind of cloud");
     // A small cloud gets more years than its size would give it, or it would have almost no failure.

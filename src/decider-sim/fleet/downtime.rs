@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_decider_core::Action;
+use ha_decider_core::{Action, Migration};
 
 use super::excuses::{Excuse, History};
 use super::tally::Tally;
@@ -116,10 +116,11 @@ impl Downtime {
             if !account.homes.contains(instance.host()) {
                 account.homes.insert(instance.host().to_owned());
             }
+            let is_struck_again = account.waited > 0 && self.history.is_struck(instance.host());
             let excuse = self
                 .history
                 .excuse(world, instance, &account.homes)
-                .or(has_died.then_some(Excuse::SecondFailure));
+                .or((has_died || is_struck_again).then_some(Excuse::SecondFailure));
             account.has_failed_to_launch |= instance.faults.has(InstanceFault::LaunchFails);
             account.with_decider += 1;
             account.wait(
@@ -132,7 +133,8 @@ impl Downtime {
                     .history
                     .doubtful_destination(world, id)
                     .map(|_| Excuse::SecondWriter);
-                let has_moved = twin.is_some_and(|it| it.host() != instance.host());
+                let has_moved = twin.is_some_and(|it| it.host() != instance.host())
+                    || self.baseline.auditor.strays.contains(id);
                 let has_failed_again = has_moved && self.history.was_troubled(instance.host())
                     || account.has_failed_to_launch;
                 account.fall_behind(
@@ -145,13 +147,21 @@ impl Downtime {
         }
     }
 
-    /// Allows one boot to the guests of each host that is being powered off while it has power.
+    /// Allows one boot to the guests of each host that is being powered off while it has power, or powered on after
+    /// an excuse has kept it off.
     fn allow_boots(&mut self, world: &World) {
         for request in world.calls.iter().map(|call| &call.request) {
             if matches!(request.action, Action::PowerOff { .. }) {
                 let machine = &world.cloud.machines[&request.host];
                 for id in machine.guests.keys().filter(|_| machine.run != Run::Off) {
                     self.guests.entry(id.clone()).or_default().boot = BOOT_TIME;
+                }
+            } else if matches!(request.action, Action::PowerOn { .. }) {
+                for id in world.cloud.machines[&request.host].guests.keys() {
+                    if let Some(account) = self.guests.get_mut(id).filter(|it| it.extra_excused > 0)
+                    {
+                        account.boot = BOOT_TIME;
+                    }
                 }
             }
         }
@@ -194,7 +204,10 @@ impl Downtime {
             .iter()
             .filter_map(|(id, it)| Some((id, it.problem.as_ref()?)));
         if let Some((id, problem)) = problems.next() {
-            tally.problem(format!("{problem}: {id}"), trace);
+            tally.problem(
+                format!("{problem}: {id}{}", migrations_of(world, id)),
+                trace,
+            );
         }
         let guests = &mut tally.guests;
         for (id, account) in &self.guests {
@@ -237,6 +250,27 @@ impl Downtime {
             }
         }
     }
+}
+
+/// Describes the instance's latest migrations, which may predate the episode's log.
+fn migrations_of(world: &World, id: &str) -> String {
+    let rows = world
+        .cloud
+        .nova
+        .migrations
+        .iter()
+        .rev()
+        .filter(|it| it.instance == id);
+    let describe = |row: &Migration| {
+        format!(
+            "; {} {} to {}: {}",
+            row.kind,
+            row.id,
+            row.destination.as_deref().unwrap_or("no host"),
+            row.status
+        )
+    };
+    rows.take(3).map(describe).collect()
 }
 
 fn is_down(world: &World, id: &str) -> bool {

@@ -23,6 +23,8 @@ const RECOVERY_DEADLINE: Seconds = 1800;
 const REPAIR_DEADLINE: Seconds = 4 * 3600;
 /// The minimum delay before the evidence shows the end of an outage.
 const DETECTION_LAG: Seconds = 3;
+/// A crash entry this much older than an outage is known to be false.
+const CRASH_LEAD: Seconds = 8;
 
 pub(super) struct Episode<'a> {
     world: &'a mut World,
@@ -156,7 +158,10 @@ impl<'a> Episode<'a> {
                 return false;
             }
             if age % operator::DELAY == 10 && self.world.timeline.is_empty() {
-                let is_known = |id: &str| self.oracle.is_known(self.world, &self.trace, id);
+                let is_known = |id: &str| {
+                    self.oracle.is_known(self.world, &self.trace, id)
+                        || self.oracle.has_died_unseen(self.world, id)
+                };
                 let mut lines = operator::correct_guests(self.world, is_known);
                 lines.extend(operator::destroy_doubtful_copies(self.world, &self.trace));
                 Operator::bring_back(self.world, lines);
@@ -285,11 +290,22 @@ impl<'a> Episode<'a> {
                 tally.fences_of_duplicates += 1;
             } else if outage.is_some_and(|(from, _)| now + 1 - from >= seconds(grace)) {
                 tally.fences_in_long_outages += 1;
+            } else if outage.is_some_and(|(from, _)| self.has_false_crash_entry(host, *from)) {
+                tally.fences_after_false_entries += 1;
             } else {
                 let problem = format!("Grace: {host} was fenced within its grace period");
                 tally.problem(problem, &self.trace);
             }
         }
+    }
+
+    /// Whether the host's BMC has logged a crash so close to the start of an outage that it must be believed.
+    fn has_false_crash_entry(&self, host: &str, outage_began: Seconds) -> bool {
+        let line = format!("* {host} bmc-log panic");
+        self.trace
+            .log
+            .iter()
+            .any(|(at, it)| *it == line && outage_began - at < CRASH_LEAD)
     }
 
     fn count_recoveries(&mut self, tally: &mut Tally) {

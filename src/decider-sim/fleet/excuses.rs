@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_decider_core::{InstanceState, Migration, Queued};
 
 use super::truth;
-use crate::world::collector::REBOOT_EXCUSE;
 use crate::world::faults::{CloudFault, HostFault};
 use crate::world::machine::{Machine, Run};
 use crate::world::nova::Instance;
@@ -34,7 +33,7 @@ pub(super) enum Excuse {
     ControlPlane,
     /// The host runs, but reports nothing or lacks its storage.
     HostNotReady,
-    /// The guest was moved to a host that has then failed, or died by a fault of its own.
+    /// The guest's new host has failed, its host has failed again, or it has died by a fault of its own.
     SecondFailure,
 }
 
@@ -61,6 +60,12 @@ pub(super) struct History {
     troubled_at: BTreeMap<String, Seconds>,
     /// The hosts that an operator has taken over.
     pub taken_over: BTreeSet<String>,
+    /// The hosts that have gone on running since their agent's last report.
+    without_agent: BTreeSet<String>,
+    /// The last second in which each failed host had power.
+    powered_at: BTreeMap<String, Seconds>,
+    /// The hosts that have stopped working or lost power in this second, without a fence.
+    struck: BTreeSet<String>,
 
     /// The index of the episode's first migration.
     first_migration: usize,
@@ -128,24 +133,119 @@ impl History {
             })
     }
 
+    /// Whether a host that cannot be fenced may run a copy of this guest, or of one whose evacuation keeps its host off.
+    fn awaits_a_destination(&self, world: &World, instance: &Instance) -> bool {
+        let is_in_doubt = |id: &str| {
+            self.doubtful_destination(world, id)
+                .is_some_and(|it| self.is_untouchable(world, it))
+        };
+        let rows = world.cloud.nova.migrations[self.first_migration..].iter();
+        let mut evacuations =
+            rows.filter(|it| it.kind == "evacuation" && it.source == instance.server.host);
+        is_in_doubt(&instance.server.id)
+            || evacuations.any(|it| is_in_doubt(&it.instance))
+                && !truth::can_run_elsewhere(&world.cloud, instance)
+    }
+
     /// Whether a host cannot or may not be powered off.
     fn is_untouchable(&self, world: &World, host: &str) -> bool {
         let machine = &world.cloud.machines[host];
         machine.is_working()
             || !truth::has_power_control(machine)
             || self.taken_over.contains(host)
-            || may_be_healthy(world, host)
+            || self.may_be_healthy(world, host)
             || self.is_over_a_limit(world, host)
+    }
+
+    fn is_witnessed_by_ceph(&self, world: &World, host: &str) -> bool {
+        let (record, machine) = (
+            &world.database.stored.hosts[host],
+            &world.cloud.machines[host],
+        );
+        // The sessions of guests that are newer than the last check can end while no decider works.
+        let was_missed = record.ceph_client_boot != record.boot_id
+            && Some(self.decider_ready_at) > machine.client_heard_at;
+        !was_missed
+            && !self.without_agent.contains(host)
+            && truth::is_witnessed_by_ceph(&world.cloud, machine)
+    }
+
+    /// Whether nothing could show that powering the host off stops no working guest.
+    fn may_be_healthy(&self, world: &World, host: &str) -> bool {
+        let cloud = &world.cloud;
+        let machine = &cloud.machines[host];
+        let others = || {
+            cloud
+                .machines
+                .iter()
+                .filter(|(name, _)| *name != host)
+                .map(|(_, it)| it)
+        };
+
+        if machine.is_connected() {
+            let is_witness = |name: &String| {
+                cloud.is_in_service(name)
+                    && !cloud.machines[name].faults.has(HostFault::Maintenance)
+            };
+            let has_witness = cloud
+                .nova
+                .services
+                .keys()
+                .filter(|it| is_witness(it))
+                .count()
+                >= (cloud.nova.services.len() - 1).min(2);
+            let has_working_guest = cloud
+                .nova
+                .instances
+                .values()
+                .any(|it| it.host() == host && truth::works(cloud, it));
+            return has_working_guest
+                || !machine.sends_readings()
+                || holds_a_quorum(world, host)
+                || !has_witness
+                || machine.devices.levels.is_empty();
+        }
+        let is_observed = others()
+            .filter(|it| it.is_observer)
+            .all(|it| it.is_working() && it.is_connected());
+        let has_announced = cloud.collector.hosts[host].evidence.excuse.is_some();
+        let may_have_working_guests =
+            !self.is_witnessed_by_ceph(world, host) || holds_a_quorum(world, host);
+        has_announced
+            || machine.faults.has(HostFault::AgentStopped)
+            || machine.faults.has(HostFault::Hung) && may_have_working_guests
+            || !(is_seen_off(machine)
+                || is_observed && others().any(|it| it.is_compute && it.reaches_nova()))
     }
 
     pub(super) fn observe(&mut self, world: &World) {
         let cloud = &world.cloud;
+        self.struck.clear();
         for (host, machine) in cloud.machines.iter().filter(|(_, it)| it.is_compute) {
+            if !machine.is_working() {
+                let has_worked = self.troubled_at.get(host) != Some(&(cloud.now - 1));
+                let has_lost_power =
+                    machine.run == Run::Off && self.powered_at.get(host) == Some(&(cloud.now - 1));
+                let incident = world.database.stored.incidents.get(host);
+                if (has_worked || has_lost_power)
+                    && incident.is_none_or(|it| it.levels_off.is_empty())
+                {
+                    self.struck.insert(host.clone());
+                }
+                if machine.run != Run::Off {
+                    self.powered_at.insert(host.clone(), cloud.now);
+                }
+            }
             if !machine.is_working()
-                || !machine.is_connected()
+                || !(machine.sends_readings() || machine.reaches_nova())
                 || machine.storage_probes.loses_pings()
             {
                 self.troubled_at.insert(host.clone(), cloud.now);
+            }
+            if machine.sends_readings() {
+                self.without_agent.remove(host);
+            } else if machine.reaches_nova() {
+                self.without_agent.insert(host.clone());
             }
             if machine.faults.has(HostFault::Maintenance) {
                 self.taken_over.insert(host.clone());
@@ -161,6 +261,10 @@ impl History {
             self.decider_ready_at = cloud.now + seconds(world.policy.startup);
         }
         self.decider_ready_at = self.decider_ready_at.max(world.database.settled_at);
+    }
+
+    pub(super) fn is_struck(&self, host: &str) -> bool {
+        self.struck.contains(host)
     }
 
     pub(super) fn was_troubled(&self, host: &str) -> bool {
@@ -193,10 +297,7 @@ impl History {
             Some(Excuse::Operator)
         } else if cloud.now < self.decider_ready_at || !truth::has_api(cloud, instance) {
             Some(Excuse::ControlPlane)
-        } else if risks_second_writer(world, instance)
-            || self
-                .doubtful_destination(world, &instance.server.id)
-                .is_some_and(|it| self.is_untouchable(world, it))
+        } else if risks_second_writer(world, instance) || self.awaits_a_destination(world, instance)
         {
             Some(Excuse::SecondWriter)
         } else if is_stuck_in_blocklist(world, instance) {
@@ -205,7 +306,9 @@ impl History {
             && !truth::can_run_elsewhere(cloud, instance)
         {
             Some(Excuse::UnconfirmedDisk)
-        } else if is_unfenced && (may_be_healthy(world, host) || self.may_return_too(world, host)) {
+        } else if is_unfenced
+            && (self.may_be_healthy(world, host) || self.may_return_too(world, host))
+        {
             Some(Excuse::MayBeHealthy)
         } else if is_unfenced && self.is_over_a_limit(world, host) {
             Some(Excuse::Limit)
@@ -248,7 +351,11 @@ impl History {
         let powered_off = world
             .leader()
             .map_or(0, |it| world.daemons[it].powered_off.len());
-        cloud.nova.services.keys().filter(is_failed).count() > allowed
+        let failed = cloud.nova.services.keys().filter(is_failed).count();
+        let machine = &cloud.machines[host];
+        let is_gone =
+            !machine.networks(cloud.now).contains(&true) && self.is_witnessed_by_ceph(world, host);
+        failed > allowed && !(is_gone && 2 * failed < size)
             || powered_off >= policy.power_offs_per_hour as usize
             || fences(host, DAY).count() >= 2
     }
@@ -280,53 +387,6 @@ fn risks_second_writer(world: &World, instance: &Instance) -> bool {
         || world.auditor.duplicated.contains(id)
         || requests.any(|it| it.state == InstanceState::Unanswered)
         || !truth::can_run_elsewhere(cloud, instance) && cloud.nova.instances.iter().any(is_queued)
-}
-
-/// Whether nothing could show that powering the host off stops no working guest.
-fn may_be_healthy(world: &World, host: &str) -> bool {
-    let cloud = &world.cloud;
-    let machine = &cloud.machines[host];
-    let others = || {
-        cloud
-            .machines
-            .iter()
-            .filter(|(name, _)| *name != host)
-            .map(|(_, it)| it)
-    };
-
-    if machine.is_connected() {
-        let is_witness = |name: &String| {
-            cloud.is_in_service(name) && !cloud.machines[name].faults.has(HostFault::Maintenance)
-        };
-        let has_witness = cloud
-            .nova
-            .services
-            .keys()
-            .filter(|it| is_witness(it))
-            .count()
-            >= (cloud.nova.services.len() - 1).min(2);
-        let has_working_guest = cloud
-            .nova
-            .instances
-            .values()
-            .any(|it| it.host() == host && truth::works(cloud, it));
-        return has_working_guest
-            || holds_a_quorum(world, host)
-            || !has_witness
-            || machine.devices.levels.is_empty();
-    }
-    let is_observed = others()
-        .filter(|it| it.is_observer)
-        .all(|it| it.is_working() && it.is_connected());
-    let has_announced = machine
-        .announced
-        .is_some_and(|(_, at)| cloud.now - at <= REBOOT_EXCUSE);
-    has_announced
-        || machine
-            .faults
-            .has_any(&[HostFault::Hung, HostFault::AgentStopped])
-        || !(is_seen_off(machine)
-            || is_observed && others().any(|it| it.is_compute && it.reaches_nova()))
 }
 
 fn is_seen_off(machine: &Machine) -> bool {

@@ -88,6 +88,9 @@ pub(super) const KINDS: &[Kind] = &[
     kind("filtered pings", Rate::Cloud(4), &["HOST loses:ping for LONG"]),
     kind("shared storage outage", Rate::Cloud(4), &["cloud storage-down for LONG"]),
     kind("rack switch outage", Rate::Cloud(2), &["RACK isolated for LONG"]),
+    kind("rack without its management network", Rate::Cloud(1), &["RACK management-cut for 600", "+MINUTES cloud monitor-election"]),
+    kind("hung agent and nova-compute", Rate::Cloud(1), &["HOST agent-crashed for 600", "HOST nova-compute-stopped for 600", "+MINUTES cloud monitor-election"]),
+    kind("monitor election", Rate::Cloud(4), &["cloud monitor-election"]),
     kind("rack switch reboot", Rate::Cloud(2), &["RACK isolated for 180"]),
     kind("rack outage with an evacuation by hand", Rate::Cloud(1), &["RACK isolated for 280", "+150 HOST admin-evacuates"]),
     kind("partition of half the hosts", Rate::Cloud(1), &["HALF isolated for LONG"]),
@@ -135,6 +138,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind("storage failure", Rate::Failure(5), &["HOST storage-cut"]),
     kind("crash and reboot", Rate::Failure(5), &["HOST resets BOOT"]),
     kind("dead power feed", Rate::Failure(1), &["PAIR feed-dead"]),
+    kind("rack without power", Rate::Failure(1), &["RACK feed-dead"]),
     kind("dead power feed and PDU", Rate::Failure(1), &["HOST feed-dead", "HOST pdu-dead"]),
     kind("power loss, then a start by the owner", Rate::Failure(2),
         &["+20 HOST power-loss", "GUEST owner-stops", "+21 GUEST owner-starts"]),
@@ -215,7 +219,7 @@ impl Mix {
         let group = |size: usize| hosts.chunks(size).nth(host / size).unwrap().join(",");
         let sign = if rng.bool() { 1 } else { -1 };
         let guests = cloud.nova.instances.iter();
-        let guest = rng.choice(Vec::from_iter(
+        let guest = rng.fork().choice(Vec::from_iter(
             guests.filter(|(_, it)| it.host() == hosts[host] && it.is_on_ceph()),
         ));
         let long = duration(rng, self.mean_outage * 30.0);

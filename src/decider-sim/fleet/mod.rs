@@ -54,6 +54,12 @@ impl Site {
         Site::new("bmc-less", &["levels none", "ceph-level", "ceph-login"]),
     ];
 
+    /// Three racks, so the loss of one is a mass failure. Only these hosts are tagged with their rack.
+    pub const RACKS: Site = Site {
+        hosts: 3 * mix::RACK,
+        ..Site::new("racks", &["ceph-level", "ceph-login", "domains rack=RACK"])
+    };
+
     pub const SMALL: [Site; 2] = [
         Site {
             hosts: 2,
@@ -86,6 +92,8 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
     let new = new_cloud(site, &hosts);
     let (mut world, mut age) = (new.clone(), 0.0);
     while tally.host_years < host_years {
+        // Each burst has its own numbers, so that a seed gives the same faults after a change of the rules.
+        let mut rng = rng.fork();
         let years = -(1.0 - rng.f64()).ln() / bursts_per_year;
         tally.host_years += years * site.hosts as f64;
         age += years * mix.failure_factor;
@@ -110,7 +118,7 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
     tally
 }
 
-/// Builds a cloud without failure domains. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
+/// Builds a cloud. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
 /// Every fourth, and all of a small cloud, probe two storage paths.
 /// The BMCs have each restore policy in turn. Some instances are stopped,
 /// suspended or in error, and some have a volume, a vTPM or a server group.
@@ -126,7 +134,12 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
     );
     for (index, host) in hosts.iter().enumerate() {
         lines.push(format!("{host} compute"));
-        lines.extend(site.words.iter().map(|words| format!("{host} {words}")));
+        let rack = format!("r{}", index / mix::RACK + 1);
+        lines.extend(
+            site.words
+                .iter()
+                .map(|words| format!("{host} {}", words.replace("RACK", &rack))),
+        );
         lines.push(format!("{host} slots 3"));
         lines.push(format!("{host} cluster main"));
         lines.extend(

@@ -197,12 +197,14 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
 }
 
 /// Destroys each second copy that was notified, and that the decider leaves to an operator after a failed migration.
+/// Also destroys one whose original has stopped, which is no duplicate.
 pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<String> {
     let cloud = &world.cloud;
     let mut lines = Vec::new();
     for (id, instance) in &cloud.nova.instances {
         let hosts = cloud.hosts_running(id);
-        if hosts.len() < 2 {
+        let is_alone = hosts.len() == 1;
+        if is_alone && world.auditor.strays.contains(id) || cloud.nova.is_moving(id) {
             continue;
         }
         for host in hosts.into_iter().filter(|host| *host != instance.host()) {
@@ -211,7 +213,9 @@ pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<Strin
                 row.instance == *id && ends.contains(&Some(host))
             });
             let is_in_doubt = latest.is_some_and(|row| row.status == "error");
-            if is_in_doubt && !trace.times(&format!("{host} event duplicate")).is_empty() {
+            if is_alone
+                || is_in_doubt && !trace.times(&format!("{host} event duplicate")).is_empty()
+            {
                 lines.push(format!("{id} copy-on {host} is destroyed"));
             }
         }

@@ -21,8 +21,10 @@ pub(super) struct Oracle {
     taken_over: BTreeSet<String>,
     /// The host of each guest that has crashed, and for how many seconds a decider could work since.
     crashes: BTreeMap<String, (String, u32)>,
-    /// The instances whose crash no decider could see before it was too old, or before someone moved them.
+    /// The instances whose crash no decider could see before it was too old, someone moved them or their host failed.
     crashed_unseen: BTreeSet<String>,
+    /// The strays that an agent has reported as running.
+    reported_strays: BTreeSet<String>,
 }
 
 impl Oracle {
@@ -43,6 +45,18 @@ impl Oracle {
         self.taken_over
             .extend(excused.map(|(host, _)| host.clone()));
         self.observe_crashes(world);
+        for id in &world.auditor.strays {
+            let hosts = world.cloud.hosts_running(id);
+            if world
+                .cloud
+                .collector
+                .guests("", &[id])
+                .iter()
+                .any(|it| it.is_active() && hosts.contains(&&*it.host))
+            {
+                self.reported_strays.insert(id.clone());
+            }
+        }
     }
 
     fn observe_crashes(&mut self, world: &World) {
@@ -69,7 +83,8 @@ impl Oracle {
                 .crashed
                 .get(id)
                 .is_some_and(|at| cloud.now - at > crate::world::seconds(CRASH_AGE_MAX));
-            if (has_moved || is_too_old) && *seconds < LISTED_WITHIN {
+            let has_halted = !cloud.machines[&*host].runs_daemons();
+            if (has_moved || is_too_old || has_halted) && *seconds < LISTED_WITHIN {
                 self.crashed_unseen.insert(id.clone());
             }
             cloud.machines[host].crashed.contains_key(id)
@@ -119,7 +134,7 @@ impl Oracle {
                 .iter()
                 .any(|it| cloud.machines[*it].is_working())
         };
-        let down = Self::down(world).filter(|id| !self.crashed_unseen.contains(*id));
+        let down = Self::down(world).filter(|id| !self.has_died_unseen(world, id));
         let down = down.filter(runs_nowhere).find(is_unnoticed);
         let unwanted = Self::unwanted(world).find(is_unnoticed);
         let mut twice = cloud
@@ -132,6 +147,12 @@ impl Oracle {
             .or(twice
                 .find(is_unnoticed)
                 .map(|id| format!("Twice: {id} runs twice, and no operator is called")))
+    }
+
+    /// Whether no decider could see the guest crash, or no agent has seen it run as a stray. Only its owner notices.
+    pub(super) fn has_died_unseen(&self, world: &World, id: &str) -> bool {
+        self.crashed_unseen.contains(id)
+            || world.auditor.strays.contains(id) && !self.reported_strays.contains(id)
     }
 
     /// Whether an open need or a crash notification concerns the instance, or an administrator has taken its host over.

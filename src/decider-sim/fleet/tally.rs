@@ -23,6 +23,8 @@ pub struct Tally {
     pub fences_in_long_outages: u64,
     /// Fences of hosts whose guests an administrator had evacuated.
     pub fences_of_duplicates: u64,
+    /// Fences within the grace period, after a false crash entry had coincided with an outage.
+    pub fences_after_false_entries: u64,
     /// The recovery times in seconds, by kind of failure. Covers only hosts whose instances all recovered without an
     /// operator.
     pub recovered: BTreeMap<&'static str, Vec<Seconds>>,
@@ -116,6 +118,11 @@ impl fmt::Display for Tally {
             f,
             "{:>9} still ran guests that had been evacuated",
             self.fences_of_duplicates
+        )?;
+        writeln!(
+            f,
+            "{:>9} were cut off just as their BMC logged a false crash",
+            self.fences_after_false_entries
         )?;
         writeln!(f, "failed hosts recovered without an operator:")?;
         for (kind, times) in &self.recovered {

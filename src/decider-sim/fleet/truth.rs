@@ -108,3 +108,19 @@ pub(super) fn has_power_control(machine: &Machine) -> bool {
         .iter()
         .any(|level| machine.power_at(level).is_some())
 }
+
+/// Whether the end of a host's monitor sessions can show that none of its guests works.
+pub(super) fn is_witnessed_by_ceph(cloud: &Cloud, machine: &Machine) -> bool {
+    let is_on_ceph = |id| {
+        cloud
+            .nova
+            .instances
+            .get(id)
+            .is_some_and(Instance::is_on_ceph)
+    };
+    machine.devices.storage.is_some()
+        && machine.client_heard_at.is_some()
+        && machine.guests.keys().all(is_on_ceph)
+        && !cloud.faults.has(CloudFault::StorageDown)
+        && cloud.elected_at != Some(cloud.now)
+}

@@ -33,6 +33,11 @@ fn guests_of_small_clouds_are_down_for_less_time_than_without_a_decider() {
 }
 
 #[test]
+fn racks_are_recovered_or_escalated() {
+    assert!(!run(Site::RACKS, Mix::HOSTILE, 0.5).recovered.is_empty());
+}
+
+#[test]
 fn same_seed_reproduces_the_simulation() {
     let run = || simulate(7, Site::OUTLETS, Mix::HOSTILE, 0.2).to_string();
     assert_eq!(run(), run());
