@@ -184,6 +184,42 @@ impl Ceph {
         format!("rbd:{image}:conf={}", self.config().display())
     }
 
+    /// Starts a QEMU client that opens a new image, and is idle from then on.
+    pub fn start_client(&self, network: &Path, name: &str) -> Process {
+        let mut command = inside(network, "stdbuf");
+        command.args([
+            "-oL",
+            "qemu-io",
+            "--format=raw",
+            "-c",
+            "write 0 4k",
+            "-c",
+            "sleep 3600000",
+            &self.create_image(name),
+        ]);
+        let client = Process::start(&mut command, &self.path(&format!("{name}.log")));
+        client.wait_for_log("wrote");
+        client
+    }
+
+    /// Starts a standby metadata server.
+    pub fn start_metadata_server(&self, network: &Path, name: &str) -> Process {
+        let keyring = self.path(&format!("mds.{name}.keyring"));
+        let user = [
+            "auth",
+            "get-or-create",
+            &format!("mds.{name}"),
+            "mon",
+            "profile mds",
+        ];
+        fs::write(&keyring, self.admin(&user)).unwrap();
+        let mut command = self.daemon(network, "ceph-mds", name);
+        Process::start(
+            command.arg("-d").arg("--keyring").arg(keyring),
+            &self.path(&format!("mds.{name}.log")),
+        )
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
@@ -269,4 +305,11 @@ fn address_vector(ip: IpAddr) -> String {
 fn new_uuid() -> String {
     let uuid = fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap();
     uuid.trim().to_owned()
+}
+
+/// Extracts the recommended Ceph monitor capabilities from the fence devices guide.
+pub fn documented_capabilities() -> &'static str {
+    let guide = include_str!("../../docs/guide/fence-devices.md");
+    let (_, rest) = guide.split_once("client.compute-ha mon '").unwrap();
+    rest.split_once('\'').unwrap().0
 }

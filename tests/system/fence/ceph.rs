@@ -14,19 +14,12 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
 use super::Site;
-use crate::support::ceph::{Ceph, inside};
+use crate::support::ceph::{Ceph, documented_capabilities, inside};
 use crate::support::lab::{Family, Lab};
 use crate::support::{LIMIT, run, wait_until, write_private};
 
-/// Extracts the recommended Ceph monitor capabilities from the fence devices guide.
-fn documented_capabilities() -> &'static str {
-    let guide = include_str!("../../../docs/guide/fence-devices.md");
-    let (_, rest) = guide.split_once("client.compute-ha mon '").unwrap();
-    rest.split_once('\'').unwrap().0
-}
-
 /// Returns a fencer for the host `n`, and its Ceph user's key. The fencer runs its programs on the lab's controller.
-fn fencer(
+pub(super) fn fencer(
     site: &Site,
     lab: &Lab,
     ceph: &Ceph,

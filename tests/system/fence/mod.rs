@@ -4,6 +4,7 @@ mod agents;
 mod bmc_log;
 mod bmcs;
 mod ceph;
+mod ceph_contract;
 mod ceph_file;
 mod doctor;
 mod file;
