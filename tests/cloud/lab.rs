@@ -27,9 +27,18 @@ pub(crate) struct Lab {
 
 /// Polls until `check` succeeds. An error from `check` describes the current state, and is shown on timeout.
 #[track_caller]
+pub(crate) fn wait_for<T>(what: &str, check: impl FnMut() -> Result<T, String>) -> T {
+    wait_within(LIMIT, what, check)
+}
+
+#[track_caller]
 #[expect(clippy::disallowed_methods, reason = "the pause between two polls")]
-pub(crate) fn wait_for<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = clock::now() + LIMIT;
+pub(crate) fn wait_within<T>(
+    limit: Duration,
+    what: &str,
+    mut check: impl FnMut() -> Result<T, String>,
+) -> T {
+    let deadline = clock::now() + limit;
     loop {
         match check() {
             Ok(value) => return value,

@@ -28,11 +28,17 @@ pub struct OpenStack {
 impl OpenStack {
     /// Starts a lab, with these lines appended to `nova.conf`.
     pub fn start(nova_options: &str) -> Self {
+        Self::with_computes(3, nova_options)
+    }
+
+    /// Like [`Self::start`], with this many compute services.
+    pub fn with_computes(computes: usize, nova_options: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("override")).unwrap();
         fs::write(folder.path().join("override/nova.conf"), nova_options).unwrap();
         let mut command = lab();
         command.arg("run").arg(folder.path());
+        command.env("LAB_COMPUTES", computes.to_string());
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let mut line = String::new();

@@ -1,7 +1,11 @@
 """Faults of a machine. Only compute nodes have a BMC. Each function's docstring is its help text."""
+import contextlib
+import os
+import re
 import signal
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from . import machines, services
 from .api import CATALOG
@@ -31,6 +35,16 @@ def isolate(lab: Lab, node: str) -> None:
 def hang(lab: Lab, node: str) -> None:
     """all processes stop, but the kernel still answers pings"""
     machines.signal_all(lab, node, signal.SIGSTOP)
+
+
+def daemons_hang(lab: Lab, node: str) -> None:
+    """the agent and nova-compute stop; the guests keep writing"""
+    for pid in machines.processes_of(lab, node):
+        with contextlib.suppress(OSError):
+            command = Path(f"/proc/{pid}/cmdline").read_text()
+            # The watchdog of systemd would restart the agent.
+            if re.search(r"ceilometer-polling-ha|nova-compute|^\S*/systemd/systemd\0", command):
+                os.kill(pid, signal.SIGSTOP)
 
 
 def freeze(lab: Lab, node: str) -> None:
@@ -90,4 +104,4 @@ def reconnect(lab: Lab, node: str) -> None:
 FAULTS: dict[str, Callable[[Lab, str], None]] = {
     fault.__name__.replace("_", "-"): fault
     for fault in [power_loss, power_cord, storage_cut, management_cut, isolate, hang, freeze, panic, bmc_loss,
-                  qemu_crash]}
+                  qemu_crash, daemons_hang]}

@@ -53,8 +53,12 @@ pub(crate) fn start_bmc(cloud: &Cloud, node: &str, protocol: Protocol) -> Simula
 
 impl Hardware {
     /// Starts the cloud's daemons.
-    pub(crate) fn start(mut cloud: Cloud, lab: Arc<OpenStack>) -> Self {
-        let guests = BTreeMap::from(NODES.map(|node| (node.to_owned(), lab.guests(node))));
+    pub(crate) fn start(mut cloud: Cloud, lab: Arc<OpenStack>, nodes: &'static [&str]) -> Self {
+        let guests = BTreeMap::from_iter(
+            nodes
+                .iter()
+                .map(|&node| (node.to_owned(), lab.guests(node))),
+        );
         for (node, guests) in &guests {
             cloud.set_domains(node, &domains(guests));
         }
@@ -68,7 +72,7 @@ impl Hardware {
         let shared = Arc::clone(&machines);
         let thread = thread::spawn(move || {
             while stopped.recv_timeout(POLL_PERIOD) == Err(RecvTimeoutError::Timeout) {
-                for node in NODES {
+                for node in nodes {
                     shared.lock().unwrap().follow(node);
                 }
             }

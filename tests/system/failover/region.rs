@@ -1,18 +1,18 @@
-//! Sets up a test region: three compute nodes with BMCs, controllers, an OpenStack installation and deciders in `auto`
+//! Sets up a test region: compute nodes with BMCs, controllers, an OpenStack installation and deciders in `auto`
 //! mode.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
+use std::{fs, iter};
 
 use serde_json::Value as Json;
 
 use super::hardware::{Hardware, NODES, start_bmc, system_uuid};
-use crate::support::ceph::Ceph;
+use crate::support::ceph::{Ceph, documented_capabilities};
 use crate::support::cloud::Cloud;
 use crate::support::fence_devices::{Protocol, SimulatedBmc, write_devices_file, write_script};
 use crate::support::openstack::{HttpServer, OpenStack, Request, Response};
@@ -28,6 +28,7 @@ const FAST: &str =
 
 #[derive(Clone, Copy)]
 pub(crate) struct Setup {
+    pub(crate) nodes: &'static [&'static str],
     /// Whether the decider and Nova use their default timings.
     pub(crate) has_default_times: bool,
     /// Additional lines for the `[decider]` section.
@@ -41,13 +42,14 @@ pub(crate) struct Setup {
     pub(crate) protocol: Protocol,
     /// Whether the proxy drops Nova's responses to evacuation requests.
     pub(crate) drops_responses: bool,
-    /// Whether the gateway runs Ceph, which is then the last fence level of every node.
+    /// Whether the gateway and two controllers run Ceph, which is then the last fence level of every node.
     pub(crate) has_ceph: bool,
 }
 
 impl Default for Setup {
     fn default() -> Self {
         Setup {
+            nodes: &NODES,
             has_default_times: false,
             options: "",
             nova_options: "",
@@ -83,17 +85,20 @@ impl Region {
         } else {
             (2, FAST)
         };
-        let lab = Arc::new(OpenStack::start(&format!(
-            "[DEFAULT]\nreport_interval = {interval}\nservice_down_time = 60\n{}\n",
-            setup.nova_options
-        )));
+        let lab = Arc::new(OpenStack::with_computes(
+            setup.nodes.len(),
+            &format!(
+                "[DEFAULT]\nreport_interval = {interval}\nservice_down_time = 60\n{}\n",
+                setup.nova_options
+            ),
+        ));
         let instances = lab.create_servers("small", ["node-1"; 2]);
         let proxy = lab.proxy(move |request, forward| match forward(request) {
             _ if setup.drops_responses && request.is_evacuation() => Response::Raw(Vec::new()),
             response => response,
         });
 
-        let mut cloud = Cloud::new(NODES.len(), setup.controllers);
+        let mut cloud = Cloud::new(setup.nodes.len(), setup.controllers);
         cloud.options = format!(
             "[decider]\nmode = auto\nhttp_listen =\nclouds_file = clouds.yaml\nfence_devices_file = devices.yaml\n{times}{}",
             setup.options
@@ -101,18 +106,18 @@ impl Region {
         let endpoint = format!("compute_endpoint_override: {}", proxy.url);
         let clouds_yaml = lab.clouds_yaml("evacuator", &endpoint);
         write_private(&cloud.path("clouds.yaml"), clouds_yaml);
-        let protocols = [setup.protocol, Protocol::Ipmi, Protocol::Ipmi];
+        let protocols = iter::once(setup.protocol).chain(iter::repeat(Protocol::Ipmi));
         let mut bmcs = BTreeMap::new();
-        for (node, protocol) in NODES.into_iter().zip(protocols) {
+        for (node, protocol) in setup.nodes.iter().copied().zip(protocols) {
             cloud.boot(node, &system_uuid(node));
             bmcs.insert(node, start_bmc(&cloud, node, protocol));
         }
-        let devices = NODES.map(|node| (node, &bmcs[node]));
+        let devices = Vec::from_iter(bmcs.iter().map(|(node, bmc)| (*node, bmc)));
         write_devices_file(&cloud.path("devices.yaml"), &devices);
         let ceph = setup.has_ceph.then(|| add_ceph(&cloud));
 
         let (config, database) = (cloud.config("gw"), cloud.path("ha.sqlite"));
-        let hardware = Hardware::start(cloud, Arc::clone(&lab));
+        let hardware = Hardware::start(cloud, Arc::clone(&lab), setup.nodes);
         let start = |host| start_decider(&hardware.machines().cloud, host);
         let hosts = (1..=setup.deciders).map(|number| format!("ctl-{number}"));
         let region = Region {
@@ -254,7 +259,7 @@ impl Region {
         let server = self.lab.server(id);
         assert_eq!(server["status"], "ACTIVE");
         let is_running = |node: &&str| self.lab.guests(node)[id]["running"] == true;
-        let running = Vec::from_iter(NODES.into_iter().filter(is_running));
+        let running = Vec::from_iter(self.bmcs.keys().copied().filter(is_running));
         assert_eq!(running, [server["OS-EXT-SRV-ATTR:host"].as_str().unwrap()]);
         running[0]
     }
@@ -303,11 +308,13 @@ impl Drop for Region {
 }
 
 fn add_ceph(cloud: &Cloud) -> Ceph {
-    let ceph = Ceph::start(&[(cloud.network("gw"), "10.79.1.250")]);
-    let key = ceph.add_user(
-        "fencer",
-        &["mon", "allow r, allow command \"osd blocklist\""],
-    );
+    let monitors = [
+        ("gw", "10.79.1.250"),
+        ("ctl-1", "10.79.1.1"),
+        ("ctl-2", "10.79.1.2"),
+    ];
+    let ceph = Ceph::start(&monitors.map(|(name, ip)| (cloud.network(name), ip)));
+    let key = ceph.add_user("fencer", &["mon", documented_capabilities()]);
     write_private(
         &cloud.path("ceph.keyring"),
         format!("[client.fencer]\nkey = {key}\n"),

@@ -1,5 +1,6 @@
 //! Runs the playbook on a cloud with kolla-ansible's settings. Needs `make release`.
 
+mod hung;
 mod quick_start;
 mod routine;
 

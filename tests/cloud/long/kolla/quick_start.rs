@@ -7,7 +7,7 @@ use super::*;
 /// Returns a cloud with a list of BMCs, and the ID of its instance on node-1.
 fn prepare() -> (Lab, String) {
     let lab = Lab::up(&["--kolla"]);
-    let [web] = lab.boot(["web:node-1:port,boot-volume"]);
+    let [web] = lab.boot(["web:node-1:port,boot-volume,swap"]);
     fs::write(lab.kolla("config/ceilometer-ha/bmcs.csv"), BMCS).unwrap();
     set_globals(&lab, &json!({"ceilometer_ha_mode": "auto"}));
     (lab, web)
@@ -26,15 +26,46 @@ fn create_ceph_key(lab: &Lab) {
     fs::write(path, keyring).unwrap();
 }
 
+/// Returns a cloud after the quick start.
+pub(super) fn protected_cloud() -> (Lab, String) {
+    let (lab, web) = prepare();
+    correct_cinder(&lab);
+    create_ceph_key(&lab);
+    // Every server of some vendors has this address on the link to its BMC.
+    for node in ["node-1", "node-2", "node-3"] {
+        lab.run(&[
+            "on",
+            node,
+            "sh",
+            "-c",
+            "ip link add ilo up type bridge; ip address add 16.1.15.2/30 dev ilo",
+        ]);
+    }
+    assert_contains(&deploy(&lab, ""), &["1 protected"]);
+    (lab, web)
+}
+
 /// This fence closes the gate `mass_failure` for 30 minutes, so it needs a cloud of its own.
 #[test]
 fn a_pulled_power_cord_needs_no_operator_after_one_playbook_run() {
-    let (lab, _) = prepare();
-    correct_cinder(&lab);
-    create_ceph_key(&lab);
-    assert_contains(&deploy(&lab, ""), &["1 protected"]);
+    let (lab, _) = protected_cloud();
+    let [local] = lab.boot(["local:node-1:port"]);
+    wait_for("the local disk to be recognised", || {
+        let report = query(&lab, "coverage");
+        (report["failures"][2]["reasons"] == json!({"local_disk": 1}))
+            .then_some(())
+            .ok_or(format!("{report:#}"))
+    });
     lab.run(&["fault", "power-cord", "node-1"]);
+    wait_for_incident(&lab, "node-1", "needs_operator");
+    lab.api(&format!("DELETE compute /servers/{local}"), &json!(null));
     wait_for_incident(&lab, "node-1", "evacuated");
+    lab.verify(&["web"]);
+
+    lab.run(&["repair", "node-1"]);
+    lab.run(&["power-on", "node-1"]);
+    wait_for_incident(&lab, "node-1", "recovering");
+    wait_for_incident(&lab, "node-1", "recovered");
     lab.verify(&["web"]);
     print!("{}", command(&lab, "incidents 1"));
 }

@@ -5,6 +5,7 @@ mod coverage;
 mod crashed_guests;
 mod drain;
 mod drill;
+mod rack;
 mod times;
 
 use serde_json::json;
