@@ -89,6 +89,9 @@ int main(void)
         usleep(PERIOD_MICROSECONDS);
 
     int second = open("/dev/vdb", O_RDWR | O_DIRECT);
+    /* A swap disk is too small for a journal. */
+    if (second >= 0 && lseek(second, 0, SEEK_END) <= JOURNAL_OFFSET)
+        second = -1;
     long sequence = first_empty_sector(disk);
     if (second >= 0 && first_empty_sector(second) < sequence)
         sequence = first_empty_sector(second);
