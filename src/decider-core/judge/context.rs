@@ -136,6 +136,7 @@ impl Context<'_> {
             devices,
             record,
         };
+        memory.keep_doubt(&mut case.host, timer);
         case.ceph_clients = ceph_witness::consult(&mut case, state, host_instances);
         memory.is_gone = case.ceph_clients == CephClients::Gone && !case.host.responds();
         (memory, case)

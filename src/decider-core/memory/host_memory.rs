@@ -50,6 +50,8 @@ pub(crate) struct HostMemory {
     pub(crate) healthy_since: Option<UtcTime>,
     /// When a ping was last answered.
     pub(crate) answered_at: Option<UtcTime>,
+    /// When its loss of storage was last taken for filtered pings.
+    pub(crate) filtered_at: Option<UtcTime>,
     /// Whether the silent host's BMC has reported off, or has not answered.
     pub(crate) was_unpowered: bool,
     /// When the host first showed power after that, in this outage or since its fence.

@@ -3,12 +3,17 @@
 //! The agent applies `storage_quorum`, so a failed service counts only if `lost_storage` names its backend.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use crate::{Gateway, Host, Storage};
+use crate::memory::host_memory::HostMemory;
+use crate::{Gateway, Host, ProbeResult, Storage, Timer, seconds};
 use ha_model::UtcTime;
 use ha_model::storage_probe::{
     self, ANY_STORAGE, LOCAL_DISK, ProbeKind, SHARED_DISKS, UNKNOWN_DISK, backend, is_ping,
 };
+
+/// How long observers may take to report that a host has left the storage network, or to count as silent.
+const OBSERVER_LAG: Duration = seconds(20);
 
 /// The time at which each storage backend of one host was lost.
 ///
@@ -155,5 +160,34 @@ impl LostDisks<'_> {
         self.0
             .iter()
             .any(|lost| storage_probe::depends_on(disk, lost))
+    }
+}
+
+impl HostMemory {
+    /// Keeps a loss doubtful until all observers have stopped contradicting it. An observer that falls silent has not.
+    pub(crate) fn keep_doubt(&mut self, host: &mut Host, timer: Timer) {
+        let is_contradicted = host.may_have_filtered_pings();
+        let Storage::Lost {
+            since, is_doubtful, ..
+        } = &mut host.storage
+        else {
+            return;
+        };
+        let is_unobserved = host
+            .probes
+            .iter()
+            .any(|it| it.result == ProbeResult::Unknown);
+        self.filtered_at = self
+            .filtered_at
+            .filter(|at| at >= since && host.lost_storage.is_empty());
+        if is_contradicted && timer.age(*since) >= OBSERVER_LAG
+            || is_unobserved && self.filtered_at.is_some()
+        {
+            self.filtered_at = Some(timer.now);
+        }
+        self.filtered_at = self
+            .filtered_at
+            .filter(|at| timer.is_within(*at, OBSERVER_LAG));
+        *is_doubtful |= self.filtered_at.is_some();
     }
 }
