@@ -93,6 +93,9 @@ fn evacuate(
     let target = match placement::destination(turn, incident, server, instance, host_instances) {
         Destination::Any => None,
         Destination::Named(host) => Some(host),
+        Destination::RoomUnknown => {
+            return turn.wait("Placement has not shown which host has room");
+        }
         Destination::NotYet => {
             turn.poll_services(Pace::URGENT);
             return turn.wait("Nova might choose a host that has just failed");

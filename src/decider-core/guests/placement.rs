@@ -1,6 +1,6 @@
 //! Chooses where an instance may go, and keeps it from hosts that Nova wrongly takes for working.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_model::{HostNames, Resolved};
@@ -20,6 +20,8 @@ pub(crate) enum Destination {
     Named(String),
     /// The scheduler might choose a host that has just failed, and no other can be named.
     NotYet,
+    /// A named target was full, and Placement has not shown which has room.
+    RoomUnknown,
 }
 
 /// Returns for how long a target has been unable to run the instance. A host that stays silent although its Nova
@@ -76,6 +78,28 @@ pub(crate) fn has_room(
     Some(has_room)
 }
 
+/// Returns the hosts that lacked room for the instance when Placement was last read.
+fn full_targets<'a>(
+    turn: &Turn<'_>,
+    id: &str,
+    host_instances: HostInstances<'a>,
+) -> BTreeSet<&'a String> {
+    let free = turn
+        .memory
+        .room
+        .as_ref()
+        .and_then(|it| it.result.as_ref().ok());
+    let Some((free, server)) = free.zip(host_instances.residents().find(|it| it.id == id)) else {
+        return BTreeSet::new();
+    };
+    let targets = || host_instances.candidates().all();
+    targets()
+        .zip(free_resources(free, targets()))
+        .filter(|(_, free)| free.is_some_and(|mut it| !it.take(server.size)))
+        .map(|(target, _)| &target.host)
+        .collect()
+}
+
 /// Looks up each target in a reading of Placement. Yields None for one without a provider of its name.
 pub(crate) fn free_resources<'a>(
     free: &BTreeMap<String, Resources>,
@@ -90,7 +114,7 @@ pub(crate) fn free_resources<'a>(
 
 /// Avoids the hosts that are unfit, have failed to rebuild the instance, or are in maintenance.
 pub(crate) fn destination(
-    turn: &Turn<'_>,
+    turn: &mut Turn<'_>,
     incident: &Incident,
     server: &Server,
     instance: &Instance,
@@ -124,6 +148,9 @@ pub(crate) fn destination(
         avoided.clear();
     }
     match choose_target(turn, incident, id, &avoided, &excluded, host_instances) {
+        Some(_) if instance.errors > 0 && has_room(turn, server, host_instances).is_none() => {
+            Destination::RoomUnknown
+        }
         Some(host) => Destination::Named(host),
         None if is_temporary && !unfit.is_empty() => Destination::NotYet,
         None => Destination::Any,
@@ -153,6 +180,7 @@ pub(crate) fn choose_target(
         let host = turn.facts.hosts.get(&target.agent);
         host.is_some_and(|it| it.is_compute && it.is_healthy())
     };
+    let full = full_targets(turn, id, host_instances);
     let rank = |target: &&Target| {
         let is_it = |host: &Option<String>| host.as_ref() == Some(&target.host);
         let attempts = host_instances
@@ -164,6 +192,7 @@ pub(crate) fn choose_target(
         let fit = (is_elsewhere(target), is_avoided(target), is_foreign);
         (
             excluded.contains(&&target.host),
+            full.contains(&target.host),
             !is_healthy(target),
             attempts.count(),
             fit,
