@@ -113,10 +113,14 @@ impl Downtime {
                     .died_at
                     .is_some_and(|at| world.now() - at <= RUNNING_MIN);
             account.died_at = has_died.then_some(world.now());
-            if !account.homes.contains(instance.host()) {
+            let has_arrived = !account.homes.contains(instance.host());
+            if has_arrived {
                 account.homes.insert(instance.host().to_owned());
             }
-            let is_struck_again = account.waited > 0 && self.history.is_struck(instance.host());
+            // Nova shows the new host a second after the rebuild, by when that host may have failed.
+            let is_struck = self.history.is_struck(instance.host())
+                || has_arrived && !world.cloud.machines[instance.host()].is_working();
+            let is_struck_again = account.waited > 0 && is_struck;
             let excuse = self
                 .history
                 .excuse(world, instance, &account.homes)
