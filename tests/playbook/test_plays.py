@@ -102,8 +102,8 @@ class Plays(unittest.TestCase):
         self.write("deploy.yml", json.dumps([{"hosts": "compute", "gather_facts": False, "roles": [role],
                                               "tasks": [{"copy": {"content": results, "dest": "results.json"}}]}]))
         self.play({"kolla_action": "deploy", "CONFIG_DIR": str(self.directory), "api_interface": "lo",
-                   "kolla_internal_vip_address": "192.0.2.250", "nova_instance_datadir_volume": "nova_compute",
-                   "container_engine_volumes_path": f"{self.directory}/volumes", "ceilometer_ha_force": True,
+                   "kolla_internal_vip_address": "192.0.2.250", "docker_runtime_directory": str(self.directory),
+                   "ceilometer_ha_force": True,
                    "nova_extra_volumes": ["/etc/a:/etc/a:ro", "", "/nfs:/var/lib/nova/instances/:shared"]})
         mounts, keys = json.loads((self.directory / "results.json").read_text())
         self.assertEqual(mounts, [f"{self.directory}/disk/nova_compute/_data:/var/lib/nova",

@@ -3,9 +3,9 @@
 - name: Read what is installed
   ceilometer_ha_inspect: &inspect
     kolla_directory: "{{ node_config_directory | default('/etc/kolla') }}"
-    volumes_directory: "{{ container_engine_volumes_path | default('/var/lib/docker/volumes') }}"
+    volumes_directory: "{{ container_engine_volumes_path | default(ceilometer_ha_volumes_path) }}"
     nova_volumes: >-
-      {{ [nova_instance_datadir_volume | default('/var/lib/nova') ~ ':/var/lib/nova']
+      {{ [nova_instance_datadir_volume | default(ceilometer_ha_nova_volume) ~ ':/var/lib/nova']
          + nova_libvirt_extra_volumes | default(nova_extra_volumes | default(default_extra_volumes | default([]))) }}
   register: ceilometer_ha_own
   ignore_unreachable: true

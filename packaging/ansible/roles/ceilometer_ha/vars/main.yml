@@ -5,6 +5,14 @@ ceilometer_ha_computes: "{{ groups.computes | default(groups.compute | default([
 # kolla-ansible passes globals.yml and passwords.yml to a foreign playbook, but not its own defaults, which are
 # therefore repeated here.
 ceilometer_ha_is_kolla: "{{ kolla_action is defined }}"
+# kolla-ansible's own defaults do not reach a playbook outside its directory.
+ceilometer_ha_nova_volume: >-
+  {{ 'nova_compute' if ceilometer_ha_is_kolla | bool and enable_nova_libvirt_container | default(true) | bool
+     else '/var/lib/nova' }}
+ceilometer_ha_volumes_path: >-
+  {{ docker_volumes_path | default(docker_runtime_directory | default('/var/lib/docker', true) ~ '/volumes')
+     if kolla_container_engine | default('docker') == 'docker' else
+     podman_volumes_path | default(docker_runtime_directory | default('/var/lib/containers', true) ~ '/storage/volumes') }}
 ceilometer_ha_kolla_directory: "{{ node_config | default(CONFIG_DIR | default('/etc/kolla')) }}"
 ceilometer_ha_kolla_config: "{{ node_custom_config | default(ceilometer_ha_kolla_directory ~ '/config') }}"
 ceilometer_ha_kolla_ca: "{{ kolla_certificates_dir | default(ceilometer_ha_kolla_directory ~ '/certificates') }}/ca"
