@@ -69,7 +69,14 @@ pub(crate) fn lift(
 /// included, because they could start on boot.
 fn leftovers<'a>(incident: &Incident, host_instances: HostInstances<'a>) -> Vec<&'a str> {
     let has_left = |guest: &&Guest| match host_instances.server(&guest.instance) {
-        Some(server) => !host_instances.is_here(server),
+        // Nova neither starts nor removes a stopped domain that an earlier mishap has left behind.
+        Some(server) => {
+            !host_instances.is_here(server)
+                && (guest.is_active()
+                    || guest.starts_on_boot
+                    || incident.has_moved(&server.id)
+                    || host_instances.evacuations_of(&server.id).next().is_some())
+        }
         // Nova removes the domain of a deleted instance only once it can list the pool again.
         None if !guest.is_active() && !guest.starts_on_boot => false,
         // The `Ineligible` state here marks a guest that Nova never listed, so that guest has not moved away.

@@ -456,7 +456,17 @@ impl Auditor {
                 .get(*id)
                 .is_some_and(|it| it.host() != host)
         };
-        let leftover = machine.guests.keys().find(has_left);
+        // A stopped domain that no evacuation has left behind is as harmless as it was before the fence.
+        let may_run = |id: &&String| {
+            machine.may_run(id)
+                || machine.faults.has(HostFault::GuestsStartOnBoot)
+                || cloud.nova.migrations.iter().any(|it| {
+                    it.instance == **id
+                        && it.kind == "evacuation"
+                        && it.source.as_deref() == Some(host)
+                })
+        };
+        let leftover = machine.guests.keys().filter(has_left).find(may_run);
         let has_rebooted = self.blocklisted_in.get(host) < Some(&machine.boots);
         self.require(has_rebooted && leftover.is_none(), Rule::Fence, || {
             format!(
