@@ -52,7 +52,7 @@ pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
 pub(crate) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
     match next_level(turn) {
         Some(level) => try_level(turn, incident, level),
-        None => pause(turn),
+        None => pause(turn, incident),
     }
 }
 
@@ -79,11 +79,17 @@ pub(crate) fn has_failed(turn: &Turn<'_>, level: &str) -> bool {
     turn.memory.round.failed.iter().any(|it| it == level)
 }
 
-fn pause(turn: &mut Turn<'_>) {
+fn pause(turn: &mut Turn<'_>, incident: &Incident) {
+    // The guests of a host that runs under its blocklist are down only because of the fence.
+    let length = if incident.is_storage_fenced() && turn.case.host.is_alive() {
+        ROUND_PAUSE / 2
+    } else {
+        ROUND_PAUSE
+    };
     let round = &mut turn.memory.round;
     round.has_failed = true;
     let exhausted_at = *round.exhausted_at.get_or_insert(turn.timer.now);
-    if turn.timer.age(exhausted_at) >= ROUND_PAUSE {
+    if turn.timer.age(exhausted_at) >= length {
         round.failed.clear();
         round.exhausted_at = None;
     }
