@@ -154,6 +154,7 @@ pub(crate) fn reconcile(
         }
         _ if instance.is_some_and(|it| it.state == State::DiskReplaced) => Goal::Off,
         Goal::Stop if server.vm_state == "stopped" || host_instances.is_here(server) => Goal::Off,
+        Goal::Stop if was_started_again(turn, server) => Goal::Start,
         Goal::Stop => return stop(turn, server, entry),
         Goal::Running | Goal::Start => match guest {
             Some(guest) if guest.is_active() => match has_run(server, guest, entry, timer) {
@@ -213,6 +214,19 @@ fn was_halted_unseen(
             .ran_until
             .is_some_and(|at| between(settled_at, at) > SETTLED_AFTER)
         && !incident.has_need(NeedCode::NotRunning)
+}
+
+/// Whether an instance is active although Nova has finished the decider's stop.
+fn was_started_again(turn: &Turn<'_>, server: &Server) -> bool {
+    let stop = Action::Stop {
+        instance: server.id.clone(),
+    };
+    let accepted = turn.ended(&stop).filter(|it| it.result.is_ok());
+    server.vm_state == "active"
+        && server.task_state.is_none()
+        && accepted
+            .zip(turn.memory.survey.as_ref())
+            .is_some_and(|(stop, survey)| survey.sent_at > stop.at)
 }
 
 fn stop(turn: &mut Turn<'_>, server: &Server, entry: &Entry) -> Progress {
