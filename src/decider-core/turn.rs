@@ -364,6 +364,18 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Repeats an older test during the fence, since a service may have failed in the grace period. Nothing waits for it.
+    pub(super) fn refresh_rights(&mut self) {
+        if self
+            .memory
+            .rights
+            .as_ref()
+            .is_some_and(|it| self.timer.age(it.at) >= DENIED_INTERVAL)
+        {
+            self.check_rights(false);
+        }
+    }
+
     pub(super) fn are_rights_recent(&self) -> bool {
         let checked = self.memory.rights.as_ref();
         checked.is_some_and(|it| self.timer.age(it.at) <= 2 * GRANTED_INTERVAL)

@@ -165,6 +165,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         },
         Phase::Fencing => {
             evacuating::take_answers(turn, incident);
+            turn.refresh_rights();
             fence(turn, incident);
             if incident.tried_return_at.is_some() && turn.needs.is_empty() {
                 // The guests for which the host was powered on are still down.
