@@ -8,7 +8,7 @@ use std::time::Duration;
 use ha_model::{UtcTime, is_same_host};
 
 use super::host_instances::{Fences, HostInstances};
-use crate::{FencedBy, Guest, Migration, Server, between, seconds};
+use crate::{FencedBy, Guest, Migration, Phase, Server, Verdict, between, seconds};
 
 /// How far Nova's clock may be behind the database's.
 const CLOCK_SKEW_MAX: Duration = seconds(30);
@@ -86,7 +86,11 @@ impl<'a> HostInstances<'a> {
             .server(&row.instance)
             .is_some_and(|it| it.vm_state == "error")
             && self.last_migration_of(&row.instance) == Some(row);
-        let margin = if is_suspect {
+        let is_off = self
+            .fences
+            .incident_on(host)
+            .is_some_and(|it| it.phase == Phase::Failed && it.verdict == Verdict::FailedPoweredOff);
+        let margin = if is_suspect && !is_off {
             SUSPECT_FOR
         } else {
             CLOCK_SKEW_MAX
