@@ -197,7 +197,7 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
 }
 
 /// Destroys each second copy that was notified, and that the decider leaves to an operator after a failed migration.
-/// Also destroys one whose original has stopped, which is no duplicate.
+/// Also destroys one whose original has stopped, which is no duplicate, and then starts the original.
 pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<String> {
     let cloud = &world.cloud;
     let mut lines = Vec::new();
@@ -217,6 +217,11 @@ pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<Strin
                 || is_in_doubt && !trace.times(&format!("{host} event duplicate")).is_empty()
             {
                 lines.push(format!("{id} copy-on {host} is destroyed"));
+            }
+            let is_wanted =
+                instance.owner.intent == Intent::Runs && instance.server.task_state.is_none();
+            if is_alone && is_wanted && cloud.is_in_service(instance.host()) {
+                lines.push(format!("{id} admin-reboots"));
             }
         }
     }

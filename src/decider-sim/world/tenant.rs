@@ -2,7 +2,7 @@
 
 use ha_decider_core::GuestState;
 
-use super::faults::InstanceFault;
+use super::faults::{HostFault, InstanceFault};
 use super::nova::{Instance, Nova};
 use super::{Machines, Seconds};
 
@@ -145,7 +145,8 @@ impl Nova {
             let is_seen = machine.reaches_nova()
                 && !machine.is_nova_compute_starting
                 && machine.is_working()
-                && machine.sends_readings();
+                && machine.sends_readings()
+                && !machine.faults.has(HostFault::LibvirtHung);
             if !is_seen {
                 instance.owner.intent = Intent::Either;
             }
