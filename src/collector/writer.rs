@@ -16,6 +16,7 @@ use ha_wire::RepeatedFrame;
 
 use super::health::CollectorHealth;
 use super::heartbeat::Heartbeat;
+use crate::receiver::frontier::Frontier;
 use crate::receiver::intake::{DROPPED, Outlet, Work};
 use crate::receiver::latest_state::newest_of;
 use crate::receiver::receipt::Receipt;
@@ -103,21 +104,21 @@ impl BatchWriter {
                 Ok(None) => break,
                 work => work.ok().flatten(),
             };
-            let mut returned = None;
+            let mut returned = Vec::new();
             if work.as_ref().is_none_or(follows_kept_frames) || clock::now() >= advance_at {
-                let Some(last) = self.advance_watermarks(from).await else {
+                let Some(frames) = self.advance_watermarks(from).await else {
                     record_shutdown_loss(work.as_ref().map_or(0, only_here));
                     return None;
                 };
-                (returned, advance_at) = (last, clock::now() + ADVANCE_AFTER);
+                (returned, advance_at) = (frames, clock::now() + ADVANCE_AFTER);
             }
             let (batch, states) = match work {
-                Some(Work::Batch(batch)) => (Some(batch.with(returned)), None),
-                Some(Work::States(states)) => (returned, Some(states)),
-                None => (returned, None),
+                Some(Work::Batch(batch)) => (Some(batch), None),
+                Some(Work::States(states)) => (None, Some(states)),
+                None => (None, None),
             };
-            if let Some(batch) = batch {
-                let Some(report) = self.store(batch).await else {
+            if batch.is_some() || !returned.is_empty() {
+                let Some(report) = self.store_in_order(batch, returned, from).await else {
                     record_shutdown_loss(states.map_or(0, |it| it.alone.len()));
                     return None;
                 };
@@ -128,17 +129,46 @@ impl BatchWriter {
                 self.store_states(states, from, &mut pause).await;
             }
         }
-        if let Some(returned) = self.advance_watermarks(from).await? {
-            self.store(returned).await?;
+        let returned = self.advance_watermarks(from).await?;
+        if !returned.is_empty() {
+            self.store_in_order(None, returned, from).await?;
         }
         Some(())
     }
 
-    /// Accounts for the kept frames, and stores those that need it after all. Their last batch is returned instead, so
-    /// that it can share the next transaction.
-    async fn advance_watermarks(&self, from: &Outlet) -> Option<Option<Batch>> {
+    /// Stores a batch and the frames that were kept in vain, so that no reading is stored after a newer one of its host.
+    async fn store_in_order(
+        &self,
+        batch: Option<Batch>,
+        mut frames: Vec<RepeatedFrame>,
+        from: &Outlet,
+    ) -> Option<StoreReport> {
+        let now = clock::now();
+        let mut batch = batch.unwrap_or_else(|| Batch::of_frames(&[], now));
+        if frames.len() > FRAMES_PER_BATCH {
+            let frontier = Frontier::of(&batch);
+            let earlier = Vec::from_iter(frames.extract_if(.., |it| frontier.follows_frame(it)));
+            batch = Batch::of_frames(&earlier, now).with(Some(batch));
+            frames.sort_by_key(|it| (it.epoch, it.measurements.first().map(|(it, _)| it.seq)));
+        }
+        let mut chunks = frames.chunks(FRAMES_PER_BATCH);
+        batch = batch.with(chunks.next().map(|it| Batch::of_frames(it, now)));
+        for chunk in chunks {
+            // A heartbeat completes with the last transaction.
+            let next = Batch {
+                sign: batch.sign.take(),
+                ..Batch::of_frames(chunk, now)
+            };
+            self.store(from.complete(std::mem::replace(&mut batch, next)))
+                .await?;
+        }
+        self.store(from.complete(batch)).await
+    }
+
+    /// Accounts for the kept frames, and returns those that must be stored after all.
+    async fn advance_watermarks(&self, from: &Outlet) -> Option<Vec<RepeatedFrame>> {
         if !self.database.keeps_frames() {
-            return Some(None);
+            return Some(Vec::new());
         }
         let size = self.database.kept_readings();
         let advanced = self.persist(size, 0, clock::now(), || self.database.advance_watermarks());
@@ -147,12 +177,7 @@ impl BatchWriter {
         self.record_frames(advanced.arrivals.iter().map(|it| &*it.frame), now);
         record_report(&advanced.report, &[] as &[Received], &self.health, now);
         DROPPED.add(&["queue_full"], advanced.lost);
-        let mut chunks = advanced.returned.chunks(FRAMES_PER_BATCH);
-        let last = chunks.next_back();
-        for frames in chunks {
-            self.store(Batch::of_frames(frames, now)).await?;
-        }
-        Some(last.map(|frames| Batch::of_frames(frames, now)))
+        Some(advanced.returned)
     }
 
     /// Records the observers and clock offsets of frames.

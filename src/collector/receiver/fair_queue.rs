@@ -174,6 +174,29 @@ impl<T> FairQueue<T> {
         Some(item)
     }
 
+    /// Removes the matching items out of turn.
+    pub(super) fn extract(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut extracted = Vec::new();
+        for sub_queue in self.sub_queues.values_mut() {
+            if !sub_queue.items.iter().any(|(_, item)| is_wanted(item)) {
+                continue;
+            }
+            for (bytes, item) in std::mem::take(&mut sub_queue.items) {
+                if is_wanted(&item) {
+                    sub_queue.peeked -= usize::from(sub_queue.items.len() < sub_queue.peeked);
+                    sub_queue.load.remove(bytes);
+                    self.taken.remove(bytes);
+                    extracted.push(item);
+                } else {
+                    sub_queue.items.push_back((bytes, item));
+                }
+            }
+        }
+        self.sub_queues.retain(|_, it| !it.items.is_empty());
+        self.turns.retain(|it| self.sub_queues.contains_key(it));
+        extracted
+    }
+
     /// Drops one whole sub-queue and returns its length. Successive calls rotate through the senders.
     pub(super) fn drop_one(&mut self) -> usize {
         let mut later = self.sub_queues.range((Excluded(self.dropped), Unbounded));

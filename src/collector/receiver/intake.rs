@@ -18,6 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::fair_queue::Sender;
+use super::frontier::Frontier;
 use super::latest_state::Arrived;
 use super::receipt::Receipt;
 use super::repeat_queue::{QueuedFrame, RepeatBatch, RepeatQueue};
@@ -245,6 +246,27 @@ impl Inlet {
             Some(route) => route.offer(frame),
             None => vec![frame],
         };
+        self.queue_frames(frames, from, is_urgent, at)
+    }
+
+    /// Queues the kept frames that a decoded frame follows. Returns those for which the queue has no room.
+    pub(super) fn announce(
+        &self,
+        readings: &[Received],
+        from: Option<IpAddr>,
+        at: Instant,
+    ) -> Vec<RepeatedFrame> {
+        let frames = self.0.quiet_route.get().map(|it| it.announce(readings));
+        self.queue_frames(frames.unwrap_or_default(), from, true, at)
+    }
+
+    fn queue_frames(
+        &self,
+        frames: Vec<RepeatedFrame>,
+        from: Option<IpAddr>,
+        is_urgent: bool,
+        at: Instant,
+    ) -> Vec<RepeatedFrame> {
         let senders = &self.0.senders;
         let push = |frame: RepeatedFrame| {
             let host = senders.host(&frame.observer);
@@ -380,6 +402,21 @@ impl Outlet {
                 None => notified.await,
             }
         }
+    }
+
+    /// Adds the queued readings that the batch's hosts sent before those in it.
+    pub(crate) fn complete(&self, batch: Batch) -> Batch {
+        let frontier = Frontier::of(&batch);
+        let mut state = self.0.state.lock();
+        let messages = state.waiting.take_before(&frontier);
+        let frames = state.repeats.take_before(&frontier);
+        state.forward_heartbeats();
+        drop(state);
+        let mut earlier = Batch::of_frames(&frames, batch.since);
+        earlier
+            .messages
+            .extend(messages.into_iter().map(|it| it.message));
+        earlier.with(Some(batch))
     }
 
     /// Records a commit, including one that wrote only current state. If those commits were ignored, a database that is

@@ -187,7 +187,7 @@ fn observer(message: &Received) -> Option<&str> {
 
 /// The identity of a reading that can update a state. `None` for messages without an identity, and for those that are
 /// not live.
-fn live_identity(message: &Received) -> Option<&Identity> {
+pub(super) fn live_identity(message: &Received) -> Option<&Identity> {
     let identity = message.identity.as_ref();
     identity.filter(|_| message.evidence.standing == Standing::Live)
 }

@@ -6,6 +6,7 @@ pub mod amqp;
 pub mod clocks;
 pub mod delay;
 mod fair_queue;
+pub(crate) mod frontier;
 pub mod health;
 pub mod intake;
 pub mod latest_state;

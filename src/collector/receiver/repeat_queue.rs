@@ -13,6 +13,7 @@ use foldhash::HashMap;
 use ha_wire::RepeatedFrame;
 
 use super::fair_queue::{Load, Sender};
+use super::frontier::Frontier;
 
 /// How long a frame waits at most if no collector heartbeat arrives. A heartbeat normally arrives every 0.75 s.
 const WAIT_MAX: Duration = Duration::from_millis(800);
@@ -153,6 +154,19 @@ impl RepeatQueue {
         }
         self.urgent_since.take_if(|_| self.frames.is_empty());
         Some(RepeatBatch { frames, since })
+    }
+
+    /// Removes the frames that precede a batch.
+    pub(super) fn take_before(&mut self, frontier: &Frontier<'_>) -> Vec<RepeatedFrame> {
+        let mut frames = Vec::from(std::mem::take(&mut self.frames));
+        let mut taken = Vec::new();
+        for (_, queued) in frames.extract_if(.., |(_, it)| frontier.follows_frame(&it.frame)) {
+            self.uncount(&queued);
+            taken.push(queued.frame);
+        }
+        self.frames = frames.into();
+        self.urgent_since.take_if(|_| self.frames.is_empty());
+        taken
     }
 
     fn uncount(&mut self, queued: &QueuedFrame) {

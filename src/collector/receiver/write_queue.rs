@@ -22,6 +22,7 @@ use ha_model::{Received, ReceivedMeter, Value};
 use ha_wire::RepeatedFrame;
 
 use super::fair_queue::{FairQueue, Load, Sender};
+use super::frontier::Frontier;
 use super::latest_state::{Arrived, OverflowStates};
 use super::receipt::Receipt;
 
@@ -341,6 +342,12 @@ impl Waiting {
             since,
             sign: self.take_heartbeat(!self.has_states()),
         })
+    }
+
+    /// Removes the UDP messages that precede a batch.
+    pub(super) fn take_before(&mut self, frontier: &Frontier<'_>) -> Vec<Arrived> {
+        self.queued
+            .extract(|it| frontier.follows_message(&it.message))
     }
 
     /// Removes everything ahead of its time, unless it is too much for one batch. The result may hold only a heartbeat.

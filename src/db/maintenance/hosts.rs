@@ -9,6 +9,7 @@ use ha_model::{UtcTime, meters};
 use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
+use crate::plan::batch::distinct;
 use crate::plan::rounds;
 use crate::plan::seq_set::SeqSet;
 use crate::plan::state::probed_host;
@@ -206,6 +207,10 @@ impl Transaction {
             last_heard_seconds: age_seconds,
             ..Forgotten::default()
         };
+        if self.layout == Layout::Quiet {
+            let observers = distinct(of_others.iter().map(|(observer, ..)| observer.as_str()));
+            self.close_registrations_of(&observers).await?;
+        }
         // `of_others` also contains the host's probes of itself. Those are deleted and counted here, and not again
         // below.
         for (observer, meter, resource_id) in of_others {

@@ -164,6 +164,8 @@ pub(crate) struct AgentReading<'a> {
     /// The arrival time minus any known delay in transit, in Unix microseconds by the database's clock. It is set once
     /// the transaction has read that clock.
     pub(crate) received_at: i64,
+    /// Since when equal readings have arrived without a gap, if the collector has dropped some of them.
+    pub(crate) unbroken_since: Option<i64>,
     /// The polling interval in microseconds, if the reading declares one.
     pub(crate) interval: Option<i64>,
     /// How long the reading remains valid, in microseconds.
@@ -294,6 +296,7 @@ fn agent_reading(received: &Received) -> Result<Option<AgentReading<'_>>, RowRef
         volume,
         observed_at: received.timestamp.ok_or(RowRefusal::TimestampMissing)?,
         received_at: 0,
+        unbroken_since: None,
         interval: interval.map(micros),
         believed_for: micros(believed_for(declared)),
     }))

@@ -69,7 +69,8 @@ impl ValueRun {
 
     /// Whether the value had expired by the time this newer reading arrived.
     pub(crate) fn is_overdue(&self, next: &AgentReading<'_>) -> bool {
-        next.received_at > self.received_at.saturating_add(next.believed_for)
+        next.unbroken_since.unwrap_or(next.received_at)
+            > self.received_at.saturating_add(next.believed_for)
     }
 
     /// Whether a reading has a different value.
@@ -93,6 +94,7 @@ mod tests {
             volume,
             observed_at: UtcTime::from_unix_micros(0),
             received_at: second,
+            unbroken_since: None,
             interval: None,
             believed_for: 3,
         }

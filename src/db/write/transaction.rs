@@ -115,6 +115,7 @@ impl Transaction {
         let mut windows = self.windows(&rows).await?;
         let mut fresh = self.fresh_messages(&rows).await?;
         let mut sorted = batch::deduplicate(rows, &mut windows, &mut fresh);
+        self.find_late_copies(&mut sorted, &registered).await?;
         refused.extend_from_slice(&sorted.refused);
         report.closed_gaps += batch::close_gaps(&mut windows);
         report.stored += sorted.new.len();
@@ -177,6 +178,7 @@ impl Transaction {
         let mut windows = self.windows(&rows).await?;
         let mut sorted = batch::deduplicate(rows, &mut windows, &mut HashSet::new());
         sorted.new.append(&mut sorted.duplicates);
+        self.find_late_copies(&mut sorted, &registered).await?;
         let mut report = StoreReport::default();
         // No history is written here, so these readings must not count as their period's sample.
         self.downsampling = Downsampling::default();

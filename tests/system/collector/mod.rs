@@ -1,5 +1,6 @@
 //! The collector on loopback, from datagram to database and Gnocchi.
 
+mod changes;
 mod compact;
 mod current_state;
 mod end_to_end;

@@ -7,11 +7,11 @@ use crate::support::mariadb::{Cluster, Server};
 use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, Site};
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::{program, run, wait_until};
+use crate::support::{program, run, wait_for_value, wait_until};
 
 const STORAGE: &str = "FROM ha_present WHERE meter = 'storage_connectivity'";
 
-fn command(name: &str, site: &Site, arguments: &str) -> Command {
+pub(super) fn command(name: &str, site: &Site, arguments: &str) -> Command {
     let mut command = Command::new(program(name));
     command.args(arguments.split_whitespace());
     command
@@ -44,13 +44,13 @@ fn compact_agent(site: &Site) -> Process {
     )
 }
 
-fn rows(scratch: &Scratch, query: &str) -> Vec<String> {
+pub(super) fn rows(scratch: &Scratch, query: &str) -> Vec<String> {
     let runtime = tokio::runtime::Handle::current();
     tokio::task::block_in_place(|| runtime.block_on(scratch.query_lines(query)))
 }
 
 #[track_caller]
-fn wait_for_row(scratch: &Scratch, query: &str) -> String {
+pub(super) fn wait_for_row(scratch: &Scratch, query: &str) -> String {
     wait_until(query, || {
         rows(scratch, query).pop().ok_or("no row".to_owned())
     })
@@ -111,6 +111,22 @@ fn wait_until_registered(server: &Server, paths: u64) {
         let found = server.number(query);
         (found >= paths).then_some(()).ok_or(found.to_string())
     });
+}
+
+#[test]
+fn the_probes_of_a_forgotten_host_return_on_mariadb() {
+    let (server, sites) = (Server::start(), [Site::new()]);
+    let _collector = collector(&sites[0], &server.url(), "controller");
+    let _fleet = fleet(&sites, &server, 3);
+    let probes = "SELECT count(*) FROM ha_state WHERE resource_id LIKE 'simulated-00001%' AND observer <> 'simulated-00001'";
+    let before = server.number(probes);
+    assert!(before > 0);
+    run(&mut command(
+        "compute-ha",
+        &sites[0],
+        "forget simulated-00001 --force",
+    ));
+    wait_for_value("the probes", &before, || server.number(probes));
 }
 
 #[test]

@@ -178,6 +178,12 @@ impl<'a> DatagramVerifier<'a> {
         let frame = Frame::open(datagram).ok();
         if let Some(frame) = frame.as_ref().filter(|_| !dated.is_empty()) {
             // The host's earlier frames must be stored first.
+            for without_room in self
+                .out
+                .announce(&dated, arrived.from.map(|it| it.ip()), now)
+            {
+                self.push(without_room.readings(), arrived);
+            }
             self.out.mark_urgent(frame.observer, now);
             let is_live = |it: &Received| it.evidence.standing == Standing::Live;
             if refusals.is_empty() && dated.iter().all(is_live) {

@@ -198,6 +198,7 @@ mod tests {
             volume,
             observed_at,
             received_at: 0,
+            unbroken_since: None,
             interval: interval.map(|seconds| seconds * SECOND),
             believed_for: 3 * SECOND,
         }

@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 
-use ha_model::UtcTime;
+use ha_model::{Received, UtcTime};
 use ha_wire::RepeatedFrame;
 
 use super::series::{Kept, Series};
+use super::state_set::Interruption;
 use super::stored::{Fresh, Repeated, StoredReadings};
 use super::watermark::{Registration, RowKey, Watermarks};
 use super::{Clock, Publication};
@@ -40,6 +41,7 @@ impl Arrival {
             volume: 0.0,
             observed_at: UtcTime::from_unix_micros(self.observed_at),
             received_at: self.received_at,
+            unbroken_since: None,
             interval: self.timing.0,
             believed_for: self.timing.1,
         }
@@ -96,10 +98,49 @@ impl Host {
             return others.push(frame);
         }
         let index = known.unwrap_or(self.series.len() - 1);
-        if let Some(series) = self.series.get_mut(index) {
-            self.ended
-                .extend(series.keep(frame, downsampling, room, others));
+        let Some(series) = self.series.get_mut(index) else {
+            return;
+        };
+        self.ended
+            .extend(series.keep(frame, downsampling, room, others));
+        if let Some(interruption) = others
+            .last()
+            .and_then(|it| series.interruption(&it.observer))
+        {
+            let frame = others.pop();
+            self.interrupt(&interruption, others);
+            others.extend(frame);
         }
+    }
+
+    pub(super) fn interrupt(&mut self, by: &Interruption, others: &mut Vec<RepeatedFrame>) {
+        self.ended.extend(
+            self.series
+                .iter_mut()
+                .filter_map(|it| it.interrupt(by, others)),
+        );
+    }
+
+    pub(super) fn unbroken_since(&self, message: &Received, order: ReadingOrder) -> Option<i64> {
+        self.series
+            .iter()
+            .find_map(|it| it.unbroken_since(message, order))
+    }
+
+    pub(super) fn recorded_until(
+        &self,
+        message: &Received,
+        next: ReadingOrder,
+        seen: &SeqSet,
+    ) -> Option<i64> {
+        let polls = self
+            .series
+            .iter()
+            .filter_map(|it| it.period_start(message, next));
+        polls
+            .filter(|it| seen.contains(it.last_seq.unsigned_abs()))
+            .max_by_key(|it| it.last_seq)
+            .map(|it| it.observed_at)
     }
 
     pub(super) fn series(&self) -> usize {

@@ -26,19 +26,23 @@
 
 mod host;
 mod series;
+mod state_set;
 mod stored;
 mod watermark;
 
 use foldhash::HashMap;
+use ha_model::Received;
 use ha_wire::RepeatedFrame;
 
 use self::host::Host;
 pub(crate) use self::host::{Arrival, DueSamples};
+pub(crate) use self::state_set::Interruption;
 pub(crate) use self::stored::{Repeated, StoredHost, StoredReadings, StoredRow, repeats_of};
 use self::watermark::Watermarks;
 pub(crate) use self::watermark::{Bounds, RegistrationRow, RowKey, Watermark};
 use super::history::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
+use super::seq_set::SeqSet;
 
 /// A registration has one row for each block of this many sequence numbers that it touches, so that a reading's
 /// registrations are found by equality.
@@ -104,6 +108,13 @@ pub(crate) struct Publication {
     pub(crate) dropped: Dropped,
 }
 
+/// What has arrived during a publication.
+#[derive(Debug)]
+enum Held {
+    Frame(RepeatedFrame),
+    Interruption(Interruption),
+}
+
 /// The frames that one collector does not store.
 #[derive(Debug, Default)]
 pub(crate) struct QuietFrames {
@@ -116,7 +127,7 @@ pub(crate) struct QuietFrames {
     /// The frames that must be stored after all.
     returned: Vec<RepeatedFrame>,
     /// During a publication, the frames that have arrived since it began.
-    held: Option<Vec<RepeatedFrame>>,
+    held: Option<Vec<Held>>,
     dropped: Dropped,
     /// The time of the latest publication.
     published_at: i64,
@@ -138,7 +149,7 @@ impl QuietFrames {
     pub(crate) fn keep(&mut self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
         let mut others = Vec::new();
         match (self.downsampling, &mut self.held) {
-            (Some(_), Some(held)) if held.len() < HELD_MAX => held.push(frame),
+            (Some(_), Some(held)) if held.len() < HELD_MAX => held.push(Held::Frame(frame)),
             (Some(downsampling), None) => {
                 let room = PENDING_PER_SERIES.max(PENDING_MAX / self.series.max(1));
                 let host = match self.hosts.get_mut(&frame.observer) {
@@ -154,6 +165,43 @@ impl QuietFrames {
         others
     }
 
+    /// Ends the series that a decoded frame follows. Returns their kept frames, which must be stored before it.
+    pub(crate) fn interrupt(&mut self, by: Interruption) -> Vec<RepeatedFrame> {
+        let mut others = Vec::new();
+        match (&mut self.held, self.hosts.get_mut(&by.observer)) {
+            (Some(held), _) if held.len() < HELD_MAX => held.push(Held::Interruption(by)),
+            (None, Some(host)) => host.interrupt(&by, &mut others),
+            _ => {}
+        }
+        others
+    }
+
+    /// Since when a reading's value has arrived without a gap, if the frames that show this were dropped.
+    pub(crate) fn unbroken_since(
+        &self,
+        message: &Received,
+        reading: &AgentReading<'_>,
+        clock: Clock,
+    ) -> Option<i64> {
+        let since = self
+            .hosts
+            .get(reading.observer)?
+            .unbroken_since(message, reading.order)?;
+        Some(clock.convert(since))
+    }
+
+    /// The timestamp of the last sample that was due before a reading, if `seen` shows that a collector has stored it.
+    pub(crate) fn recorded_until(
+        &self,
+        message: &Received,
+        reading: &AgentReading<'_>,
+        seen: &SeqSet,
+    ) -> Option<i64> {
+        self.hosts
+            .get(reading.observer)?
+            .recorded_until(message, reading.order, seen)
+    }
+
     /// Begins a publication. The series do not change until [`Self::resume`], so that its steps see the same frames.
     pub(crate) fn pause(&mut self) {
         self.held.get_or_insert_default();
@@ -161,8 +209,11 @@ impl QuietFrames {
 
     /// Takes in the frames that have arrived during a publication.
     pub(crate) fn resume(&mut self) {
-        for frame in self.held.take().unwrap_or_default() {
-            let others = self.keep(frame);
+        for held in self.held.take().unwrap_or_default() {
+            let others = match held {
+                Held::Frame(frame) => self.keep(frame),
+                Held::Interruption(by) => self.interrupt(by),
+            };
             self.returned.extend(others);
         }
         // Nobody takes them while publications fail.

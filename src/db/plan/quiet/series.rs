@@ -11,6 +11,7 @@ use std::vec::Drain;
 use ha_model::{Received, meter_properties, meters};
 use ha_wire::RepeatedFrame;
 
+use super::state_set::{Interruption, StateSet};
 use super::stored::{Repeated, StoredReadings};
 use super::watermark::Registration;
 use super::{Clock, Dropped};
@@ -34,6 +35,12 @@ const PERIOD_MICROS: i64 = 30_000_000;
 /// How far the stored arrival of a base may be from this collector's. Beyond that, one of the two is a replay, or a
 /// clock was set.
 const SAME_ARRIVAL_MICROS: i64 = 500_000;
+
+/// A larger change of a host's clock offset ends its series, so that the stored offset can tell a replay.
+const CLOCK_STEP_MICROS: i64 = 1_000_000;
+
+/// How many thinned runs of a series are remembered until their frames are stored.
+const THINNED_RUNS: usize = 8;
 
 /// How long a series without frames is remembered: longer than any timeout.
 const FORGOTTEN_MICROS: i64 = 200_000_000;
@@ -132,6 +139,10 @@ impl Poll {
         })
     }
 
+    fn clock_offset(&self) -> i64 {
+        self.completed_at - self.observed_at
+    }
+
     fn seqs(&self) -> RangeInclusive<i64> {
         self.first_seq..=self.last_seq
     }
@@ -146,13 +157,31 @@ pub(super) struct Kept {
     pub(super) begins_period: bool,
 }
 
+/// Unchanged frames that arrived without a gap, of which some were dropped for lack of room.
+#[derive(Debug)]
+struct ThinnedRun {
+    seqs: RangeInclusive<i64>,
+    /// When the first arrived, by this machine's clock.
+    began_at: i64,
+}
+
 #[derive(Debug)]
 pub(super) struct Series {
     pub(super) layout: u64,
     pub(super) path: String,
     pub(super) epoch: i64,
     shape: Option<Shape>,
+    states: StateSet,
     is_of_instances: bool,
+    /// Whether another frame has reported one of its states since its latest.
+    is_interrupted: bool,
+    /// The host's clock offset at the first of the unchanged frames.
+    clock_offset: i64,
+    /// Whether one of those frames was dropped.
+    is_thinned: bool,
+    thinned_runs: VecDeque<ThinnedRun>,
+    /// The latest kept frames that began a history period, newest first.
+    period_starts: VecDeque<Poll>,
     /// The first sequence number of the latest frame.
     latest_seq: Option<i64>,
     values: u64,
@@ -187,6 +216,12 @@ impl Series {
             epoch: epoch.unwrap_or_default(),
             shape: epoch.and_then(|_| Shape::of(frame, &readings, downsampling)),
             is_of_instances: !readings.iter().any(|it| rounds::may_share(&it.meter.name)),
+            states: StateSet::of(&readings),
+            is_interrupted: false,
+            clock_offset: 0,
+            is_thinned: false,
+            thinned_runs: VecDeque::new(),
+            period_starts: VecDeque::new(),
             latest_seq: None,
             values: 0,
             recent: VecDeque::new(),
@@ -244,12 +279,17 @@ impl Series {
         let values = shape.values(&frame);
         let gap = -SAME_ARRIVAL_MICROS..=shape.believed_for;
         let continued = latest.filter(|it| {
-            values == self.values && gap.contains(&(poll.completed_at - it.arrived_at))
+            !self.is_interrupted
+                && (poll.clock_offset() - self.clock_offset).abs() <= CLOCK_STEP_MICROS
+                && values == self.values
+                && gap.contains(&(poll.completed_at - it.arrived_at))
         });
         let Some(previous) = continued else {
-            (self.values, self.began_at, self.base) = (values, poll.arrived_at, None);
-            self.recent = VecDeque::from([poll]);
             self.return_pending(others);
+            (self.values, self.began_at, self.base) = (values, poll.arrived_at, None);
+            (self.is_interrupted, self.is_thinned) = (false, false);
+            self.clock_offset = poll.clock_offset();
+            self.recent = VecDeque::from([poll]);
             others.push(frame);
             self.passed_on = Some(poll);
             return self.registration.take();
@@ -266,6 +306,10 @@ impl Series {
                     previous.observed_at,
                     poll.observed_at,
                 );
+            if begins_period {
+                self.period_starts.truncate(RECENT_POLLS - 1);
+                self.period_starts.push_front(poll);
+            }
             self.make_room(room);
             self.pending.push(Kept {
                 frame: Arc::new(frame),
@@ -280,11 +324,53 @@ impl Series {
         None
     }
 
+    /// Describes its latest frame, if that has begun a run.
+    pub(super) fn interruption(&self, observer: &str) -> Option<Interruption> {
+        let poll = self.recent.back().filter(|it| it.number == 0)?;
+        Some(Interruption {
+            observer: observer.to_owned(),
+            path: self.path.clone(),
+            order: ReadingOrder {
+                epoch: self.epoch,
+                seq: poll.first_seq,
+            },
+            states: self.states.clone(),
+        })
+    }
+
+    /// Ends the run if the frame follows it, and adds its kept frames to `others`. Returns the ended registration.
+    pub(super) fn interrupt(
+        &mut self,
+        by: &Interruption,
+        others: &mut Vec<RepeatedFrame>,
+    ) -> Option<Registration> {
+        let latest = ReadingOrder {
+            epoch: self.epoch,
+            seq: self.recent.back()?.last_seq,
+        };
+        if latest >= by.order || self.path != by.path || !self.states.overlaps(&by.states) {
+            return None;
+        }
+        self.is_interrupted = true;
+        self.return_pending(others);
+        self.registration.take()
+    }
+
+    /// When the unbroken run of a reading began, if some of the frames before it were dropped.
+    pub(super) fn unbroken_since(&self, message: &Received, order: ReadingOrder) -> Option<i64> {
+        let run = self
+            .thinned_runs
+            .iter()
+            .find(|it| it.seqs.contains(&order.seq))?;
+        (order.epoch == self.epoch && self.states.contains(message)).then_some(run.began_at)
+    }
+
     /// Drops the oldest frame that only repeats its predecessor, or else the oldest history sample.
     fn make_room(&mut self, room: usize) {
         while self.pending.len() >= room.max(1) {
             let repeat = self.pending.iter().position(|it| !it.begins_period);
             let dropped = self.pending.remove(repeat.unwrap_or(0));
+            self.is_thinned = true;
             *if dropped.begins_period {
                 &mut self.dropped.samples
             } else {
@@ -297,7 +383,9 @@ impl Series {
         self.recent.back().is_some_and(|latest| {
             let is_settled = latest.number >= SETTLED_POLLS
                 && latest.arrived_at - self.began_at >= SETTLED_MICROS;
-            is_settled && (self.attempts.0 != latest.period || self.attempts.1 < ATTEMPTS_MAX)
+            !self.is_interrupted
+                && is_settled
+                && (self.attempts.0 != latest.period || self.attempts.1 < ATTEMPTS_MAX)
         })
     }
 
@@ -376,6 +464,15 @@ impl Series {
     }
 
     pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
+        if self.is_thinned
+            && let Some((first, last)) = self.pending.first().zip(self.pending.last())
+        {
+            self.thinned_runs.push_front(ThinnedRun {
+                seqs: first.poll.first_seq..=last.poll.last_seq,
+                began_at: self.began_at,
+            });
+            self.thinned_runs.truncate(THINNED_RUNS);
+        }
         self.passed_on = self.pending.last().map(|it| it.poll).or(self.passed_on);
         let frames = self.pending.drain(..).map(|it| it.frame);
         to.extend(frames.map(Arc::unwrap_or_clone));
@@ -395,6 +492,15 @@ impl Series {
     pub(super) fn is_over(&self, clock: Clock) -> bool {
         let idle = clock.now - clock.ahead - self.seen_at;
         self.registration.is_none() && self.pending.is_empty() && idle.abs() > FORGOTTEN_MICROS
+    }
+
+    /// The latest kept frame with this state that began a history period before the reading `next`.
+    pub(super) fn period_start(&self, message: &Received, next: ReadingOrder) -> Option<Poll> {
+        let poll = self
+            .period_starts
+            .iter()
+            .find(|it| self.epoch == next.epoch && it.last_seq < next.seq)?;
+        self.states.contains(message).then_some(*poll)
     }
 
     /// The latest repeat of a stored reading before the reading `next`, if the stored one belongs to the base.

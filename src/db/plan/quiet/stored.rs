@@ -33,7 +33,7 @@ pub(crate) struct StoredRow {
 }
 
 impl StoredRow {
-    fn is_of_path(&self) -> bool {
+    pub(crate) fn is_of_path(&self) -> bool {
         self.key.first_seq == 0
     }
 
@@ -55,6 +55,9 @@ pub(crate) struct StoredHost {
     pub(crate) epoch: Option<i64>,
     /// The arrival of its newest stored reading, minus that reading's timestamp.
     pub(crate) clock_offset: i64,
+    /// That reading's sequence number and timestamp.
+    pub(crate) seq: i64,
+    pub(crate) observed_at: i64,
     pub(crate) rows: Vec<StoredRow>,
 }
 
@@ -110,6 +113,11 @@ impl StoredHost {
     /// the host's clock. Without this, replaying the last of them would make a dead host look alive.
     pub(crate) fn first_arrival(&self, reading: &AgentReading<'_>, now: i64) -> Option<i64> {
         let epoch = self.epoch.filter(|it| *it == reading.order.epoch)?;
+        let is_set_back = reading.order.seq > self.seq
+            && reading.observed_at.unix_micros() < self.observed_at - reading.believed_for;
+        if is_set_back {
+            return None;
+        }
         let of_paths = self
             .rows
             .iter()
@@ -137,6 +145,13 @@ impl Repeated {
             received_at: self.received_at.max(other.received_at),
             polls: self.polls.max(other.polls),
         }
+    }
+
+    /// Whether a reading with the same value is older than the last repeat, and so adds nothing to the state.
+    pub(crate) fn includes(self, reading: &AgentReading<'_>, now: i64) -> bool {
+        let margin = reading.interval.unwrap_or(reading.believed_for) / 2;
+        // A repeat in the future predates a step of the database's clock.
+        reading.received_at + margin < self.received_at && self.received_at <= now
     }
 
     /// The state as it would be had the repeats before the reading `next` been stored.

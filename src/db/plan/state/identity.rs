@@ -112,6 +112,7 @@ mod tests {
             volume: 1.0,
             observed_at: UtcTime::from_unix_micros(0),
             received_at: seconds * SECOND,
+            unbroken_since: None,
             interval: None,
             believed_for: 0,
         }

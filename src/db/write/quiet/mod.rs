@@ -9,6 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use foldhash::HashSet;
+use ha_model::Received;
 use ha_wire::RepeatedFrame;
 use parking_lot::Mutex;
 
@@ -18,7 +19,7 @@ use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::StateKey;
 use crate::plan::quiet::{
-    Arrival, Clock, DueSamples, Publication, QuietFrames, StoredHost, StoredReadings,
+    Arrival, Clock, DueSamples, Interruption, Publication, QuietFrames, StoredHost, StoredReadings,
 };
 use crate::plan::rows::{self, Row};
 use crate::plan::seq_set::MAX_GAPS;
@@ -38,6 +39,11 @@ impl QuietRoute {
     /// for the database, so the receiver's thread calls it.
     pub fn offer(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
         self.0.lock().keep(frame)
+    }
+
+    /// Announces the readings of a frame that is stored without being offered. Returns the frames to store before it.
+    pub fn announce(&self, readings: &[Received]) -> Vec<RepeatedFrame> {
+        Interruption::by(readings).map_or_else(Vec::new, |it| self.0.lock().interrupt(it))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Prepares a batch for states that collectors have accounted for instead of storing them.
 
 use foldhash::{HashMap, HashSet};
+use ha_model::meter_properties;
 
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, StateKey, distinct};
@@ -27,15 +28,60 @@ impl Transaction {
         let mut registered = self.stored_hosts(&hosts).await?;
         registered.retain(|_, host| !host.rows.is_empty());
         for row in rows.iter_mut().filter(|row| shareable(row).is_some()) {
-            if let Some(reading) = &mut row.reading
-                && let Some(at) = registered
-                    .get(reading.observer)
-                    .and_then(|it| it.first_arrival(reading, self.now))
+            let Some(reading) = &mut row.reading else {
+                continue;
+            };
+            reading.unbroken_since =
+                self.quiet_frames
+                    .lock()
+                    .unbroken_since(row.received, reading, self.clock());
+            if let Some(at) = registered
+                .get(reading.observer)
+                .and_then(|it| it.first_arrival(reading, self.now))
             {
                 reading.received_at = reading.received_at.min(at);
             }
         }
         Ok(registered)
+    }
+
+    /// Counts as duplicates the readings that a registration has already accounted for. Their sequence numbers may not
+    /// be recorded yet, and storing them would move a state's arrival backwards.
+    pub(crate) async fn find_late_copies(
+        &mut self,
+        sorted: &mut Deduplicated<'_>,
+        registered: &Registered,
+    ) -> Result<(), StoreError> {
+        let new = registered_rows(&sorted.new, registered);
+        self.read_states(distinct(new.iter().map(|(_, reading, _)| reading.observer)))
+            .await?;
+        let (mut copies, mut moved) = (HashSet::default(), HashSet::default());
+        for (row, reading, host) in new {
+            let key = key_of(row, &reading);
+            let Some(state) = self
+                .cache
+                .state(key)
+                .filter(|it| it.run.order < reading.order)
+            else {
+                continue;
+            };
+            let is_same = state.run.order.epoch == reading.order.epoch
+                && (!state.run.differs_from(&reading)
+                    || meter_properties::of(key.meter).is_volatile);
+            let is_copy = is_same
+                && !moved.contains(&key)
+                && repeats_of(&host.rows, state.run.order)
+                    .is_some_and(|it| it.includes(&reading, self.now));
+            if is_copy {
+                copies.insert(row.index);
+            } else {
+                moved.insert(key);
+            }
+        }
+        sorted
+            .duplicates
+            .extend(sorted.new.extract_if(.., |row| copies.contains(&row.index)));
+        Ok(())
     }
 
     /// Brings the cached states that the batch will update to their last repeat, and closes the registrations that name
@@ -46,25 +92,14 @@ impl Transaction {
         sorted: &Deduplicated<'a>,
         registered: &Registered,
     ) -> Result<HashSet<StateKey<'a>>, StoreError> {
-        let new = sorted
-            .new
-            .iter()
-            .filter_map(|row| Some((row, shareable(row)?)));
-        let new = new
-            .filter_map(|(row, reading)| Some((row, reading, registered.get(reading.observer)?)));
-        let mut new = Vec::from_iter(new);
-        new.sort_by_key(|(_, reading, _)| (reading.observer, reading.order));
+        let new = registered_rows(&sorted.new, registered);
         self.read_states(distinct(new.iter().map(|(_, reading, _)| reading.observer)))
             .await?;
 
         let mut closed: Vec<&StoredRow> = Vec::new();
         let (mut done, mut advanced) = (HashSet::default(), HashSet::default());
         for (row, reading, host) in &new {
-            let key = StateKey {
-                observer: reading.observer,
-                meter: &row.received.meter.name,
-                resource_id: &row.received.resource_id,
-            };
+            let key = key_of(row, reading);
             let state = self
                 .cache
                 .state(key)
@@ -87,7 +122,17 @@ impl Transaction {
                 .chain(repeats_of(&host.rows, stored))
                 .reduce(Repeated::max)
             {
-                self.cache.set_state(key, repeated.apply(state, reading));
+                let mut state = repeated.apply(state, reading);
+                let window = self.cache.window((reading.observer, reading.order.epoch));
+                let recorded = window.and_then(|it| {
+                    self.quiet_frames
+                        .lock()
+                        .recorded_until(row.received, reading, &it.seen)
+                });
+                if let Some((sample, at)) = state.in_history.as_mut().zip(recorded) {
+                    sample.at = sample.at.max(at);
+                }
+                self.cache.set_state(key, state);
                 advanced.insert(key);
             }
         }
@@ -141,4 +186,25 @@ impl Transaction {
 fn shareable<'a>(row: &Row<'a>) -> Option<AgentReading<'a>> {
     row.live()
         .filter(|_| rounds::may_share(&row.received.meter.name))
+}
+
+/// The shareable rows of the hosts that have registrations, in each host's sequence order.
+fn registered_rows<'r, 'a, 'h>(
+    rows: &'r [Row<'a>],
+    registered: &'h Registered,
+) -> Vec<(&'r Row<'a>, AgentReading<'a>, &'h StoredHost)> {
+    let mut found = Vec::from_iter(rows.iter().filter_map(|row| {
+        let reading = shareable(row)?;
+        Some((row, reading, registered.get(reading.observer)?))
+    }));
+    found.sort_by_key(|(_, reading, _)| (reading.observer, reading.order));
+    found
+}
+
+fn key_of<'a>(row: &Row<'a>, reading: &AgentReading<'a>) -> StateKey<'a> {
+    StateKey {
+        observer: reading.observer,
+        meter: &row.received.meter.name,
+        resource_id: &row.received.resource_id,
+    }
 }

@@ -45,20 +45,23 @@ impl Transaction {
         &mut self,
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredHost>, StoreError> {
-        let text = "SELECT observer, epoch, received_at - observed_at FROM ha_observer_stored WHERE observer IN (*)";
-        let agents: Vec<(String, i64, i64)> =
+        let text = "SELECT observer, epoch, received_at - observed_at, seq, observed_at FROM ha_observer_stored WHERE observer IN (*)";
+        let agents: Vec<(String, i64, i64, i64, i64)> =
             self.session.fetch_for(READING, text, vec![], hosts).await?;
-        let mut found =
-            HashMap::from_iter(agents.into_iter().map(|(name, epoch, clock_offset)| {
+        let mut found = HashMap::from_iter(agents.into_iter().map(
+            |(name, epoch, clock_offset, seq, observed_at)| {
                 (
                     name,
                     StoredHost {
                         epoch: Some(epoch),
                         clock_offset,
+                        seq,
+                        observed_at,
                         rows: Vec::new(),
                     },
                 )
-            }));
+            },
+        ));
         // The first row of a registration stands for all of them.
         let text = format!(
             "SELECT steady.observer, steady.epoch, steady.first_seq, steady.watermark, steady.last_seq, steady.is_open, \
@@ -162,6 +165,17 @@ impl Transaction {
                 Vec::from_iter(rows.map(|it| registration_row(&it))),
             )
             .await
+    }
+
+    /// Makes all collectors look for new bases of these hosts, after some of their states were deleted.
+    pub(crate) async fn close_registrations_of(
+        &mut self,
+        hosts: &[&str],
+    ) -> Result<(), StoreError> {
+        let stored = self.stored_hosts(hosts).await?;
+        let rows = stored.values().flat_map(|it| &it.rows);
+        let open = Vec::from_iter(rows.filter(|it| it.is_open && !it.is_of_path()));
+        self.close_registrations(&open).await
     }
 
     pub(crate) async fn delete_registrations(&mut self, keys: &[RowKey]) -> Result<(), StoreError> {

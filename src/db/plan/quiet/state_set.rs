@@ -1,0 +1,59 @@
+//! Identifies the states that a frame reports, whatever their values and metadata.
+//!
+//! Pure: no I/O and no clock.
+
+use std::hash::BuildHasher as _;
+
+use ha_model::Received;
+
+use crate::plan::rows::ReadingOrder;
+
+/// The sorted hashes of some meters and resources of one observer.
+#[derive(Debug, Clone)]
+pub(super) struct StateSet(Box<[u64]>);
+
+impl StateSet {
+    pub(super) fn of(readings: &[Received]) -> Self {
+        let mut hashes = Box::<[u64]>::from_iter(readings.iter().map(hash));
+        hashes.sort_unstable();
+        StateSet(hashes)
+    }
+
+    pub(super) fn contains(&self, reading: &Received) -> bool {
+        self.0.binary_search(&hash(reading)).is_ok()
+    }
+
+    pub(super) fn overlaps(&self, other: &StateSet) -> bool {
+        self.0.iter().any(|it| other.0.binary_search(it).is_ok())
+    }
+}
+
+fn hash(reading: &Received) -> u64 {
+    foldhash::quality::FixedState::default().hash_one((&reading.meter.name, &reading.resource_id))
+}
+
+/// A frame that is being stored. It ends each older series of its path that reports one of its states.
+#[derive(Debug)]
+pub(crate) struct Interruption {
+    pub(super) observer: String,
+    pub(super) path: String,
+    pub(super) order: ReadingOrder,
+    pub(super) states: StateSet,
+}
+
+impl Interruption {
+    /// None unless the readings come from an agent.
+    pub(crate) fn by(readings: &[Received]) -> Option<Self> {
+        let first = readings.first()?;
+        let identity = first.identity.as_ref()?;
+        Some(Interruption {
+            observer: identity.observer.clone(),
+            path: first.path.clone()?,
+            order: ReadingOrder {
+                epoch: identity.epoch.try_into().ok()?,
+                seq: identity.seq.try_into().ok()?,
+            },
+            states: StateSet::of(readings),
+        })
+    }
+}
