@@ -3,7 +3,7 @@
 //! On SQLite the switch is one transaction. On MySQL one atomic `RENAME TABLE` exchanges the tables for prepared views,
 //! so readers never find a name missing, and the next run completes an interrupted switch.
 
-use super::layout::{Layout, RENAMED};
+use super::layout::{Layout, RENAMED, UNFINISHED};
 use super::versions::run_ddl;
 use super::{check, is_migrated, quiet_views, view};
 use crate::error::StoreError;
@@ -50,8 +50,8 @@ impl SwitchState {
 
 pub(crate) async fn state(session: &mut DbSession) -> Result<SwitchState, StoreError> {
     match Layout::read(session).await? {
-        Layout::Quiet => return Ok(SwitchState::Done),
-        Layout::Renamed => return Ok(SwitchState::Due),
+        Layout::Quiet if !has_plain_views(session).await? => return Ok(SwitchState::Done),
+        Layout::Quiet | Layout::Renamed => return Ok(SwitchState::Due),
         Layout::Plain if !is_migrated(session).await? => return Ok(SwitchState::Outdated),
         Layout::Plain => {}
     }
@@ -68,6 +68,20 @@ pub(crate) async fn state(session: &mut DbSession) -> Result<SwitchState, StoreE
     } else {
         SwitchState::Waiting(old)
     })
+}
+
+/// Whether `ha_present` ignores the watermarks, as after an interrupted downgrade by release 0.5. An account that may
+/// not read the view's definition finds nothing.
+async fn has_plain_views(session: &mut DbSession) -> Result<bool, StoreError> {
+    if session.engine() == Engine::Sqlite {
+        return Ok(false);
+    }
+    let text = "SELECT 1 FROM information_schema.views WHERE table_schema = DATABASE() \
+                AND table_name = 'ha_present' AND view_definition <> '' AND view_definition NOT LIKE '%ha_steady%'";
+    let found: Vec<i64> = session
+        .fetch_all("failed to check the views", text, vec![])
+        .await?;
+    Ok(!found.is_empty())
 }
 
 /// Reads the [`state`] on a connection of its own.
@@ -112,8 +126,10 @@ pub(crate) async fn to_plain(target: &DbTarget) -> Result<bool, StoreError> {
     check(&mut session, target).await?;
     let (engine, layout) = (session.engine(), Layout::read(&mut session).await?);
     if layout != Layout::Plain {
-        // The views of the plain layout also work in the quiet one.
-        let mut text = view::views(engine, Layout::Plain);
+        // The plain views ignore the watermarks, so the marker makes collectors store every frame meanwhile.
+        let mut text =
+            format!("CREATE TABLE IF NOT EXISTS {UNFINISHED} (id INTEGER PRIMARY KEY);\n");
+        text += &view::views(engine, Layout::Plain);
         text += &match engine {
             Engine::Sqlite => each(
                 "DROP VIEW {};\nPRAGMA legacy_alter_table = ON;\nALTER TABLE {}_stored RENAME TO {};\n",
@@ -126,6 +142,7 @@ pub(crate) async fn to_plain(target: &DbTarget) -> Result<bool, StoreError> {
             }
         };
         text += "DELETE FROM ha_steady;\nDELETE FROM ha_watermark;\n";
+        text += &format!("DROP TABLE {UNFINISHED};\n");
         run_ddl(&mut session, OPERATION, &text).await?;
     }
     unlock(session).await.map(|()| layout != Layout::Plain)

@@ -118,3 +118,23 @@ async fn an_interrupted_switch_stays_readable_and_resumes_on_mariadb() {
     }
     panic!("dbsync never finished");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dbsync_repairs_the_views_of_an_interrupted_downgrade_on_mariadb() {
+    let scratch = Scratch::mariadb();
+    dbsync(&scratch, &[]);
+    let expected = schema(&scratch).await;
+    // This table stops the downgrade just before it renames the tables.
+    scratch
+        .run("CREATE TABLE ha_state_next (id INTEGER PRIMARY KEY)")
+        .await;
+    assert!(!try_dbsync(&scratch, &["--for-downgrade"]).status.success());
+    // Release 0.5 left no marker.
+    scratch
+        .run("DROP TABLE IF EXISTS ha_state_next, ha_state_spare")
+        .await;
+    dbsync(&scratch, &[]);
+    let uses = "SELECT count(*) FROM information_schema.views WHERE table_name = 'ha_present' AND view_definition LIKE '%ha_watermark%'";
+    assert_eq!(scratch.query_lines(uses).await, ["1"]);
+    assert_same_lines(&schema(&scratch).await, &expected, "after the repair");
+}
