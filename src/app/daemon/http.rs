@@ -24,20 +24,29 @@ const CONNECTIONS_MAX: usize = 32;
 /// Maximum lifetime of a connection. A request is normally answered and its connection closed within milliseconds, so
 /// this limit affects only clients that send or read too slowly.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
-/// Delay after a failed `accept`, for example when out of file descriptors.
+/// Delay after a failed `bind` or `accept`, for example when out of file descriptors.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Serves until the runtime shuts down. A failure to bind is only logged, because monitoring must continue without the
-/// HTTP endpoints.
+/// Binds as soon as the address exists and is free. Monitoring continues meanwhile.
+async fn bind(address: SocketAddr) -> TcpListener {
+    let mut logged = None;
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => return listener,
+            Err(error) => {
+                if logged.replace(error.kind()) != Some(error.kind()) {
+                    tracing::error!(%address, %error, "failed to bind the HTTP address; /healthz, /readyz and /metrics are unavailable; retrying");
+                }
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Serves until the runtime shuts down.
 pub async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) {
     let Some(address) = address else { return };
-    let listener = match TcpListener::bind(address).await {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::error!(%address, %error, "failed to bind the HTTP address; /healthz, /readyz and /metrics are unavailable");
-            return;
-        }
-    };
+    let listener = bind(address).await;
     if let Ok(address) = listener.local_addr() {
         tracing::info!(%address, "serving /healthz, /readyz and /metrics");
     }

@@ -324,3 +324,17 @@ fn collector_writes_to_the_new_database_after_a_replacement() {
         }
     });
 }
+
+#[test]
+fn the_http_endpoints_appear_once_their_address_can_be_bound() {
+    let site = Site::new();
+    let occupant = std::net::TcpListener::bind(site.http_address(Daemon::Agent)).unwrap();
+    let agent = site.custom_agent(
+        "node-1",
+        "    - {name: s, interval: 1, meters: [compute.heartbeat], sinks: [ha_sink]}",
+        &format!("http_listen = {}", site.http_address(Daemon::Agent)),
+    );
+    agent.wait_for_log("failed to bind the HTTP address");
+    drop(occupant);
+    site.wait_for_health(Daemon::Agent);
+}
