@@ -105,7 +105,22 @@ fn without_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
     start.eq_ignore_ascii_case(prefix).then_some(rest)
 }
 
+/// Names the cause if an IPv6 address has a zone, as in `fe80::1%eth0`.
+fn refuse_zone(item: &str) -> Result<(), InvalidValue> {
+    let address = item
+        .split_once('%')
+        .and_then(|(it, _)| it.rsplit(['[', '/']).next());
+    if address.is_some_and(|it| it.parse::<std::net::Ipv6Addr>().is_ok()) {
+        return Err(invalid_part(
+            item,
+            "an address without a zone; for a link-local gateway, name its interface in storage_interface",
+        ));
+    }
+    Ok(())
+}
+
 fn gateway(item: &str) -> Result<String, InvalidValue> {
+    refuse_zone(item)?;
     let expected = "IPv4 or IPv6 addresses, host names or services such as tcp://HOST:PORT, separated by commas";
     let host = host_in(item).filter(|host| is_usable(host));
     host.ok_or_else(|| invalid_part(item, expected))
@@ -117,6 +132,7 @@ fn service(item: &str) -> Result<String, InvalidValue> {
         .find_map(|(kind, port)| Some((kind, port, without_prefix(item, kind.prefix())?)));
     // Strip any credentials, so that the error message cannot reveal a password.
     let shown = item.rsplit_once('@').map_or(item, |(_, rest)| rest);
+    refuse_zone(shown)?;
     let Some((kind, port, rest)) = found else {
         let expected = "one of the schemes tcp://, ceph://, nfs:// and iscsi://";
         return Err(invalid_part(shown, expected));
@@ -195,6 +211,14 @@ mod tests {
 
     fn parsed(text: &str) -> Result<String, String> {
         servers(text, Path::new("")).map_err(|invalid| invalid.found.unwrap_or_default())
+    }
+
+    #[test]
+    fn a_zone_is_named_as_the_cause_of_a_refusal() {
+        for text in ["fe80::1%st0", "[fe80::1%2]", "nfs://[fe80::1%st0]:2049"] {
+            let refusal = servers(text, Path::new("")).unwrap_err().expected;
+            assert!(refusal.contains("without a zone"), "{refusal}");
+        }
     }
 
     #[test]
