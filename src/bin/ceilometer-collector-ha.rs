@@ -28,6 +28,9 @@ enum Command {
         /// take hours
         #[arg(long)]
         widen: bool,
+        /// Widen on a Galera cluster too, although that stops the writes to all its databases meanwhile
+        #[arg(long, requires = "widen")]
+        force: bool,
         /// Restore the table layout that collectors of release 0.4 and earlier write; stop all collectors first
         #[arg(long, conflicts_with = "widen")]
         for_downgrade: bool,
@@ -49,7 +52,9 @@ fn main() -> ExitCode {
             for_downgrade: true,
             ..
         }) => ha_collector::prepare_downgrade(&args.config),
-        Some(Command::Dbsync { widen, .. }) => ha_collector::dbsync(&args.config, widen),
+        Some(Command::Dbsync { widen, force, .. }) => {
+            ha_collector::migrate(&args.config, widen, force)
+        }
         Some(Command::Expire { dry_run }) => expire::run(&args.config, dry_run),
     })
 }

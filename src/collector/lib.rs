@@ -115,6 +115,12 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
 
 /// Creates or migrates the database tables. With `widen`, also converts sample IDs to 64 bits.
 pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
+    migrate(args, widen, false)
+}
+
+/// Like [`dbsync`]. With `force`, it also widens the IDs on Galera.
+#[doc(hidden)]
+pub fn migrate(args: &ConfigArgs, widen: bool, force: bool) -> Result<(), DaemonError> {
     let Some(Loaded { settings, .. }) = ha_app::check_config::load(args, Scope::Collector)? else {
         return Ok(());
     };
@@ -134,6 +140,15 @@ pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
         .try_for_each(|line| output::print_line!("{line}"))?;
     if !widen {
         return Ok(());
+    }
+    if !force
+        && runtime
+            .block_on(Database::widening_blocks_a_cluster(connection))
+            .map_err(failed)?
+    {
+        let why = "on Galera, copying the sample table stops all writes to every database of the cluster, including \
+                   OpenStack's; expire old samples first, then add --force in a maintenance window";
+        return Err(DaemonError::failed("dbsync --widen", why));
     }
     let began = clock::now();
     // Ignore output errors, so that a closed stdout doesn't abort the migration.

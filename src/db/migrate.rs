@@ -6,7 +6,7 @@ use crate::database::{Database, with_reader};
 use crate::error::StoreError;
 use crate::schema::switch::{self, SwitchState};
 use crate::schema::{self, DatabaseInfo};
-use crate::session::DbTarget;
+use crate::session::{Access, DbTarget};
 
 impl Database {
     /// Creates or migrates the schema, adopting an existing Ceilometer database with its data.
@@ -57,6 +57,15 @@ impl Database {
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<(), StoreError> {
         schema::widen(&DbTarget::of(connection)?, progress).await
+    }
+
+    /// Whether [`Database::widen`] would stop the writes to every database of a Galera cluster.
+    #[doc(hidden)]
+    pub async fn widening_blocks_a_cluster(connection: &Secret) -> Result<bool, StoreError> {
+        let mut session = DbTarget::of(connection)?.connect(Access::Read).await?;
+        let blocks = session.is_on_galera() && !schema::sample_ids(&mut session).await?.is_wide();
+        session.close().await;
+        Ok(blocks)
     }
 
     /// Whether the database was adopted from Ceilometer or migrated from release 0.1.

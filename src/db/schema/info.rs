@@ -67,7 +67,7 @@ impl SampleIds {
         (self.limit - self.highest) as f64 / self.limit as f64
     }
 
-    pub(super) fn is_wide(self) -> bool {
+    pub(crate) fn is_wide(self) -> bool {
         self.limit == i64::MAX
     }
 }

@@ -141,6 +141,10 @@ impl DbSession {
         }
     }
 
+    pub(crate) fn is_on_galera(&self) -> bool {
+        matches!(self, DbSession::Mysql(it) if it.is_on_galera)
+    }
+
     /// Whether the session can be reused: its file was not replaced, or its server has not closed it.
     pub(crate) async fn is_in_place(&mut self) -> bool {
         match self {

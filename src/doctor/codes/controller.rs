@@ -44,9 +44,9 @@ catalogue! { CONTROLLER:
         /// `sample.id` has 64 bits, or at least 20% of its values left.
         ids_ok: Pass;
         /// Less than 20% of a 32-bit `sample.id` remains.
-        ids_low: Warn, "run `ceilometer-collector-ha dbsync --widen` before IDs run out and inserts fail; it copies the table and may take hours";
+        ids_low: Warn, "run `ceilometer-collector-ha dbsync --widen` before IDs run out and inserts fail; it copies the table, which may take hours and stops all writes on Galera";
         /// Less than 1% of a 32-bit `sample.id` remains.
-        ids_exhausted: Fail, "run `ceilometer-collector-ha dbsync --widen` before IDs run out and inserts fail; it copies the table and may take hours";
+        ids_exhausted: Fail, "run `ceilometer-collector-ha dbsync --widen` before IDs run out and inserts fail; it copies the table, which may take hours and stops all writes on Galera";
     }
     Retention "" {
         /// History is kept for at least 480 s.

@@ -18,7 +18,7 @@ catalogue! { NODE:
         /// An agent is ready, but has another `state_path`.
         agent_elsewhere: Warn, "run the check with the same configuration files as the running agent";
         /// The agent's readiness could not be read.
-        agent_unchecked: Unchecked, "check the agent's log: it may be hung, or the port in `[agent] http_listen` may have been in use at startup";
+        agent_unchecked: Unchecked, "check the agent's log: it may be hung, or the port in `[agent] http_listen` may be in use";
         /// The agent's user is unknown, so its permissions could not be checked. It appears under each check that needs them.
         user_unchecked: Unchecked, "run the check as root";
     }

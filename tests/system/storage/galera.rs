@@ -1,6 +1,7 @@
 //! Tests a real three-node Galera cluster with several collectors and with nodes that are isolated, killed and
 //! restarted.
 
+use std::process::Command;
 use std::time::Duration;
 
 use ha_db::{Database, StoreError, StoreErrorKind};
@@ -10,6 +11,7 @@ use ha_support::clock;
 use crate::support::mariadb::{Cluster, Server};
 use crate::support::site::{self, Daemon, Site};
 use crate::support::store::*;
+use crate::support::{program, run_unchecked};
 
 /// Stores a batch, retrying transient errors as a collector does. Returns the number of failed attempts.
 async fn store(db: &Database, batch: &[Received]) -> u32 {
@@ -124,4 +126,32 @@ async fn only_persistent_conflicts_count_as_store_errors() {
         });
         assert_eq!(site.metric(Daemon::Collector, "store_errors_total"), errors);
     }
+}
+
+#[test]
+fn widening_needs_force_on_a_cluster() {
+    let (cluster, site) = (Cluster::start(), Site::new());
+    let config = site.collector_config(&format!("[database]\nconnection = {}", cluster.url(&[0])));
+    let dbsync = |options: &[&str]| {
+        run_unchecked(
+            Command::new(program("ceilometer-collector-ha"))
+                .arg("--config-file")
+                .arg(&config)
+                .arg("dbsync")
+                .args(options),
+        )
+    };
+    let id_type = || {
+        cluster.nodes[0].sql("SELECT data_type FROM information_schema.columns WHERE table_name = 'sample' AND column_name = 'id'")
+    };
+    assert!(
+        dbsync(&["--widen"]).status.success(),
+        "nothing needs copying"
+    );
+    cluster.nodes[0].sql("ALTER TABLE sample MODIFY id INT NOT NULL AUTO_INCREMENT");
+    let refusal = String::from_utf8(dbsync(&["--widen"]).stderr).unwrap();
+    assert!(refusal.contains("stops all writes"), "{refusal}");
+    assert_eq!(id_type(), ["int"]);
+    assert!(dbsync(&["--widen", "--force"]).status.success());
+    assert_eq!(id_type(), ["bigint"]);
 }

@@ -221,7 +221,7 @@ impl MysqlServers {
             _ => StoreError::Connecting {
                 user,
                 place: endpoint.to_string(),
-                source,
+                source: with_login_advice(source),
             },
         }
     }
@@ -295,6 +295,23 @@ impl ClusterNode {
     }
 }
 
+/// Adds the remedy if the account has a login method that the driver lacks. Only its text identifies that error.
+fn with_login_advice(error: sqlx::Error) -> sqlx::Error {
+    let sqlx::Error::Protocol(text) = &error else {
+        return error;
+    };
+    let Some(plugin) = text
+        .strip_prefix("unknown authentication plugin: ")
+        .and_then(|it| it.split(' ').next())
+    else {
+        return error;
+    };
+    sqlx::Error::InvalidArgument(format!(
+        "the account logs in with the plug-in {plugin}, which is not supported; run ALTER USER to give it \
+         mysql_native_password on MariaDB, or caching_sha2_password on MySQL"
+    ))
+}
+
 /// The statements that configure a session, regardless of the server's defaults.
 fn settings(access: Access, is_mariadb: bool, cluster: ClusterNode) -> String {
     let collation = collation(is_mariadb);
@@ -360,7 +377,7 @@ pub struct MysqlSession {
     conn: MySqlConnection,
     access: Access,
     is_mariadb: bool,
-    is_on_galera: bool,
+    pub(super) is_on_galera: bool,
     /// The open write transaction.
     transaction: Option<WriteTransaction>,
     /// Whether the connection is unusable.
