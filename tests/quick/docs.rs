@@ -8,6 +8,7 @@ mod limits;
 mod links;
 mod meters;
 mod metrics;
+mod names;
 mod options;
 mod rejections;
 

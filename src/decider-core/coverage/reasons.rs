@@ -173,7 +173,7 @@ impl Reason {
             Reason::BmcOnly => (Protected, "with Ceph, give the decider a login and add `- ceph: main` as the host's last level (playbook: `ceilometer_ha_ceph_fence: true`); otherwise add the host's switched outlets; see docs/guide/fence-devices.md"),
             Reason::DiskOutsideCeph => (Protected, "move all its disks to the Ceph cluster of its host's level, or add the host's switched outlets as a level"),
             Reason::CephFenceOnly => (Protected, "add the host's BMC or switched outlets as a level, if it has any"),
-            Reason::NobodyTold => (Protected, "set up a channel in [notify] (docs/guide/notifications.md), or let Prometheus scrape the deciders and load the alert rules"),
+            Reason::NobodyTold => (Protected, "set [decider] mail_to or webhook_url_file (docs/guide/notifications.md), or let Prometheus scrape the deciders and load the alert rules"),
             Reason::DiskRebuilt => (Protected, "move it to shared storage if its data matters"),
             Reason::StartsOnBoot => (Protected, "run virsh autostart --disable UUID on its host"),
             Reason::UefiVariables => (Protected, "check that it boots from the fallback loader in EFI/BOOT, and needs no Secure Boot key of its own"),

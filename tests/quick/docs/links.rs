@@ -6,7 +6,7 @@ use std::fs;
 use super::{code_spans, documents, files_below, read, root};
 
 /// A document without its fenced blocks.
-fn prose(text: &str) -> String {
+pub(super) fn prose(text: &str) -> String {
     text.split("```").step_by(2).collect()
 }
 
