@@ -208,7 +208,8 @@ impl<'a> HostInstances<'a> {
     /// so all three must agree.
     pub(crate) fn has_moved(self, server: &Server, newest: Option<&Migration>) -> bool {
         let is_confirmed = match newest {
-            Some(row) if row.has_succeeded() => row.destination == server.host,
+            // Someone may have moved it on since, which this host's migrations do not show.
+            Some(row) if row.has_succeeded() => true,
             Some(row) if !row.is_unclaimed() => false,
             // Nova recorded the move in an older migration record, or the instance was moved by other means.
             _ => self.open_migrations(server).next().is_none(),
@@ -236,7 +237,7 @@ mod tests {
             ("completed", "target", None, true),
             ("pre-migrating", "target", None, false),
             ("done", "source", None, false),
-            ("done", "third", None, false),
+            ("done", "third", None, true),
             ("done", "target", Some("rebuild_spawning"), false),
             ("accepted", "target", None, true),
             ("accepted", "source", None, false),
