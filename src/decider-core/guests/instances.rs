@@ -202,7 +202,13 @@ impl Instance {
         match self.state {
             State::NoCapacity if has_new_target => true,
             State::NoCapacity if self.errors < ERRORS_MAX => {
-                age >= SLOW_RETRY || self.has_untried_target(id, host_instances)
+                age >= SLOW_RETRY
+                    || self.has_untried_target(id, host_instances)
+                    || self.target.is_some()
+                        && placement::has_room(turn, server, host_instances) == Some(true)
+                        && host_instances
+                            .own_guest(id)
+                            .is_some_and(|it| !host_instances.candidates().are_mixed(it))
             }
             State::NoCapacity => {
                 age >= SLOW_RETRY && placement::has_room(turn, server, host_instances) == Some(true)
