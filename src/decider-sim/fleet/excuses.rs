@@ -89,10 +89,17 @@ impl History {
         world: &'a World,
         id: &str,
     ) -> Option<&'a String> {
-        let rows = world.cloud.nova.migrations[self.first_migration..]
+        let nova = &world.cloud.nova;
+        // A migration that has left its instance in error stays suspect for a day, and so into later episodes.
+        let is_in_error = nova
+            .instances
+            .get(id)
+            .is_some_and(|it| it.server.vm_state == "error");
+        let first = if is_in_error { 0 } else { self.first_migration };
+        let rows = nova.migrations[first..]
             .iter()
             .rev()
-            .filter(|row| row.instance == id);
+            .filter(|row| row.instance == id && row.updated_at > Some(utc(world.now() - DAY)));
         let unsuccessful = rows.take_while(|row| !row.has_succeeded());
         let mut destinations =
             unsuccessful.filter_map(|row| Some((row, row.destination.as_ref()?)));
