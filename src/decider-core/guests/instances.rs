@@ -45,6 +45,9 @@ pub(crate) const SLOW_RETRY: Duration = seconds(300);
 /// After the scheduler has found no host this often, retries pause while Placement shows no room.
 const ERRORS_MAX: u32 = 12;
 
+/// How many named targets are tried in a row. Another request may take the room that Placement has shown.
+const NAMED_ATTEMPTS: usize = 4;
+
 /// An instance's new state, and the reason for it.
 pub(crate) type Change = (State, String);
 
@@ -202,13 +205,7 @@ impl Instance {
         match self.state {
             State::NoCapacity if has_new_target => true,
             State::NoCapacity if self.errors < ERRORS_MAX => {
-                age >= SLOW_RETRY
-                    || self.has_untried_target(id, host_instances)
-                    || self.target.is_some()
-                        && placement::has_room(turn, server, host_instances) == Some(true)
-                        && host_instances
-                            .own_guest(id)
-                            .is_some_and(|it| !host_instances.candidates().are_mixed(it))
+                age >= SLOW_RETRY || self.has_untried_target(id, host_instances)
             }
             State::NoCapacity => {
                 age >= SLOW_RETRY && placement::has_room(turn, server, host_instances) == Some(true)
@@ -233,7 +230,7 @@ impl Instance {
         {
             Some(guest) => candidates.that(Fit::Has, guest).nth(tried).is_some(),
             // The request named a target only to avoid another.
-            None => tried == 1 && self.target.is_some(),
+            None => tried < NAMED_ATTEMPTS && self.target.is_some(),
         }
     }
 

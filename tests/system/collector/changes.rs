@@ -68,7 +68,7 @@ impl Agent {
         ] {
             self.emitter
                 .emit(Duration::from_secs(1), vec![sample], |it| {
-                    readings.extend(it)
+                    readings.extend(it);
                 });
         }
         if self.sent.is_empty() || is_lost != self.is_lost {
