@@ -16,7 +16,7 @@ use ha_wire::RepeatedFrame;
 
 use super::health::CollectorHealth;
 use super::heartbeat::Heartbeat;
-use crate::receiver::frontier::Frontier;
+use crate::receiver::frontier::{Frontier, order_of};
 use crate::receiver::intake::{DROPPED, Outlet, Work};
 use crate::receiver::latest_state::newest_of;
 use crate::receiver::receipt::Receipt;
@@ -145,24 +145,25 @@ impl BatchWriter {
     ) -> Option<StoreReport> {
         let now = clock::now();
         let mut batch = batch.unwrap_or_else(|| Batch::of_frames(&[], now));
-        if frames.len() > FRAMES_PER_BATCH {
-            let frontier = Frontier::of(&batch);
-            let earlier = Vec::from_iter(frames.extract_if(.., |it| frontier.follows_frame(it)));
-            batch = Batch::of_frames(&earlier, now).with(Some(batch));
-            frames.sort_by_key(|it| (it.epoch, it.measurements.first().map(|(it, _)| it.seq)));
+        from.complete(&mut batch, &mut frames);
+        frames.sort_by_key(order_of);
+        while frames.len() > FRAMES_PER_BATCH {
+            let chunk = Vec::from_iter(frames.drain(..FRAMES_PER_BATCH));
+            let (frontier, mut part) = (Frontier::of(&[], &chunk), Batch::of_frames(&chunk, now));
+            part.messages.extend(
+                batch
+                    .messages
+                    .extract_if(.., |it| frontier.follows_message(it)),
+            );
+            if self.store(part).await.is_none() {
+                let in_frames: usize = frames.iter().map(|it| it.measurements.len()).sum();
+                record_shutdown_loss(in_frames + only_here(&Work::Batch(batch)));
+                return None;
+            }
         }
-        let mut chunks = frames.chunks(FRAMES_PER_BATCH);
-        batch = batch.with(chunks.next().map(|it| Batch::of_frames(it, now)));
-        for chunk in chunks {
-            // A heartbeat completes with the last transaction.
-            let next = Batch {
-                sign: batch.sign.take(),
-                ..Batch::of_frames(chunk, now)
-            };
-            self.store(from.complete(std::mem::replace(&mut batch, next)))
-                .await?;
-        }
-        self.store(from.complete(batch)).await
+        // The receipts and the heartbeat complete with the last transaction.
+        self.store(Batch::of_frames(&frames, now).with(Some(batch)))
+            .await
     }
 
     /// Accounts for the kept frames, and returns those that must be stored after all.
@@ -214,7 +215,7 @@ impl BatchWriter {
             since,
             sign,
         } = batch;
-        let only_here = messages.len() - receipts.len();
+        let only_here = messages.len().saturating_sub(receipts.len());
         let report = self.persist(messages.len(), only_here, since, || {
             self.database.store(&messages)
         });
@@ -402,7 +403,7 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
 /// The number of messages that have no copy in RabbitMQ or in the queue.
 fn only_here(work: &Work) -> usize {
     match work {
-        Work::Batch(batch) => batch.messages.len() - batch.receipts.len(),
+        Work::Batch(batch) => batch.messages.len().saturating_sub(batch.receipts.len()),
         Work::States(states) => states.alone.len(),
     }
 }

@@ -404,19 +404,18 @@ impl Outlet {
         }
     }
 
-    /// Adds the queued readings that the batch's hosts sent before those in it.
-    pub(crate) fn complete(&self, batch: Batch) -> Batch {
-        let frontier = Frontier::of(&batch);
+    /// Adds the queued readings that their hosts sent before those of a batch and its frames.
+    pub(crate) fn complete(&self, batch: &mut Batch, frames: &mut Vec<RepeatedFrame>) {
+        let frontier = Frontier::of(&batch.messages, frames);
         let mut state = self.0.state.lock();
         let messages = state.waiting.take_before(&frontier);
-        let frames = state.repeats.take_before(&frontier);
+        let earlier = state.repeats.take_before(&frontier);
         state.forward_heartbeats();
         drop(state);
-        let mut earlier = Batch::of_frames(&frames, batch.since);
-        earlier
+        frames.extend(earlier);
+        batch
             .messages
-            .extend(messages.into_iter().map(|it| it.message));
-        earlier.with(Some(batch))
+            .splice(..0, messages.into_iter().map(|it| it.message));
     }
 
     /// Records a commit, including one that wrote only current state. If those commits were ignored, a database that is

@@ -1,6 +1,7 @@
 //! Sends seeded timelines to real collectors, and compares what they store with what was sent.
 //!
-//! Each host has a timeline of its own, so one run tries many. `CHANGES_SEED` selects another run.
+//! Each host has a timeline of its own, so one run tries many. `CHANGES_SEED` selects another run, and
+//! `CHANGES_HOSTS` its size.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,7 +21,6 @@ use crate::support::run;
 use crate::support::site::{EPOCH, Lock, SECRET, Site};
 use crate::support::store::{Scratch, on_each_engine};
 
-const HOSTS: u32 = 25;
 const SECONDS: i64 = 30;
 const HISTORY_SECONDS: i64 = 5;
 
@@ -162,14 +162,15 @@ async fn play(url: &str, mut set_stalled: impl FnMut(bool)) -> Played {
             .enumerate()
             .map(|(index, it)| collector(it, url, index)),
     );
-    let mut hosts = Vec::from_iter((0..HOSTS).map(|it| {
+    let count: u32 = std::env::var("CHANGES_HOSTS").map_or(25, |it| it.parse().unwrap());
+    let mut hosts = Vec::from_iter((0..count).map(|it| {
         (
             Agent::new(format!("node-{it}")),
             Timeline::random(&mut random),
         )
     }));
     let sender = tokio::spawn(async move {
-        let mut ticks = tokio::time::interval(Duration::from_secs(1) / HOSTS);
+        let mut ticks = tokio::time::interval(Duration::from_secs(1) / count);
         for second in 0..=SECONDS {
             for (agent, timeline) in &mut hosts {
                 ticks.tick().await;

@@ -551,6 +551,16 @@ fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
     } = out.dropped;
     assert!(repeats > 70 && samples > 0, "{:?}", out.dropped);
     assert_eq!(stored + kept + repeats + samples, frames.len());
+
+    // The dropped frames leave no gap.
+    let readings = returned[0].readings();
+    let rows = crate::plan::rows::rows_of(&Vec::from_iter(&readings), &mut Vec::new());
+    let clock = Clock {
+        now: i64::MAX,
+        ahead: 0,
+    };
+    let since = quiet_frames.unbroken_since(&readings[0], &rows[0].reading.unwrap(), clock);
+    assert_eq!(since, Some(START_SECONDS * 1_000_000));
 }
 
 #[tokio::test]
