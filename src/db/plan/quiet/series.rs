@@ -180,7 +180,7 @@ pub(super) struct Series {
     /// Whether one of those frames was dropped.
     is_thinned: bool,
     thinned_runs: VecDeque<ThinnedRun>,
-    /// The latest kept frames that began a history period, newest first.
+    /// The latest frames that began a history period, newest first.
     period_starts: VecDeque<Poll>,
     /// The first sequence number of the latest frame.
     latest_seq: Option<i64>,
@@ -299,17 +299,17 @@ impl Series {
             self.recent.pop_front();
         }
         self.recent.push_back(poll);
+        let begins_period = poll.period != previous.period
+            || downsampling.differ_in_period(
+                &frame.observer,
+                previous.observed_at,
+                poll.observed_at,
+            );
+        if begins_period {
+            self.period_starts.truncate(RECENT_POLLS - 1);
+            self.period_starts.push_front(poll);
+        }
         if self.registration.is_some() || self.may_look_for_base() {
-            let begins_period = poll.period != previous.period
-                || downsampling.differ_in_period(
-                    &frame.observer,
-                    previous.observed_at,
-                    poll.observed_at,
-                );
-            if begins_period {
-                self.period_starts.truncate(RECENT_POLLS - 1);
-                self.period_starts.push_front(poll);
-            }
             self.make_room(room);
             self.pending.push(Kept {
                 frame: Arc::new(frame),
@@ -494,7 +494,7 @@ impl Series {
         self.registration.is_none() && self.pending.is_empty() && idle.abs() > FORGOTTEN_MICROS
     }
 
-    /// The latest kept frame with this state that began a history period before the reading `next`.
+    /// The latest frame with this state that began a history period before the reading `next`.
     pub(super) fn period_start(&self, message: &Received, next: ReadingOrder) -> Option<Poll> {
         let poll = self
             .period_starts
