@@ -373,7 +373,12 @@ impl History {
 fn risks_second_writer(world: &World, instance: &Instance) -> bool {
     let (cloud, host, id) = (&world.cloud, instance.host(), &instance.server.id);
     let is_queued = |(id, it): (&String, &Instance)| {
-        it.host() != host && matches!(cloud.nova.queued(host, id), Queued::Request(_))
+        // Once the host has taken the request, only its blocklist keeps that copy from writing.
+        let machine = &cloud.machines[host];
+        let has_started =
+            machine.may_run(id) && cloud.is_blocklisted(host) && !truth::has_power_control(machine);
+        it.host() != host
+            && (has_started || matches!(cloud.nova.queued(host, id), Queued::Request(_)))
     };
     let mut requests = world
         .database
