@@ -270,6 +270,14 @@ fn start(
         return Progress::Waiting("Nova is working on an instance");
     }
 
+    // The survey has only this host's migrations, so the guard cannot see one that has failed between two others.
+    let may_have_strayed = server.vm_state == "error"
+        && !host_instances.is_here(server)
+        && !has_crashed
+        && (died_at.is_some() || guest.is_none() && entry.started_at.is_some());
+    if may_have_strayed && !entry.is_approved {
+        return Progress::Stuck("it has stopped on its new host and is in error; a failed migration may have left it running elsewhere".to_owned());
+    }
     let is_slow_retry =
         !entry.is_crash && !has_crashed && timer.is_due(entry.started_at, SLOW_RETRY);
     if is_restart
