@@ -6,8 +6,11 @@
 //! Collectors write in turn, so a takeover cannot help an owner that is late because the database is overloaded. It
 //! would only add work. Under overload, the others therefore discard their copies of a host's datagrams while its owner
 //! keeps storing it, even if the owner has lost some. The recorded arrival keeps such a host from being proven silent.
+//! A change can be lost that way, so the backlog that follows a mere stall is no [`Overload`].
 //!
 //! Pure: no I/O and no clock.
+
+use std::time::{Duration, Instant};
 
 use super::rows::{AgentReading, ReadingOrder};
 use super::seq_set::SeqSet;
@@ -15,8 +18,47 @@ use super::seq_set::SeqSet;
 /// How far an owner may be behind a reading for the others to discard it under overload.
 const OWNER_LAG_MAX_MICROS: i64 = 10_000_000;
 
-/// A collector that stores a datagram this long after its arrival is overloaded.
+/// A collector that stores a datagram this long after its arrival has a backlog.
 pub(crate) const BACKLOG_AGE_MICROS: i64 = 2_500_000;
+
+/// How many such readings a transaction must have. Fewer cost less than the transaction itself, so discarding them
+/// would relieve nothing.
+pub(crate) const BACKLOG_READINGS: usize = 400;
+
+/// How long a working database must stay behind to count as overloaded.
+const OVERLOADED_AFTER: Duration = Duration::from_secs(10);
+
+/// How long an overload outlasts its last sign. A longer pause between backlogged commits is a stall.
+const OVERLOAD_LINGER: Duration = Duration::from_secs(5);
+
+/// Tells a lasting overload from a passing backlog.
+#[derive(Debug, Default)]
+pub(crate) struct Overload {
+    /// The first and the latest sign of the current series.
+    signs: Option<(Instant, Instant)>,
+}
+
+impl Overload {
+    pub(crate) fn note_backlog(&mut self, now: Instant) {
+        let ongoing = self
+            .signs
+            .filter(|(_, latest)| now < *latest + OVERLOAD_LINGER);
+        self.signs = Some((ongoing.map_or(now, |(first, _)| first), now));
+    }
+
+    /// A long wait for the write lock prolongs an overload, but begins none.
+    pub(crate) fn note_lock_wait(&mut self, now: Instant) {
+        if self.is_lasting(now) {
+            self.note_backlog(now);
+        }
+    }
+
+    pub(crate) fn is_lasting(&self, now: Instant) -> bool {
+        self.signs.is_some_and(|(first, latest)| {
+            latest >= first + OVERLOADED_AFTER && now < latest + OVERLOAD_LINGER
+        })
+    }
+}
 
 /// What the database shows of a host that another collector owns. Times are Unix microseconds by the database's clock.
 #[derive(Debug)]
@@ -45,5 +87,25 @@ impl ForeignHost {
 
     fn is_current_run(&self, order: ReadingOrder) -> bool {
         order.epoch == self.newest.epoch && order.seq > self.retired_seq
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_backlog_that_outlasts_many_commits_is_an_overload() {
+        let start = ha_support::clock::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut overload = Overload::default();
+        // The database stalls after the first of these.
+        for seconds in [0, 15, 18, 21, 24] {
+            overload.note_backlog(at(seconds));
+            assert!(!overload.is_lasting(at(seconds)), "at {seconds}");
+        }
+        overload.note_backlog(at(27));
+        overload.note_lock_wait(at(30));
+        assert!(overload.is_lasting(at(34)) && !overload.is_lasting(at(36)));
     }
 }

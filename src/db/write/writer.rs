@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use ha_config::HistorySettings;
 use ha_model::{Received, Shared};
 use ha_support::clock;
-use ha_support::log::Chain;
+use ha_support::log::{Chain, now_and_then};
 use parking_lot::Mutex;
 
 use super::cache::WriterCache;
@@ -20,6 +20,7 @@ use crate::error::{StoreError, is_data_error, is_foreign_key_error};
 use crate::plan::history::downsampling::Downsampling;
 use crate::plan::history::first_samples::FirstSamples;
 use crate::plan::liveness::listening::Receptions;
+use crate::plan::ownership::Overload;
 use crate::plan::quarantine::bisect::BatchParts;
 use crate::plan::quiet::QuietFrames;
 use crate::plan::rows::RowRefusal;
@@ -27,10 +28,8 @@ use crate::schema;
 use crate::schema::layout::Layout;
 use crate::session::{Access, DbSession, DbTarget, Durability, Engine, OtherWriters};
 
-/// A longer wait for another collector's transaction shows that they compete for an overloaded database, as does a
-/// backlog. They then count as competing for `CONTENTION_PERIOD`.
+/// A longer wait for another collector's transaction shows that an overload continues.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
-const CONTENTION_PERIOD: Duration = Duration::from_secs(3);
 
 /// How often the layout is read again until it is the quiet one.
 const LAYOUT_EVERY: Duration = Duration::from_secs(1);
@@ -51,7 +50,7 @@ pub(crate) struct Writer {
     /// When the last transaction began and ended.
     began_at: Instant,
     ended_at: Instant,
-    contended_until: Instant,
+    overload: Overload,
 }
 
 impl Writer {
@@ -76,7 +75,7 @@ impl Writer {
             first_samples: FirstSamples::default().after(Duration::ZERO, Duration::MAX),
             began_at: now,
             ended_at: now,
-            contended_until: now,
+            overload: Overload::default(),
         }
     }
 
@@ -191,10 +190,10 @@ impl Writer {
             .configure(is_quiet.then_some(downsampling));
         match others {
             OtherWriters::Collectors if locked_at > self.began_at + LOCK_WAIT_MAX => {
-                self.contended_until = locked_at + CONTENTION_PERIOD;
+                self.overload.note_lock_wait(locked_at);
             }
             // A collector of an earlier release would take a discarded frame's host for silent.
-            OtherWriters::Unknown => self.contended_until = locked_at,
+            OtherWriters::Unknown => self.overload = Overload::default(),
             OtherWriters::Collectors | OtherWriters::Nobody => {}
         }
         Ok(Transaction {
@@ -210,7 +209,7 @@ impl Writer {
             collector: self.collector.clone(),
             invalidates_caches: self.collector.is_empty(),
             follows_collector: others == OtherWriters::Collectors,
-            is_contended: locked_at < self.contended_until,
+            is_contended: self.overload.is_lasting(locked_at),
             is_backlogged: false,
             receptions: Arc::clone(&self.receptions),
             quiet_frames: Arc::clone(&self.quiet_frames),
@@ -232,7 +231,15 @@ impl Writer {
         };
         (self.first_samples, self.ended_at) = (transaction.first_samples, clock::now());
         if transaction.is_backlogged {
-            self.contended_until = self.ended_at + CONTENTION_PERIOD;
+            self.overload.note_backlog(self.ended_at);
+            if self.overload.is_lasting(self.ended_at)
+                && let Some(suppressed) = now_and_then("overload", "", self.ended_at)
+            {
+                tracing::warn!(
+                    suppressed,
+                    "the database is overloaded; leaving each host to one collector, so a brief change may go unrecorded"
+                );
+            }
         }
         if result.is_ok() {
             self.cache = transaction.cache;

@@ -15,7 +15,7 @@ use super::state::OBSERVERS;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::distinct;
-use crate::plan::ownership::{BACKLOG_AGE_MICROS, ForeignHost};
+use crate::plan::ownership::{BACKLOG_AGE_MICROS, BACKLOG_READINGS, ForeignHost};
 use crate::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::plan::seq_set::SeqSet;
 use crate::session::{FromRow, SqlRow, UpdateClauses, values};
@@ -68,11 +68,10 @@ impl Transaction {
         Ok(())
     }
 
-    /// Notes an overload if a datagram has waited long while another collector is writing.
-    fn observe_backlog(&mut self, mut arrivals: impl Iterator<Item = i64>) {
-        self.is_backlogged |=
-            self.follows_collector && arrivals.any(|at| self.now - at > BACKLOG_AGE_MICROS);
-        self.is_contended |= self.is_backlogged;
+    /// Notes a backlog if many readings have waited long while another collector is writing.
+    fn observe_backlog(&mut self, arrivals: impl Iterator<Item = i64>) {
+        let late = arrivals.filter(|at| self.now - at > BACKLOG_AGE_MICROS);
+        self.is_backlogged |= self.follows_collector && late.count() >= BACKLOG_READINGS;
     }
 
     /// Records that readings arrived on these paths, without storing them.
