@@ -111,11 +111,11 @@ impl StoredHost {
     ///
     /// The sequence numbers of such frames are recorded only every half minute, and a restarted collector does not know
     /// the host's clock. Without this, replaying the last of them would make a dead host look alive.
-    pub(crate) fn first_arrival(&self, reading: &AgentReading<'_>, now: i64) -> Option<i64> {
+    pub(crate) fn first_arrival(&self, reading: &AgentReading<'_>) -> Option<i64> {
         let epoch = self.epoch.filter(|it| *it == reading.order.epoch)?;
         let is_set_back = reading.order.seq > self.seq
             && reading.observed_at.unix_micros() < self.observed_at - reading.believed_for;
-        if is_set_back {
+        if is_set_back || reading.order.seq > self.last_accounted_seq(reading) {
             return None;
         }
         let of_paths = self
@@ -127,8 +127,31 @@ impl StoredHost {
             .observed_at
             .unix_micros()
             .saturating_add(self.clock_offset);
-        (until < now - STOPPED_MICROS && predicted <= until + PREDICTION_MICROS)
+        (until < reading.received_at - STOPPED_MICROS && predicted <= until + PREDICTION_MICROS)
             .then_some(predicted)
+    }
+
+    /// The highest sequence number that the registered frames can have reached since the newest stored reading.
+    fn last_accounted_seq(&self, reading: &AgentReading<'_>) -> i64 {
+        let stored_at = self.observed_at.saturating_add(self.clock_offset);
+        // Several collectors register the same frame.
+        let mut by_frame: BTreeMap<i64, i64> = BTreeMap::new();
+        for row in self
+            .rows
+            .iter()
+            .filter(|it| !it.is_of_path() && it.key.epoch == reading.order.epoch)
+        {
+            let own_interval = reading
+                .interval
+                .filter(|_| reading.believed_for == row.believed_for);
+            let interval = own_interval.unwrap_or(row.believed_for / 3).max(1);
+            let polls = (row.latest + PREDICTION_MICROS - stored_at).div_euclid(interval) + 1;
+            let readings = by_frame.entry(row.key.first_seq).or_default();
+            *readings = polls
+                .saturating_mul(row.last_seq - row.key.first_seq + 1)
+                .max(*readings);
+        }
+        by_frame.into_values().fold(self.seq, i64::saturating_add)
     }
 }
 

@@ -37,7 +37,7 @@ impl Transaction {
                     .unbroken_since(row.received, reading, self.clock());
             if let Some(at) = registered
                 .get(reading.observer)
-                .and_then(|it| it.first_arrival(reading, self.now))
+                .and_then(|it| it.first_arrival(reading))
             {
                 reading.received_at = reading.received_at.min(at);
             }
