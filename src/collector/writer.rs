@@ -114,7 +114,13 @@ impl BatchWriter {
             }
             let (batch, states) = match work {
                 Some(Work::Batch(batch)) => (Some(batch), None),
-                Some(Work::States(states)) => (None, Some(states)),
+                // Without downsampling, the states include those of the queued readings.
+                Some(Work::States(states)) if !thins => (None, Some(states)),
+                Some(Work::States(states)) => {
+                    let (batch, frames) = from.overtaken_by(&states).unzip();
+                    returned.extend(frames.unwrap_or_default());
+                    (batch, Some(states))
+                }
                 None => (None, None),
             };
             if batch.is_some() || !returned.is_empty() {

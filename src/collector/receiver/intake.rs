@@ -407,15 +407,40 @@ impl Outlet {
     /// Adds the queued readings that their hosts sent before those of a batch and its frames.
     pub(crate) fn complete(&self, batch: &mut Batch, frames: &mut Vec<RepeatedFrame>) {
         let frontier = Frontier::of(&batch.messages, frames);
-        let mut state = self.0.state.lock();
-        let messages = state.waiting.take_before(&frontier);
-        let earlier = state.repeats.take_before(&frontier);
-        state.forward_heartbeats();
-        drop(state);
+        let (messages, earlier) = self.take_before(&frontier);
         frames.extend(earlier);
-        batch
-            .messages
-            .splice(..0, messages.into_iter().map(|it| it.message));
+        batch.messages.splice(..0, messages);
+    }
+
+    /// Removes the queued readings that states from RabbitMQ would overtake, if there are any. Other states come from
+    /// an overflow, and must not wait for the queue.
+    pub(crate) fn overtaken_by(&self, states: &States) -> Option<(Batch, Vec<RepeatedFrame>)> {
+        let messages = states.alone.iter().map(|it| &it.message);
+        let from_broker = Vec::from_iter(
+            messages
+                .filter(|it| {
+                    it.path
+                        .as_ref()
+                        .is_some_and(|path| path.starts_with("notifier:"))
+                })
+                .cloned(),
+        );
+        let since = states.alone.first().filter(|_| !from_broker.is_empty())?.at;
+        let (messages, frames) = self.take_before(&Frontier::of(&from_broker, &[]));
+        let is_empty = messages.is_empty() && frames.is_empty();
+        let batch = Batch {
+            messages,
+            ..Batch::of_frames(&[], since)
+        };
+        (!is_empty).then_some((batch, frames))
+    }
+
+    fn take_before(&self, frontier: &Frontier<'_>) -> (Vec<Arc<Received>>, Vec<RepeatedFrame>) {
+        let mut state = self.0.state.lock();
+        let messages = state.waiting.take_before(frontier);
+        let frames = state.repeats.take_before(frontier);
+        state.forward_heartbeats();
+        (messages.into_iter().map(|it| it.message).collect(), frames)
     }
 
     /// Records a commit, including one that wrote only current state. If those commits were ignored, a database that is
@@ -501,6 +526,23 @@ mod tests {
             Some(Work::States(states)) => format!("states {}", ids(&states.waiting).join(" ")),
             None => "over".to_owned(),
         }
+    }
+
+    #[tokio::test]
+    async fn a_state_from_rabbitmq_follows_the_earlier_datagrams_of_its_host() {
+        let (inlet, outlet) = intake();
+        inlet.push([1, 2, 4].map(message), None, clock::now());
+        let path = Some("notifier://?topic=ha".to_owned());
+        inlet.show([Received { path, ..message(3) }], clock::now());
+        let limits = Limits {
+            states_first: false,
+            ..LONG_TIMEOUT
+        };
+        let Some(Work::States(states)) = outlet.next(|| limits).await else {
+            panic!("the state is not due first")
+        };
+        let (batch, _) = outlet.overtaken_by(&states).unwrap();
+        assert_eq!(ids(&batch.messages), ["1", "2"]);
     }
 
     /// The batch timeout never expires in this test, so the writer must be woken by other events.
