@@ -294,7 +294,7 @@ async fn waiting_for_the_writer_lock_times_out() {
     db.store(&[reading(1)]).await.unwrap();
     assert_eq!(
         server.sql("SELECT line FROM witness"),
-        ["READ-COMMITTED 5 3 +00:00 1"]
+        ["READ-COMMITTED 2 3 +00:00 1"]
     );
 
     other

@@ -52,8 +52,9 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 const LOCK_SECONDS: u32 = 3;
 
 /// How many seconds a transaction may be idle before the server ends it. A batch's statements follow each other within
-/// milliseconds. Only a suspended collector is slower, and it must not block the others.
-const IDLE_SECONDS_MAX: u32 = 5;
+/// milliseconds. Only a suspended collector is slower, and it must not block the others for so long that their
+/// heartbeats have a gap.
+const IDLE_SECONDS_MAX: u32 = 2;
 
 /// The size of the prepared statement cache, which exceeds the number of distinct statements.
 const STATEMENTS_MAX: usize = 256;
