@@ -302,3 +302,32 @@ mod long {
         assert_eq!(unused.sweep(&mut sweep).await.unwrap().samples, 1);
     }
 }
+
+#[tokio::test]
+async fn an_account_with_an_unsupported_login_gets_the_cause_and_the_remedy() {
+    let (_server, port) = on_port(&[]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = url_of(
+        &[listener.local_addr().unwrap().port()],
+        "&ssl_disabled=true",
+    );
+    // Debian's core package lacks the plug-in, so only the greeting comes from the server.
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let mut packet = [0; 1024];
+            let length = TcpStream::connect(("127.0.0.1", port))
+                .unwrap()
+                .read(&mut packet)
+                .unwrap();
+            client.write_all(&packet[..length]).unwrap();
+            assert!(client.read(&mut packet).unwrap() > 0);
+            let switch = [&[48, 0, 0, 2, 0xfe][..], b"client_ed25519\0", &[7; 32]].concat();
+            client.write_all(&switch).unwrap();
+        }
+    });
+    let text = error_text(&Database::dbsync(&url).await.unwrap_err());
+    assert!(
+        text.contains("client_ed25519") && text.contains("ALTER USER"),
+        "{text}"
+    );
+}
