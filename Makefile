@@ -74,6 +74,7 @@ test-servers: ## Run long simulations and the tests against other server version
 	@scripts/install-build-parts
 	@scripts/install-test-parts
 	@scripts/install-conda-parts mysql-8.4 mysql-9.6 rabbitmq-4
+	@scripts/install-newer-mariadb
 	target/openstack/venv/bin/python tests/policies/check.py target/policies
 	scripts/build-release 3bc7489
 	scripts/build-release f54a2a6
@@ -84,6 +85,7 @@ test-servers: ## Run long simulations and the tests against other server version
 	cargo nextest run --filterset '$(SLOW_TESTS)'
 	cargo nextest run --profile long --filterset 'not (binary(hosts) or test(/^long::kolla::/))'
 	CEILOMETER_HA_TEST_MYSQL='$(SERVERS)/mysql-8.4' cargo nextest run --profile mysql
+	PATH='$(SERVERS)/mariadb-11/bin':"$$PATH" cargo nextest run --profile mariadb
 	CEILOMETER_HA_TEST_RABBITMQ='$(SERVERS)/rabbitmq-4' cargo nextest run --profile rabbitmq
 
 test-hosts: release ## Build the packages and test them on whole hosts
