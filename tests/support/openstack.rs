@@ -115,6 +115,15 @@ impl OpenStack {
         ids
     }
 
+    /// Requests this many instances on a host, without waiting for them.
+    pub fn request_servers(&self, host: &str, count: usize) {
+        let server = json!({
+            "name": "guest", "host": host, "networks": "none", "min_count": count,
+            "imageRef": self.facts["image"], "flavorRef": "small",
+        });
+        self.nova("POST /servers", &json!({"server": server}));
+    }
+
     pub fn server(&self, id: &str) -> Json {
         self.nova(&format!("GET /servers/{id}"), &Json::Null)["server"].take()
     }

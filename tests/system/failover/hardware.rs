@@ -35,7 +35,7 @@ pub(crate) struct Machines {
 }
 
 pub(crate) fn system_uuid(node: &str) -> String {
-    format!("4c4c4544-0042-3510-8052-b4c04f56443{}", &node[5..])
+    format!("4c4c4544-0042-3510-8052-b4c04f5644{:3>2}", &node[5..])
 }
 
 /// Starts a simulated BMC. It signals each power change by creating a file, and then waits until the file is removed.

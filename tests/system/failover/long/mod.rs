@@ -5,6 +5,7 @@ mod coverage;
 mod crashed_guests;
 mod drain;
 mod drill;
+mod full_host;
 mod rack;
 mod times;
 
