@@ -13,6 +13,9 @@ use ha_model::Secret;
 use ha_status::FleetStatus;
 use ha_status::table::{render_problems_with, render_status};
 use ha_support::log::Chain;
+use ha_support::printer::{Printer, TableOptions, Tone};
+use ha_support::text::sanitize;
+use serde::Serialize;
 use serde_json::json;
 
 use super::with_database;
@@ -47,7 +50,7 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
             };
         }
         let view = fleet(connection).await?;
-        output::write(&text(&view, &open_incidents(connection).await, args)?)?;
+        output::write(&text(&view, &Failover::read(connection).await, args)?)?;
         let is_urgent = view.problems.iter().any(|problem| problem.urgent);
         if args.problems && is_urgent {
             Err(DaemonError::Unwell)
@@ -63,7 +66,7 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
         ticks.tick().await;
         // Show a database error, for example during a restart, and retry at the next tick.
         let text = match fleet(connection).await {
-            Ok(view) => text(&view, &open_incidents(connection).await, args)?,
+            Ok(view) => text(&view, &Failover::read(connection).await, args)?,
             Err(error) => format!("{}\n", Chain(&error)),
         };
         if io::stdout().is_terminal() && args.format == Format::Table {
@@ -81,40 +84,103 @@ pub async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
     with_database(what, database, async |database| database.status().await).await
 }
 
-/// Reads the open incidents. Incidents that require operator action come first. Returns an empty list if the journal
-/// cannot be read.
-async fn open_incidents(connection: &Secret) -> Vec<Incident> {
-    let Ok(journal) = Journal::new(connection) else {
-        return Vec::new();
-    };
-    let mut open = journal.open_incidents().await.unwrap_or_default();
-    journal.close().await;
-    open.sort_by_key(|incident| incident.needs.is_empty());
-    open
+/// What the deciders add to the status.
+#[derive(Default)]
+struct Failover {
+    /// The open incidents. Those that require operator action come first.
+    open: Vec<Incident>,
+    /// The hosts whose decider has its stop file, each with whether it leads.
+    stopped: Vec<(String, bool)>,
 }
 
-fn text(fleet: &FleetStatus, open: &[Incident], args: &StatusArgs) -> Result<String, DaemonError> {
-    let incidents = &summarize(open, &fleet.problems);
+impl Failover {
+    /// The result is empty if the journal cannot be read.
+    async fn read(connection: &Secret) -> Failover {
+        let Ok(journal) = Journal::new(connection) else {
+            return Failover::default();
+        };
+        let mut open = journal.open_incidents().await.unwrap_or_default();
+        let deciders = journal.deciders().await.unwrap_or_default().into_iter();
+        journal.close().await;
+        open.sort_by_key(|incident| incident.needs.is_empty());
+        let stopped =
+            deciders.filter(|it| it.status.as_ref().is_some_and(|status| status.is_stopped));
+        Failover {
+            open,
+            stopped: stopped.map(|it| (it.host, it.is_leader)).collect(),
+        }
+    }
+
+    fn stopped_hosts(&self) -> Vec<&str> {
+        self.stopped.iter().map(|(host, _)| host.as_str()).collect()
+    }
+
+    /// The paragraph about a pause, if there is one.
+    fn pause_text(&self, options: &TableOptions) -> String {
+        let hosts = sanitize(&self.stopped_hosts().join(", "));
+        let words = match self.stopped.first() {
+            None => return String::new(),
+            Some((_, true)) => format!("Failover is PAUSED by the stop file on {hosts}."),
+            Some((_, false)) => format!(
+                "Failover will pause if the decider on {hosts} takes over, because of its stop file."
+            ),
+        };
+        let mut printer = Printer::new(options);
+        printer.paragraph("", &words, Some(Tone::Doubtful));
+        printer.line("");
+        printer.text
+    }
+}
+
+/// The JSON output.
+#[derive(Serialize)]
+struct Output<'a, T> {
+    #[serde(flatten)]
+    status: T,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stopped_deciders: Vec<&'a str>,
+}
+
+fn text(
+    fleet: &FleetStatus,
+    failover: &Failover,
+    args: &StatusArgs,
+) -> Result<String, DaemonError> {
+    let incidents = &summarize(&failover.open, &fleet.problems);
+    let stopped_deciders = failover.stopped_hosts();
     if !args.problems {
-        let all = FleetWithIncidents {
+        let status = FleetWithIncidents {
             fleet: fleet.json(),
             incidents,
         };
-        return format::text(args.format, &all, |options| {
-            render_status(fleet, incidents, options)
-        });
+        return format::text(
+            args.format,
+            &Output {
+                status,
+                stopped_deciders,
+            },
+            |options| failover.pause_text(options) + &render_status(fleet, incidents, options),
+        );
     }
-    let problems =
+    let status =
         json!({ "now": fleet.now.to_string(), "problems": fleet.problems, "incidents": incidents });
-    format::text(args.format, &problems, |options| {
-        render_problems_with(
-            fleet,
-            &fleet.problems,
-            &fleet.host_details,
-            incidents,
-            options,
-        )
-    })
+    format::text(
+        args.format,
+        &Output {
+            status,
+            stopped_deciders,
+        },
+        |options| {
+            failover.pause_text(options)
+                + &render_problems_with(
+                    fleet,
+                    &fleet.problems,
+                    &fleet.host_details,
+                    incidents,
+                    options,
+                )
+        },
+    )
 }
 
 /// Prefixes the text with the escape sequence that clears the terminal.
