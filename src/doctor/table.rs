@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use ha_support::printer::{Printer, TableOptions, Tone, tie_code};
 
+use super::Check;
 use super::finding::{CheckResult, Finding};
 
 /// Maximum number of findings shown per code and verdict, so that a node with 1,000 gateways does not print 1,000
@@ -15,8 +16,37 @@ const LINES_MAX: usize = 20;
 /// A finding, and its code if it has one.
 pub(super) type Line<'a> = (Option<String>, &'a Finding);
 
+/// The area of each subject that the released check `host` also covers.
+const AREAS: [(&str, &str); 13] = [
+    ("failover", "failover"),
+    ("decider", "decider"),
+    ("stop file", "decider"),
+    ("incidents", "decider"),
+    ("OpenStack", "openstack"),
+    ("rights", "openstack"),
+    ("coverage", "coverage"),
+    ("autostart", "coverage"),
+    ("fence devices", "fencing"),
+    ("fence devices file", "fencing"),
+    ("fence agents", "fencing"),
+    ("Ceph locks", "ceph"),
+    ("database accounts", "database"),
+];
+
+/// The single word under which a finding is shown.
+fn area((code, finding): &Line<'_>) -> String {
+    // A reason of the coverage report is its own subject.
+    if finding.check == Check::Host && code.as_ref() == Some(&finding.subject) {
+        return "coverage".to_owned();
+    }
+    let own = AREAS
+        .iter()
+        .find(|(subject, _)| finding.check == Check::Host && finding.subject == *subject);
+    own.map_or_else(|| finding.check.to_string(), |(_, area)| (*area).to_owned())
+}
+
 /// Renders the findings and a summary as newline-terminated lines, wrapped to the width in `options`. Lines with the
-/// same check, code and verdict must be adjacent. Scripts rely on the check in the second column, so the code comes last.
+/// same check, code and verdict must be adjacent. Scripts rely on the area in the second column, so the code comes last.
 pub(super) fn render(
     lines: &[Line<'_>],
     host: &str,
@@ -24,12 +54,15 @@ pub(super) fn render(
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    let name_columns = lines.iter().map(|(_, it)| it.check.to_string().len());
+    let name_columns = lines.iter().map(|line| area(line).len());
     let name_columns = name_columns.max().unwrap_or(0);
     for group in
         lines.chunk_by(|a, b| (&a.0, a.1.check, a.1.verdict) == (&b.0, b.1.check, b.1.verdict))
     {
-        let [(code, first), ..] = group else { continue };
+        let [line @ (code, first), ..] = group else {
+            continue;
+        };
+        let area = area(line);
         let code = code.as_ref().map_or(String::new(), |it| format!(" [{it}]"));
         let (word, tone) = match first.verdict {
             CheckResult::Pass => ("pass", Tone::Good),
@@ -37,10 +70,15 @@ pub(super) fn render(
             CheckResult::Fail => ("fail", Tone::Bad),
         };
         let word = printer.paint(word, Some(tone));
-        let prefix = format!("{word}  {:<name_columns$}  ", first.check);
+        let prefix = format!("{word}  {area:<name_columns$}  ");
         for (_, finding) in group.iter().take(LINES_MAX) {
-            let colon = if finding.subject.is_empty() { "" } else { ": " };
-            let words = format!("{}{colon}{}{code}", finding.subject, finding.found);
+            let is_implied = finding.subject.is_empty()
+                || finding.check == Check::Host && finding.subject.eq_ignore_ascii_case(&area);
+            let words = if is_implied {
+                format!("{}{code}", finding.found)
+            } else {
+                format!("{}: {}{code}", finding.subject, finding.found)
+            };
             printer.paragraph(&prefix, &words, None);
             if let Some(advice) = &finding.advice {
                 let arrow = format!("{}-> ", " ".repeat("pass    ".len() + name_columns));
@@ -57,11 +95,16 @@ pub(super) fn render(
     printer.text
 }
 
-/// Lists the distinct checks of the lines with this verdict.
+/// Lists the distinct areas of the lines with this verdict.
 pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
     let lines = lines.iter().filter(|(_, it)| it.verdict == verdict);
-    let checks = BTreeSet::from_iter(lines.map(|(_, it)| it.check));
-    Vec::from_iter(checks.iter().map(ToString::to_string)).join(", ")
+    let mut names = Vec::new();
+    for (_, name) in BTreeSet::from_iter(lines.map(|line| (line.1.check, area(line)))) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names.join(", ")
 }
 
 /// Counts the verdicts, such as `1 failed (gateway), 2 warned (clock, ways), 14 passed`.
