@@ -290,6 +290,9 @@ pub struct Incident {
     pub returned_at: Option<UtcTime>,
     /// When the fence was first confirmed.
     pub fenced_at: Option<UtcTime>,
+    /// Who last confirmed the fence. Unlike `fence`, this remains when the host runs again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fenced_by: Option<FencedBy>,
     /// When the first kdump notice arrived.
     pub kdump_at: Option<UtcTime>,
     /// The levels to which `off` may have been sent, in order.

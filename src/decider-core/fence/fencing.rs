@@ -265,6 +265,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         }
         FencedBy::Operator(operator) => format!("{operator} confirmed that the host is off"),
     };
+    incident.fenced_by = Some(by.clone());
     incident.fence = Some(Fence { at, by });
     turn.enter(incident, Phase::Fenced, &why);
 }

@@ -135,7 +135,13 @@ fn fence_text(incident: &Incident) -> Option<String> {
             Some(FencedBy::Storage(level)) => format!(", through {level}; it may be running"),
             Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
             None if incident.phase == Phase::Fencing => ", but seen running since".to_owned(),
-            None => String::new(),
+            None => match &incident.fenced_by {
+                Some(FencedBy::Level(level) | FencedBy::Storage(level)) => {
+                    format!(", through {level}")
+                }
+                Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
+                None => String::new(),
+            },
         };
         return Some(format!("after {}{how}", after(at)));
     }
