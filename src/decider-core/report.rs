@@ -26,6 +26,8 @@ pub struct Report {
     /// The hosts whose evidence the next step relies on: those in `verdicts`, and their witnesses. The daemon may defer
     /// those that have no incident and only lack readings.
     pub relied_on: BTreeSet<String>,
+    /// Whether the next step should follow sooner than usual, because a failover is about to advance.
+    pub is_time_critical: bool,
     /// The hosts that this step's actions fence while they may still be running.
     pub powered_off: BTreeSet<String>,
     /// The incidents in the `failed` phase, up to [`PREVIEWS_MAX`].

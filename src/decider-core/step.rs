@@ -24,6 +24,7 @@ use super::memory::hosts_to_process::HostsToProcess;
 use super::memory::requests::Finished;
 use super::memory::state::State;
 use super::report::{Event, EventKind, Report};
+use crate::Order;
 
 /// The interval between listings of Nova's services, unless a host requests a shorter interval.
 const IDLE_LISTING_INTERVAL: Duration = seconds(30);
@@ -313,6 +314,13 @@ fn list_crashes(policy: &Policy, state: &mut State, facts: &Facts, timer: Timer)
 }
 
 fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
+    for command in &facts.commands {
+        if let Order::CheckDevices { hosts } = &command.order {
+            let known = hosts.iter().filter(|it| facts.devices.contains_key(*it));
+            state.devices_to_check.extend(known.cloned());
+            state.devices_idle_at = None;
+        }
+    }
     let pending = state.requests.like(&Action::CheckDevices);
     let pending = Vec::from_iter(pending.map(|request| request.host.clone()));
     let free = DEVICE_CHECKS_MAX.saturating_sub(pending.len());
@@ -328,8 +336,10 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
     let due = searched.filter(|(name, devices)| {
         let host = seek(&mut hosts, name).filter(|host| host.is_alive());
         let record = seek(&mut records, name);
-        host.is_some_and(|host| record.is_none_or(|it| it.is_check_due(host, devices, timer)))
-            && devices.all_levels().next().is_some()
+        let is_ordered = state.devices_to_check.contains(*name);
+        host.is_some_and(|host| {
+            is_ordered || record.is_none_or(|it| it.is_check_due(host, devices, timer))
+        }) && devices.all_levels().next().is_some()
             && !pending.contains(name)
             && !state.stored.incidents.contains_key(*name)
     });
@@ -341,6 +351,7 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
         state.devices_searched_from = next.unwrap_or_default();
     }
     for (name, _) in due {
+        state.devices_to_check.remove(name);
         state
             .requests
             .send(name, None, Action::CheckDevices, timer.now);

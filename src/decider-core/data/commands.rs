@@ -42,6 +42,8 @@ pub enum Order {
     Abandon { incident: u64 },
     /// Asks for a new coverage report. The core only acknowledges it; the daemon makes the report.
     RefreshCoverage,
+    /// Asks for a check of these agents' fence devices, ahead of the hourly one.
+    CheckDevices { hosts: Vec<String> },
     /// States that the configured fence devices belong to this host.
     ConfirmIdentity { host: String },
     /// Rehearses a failover.

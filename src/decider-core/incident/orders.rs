@@ -37,7 +37,7 @@ pub(crate) fn hosts(
         incident => Ok(incident),
     };
     let host = match order {
-        Order::RefreshCoverage => return Ok(Vec::new()),
+        Order::RefreshCoverage | Order::CheckDevices { .. } => return Ok(Vec::new()),
         Order::Approve { incidents, .. } if incidents.is_empty() => {
             return Err("no incident was named".to_owned());
         }

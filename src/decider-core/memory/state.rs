@@ -41,6 +41,8 @@ pub struct State {
     pub(crate) devices_idle_at: Option<UtcTime>,
     /// The host at which the search for due device checks resumes; empty to start from the first.
     pub(crate) devices_searched_from: String,
+    /// The hosts whose device check a command has made due.
+    pub(crate) devices_to_check: BTreeSet<String>,
 }
 
 impl State {

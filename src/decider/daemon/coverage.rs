@@ -35,6 +35,9 @@ const PAUSE_SHARE: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(300);
 
+/// How long a report waits for further fence devices to change.
+const DEVICE_CHANGE_DELAY: Duration = Duration::from_secs(10);
+
 /// Maximum number of rows and instances per transaction. A transaction locks the lease row, so a large transaction
 /// could delay a decision step.
 const BATCH_ITEMS_MAX: usize = 2500;
@@ -124,6 +127,13 @@ pub struct Job {
 }
 
 impl Schedule {
+    /// Brings the next report forward, because a fence device has changed. The term's first report keeps its time.
+    pub(super) fn note_device_change(&mut self) {
+        if self.digests.is_some() {
+            self.due = self.due.min(Some(clock::now() + DEVICE_CHANGE_DELAY));
+        }
+    }
+
     /// Collects the result of a finished report, and starts the next report if it is due. Call this after each
     /// committed step.
     pub(super) fn poll(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ha_decider_core::{
-    Decision, Facts, Policy, Preview, Reply, Report, Request, State, Stored, Verdict,
+    Decision, EventKind, Facts, Policy, Preview, Reply, Report, Request, State, Stored, Verdict,
 };
 use ha_model::UtcTime;
 use ha_support::clock;
@@ -26,6 +26,8 @@ pub(super) struct Term {
     /// The hosts whose evidence must be reread for the next step.
     pub(super) relied_on: BTreeSet<String>,
     pub(super) hosts_in_shared_outage: usize,
+    /// See [`Report::is_time_critical`].
+    pub(super) is_time_critical: bool,
     /// The core's state; None after a step that could not be committed.
     pub(super) state: Option<State>,
     pub(super) coverage: Schedule,
@@ -50,6 +52,7 @@ impl Term {
             state: Some(State::restore(stored)),
             relied_on: BTreeSet::new(),
             hosts_in_shared_outage: 0,
+            is_time_critical: false,
             coverage: Schedule::default(),
             blockers: Blockers::default(),
             reads: JoinSet::new(),
@@ -102,6 +105,10 @@ impl Term {
                     self.hosts_in_shared_outage = shared.count();
                     (self.state, self.relied_on) = (Some(state), report.relied_on);
                     self.previews = report.previews;
+                    self.is_time_critical = report.is_time_critical;
+                    if report.events.iter().any(|it| it.kind == EventKind::Device) {
+                        self.coverage.note_device_change();
+                    }
                     return Ok((actions, report.powered_off));
                 }
                 Err(JournalError::CommandWithdrawn(id))

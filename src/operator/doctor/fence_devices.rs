@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use ha_decider::journal::Journal;
-use ha_decider_core::HostRecord;
+use ha_decider::journal::{Journal, Ticket};
+use ha_decider_core::{HostRecord, Order};
 use ha_doctor::runner::{Findings, OVERALL_TIMEOUT};
 use ha_doctor::{Code, Diagnosis};
 use ha_fence::{DevicesFile, Fencer};
@@ -21,6 +21,9 @@ use super::Controller;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(12);
 /// The time for asking all levels. It ends before the overall timeout, so that the results so far are reported.
 const ASKING_TIME: Duration = OVERALL_TIMEOUT.saturating_sub(Duration::from_secs(3));
+/// Timeout for asking the leader to repeat its own check.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Maximum number of levels asked at once. Each takes a Python process, and a controller has other work.
 const PARALLEL_MAX: usize = 16;
 
@@ -73,12 +76,50 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         )
     });
     let (fleet, records) = known.unwrap_or_default();
-    findings.extend(judge(
-        answers,
-        levels.len(),
-        fleet,
-        &records.unwrap_or_default(),
-    ));
+    let records = records.unwrap_or_default();
+    let outdated = outdated_hosts(&answers, fleet, &records);
+    findings.extend(judge(answers, levels.len(), fleet, &records));
+    if !outdated.is_empty() {
+        controller
+            .runtime
+            .block_on(request_check(controller, outdated));
+    }
+}
+
+/// Returns the hosts for which the leader's last check differs from these answers.
+fn outdated_hosts(
+    answers: &[Answer<'_>],
+    fleet: Option<&FleetStatus>,
+    records: &BTreeMap<String, HostRecord>,
+) -> Vec<String> {
+    let outdated = answers.iter().filter_map(|answer| {
+        let (host, _) = identify(answer.host, fleet);
+        let has_problem = records
+            .get(host)?
+            .device_problems
+            .contains_key(answer.level);
+        (has_problem != answer.error.is_some()).then(|| host.to_owned())
+    });
+    outdated.collect()
+}
+
+/// Asks the leader to check these hosts now. If the request fails, its next regular check finds the same.
+async fn request_check(controller: &Controller, hosts: Vec<String>) {
+    let Ok(journal) = Journal::new(&controller.settings.database.connection) else {
+        return;
+    };
+    let request = async {
+        let _ = journal
+            .submit(
+                Ticket::random(),
+                "doctor",
+                "",
+                Order::CheckDevices { hosts },
+            )
+            .await;
+        journal.close().await;
+    };
+    let _ = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
 }
 
 /// The database check reports a failure. Without records, no level counts as a fallback.

@@ -1,6 +1,6 @@
 //! Implements `compute-ha doctor`, which diagnoses a controller and the hosts in its database.
 //!
-//! The command changes nothing in the cloud. Its only write is a request to the leader for a new coverage report.
+//! The command changes nothing in the cloud. Its only writes ask the leader for a coverage report or a device check.
 
 mod accounts;
 mod before_auto;

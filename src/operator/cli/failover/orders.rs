@@ -273,9 +273,10 @@ fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), Daem
 
 fn to_json(outcome: &Outcome) -> Value {
     let (ids, host, until) = match &outcome.order {
-        None | Some(Order::Drill(_) | Order::Drain(_) | Order::RefreshCoverage) => {
-            (Vec::new(), None, None)
-        }
+        None
+        | Some(
+            Order::Drill(_) | Order::Drain(_) | Order::RefreshCoverage | Order::CheckDevices { .. },
+        ) => (Vec::new(), None, None),
         Some(Order::Approve { incidents, until }) => (incidents.clone(), None, Some(*until)),
         Some(
             Order::ConfirmOff { incident }

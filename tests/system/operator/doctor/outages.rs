@@ -213,6 +213,10 @@ fn a_hung_nova_hides_neither_the_stop_file_nor_the_running_decider() {
     let output = cloud.doctor();
 
     assert_leads_with(&output, &["nova_unavailable"], "Nova");
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert!(table.starts_with("fail  openstack  "), "{table}");
+    let status = run(&mut compute_ha(&cloud.site, "status"));
+    assert!(status.starts_with("Failover is PAUSED"), "{status}");
     let found = findings(&output);
     for finding in [
         "fail leader_stopped",
@@ -246,6 +250,14 @@ fn doctor_names_a_bmc_that_failed_after_its_hourly_check() {
     assert_eq!(commands.sum::<usize>(), 0, "doctor switched the power");
     cloud.bmcs.pop();
     assert_named(&cloud);
+    for arguments in [format!("explain {}", host_name(2)), "coverage".to_owned()] {
+        wait_until(&arguments, || {
+            let text =
+                String::from_utf8(run_unchecked(&mut compute_ha(&cloud.site, &arguments)).stdout)
+                    .unwrap();
+            text.contains("fence_ipmilan").then_some(()).ok_or(text)
+        });
+    }
 }
 
 #[test]
