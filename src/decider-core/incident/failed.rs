@@ -19,6 +19,14 @@ const OPENSTACK_WAIT: Duration = seconds(30);
 
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let verdict = turn.finding.verdict;
+    // An approval concerns the boot in which the host failed.
+    if incident.approval.take_if(|_| turn.has_new_boot()).is_some() {
+        turn.log(
+            EventKind::Held,
+            "the approval is void, since the host has rebooted",
+        );
+        turn.refresh(Some(incident));
+    }
     // A power-off that this incident requested does not count as a power loss.
     let is_own_power_off = verdict == Verdict::FailedPoweredOff && !incident.levels_off.is_empty();
     if verdict.is_failure() && !is_own_power_off {
