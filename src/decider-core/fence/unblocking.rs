@@ -75,7 +75,9 @@ fn leftovers<'a>(incident: &Incident, host_instances: HostInstances<'a>) -> Vec<
                 && (guest.is_active()
                     || guest.starts_on_boot
                     || incident.has_moved(&server.id)
-                    || host_instances.evacuations_of(&server.id).next().is_some())
+                    || host_instances
+                        .evacuations_of(&server.id)
+                        .any(|row| row.is_open() || row.status == "done"))
         }
         // Nova removes the domain of a deleted instance only once it can list the pool again.
         None if !guest.is_active() && !guest.starts_on_boot => false,

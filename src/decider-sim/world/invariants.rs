@@ -456,13 +456,14 @@ impl Auditor {
                 .get(*id)
                 .is_some_and(|it| it.host() != host)
         };
-        // A stopped domain that no evacuation has left behind is as harmless as it was before the fence.
+        // A stopped domain that awaits no clean-up after an evacuation is as harmless as it was before the fence.
         let may_run = |id: &&String| {
             machine.may_run(id)
                 || machine.faults.has(HostFault::GuestsStartOnBoot)
                 || cloud.nova.migrations.iter().any(|it| {
                     it.instance == **id
                         && it.kind == "evacuation"
+                        && (is_open(it) || it.status == "done")
                         && it.source.as_deref() == Some(host)
                 })
         };
