@@ -231,6 +231,9 @@ impl<'a> Census<'a> {
                 census.failed.push(name);
             } else if !is_present {
                 cluster.size -= 1;
+                // An abandoned host still shows that an outage is shared.
+                let began = began.filter(|_| record.is_some_and(|it| it.is_abandoned));
+                census.outages.extend(began.map(|at| (at, name.as_str())));
             }
         }
         census.outages.sort_by_key(|(began, _)| *began);

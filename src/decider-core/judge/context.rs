@@ -68,7 +68,11 @@ impl Context<'_> {
         peers.returned_at = outages.returned_at;
         if let Some(began) = memory.down_since {
             peers.has_companion = self.census.has_companion(name, began)
-                || has_companion(&outages.ended, name, began);
+                || has_companion(&outages.ended, name, began)
+                || memory.shared_outage == Some(began);
+            if peers.has_companion && !timer.is_within(began, policy.grace) {
+                memory.shared_outage = Some(began);
+            }
             peers.is_widespread = outages.is_widespread(began);
         }
         self.census.add_witnesses(&mut peers, &host, &memory.losses);

@@ -24,6 +24,9 @@ pub(crate) struct HostMemory {
     pub(crate) boot_id: Option<String>,
     /// When the host's current outage began. A gap in the evidence does not end an outage.
     pub(crate) down_since: Option<UtcTime>,
+    /// The start of an outage that another host shared for the whole grace period. It counts as shared from then on,
+    /// whatever becomes of that host.
+    pub(crate) shared_outage: Option<UtcTime>,
     /// Whether the host has been unreachable or has announced a reboot since its agent last reported.
     pub(crate) may_have_rebooted: bool,
     /// When the host's service was last down, or the host was excused and so not surveyed, if that was recent.
