@@ -14,9 +14,12 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
+use super::reconciler::RUNNING_PERIOD;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Entry, Goal, Guest, Incident, InstanceState as State, Mode, Phase, Server, seconds};
+use crate::{
+    Entry, Goal, Guest, Incident, Instance, InstanceState as State, Mode, Phase, Server, seconds,
+};
 
 /// Delay before the action history of an evacuating instance is read. The history can show an error that the migration
 /// record does not.
@@ -82,6 +85,31 @@ pub(crate) fn enter_guests(
             _ => {}
         }
     }
+    for (id, entry) in &mut incident.ledger {
+        if entry.goal == Goal::Running
+            && host_instances
+                .server(id)
+                .is_some_and(|it| runs_elsewhere(turn, it, host_instances))
+        {
+            entry.set(Goal::Off, now);
+        }
+    }
+}
+
+/// Whether the guest is established on the other host on which Nova has it, so that a fence of this one does not
+/// concern it. It has migrated away, or this host has only a second copy.
+fn runs_elsewhere(turn: &Turn<'_>, server: &Server, host_instances: HostInstances<'_>) -> bool {
+    let is_established = |guest: &Guest| {
+        guest.is_running()
+            && (host_instances.has_migrated(server)
+                || turn.timer.held(guest.since) >= RUNNING_PERIOD)
+    };
+    server.vm_state == "active"
+        && server.task_state.is_none()
+        && !host_instances.is_here(server)
+        && host_instances
+            .guest_at_home(server)
+            .is_some_and(is_established)
 }
 
 /// Enters the guests that a reboot has stopped. That includes a fence, after which some have been moved.

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// How long an agent must have seen a guest running.
-const RUNNING_PERIOD: Duration = seconds(30);
+pub(super) const RUNNING_PERIOD: Duration = seconds(30);
 
 /// How long a recovered guest is still watched for I/O errors and crashes. A guest may not write to its disk until late
 /// in its boot.

@@ -26,7 +26,15 @@ impl<'a> HostInstances<'a> {
             let awaits_restart = guest.has_crashed
                 && self.policy.crash_restarts_per_hour > 0
                 && between(guest.since, failed_at) < CRASH_AGE_MAX;
-            guest.is_active() || awaits_restart || is_near(failed_at) && !is_relisted
+            // The same holds for the first report of an instance that has arrived stopped.
+            let has_only_arrived = self.last_migration_of(&server.id).is_some_and(|row| {
+                self.is_host(row.destination.as_deref())
+                    && server.vm_state == "stopped"
+                    && guest.ran_until < row.created_at
+            });
+            guest.is_active()
+                || awaits_restart
+                || is_near(failed_at) && !is_relisted && !has_only_arrived
         };
         server.vm_state == "active"
             || self.own_guest(&server.id).is_some_and(is_victim)
