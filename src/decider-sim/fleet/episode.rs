@@ -260,10 +260,11 @@ impl<'a> Episode<'a> {
                 .get(host)
                 .filter(|(_, to)| now - to <= DETECTION_LAG);
             let is_shared = outage.is_some_and(|(from, _)| {
-                let others = self
-                    .outages
-                    .iter()
-                    .filter(|(other, _)| *other != host && other.starts_with('n'));
+                let others = self.outages.iter().filter(|(other, _)| {
+                    *other != host
+                        && other.starts_with('n')
+                        && !self.oracle.was_in_maintenance(other)
+                });
                 others
                     .clone()
                     .any(|(_, it)| it.0 == *from && now - it.1 <= DETECTION_LAG)

@@ -66,6 +66,8 @@ pub(super) struct History {
     powered_at: BTreeMap<String, Seconds>,
     /// The hosts that have stopped working or lost power in this second, without a fence.
     struck: BTreeSet<String>,
+    /// Since when the BMC of each host has shown it to be off.
+    seen_off_since: BTreeMap<String, Seconds>,
 
     /// The index of the episode's first migration.
     first_migration: usize,
@@ -249,6 +251,11 @@ impl History {
             {
                 self.troubled_at.insert(host.clone(), cloud.now);
             }
+            if is_seen_off(machine) {
+                self.seen_off_since.entry(host.clone()).or_insert(cloud.now);
+            } else {
+                self.seen_off_since.remove(host);
+            }
             if machine.sends_readings() {
                 self.without_agent.remove(host);
             } else if machine.reaches_nova() {
@@ -300,7 +307,10 @@ impl History {
             || machine.storage_probes.loses_pings();
         let is_left_without_storage =
             truth::lacks_storage(cloud, machine) && !instance.is_on_ceph();
-        if !self.taken_over.is_disjoint(homes) {
+        // Someone may be working on a host whose cord is plugged in again, and which stays off.
+        let is_found_off = self.seen_off_since.get(host) == Some(&cloud.now)
+            && self.powered_at.get(host) < Some(&(cloud.now - 1));
+        if !self.taken_over.is_disjoint(homes) || is_found_off {
             Some(Excuse::Operator)
         } else if cloud.now < self.decider_ready_at || !truth::has_api(cloud, instance) {
             Some(Excuse::ControlPlane)
@@ -323,6 +333,9 @@ impl History {
             && truth::has_disks(cloud, machine, instance)
             && is_not_ready
             || is_left_without_storage
+            || homes
+                .iter()
+                .any(|it| it != host && self.without_agent.contains(it))
         {
             Some(Excuse::HostNotReady)
         } else {
@@ -387,13 +400,17 @@ fn risks_second_writer(world: &World, instance: &Instance) -> bool {
         .get(host)
         .into_iter()
         .flat_map(|it| it.instances.values());
-    let is_resizing =
-        |row: &Migration| row.instance == *id && row.kind == "migration" && row.is_open();
-    // A source that is only blocklisted could still complete a resize.
+    let is_hung = cloud.machines[host].faults.has(HostFault::Hung);
+    let is_leaving = |row: &Migration| {
+        row.instance == *id
+            && row.is_open()
+            && (row.kind == "migration" || row.kind == "live-migration" && is_hung)
+    };
+    // A source that is only blocklisted could still complete a resize, and a hung one a live migration.
     let may_complete = cloud.is_blocklisted(host)
         && !truth::has_power_control(&cloud.machines[host])
         && instance.server.task_state.is_some()
-        && cloud.nova.migrations.iter().any(is_resizing);
+        && cloud.nova.migrations.iter().any(is_leaving);
     may_complete
         || world.auditor.strays.contains(id)
         || world.auditor.duplicated.contains(id)

@@ -196,7 +196,7 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
         .collect()
 }
 
-/// Destroys each second copy that was notified, and that the decider leaves to an operator after a failed migration.
+/// Destroys each second copy that was notified, and that the decider leaves to an operator because of a migration.
 /// Also destroys one whose original has stopped, which is no duplicate, and then starts the original.
 pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<String> {
     let cloud = &world.cloud;
@@ -212,7 +212,9 @@ pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<Strin
                 let ends = [row.source.as_deref(), row.destination.as_deref()];
                 row.instance == *id && ends.contains(&Some(host))
             });
-            let is_in_doubt = latest.is_some_and(|row| row.status == "error");
+            let is_in_doubt = latest.is_some_and(|row| {
+                !row.has_succeeded() || row.destination.as_deref() == Some(host)
+            });
             if is_alone
                 || is_in_doubt && !trace.times(&format!("{host} event duplicate")).is_empty()
             {

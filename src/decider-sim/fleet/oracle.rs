@@ -19,6 +19,7 @@ pub(super) struct Oracle {
     homes: BTreeMap<String, BTreeSet<String>>,
     /// The hosts that an administrator has taken over, by `abandon` or a maintenance window.
     taken_over: BTreeSet<String>,
+    drained: BTreeSet<String>,
     /// The host of each guest that has crashed, and for how many seconds a decider could work since.
     crashes: BTreeMap<String, (String, u32)>,
     /// The instances whose crash no decider could see before it was too old, someone moved them or their host failed.
@@ -44,6 +45,12 @@ impl Oracle {
             machines.filter(|(_, it)| it.faults.has(HostFault::Maintenance) && !it.is_drained);
         self.taken_over
             .extend(excused.map(|(host, _)| host.clone()));
+        let machines = world.cloud.machines.iter();
+        self.drained.extend(
+            machines
+                .filter(|(_, it)| it.is_drained)
+                .map(|(host, _)| host.clone()),
+        );
         self.observe_crashes(world);
         for id in &world.auditor.strays {
             let hosts = world.cloud.hosts_running(id);
@@ -57,6 +64,10 @@ impl Oracle {
                 self.reported_strays.insert(id.clone());
             }
         }
+    }
+
+    pub(super) fn was_in_maintenance(&self, host: &str) -> bool {
+        self.taken_over.contains(host) || self.drained.contains(host)
     }
 
     fn observe_crashes(&mut self, world: &World) {
