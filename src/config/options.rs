@@ -618,8 +618,9 @@ options! {
         /// Also evacuate instances with local or unknown disks. Nova rebuilds those disks from the image, which
         /// loses their data.
         evacuate_local_disks: bool = "false";
-        /// Maximum evacuations in progress per failed host.
-        parallel_evacuations: u16 = "8", range: 1.0..=100.0;
+        /// Maximum evacuations in progress per failed host. With 0, the failed hosts share ten for each healthy target,
+        /// and fewer while Nova is slow or refuses requests.
+        parallel_evacuations: u16 = "0", range: 0.0..=100.0;
         /// Seconds that an instance waits for each one with a higher priority to run; 0 only orders the requests.
         priority_wait: Option<Duration> = "0", range: 0.0..=600.0;
         /// Seconds until any evacuated host is powered on and returned to service, however it failed; 0 turns that off.

@@ -68,7 +68,7 @@ pub struct Policy {
     pub excluded_projects: BTreeSet<String>,
     /// Whether instances with local or unknown disks are evacuated, which rebuilds those disks from the image.
     pub evacuate_local_disks: bool,
-    /// Maximum number of concurrent evacuations per failed host.
+    /// Maximum number of concurrent evacuations per failed host; 0 adapts it to the cloud.
     pub parallel_evacuations: u32,
     /// How long an instance waits for one with a higher priority to run; None only orders the requests.
     pub priority_wait: Option<Duration>,
@@ -112,7 +112,7 @@ impl Default for Policy {
             included_projects: BTreeSet::new(),
             excluded_projects: BTreeSet::new(),
             evacuate_local_disks: false,
-            parallel_evacuations: 8,
+            parallel_evacuations: 0,
             priority_wait: None,
             auto_recover_after: None,
             return_fenced_after: None,

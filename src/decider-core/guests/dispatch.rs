@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
+use super::budget::SLOT_TIME_MAX;
 use super::placement::Destination;
-use super::{guard, placement};
+use super::{budget, guard, placement};
 use crate::fence::{fencing, storage_fence};
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
@@ -16,9 +17,6 @@ use crate::{
 
 /// Maximum time that a server group member waits for the evacuation of another member.
 const GROUP_WAIT_MAX: Duration = seconds(100);
-
-/// An evacuation older than this stops counting against `parallel_evacuations`, since Nova may have lost it.
-const SLOT_TIME_MAX: Duration = seconds(120);
 
 /// An instance needs approval once other incidents have evacuated it this many times within `REPEAT_PERIOD`.
 const REPEATS_MAX: usize = 2;
@@ -65,6 +63,10 @@ pub(crate) fn request(
     let planned = planned.filter(|(_, one)| one.state == State::Planned);
     let mut planned = Vec::from_iter(planned.map(|(id, _)| (ranks.get(id.as_str()), id.clone())));
     planned.sort();
+    if planned.is_empty() {
+        return;
+    }
+    let mut free_slots = budget::free_slots(turn, incident, host_instances);
     for (_, id) in planned {
         let Some((server, instance)) = host_instances.server(&id).zip(incident.instances.get(&id))
         else {
@@ -75,8 +77,11 @@ pub(crate) fn request(
         let is_free = instance.set_hold(turn, &id, hold);
         if let Some(reason) = wait(turn, incident, server, &instance, host_instances) {
             turn.waits.extend(is_free.then(|| reason.to_owned()));
+        } else if is_free && free_slots == 0 {
+            turn.wait("the most evacuations that may run at once are in progress");
         } else if is_free && clean_up(turn, &id, &instance, host_instances) {
             evacuate(turn, incident, server, &mut instance, host_instances);
+            free_slots -= usize::from(instance.is_in_flight());
         }
         incident.instances.insert(id, instance);
     }
@@ -217,10 +222,7 @@ fn wait(
         fencing::holds(turn, incident)
     };
     let fenced_for = incident.fence.as_ref().map(|it| timer.held(it.at));
-    let in_progress = incident
-        .instances
-        .values()
-        .filter(|one| one.is_in_flight() && timer.is_within(one.since, SLOT_TIME_MAX));
+
     if !is_fenced {
         Some("the fence has not been confirmed again")
     } else if !turn.are_rights_recent() || !host_instances.is_checked(server) {
@@ -241,11 +243,9 @@ fn wait(
         Some("instances that should run are placed first")
     } else if incident.goal(&server.id) != Some(Goal::Start) && turn.memory.room.is_none() {
         Some("Placement has not answered")
-    } else if is_group_moving(turn, incident, instance) {
-        Some("another member of a server group is moving")
     } else {
-        (in_progress.count() >= policy.parallel_evacuations as usize)
-            .then_some("the most evacuations that may run at once are in progress")
+        is_group_moving(turn, incident, instance)
+            .then_some("another member of a server group is moving")
     }
 }
 

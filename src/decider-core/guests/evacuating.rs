@@ -11,14 +11,14 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Entry, FencedBy, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
-    backoff, seconds,
+    backoff, between, seconds,
 };
 
 /// How long the power state of the level that fenced the host may be unreadable. The fence is then repeated, which also
 /// tries the other levels.
 const UNCONFIRMED_MAX: Duration = seconds(90);
 
-/// Evacuations in progress are polled every second until nothing has changed for this long.
+/// Evacuations in progress are polled about every second until nothing has changed for this long.
 const FAST_POLL_PERIOD: Duration = seconds(120);
 
 /// How often recovered guests are checked once all instances are settled.
@@ -92,7 +92,13 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_planned = incident.any_instance(|it| it.is_held_by(None));
     let is_moving = incident.any_instance(|it| it.is_in_flight() || it.will_be_retried());
     let interval = if is_moving && quiet_for < FAST_POLL_PERIOD {
-        seconds(1)
+        // A slow survey competes with the evacuations for Nova.
+        let took = turn
+            .memory
+            .survey
+            .as_ref()
+            .map_or(Duration::ZERO, |it| between(it.sent_at, it.at));
+        took.clamp(seconds(1), seconds(3))
     } else if is_planned {
         backoff(Duration::ZERO)
     } else {

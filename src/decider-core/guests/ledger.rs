@@ -25,7 +25,11 @@ use crate::{
 /// record does not.
 const TRACE_AFTER: Duration = seconds(3);
 
-/// How many recovered guests a survey includes while others are being evacuated. Each costs Nova a request, and the
+/// The same delay while more than [`FEW_EVACUATIONS`] are in progress.
+const BUSY_TRACE_AFTER: Duration = seconds(30);
+const FEW_EVACUATIONS: usize = 8;
+
+/// How many running guests a survey includes while others are being evacuated. Each costs Nova a request, and the
 /// next evacuation waits for the survey.
 const REVIEWS_PER_SURVEY: usize = 4;
 
@@ -187,7 +191,8 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
     let untracked = others
         .filter(|id| is_unblocking || incident.is_none_or(|it| !it.instances.contains_key(*id)));
 
-    let reviewed = instances().filter(|(_, one)| one.is_under_review(timer));
+    let is_running = |one: &Instance| one.state == State::Moved && one.running_at.is_some();
+    let reviewed = instances().filter(|(_, one)| is_running(one) || one.is_under_review(timer));
     let mut reviewed = Vec::from_iter(reviewed.map(|(id, _)| id));
     if instances().any(|(_, one)| one.is_in_flight()) {
         keep_next(&mut reviewed, &turn.memory.surveyed);
@@ -195,14 +200,32 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
     let unsettled = instances().filter(|(_, one)| !one.is_settled());
     let watched = unsettled
         .map(|(id, _)| id)
-        .chain(entries().map(|(id, _)| id));
+        .chain(entries().map(|(id, _)| id))
+        .filter(|id| {
+            !incident
+                .and_then(|it| it.instances.get(*id))
+                .is_some_and(is_running)
+        });
     let further = BTreeSet::from_iter(watched.chain(reviewed).chain(untracked));
 
     let server = |id: &str| host_instances.and_then(|it| it.server(id));
-    let evacuated = instances().filter(|(_, one)| match one.state {
+    let is_scheduled = |id: &str| {
+        host_instances
+            .and_then(|it| it.last_migration_of(id))
+            .is_some_and(|row| !row.is_unclaimed())
+    };
+    // In a busy Nova, most unscheduled evacuations are only queued.
+    let in_flight = instances().filter(|(_, one)| one.is_in_flight()).count();
+    let trace_after = if in_flight > FEW_EVACUATIONS {
+        BUSY_TRACE_AFTER
+    } else {
+        TRACE_AFTER
+    };
+    let evacuated = instances().filter(|(id, one)| match one.state {
         _ if incident.is_some_and(Incident::is_drain) => false,
-        State::Moving => timer.age(one.since) >= TRACE_AFTER,
-        state => matches!(state, State::Requested | State::Failed),
+        State::Moving if is_scheduled(id) => false,
+        State::Requested | State::Moving => timer.age(one.since) >= trace_after,
+        state => state == State::Failed,
     });
     let stopped =
         entries().filter(|(id, _)| server(id).is_some_and(Server::is_stopped_or_stopping));

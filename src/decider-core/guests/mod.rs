@@ -4,6 +4,7 @@
 //! one. `evacuating` moves the instances of a fenced host, `crashes` enters crashed guests in a ledger, and
 //! `duplicates` finds the guests that run on the wrong host as well.
 
+pub(super) mod budget;
 pub(super) mod crashes;
 pub(super) mod dispatch;
 pub(super) mod duplicates;

@@ -1,0 +1,115 @@
+//! Decides how many evacuations may be in progress. The number grows with the healthy targets, shrinks while Nova is
+//! slow or refuses requests, and is shared by the failed hosts of a cell.
+
+use std::time::Duration;
+
+use crate::survey::host_instances::HostInstances;
+use crate::turn::Turn;
+use crate::{Host, Incident, Instance, InstanceState as State, Timer, seconds};
+
+/// What one target adds to the budget. It is Nova's default for `max_concurrent_builds`, which evacuations bypass.
+const PER_TARGET: usize = 10;
+
+/// The budget of a large cloud.
+const BUDGET_MAX: usize = 120;
+
+/// The budget once this many evacuations are slow or have just been unsuccessful.
+const REDUCED_BUDGET: usize = 8;
+
+/// How many requests may await Nova's answer. More would only queue in its API, and lose their order there.
+const UNANSWERED_MAX: usize = 8;
+
+/// How many evacuations may await the scheduler, which Nova gives a minute for each.
+const UNSCHEDULED_MAX: usize = 48;
+
+/// An evacuation is slow after this time. A refusal or failure counts for as long.
+const SLOW_AFTER: Duration = seconds(30);
+
+/// How long a refused request keeps its slot, so that an overloaded Nova is not offered every instance in turn.
+const REFUSAL_TIME: Duration = seconds(3);
+
+/// An evacuation older than this frees its slot, since Nova may have lost it.
+pub(crate) const SLOT_TIME_MAX: Duration = seconds(120);
+
+/// Returns how many more evacuations the incident may request now.
+pub(crate) fn free_slots(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> usize {
+    let own = Load::of(&[incident], turn.timer);
+    if let limit @ 1.. = turn.case.policy.parallel_evacuations as usize {
+        return limit.saturating_sub(own.in_progress);
+    }
+    let is_in_cell = |host: &Host| host.hosting.cell == turn.case.host.hosting.cell;
+    let others = turn
+        .other_incidents
+        .values()
+        .filter(|it| it.is_evacuating() && turn.facts.hosts.get(&it.host).is_none_or(is_in_cell));
+    let incidents = Vec::from_iter(others.chain([incident]));
+    let all = Load::of(&incidents, turn.timer);
+    let budget = if all.troubled >= REDUCED_BUDGET {
+        REDUCED_BUDGET
+    } else {
+        healthy_targets(turn, host_instances).max(1) * PER_TARGET
+    };
+    let waiting = incidents
+        .iter()
+        .filter(|it| it.any_instance(|one| one.is_held_by(None)));
+    let sharers = waiting.count().max(1);
+    let free = |limit: usize, used: fn(&Load) -> usize| {
+        let share = limit.div_ceil(sharers).saturating_sub(used(&own));
+        share.min(limit.saturating_sub(used(&all)))
+    };
+    free(budget, |it| it.in_progress + it.refused)
+        .min(free(UNANSWERED_MAX, |it| it.unanswered))
+        .min(free(UNSCHEDULED_MAX, |it| it.unscheduled))
+}
+
+/// Counts the targets that add to the budget. One without an agent is taken to be healthy.
+fn healthy_targets(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> usize {
+    let hosts = host_instances
+        .candidates()
+        .all()
+        .map(|it| turn.facts.hosts.get(&it.agent));
+    let healthy = hosts.filter(|host| host.is_none_or(|it| it.is_healthy() && it.excuse.is_none()));
+    healthy.take(BUDGET_MAX / PER_TARGET).count()
+}
+
+/// Counts of evacuations.
+#[derive(Default)]
+struct Load {
+    in_progress: usize,
+    unanswered: usize,
+    unscheduled: usize,
+    refused: usize,
+    troubled: usize,
+}
+
+impl Load {
+    fn of(incidents: &[&Incident], timer: Timer) -> Load {
+        let mut load = Load::default();
+        for instance in incidents.iter().flat_map(|it| it.instances.values()) {
+            load.add(instance, timer);
+        }
+        load
+    }
+
+    fn add(&mut self, instance: &Instance, timer: Timer) {
+        let is_within = |period| timer.is_within(instance.since, period);
+        if instance.is_in_flight() {
+            self.troubled += usize::from(!is_within(SLOW_AFTER));
+            if is_within(SLOT_TIME_MAX) {
+                self.in_progress += 1;
+                self.unanswered += usize::from(instance.state == State::Requested);
+                self.unscheduled += usize::from(instance.target.is_none());
+            }
+            return;
+        }
+        let is_refused = instance.state == State::Refused
+            || instance.state == State::Planned && !instance.refusal_pause().is_zero();
+        self.refused += usize::from(is_refused && is_within(REFUSAL_TIME));
+        self.troubled +=
+            usize::from((is_refused || instance.state == State::Failed) && is_within(SLOW_AFTER));
+    }
+}
