@@ -21,9 +21,13 @@ use super::memory::state::State;
 use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
 use super::survey::host_instances::{Fences, HostInstances};
 use super::turn::{Pace, Turn};
+use crate::judge::grace;
 
 /// How long `explain` waits for the listing of the host's instances and for the permission test.
 const EXPLAIN_WAIT: Duration = seconds(6);
+
+/// How long a fence takes if its first device works.
+const QUICK_FENCE: Duration = seconds(10);
 
 /// The combined output of all hosts in one step.
 pub(super) struct Output {
@@ -156,6 +160,7 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
     let checks = memory.explaining_since.or(memory.drill_since);
     let is_checking = checks.or(memory.planning_since).is_some();
     let is_waiting = record.has_work()
+        || turn.case.host.is_newly_unreachable(timer.now)
         || record.is_abandoned
         || memory.booted_at.is_some()
         || is_checking
@@ -168,6 +173,7 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
         let witnesses = turn.case.peers.witnesses.iter().map(|one| &one.host);
         report.relied_on.extend(witnesses.chain([name]).cloned());
     }
+    report.is_time_critical |= is_time_critical(turn, incident);
     if report.previews.len() < PREVIEWS_MAX {
         report
             .previews
@@ -176,6 +182,19 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
     // The host's memory is dropped when its incident closes.
     let is_suspect = !memory.faulty_paths.is_empty() || memory.service_down_at.is_some();
     (is_troubled || is_waiting || is_suspect) && (is_open || incident.is_none())
+}
+
+/// Whether a verdict, the end of a grace period or the confirmation of a fence is imminent.
+fn is_time_critical(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
+    let Some(incident) = incident else {
+        return turn.case.host.is_newly_unreachable(turn.timer.now);
+    };
+    match incident.phase {
+        Phase::Failed => grace::grace(&turn.case, turn.finding.verdict)
+            .is_some_and(|it| it.remaining_seconds == 1),
+        Phase::Fencing => turn.timer.age(incident.phase_since) < QUICK_FENCE,
+        _ => false,
+    }
 }
 
 fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {

@@ -188,6 +188,11 @@ fn receive(
         Action::CheckDevices => return record_check(state, facts, &request, finished, report),
         Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {
             state.services.changed = mark;
+            if matches!(request.action, Action::ForceDown { is_down: true, .. })
+                && finished.result.is_ok()
+            {
+                state.services.just_forced_down.insert(request.host.clone());
+            }
         }
         _ => {}
     }
@@ -229,7 +234,11 @@ fn agenda<'a>(
 ) -> BTreeMap<String, Vec<&'a Command>> {
     let needs_turn = |(name, host): &&(&String, &Host)| {
         let is_degraded = policy.drain_mode.is_some() && host.lost_paths().next().is_some();
-        host.is_compute && (!host.is_healthy() || host.excuse.is_some() || is_degraded)
+        host.is_compute
+            && (!host.is_healthy()
+                || host.excuse.is_some()
+                || is_degraded
+                || host.is_newly_unreachable(now))
             || state.fenced_or_abandoned.contains(*name)
                 && state
                     .stored

@@ -10,6 +10,9 @@ use super::codes::codes;
 use super::commands::Command;
 use ha_model::{UnknownReason, UtcTime, named};
 
+/// A host that has failed is silent this long after its first lost ping.
+const NEWLY_UNREACHABLE_SECONDS: f64 = 5.0;
+
 /// Everything that a step knows about the outside world. The daemon updates one value in place between steps.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Facts {
@@ -287,6 +290,21 @@ impl Host {
     /// Whether the host sends heartbeats and, if it is a compute node, reaches its storage.
     pub(crate) fn is_healthy(&self) -> bool {
         self.is_alive() && (!self.is_compute || matches!(self.storage, Storage::Reachable { .. }))
+    }
+
+    /// Whether the host has just stopped answering pings, and is not silent yet. That decides nothing, but it shows a
+    /// failure about two seconds before the heartbeats do.
+    pub(crate) fn is_newly_unreachable(&self, now: UtcTime) -> bool {
+        let is_new = |probe: &Probe| match probe.result {
+            ProbeResult::Down { since, .. } => {
+                now.seconds_since(since).abs() < NEWLY_UNREACHABLE_SECONDS
+            }
+            ProbeResult::Answers | ProbeResult::Unknown => false,
+        };
+        !self.answers_pings()
+            && !self.is_silent()
+            && self.excuse.is_none()
+            && self.probes.iter().any(is_new)
     }
 
     pub(crate) fn is_in_maintenance(&self) -> bool {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ha_model::UnknownReason;
 
 use super::ceph_clients;
+use crate::guests::ledger;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::gates::FLAPPING_PERIOD;
 use crate::memory::host_memory::Attempt;
@@ -96,6 +97,7 @@ fn pause(turn: &mut Turn<'_>, incident: &Incident) {
 }
 
 fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
+    prepare_evacuation(turn, incident, &level);
     let off = Action::PowerOff {
         level: level.clone(),
     };
@@ -118,7 +120,12 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     let failure = match &ended.result {
         Err(failure) if !(is_rehearsal && is_unknown) => failure.message.clone(),
         result => match obstacle(turn, &level, mark) {
-            None => return confirm(turn, incident, FencedBy::Level(level)),
+            None => {
+                let off_mark = turn.memory.round.off_mark;
+                confirm(turn, incident, FencedBy::Level(level));
+                turn.memory.read_mark = off_mark.unwrap_or(turn.memory.read_mark);
+                return;
+            }
             // Wait for a slow device's power readings, each of which has its own timeout.
             Some(Unconfirmed::Reading) => {
                 return turn.wait(format!("{level} has not reported off twice yet"));
@@ -140,8 +147,29 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     }
     turn.memory.attempts.remove(&off);
     turn.memory.round.off_at = None;
+    turn.memory.round.off_mark = None;
     incident.is_switched_off &= ended.result.is_ok();
     turn.memory.round.failed.push(level);
+}
+
+/// Surveys a host that has been seen off while its fence is still being confirmed.
+fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
+    if incident.fenced_at.is_some() || !turn.memory.off_since.contains_key(level) {
+        turn.memory.round.off_mark = None;
+        return;
+    }
+    let mark = *turn
+        .memory
+        .round
+        .off_mark
+        .get_or_insert(turn.requests.mark());
+    let is_surveyed = turn.memory.survey.as_ref().is_some_and(|it| it.id > mark);
+    let pace = if is_surveyed {
+        Pace::URGENT
+    } else {
+        Pace::Urgent(Duration::ZERO)
+    };
+    ledger::survey(turn, Some(incident), pace);
 }
 
 fn may_have_power(turn: &Turn<'_>, incident: &Incident) -> bool {
@@ -166,10 +194,12 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
     let reading = reading.filter(|it| it.id > mark);
     // The first of the two readings may be older, if the host had lost its power by itself.
     let off_since = turn.memory.off_since.get(level).copied();
-    let interval = match (&reading, off_since) {
+    let first = off_since.into_iter().chain(turn.memory.round.off_at).min();
+    let interval = match (&reading, first) {
         (Some(it), Some(first)) if between(first, it.sent_at) < CONFIRM_GAP => {
             CONFIRM_GAP.saturating_sub(between(first, it.at))
         }
+        (Some(it), _) if Some(it.id) <= turn.memory.round.off_mark => Duration::ZERO,
         (Some(_), _) => CONFIRM_GAP,
         (None, _) => Duration::ZERO,
     };

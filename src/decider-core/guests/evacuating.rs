@@ -44,7 +44,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         );
     }
     if let Some(host_instances) = host_instances {
-        if turn.service().is_some_and(|it| it.is_forced_down) {
+        if turn.services.is_forced_down(&turn.case.name) {
             dispatch::request(turn, incident, host_instances);
         }
         if incident.phase == Phase::Evacuating && is_complete(turn, incident, host_instances) {

@@ -8,8 +8,8 @@ use crate::judge::census::has_lost_storage;
 use crate::memory::host_memory::HostMemory;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Devices, EventKind, Excuse, Failure, Heartbeat, Host, Incident, KdumpWait, Phase,
-    Power, ProbeResult, Storage, Verdict, backoff, seconds,
+    Action, Devices, EventKind, Excuse, Failure, Heartbeat, Host, Incident, KdumpWait,
+    POWER_AGE_MAX, Phase, Power, ProbeResult, Storage, Verdict, backoff, seconds,
 };
 
 /// A verdict that opens no incident is journalled only after it has lasted this long, so that brief interruptions leave
@@ -45,9 +45,12 @@ impl HostMemory {
         if host.is_alive() {
             (self.kdump, self.bmc_log) = (None, None);
         }
-        if host.responds() {
+        // An "off" counts only if no sign of the host has followed it.
+        if host.responds() && !host.is_newly_unreachable(now) {
             self.off_since.clear();
         }
+        self.off_since
+            .retain(|_, at| Some(*at) >= host.silent_since());
     }
 
     /// Notices that the power of a silent host has returned. `reading` is its BMC's latest answer.
@@ -157,6 +160,9 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
         if turn.memory.service_down_at.is_some() && turn.case.host.excuse.is_none() {
             turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
         }
+        if turn.case.host.is_newly_unreachable(turn.timer.now) {
+            read_ahead(turn);
+        }
         return None;
     }
     let since = turn.case.trouble_since().unwrap_or(turn.memory.since);
@@ -176,6 +182,9 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
     if verdict == Verdict::Unknown && !turn.memory.is_empty {
         // Poll at Nova's report interval, because the next service reports may decide the verdict.
         turn.poll_services(Pace::Routine(turn.case.policy.nova_report_interval));
+    }
+    if verdict == Verdict::Unknown && would_show_stale_service(turn) {
+        turn.poll_services(Pace::Urgent(Duration::ZERO));
     }
     // Keep surveying while the service is down, because Nova then also accepts evacuation requests from other clients.
     let is_service_down = turn.service().is_some_and(|service| !service.is_up);
@@ -203,6 +212,31 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
         turn.memory.power.clear();
     }
     Some(pace)
+}
+
+/// Reads what a verdict will need if the host falls silent.
+fn read_ahead(turn: &mut Turn<'_>) {
+    let level = turn.case.levels().next().cloned();
+    if let Some(level) = level {
+        turn.poll_power(&level, Pace::Routine(POWER_AGE_MAX));
+    }
+    turn.poll_services(Pace::URGENT);
+    // A brief loss of pings is common, and listing a host's instances is costly for Nova.
+    if !turn.memory.off_since.is_empty() {
+        turn.poll_survey(Pace::Routine(POWER_AGE_MAX));
+        turn.poll_rights();
+    }
+}
+
+/// Whether only a new listing is missing for the host's service to count as stale.
+fn would_show_stale_service(turn: &Turn<'_>) -> bool {
+    let (nova, period) = (&turn.case.nova, turn.case.stale_period());
+    nova.error.is_none()
+        && nova
+            .history
+            .as_ref()
+            .is_some_and(|it| turn.timer.held(it.still_since) >= period)
+        && turn.case.service_still_for() < Some(period)
 }
 
 fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {

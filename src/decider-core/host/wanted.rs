@@ -148,7 +148,7 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     if service.is_some() {
         disable(turn, incident);
     }
-    if service.is_some_and(|service| service.is_forced_down) {
+    if service.is_some() && turn.services.is_forced_down(&turn.case.name) {
         return true;
     }
     turn.poll_services(Pace::URGENT);

@@ -95,8 +95,9 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
 pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let host = &turn.case.host;
     // A host that someone has returned to service has nothing to recover from.
-    let is_out_of_service =
-        incident.phase == Phase::Fenced || turn.service().is_none_or(|it| it.is_forced_down);
+    let is_out_of_service = incident.phase == Phase::Fenced
+        || turn.service().is_none()
+        || turn.services.is_forced_down(&turn.case.name);
     assess_boot(turn, incident);
     let is_wanted =
         !has_failed_repeatedly(turn) || incident.has_waiting_guests() || host.is_in_maintenance();

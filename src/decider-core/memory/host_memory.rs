@@ -112,6 +112,8 @@ pub(crate) struct FenceRound {
     /// When the current level first reported off after its `off`. Unlike `HostMemory::off_since`, this dates a
     /// contradiction.
     pub(crate) off_at: Option<UtcTime>,
+    /// Reads with a greater request ID were sent after the host was seen off, so the evacuation may use them.
+    pub(crate) off_mark: Option<u64>,
     /// When the last remaining level of this round failed.
     pub(crate) exhausted_at: Option<UtcTime>,
     /// Whether this or an earlier round failed.

@@ -24,6 +24,8 @@ pub(crate) struct Services {
     pub(crate) attempt: Option<(UtcTime, Option<String>)>,
     /// Listings up to this request ID may predate one of the decider's changes.
     pub(crate) changed: u64,
+    /// The agents whose services Nova has forced down, until a listing shows that.
+    pub(crate) just_forced_down: BTreeSet<String>,
     /// The agents without a Nova service; empty before the first listing.
     pub(crate) unknown_agents: BTreeSet<String>,
     /// The total number of agents when agents and services were last matched.
@@ -93,6 +95,9 @@ impl Services {
         let quiet_for = between(*self.reported_at.get_or_insert(at), attempted_at);
         let Ok(services) = result else { return };
         let previous = self.listing.replace(Listing { id, sent_at, at });
+        if self.shows_own_changes() {
+            self.just_forced_down.clear();
+        }
         // A new leader cannot tell whether the services reported while Nova did not answer it. It assumes an outage of
         // theirs only if none reports within one interval from now.
         if previous.is_none() {
@@ -170,6 +175,10 @@ impl Services {
 
     pub(crate) fn of(&self, host: &str) -> Option<&Service> {
         self.by_host.get(host).map(|history| &history.service)
+    }
+
+    pub(crate) fn is_forced_down(&self, host: &str) -> bool {
+        self.just_forced_down.contains(host) || self.of(host).is_some_and(|it| it.is_forced_down)
     }
 
     pub(crate) fn is_evacuable(&self, host: &String) -> bool {

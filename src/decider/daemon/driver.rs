@@ -29,6 +29,9 @@ use crate::journal::{Journal, JournalError};
 /// The interval between the starts of two loop passes. A reply to an action starts the next pass sooner.
 const PASS_PERIOD: Duration = Duration::from_millis(500);
 
+/// The shortest such interval while a failover is about to advance.
+const CRITICAL_PASS_PERIOD: Duration = Duration::from_millis(50);
+
 /// The minimum pause between passes. It lets several replies accumulate for one pass.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
@@ -105,14 +108,25 @@ impl Driver {
             let result = self.pass().await;
             telemetry::PASSES.observe(&[], clock::now().saturating_duration_since(began));
             is_failing = self.report(result, is_failing);
+            let period = self.period(clock::now() - began);
             tokio::select! {
                 biased;
                 _ = &mut stop => break,
-                () = self.pause(began + PASS_PERIOD) => {}
+                () = self.pause(began + period) => {}
             }
         }
         if let Err(error) = self.leadership.shut_down().await {
             tracing::warn!("failed to release the lease: {}", Chain(&error));
+        }
+    }
+
+    /// The interval after a pass that took this long. Hurrying must not keep the database busy.
+    fn period(&self, took: Duration) -> Duration {
+        match &self.leadership.term {
+            Some(term) if term.is_time_critical => {
+                (3 * took).clamp(CRITICAL_PASS_PERIOD, PASS_PERIOD)
+            }
+            _ => PASS_PERIOD,
         }
     }
 
