@@ -135,6 +135,7 @@ impl BatchWriter {
                 self.store_states(states, from, &mut pause).await;
             }
         }
+        self.database.quiet_route().close();
         let returned = self.advance_watermarks(from).await?;
         if !returned.is_empty() {
             self.store_in_order(None, returned, from).await?;

@@ -309,6 +309,10 @@ impl Host {
         !self.due.frames.is_empty()
     }
 
+    pub(super) fn has_unrecorded_frames(&self) -> bool {
+        self.due.seqs.last() > 0
+    }
+
     pub(super) fn take_samples(
         &mut self,
         is_deferred: impl Fn(&DueSamples) -> bool,

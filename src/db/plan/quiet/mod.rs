@@ -131,6 +131,8 @@ pub(crate) struct QuietFrames {
     dropped: Dropped,
     /// The time of the latest publication.
     published_at: i64,
+    /// Whether the next publication is the last.
+    is_closing: bool,
 }
 
 impl QuietFrames {
@@ -327,9 +329,16 @@ impl QuietFrames {
             .publish(registrations.collect(), clock.now, out);
     }
 
-    /// The hosts whose kept frames include a history sample.
+    /// Makes the next publication record all sequence numbers, so that a later collector knows every replay.
+    pub(crate) fn close(&mut self) {
+        self.is_closing = true;
+    }
+
+    /// The hosts whose kept frames include a history sample, or whose sequence numbers must be recorded.
     pub(crate) fn sampled_hosts(&self) -> Vec<String> {
-        let hosts = self.hosts.iter().filter(|(_, host)| host.has_due_samples());
+        let hosts = self.hosts.iter().filter(|(_, host)| {
+            host.has_due_samples() || self.is_closing && host.has_unrecorded_frames()
+        });
         hosts.map(|(name, _)| name.clone()).collect()
     }
 

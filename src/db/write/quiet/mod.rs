@@ -35,6 +35,11 @@ const LOOKUPS_MAX: usize = 512;
 pub struct QuietRoute(pub(crate) Arc<Mutex<QuietFrames>>);
 
 impl QuietRoute {
+    /// Announces that the watermarks are about to advance for the last time.
+    pub fn close(&self) {
+        self.0.lock().close();
+    }
+
     /// Keeps a frame if it may need no storing, and returns the frames of its host that must be stored. It never waits
     /// for the database, so the receiver's thread calls it.
     pub fn offer(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
