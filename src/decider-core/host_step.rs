@@ -115,7 +115,11 @@ pub(super) fn run(
     let has_closed = incident.as_ref().is_some_and(|it| it.closed.is_some());
     // After a reboot, libvirt may report the guests of the old boot as crashed.
     if !has_closed && !turn.has_new_boot() {
-        if turn.finding.verdict != Verdict::NotEvaluated {
+        // Nobody has taken over a guest that its owner has started on a drained host.
+        let is_drained = incident
+            .as_ref()
+            .is_some_and(|it| it.phase == Phase::Drained);
+        if turn.finding.verdict != Verdict::NotEvaluated || is_drained {
             crashes::enter(&mut turn, incident.as_ref(), &crashes);
         }
         if turn.finding.verdict == Verdict::Healthy || turn.case.host.is_in_maintenance() {
