@@ -201,8 +201,7 @@ fn was_halted_unseen(
     guest: &Guest,
     entry: &Entry,
 ) -> bool {
-    let storage = turn.facts.hosts.get(&guest.host).map(|it| it.storage);
-    let (Some(incident), Some(Storage::Reachable { since })) = (incident, storage) else {
+    let Some((incident, since)) = incident.zip(reachable_since(turn, &guest.host)) else {
         return false;
     };
     let moved_at = incident.instances.get(&guest.instance).map(|it| it.since);
@@ -214,6 +213,14 @@ fn was_halted_unseen(
             .ran_until
             .is_some_and(|at| between(settled_at, at) > SETTLED_AFTER)
         && !incident.has_need(NeedCode::NotRunning)
+}
+
+/// Since when a host has reported reachable storage without a gap.
+fn reachable_since(turn: &Turn<'_>, host: &str) -> Option<UtcTime> {
+    match turn.facts.hosts.get(host)?.storage {
+        Storage::Reachable { since } => Some(since),
+        Storage::Lost { .. } | Storage::Unknown => None,
+    }
 }
 
 /// Whether an instance is active although Nova has finished the decider's stop.
@@ -329,9 +336,11 @@ fn start(
     } else {
         verb
     };
-    // The agent may not have reported yet that an earlier start has worked.
-    let is_early =
-        matches!(action, Action::Reboot { .. }) && !timer.is_due(entry.started_at, retry);
+    // The agent may not have reported yet that an earlier start has worked, least of all after an outage.
+    let reporting_since = guest.and_then(|it| reachable_since(turn, &it.host));
+    let is_early = matches!(action, Action::Reboot { .. })
+        && entry.started_at.is_some()
+        && !timer.is_due(entry.started_at.max(reporting_since), retry);
     if !is_early && turn.ensure(action, retry, &format!("{verb} {}", server.label())) {
         (entry.started_at, entry.is_approved) = (Some(timer.now), false);
         if is_restart {
