@@ -102,7 +102,7 @@ async fn a_host_whose_clock_was_set_back_is_live_after_the_collector_restarts() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_host_stays_silent_while_a_collector_is_frozen_in_a_transaction() {
+async fn a_silent_host_stays_silent_while_a_collector_is_frozen_in_a_transaction_on_mariadb() {
     let (mut scratch, sites) = (Scratch::mariadb(), [Site::new(), Site::new()]);
     let collectors = collectors(&sites, scratch.url.expose());
     // This trigger holds up the first collector while it has the write lock, once the table has a row.
