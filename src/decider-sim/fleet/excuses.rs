@@ -220,8 +220,13 @@ impl History {
         let has_announced = cloud.collector.hosts[host].evidence.excuse.is_some();
         let may_have_working_guests =
             !self.is_witnessed_by_ceph(world, host) || holds_a_quorum(world, host);
+        // Only a power level can fence a host whose disks may have changed since its agent's last report.
+        let has_died_without_agent = self.without_agent.contains(host)
+            && (cloud.collector.hosts[host].evidence.is_agent_stopped
+                || !truth::has_power_control(machine));
         has_announced
             || machine.faults.has(HostFault::AgentStopped)
+            || has_died_without_agent
             || machine.faults.has(HostFault::Hung) && may_have_working_guests
             || !(is_seen_off(machine)
                 || is_observed && others().any(|it| it.is_compute && it.reaches_nova()))
