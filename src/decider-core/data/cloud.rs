@@ -63,7 +63,8 @@ pub fn match_services<'a>(
 pub struct Inventory {
     /// The instances on the host, and the additionally requested ones. Deleted instances are omitted.
     pub servers: Vec<Server>,
-    /// The migrations from or to the host, of every type.
+    /// The migrations from or to the host, of every type. An instance that [is down elsewhere](Server::is_down_elsewhere)
+    /// has all of its own.
     pub migrations: Vec<Migration>,
 }
 

@@ -121,7 +121,11 @@ impl<'a> Copies<'a> {
         // Nova leaves the record of an evacuation unclaimed if it reuses an older one.
         let rows = host_instances
             .migrations_of(&server.id)
-            .filter(|row| !row.is_unclaimed());
+            .filter(|row| !row.is_unclaimed())
+            .filter(|row| {
+                host_instances.is_host(row.source.as_deref())
+                    || host_instances.is_host(row.destination.as_deref())
+            });
         Some(Copies {
             own,
             other,

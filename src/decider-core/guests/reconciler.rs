@@ -277,7 +277,7 @@ fn start(
         return Progress::Waiting("Nova is working on an instance");
     }
 
-    // The survey has only this host's migrations, so the guard cannot see one that has failed between two others.
+    // The guard accepts a list from after this incident's fence, which may predate a migration from the new host.
     let may_have_strayed = server.vm_state == "error"
         && !host_instances.is_here(server)
         && !has_crashed

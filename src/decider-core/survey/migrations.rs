@@ -42,6 +42,15 @@ impl Migration {
 }
 
 impl Server {
+    /// Whether the instance is stopped or in error on another host. It may have been migrated since it left this one.
+    pub fn is_down_elsewhere(&self, nova_host: &str) -> bool {
+        matches!(self.vm_state.as_str(), "stopped" | "error")
+            && self
+                .host
+                .as_ref()
+                .is_some_and(|it| !it.eq_ignore_ascii_case(nova_host))
+    }
+
     /// Whether the instance is in `error` without a task: Nova has given up on it, or an administrator has reset its
     /// state.
     pub(crate) fn is_idle_in_error(&self) -> bool {

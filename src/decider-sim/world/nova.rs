@@ -399,8 +399,17 @@ impl Nova {
                 servers.push(server);
             }
         }
-        let involves =
-            |it: &&Migration| is_from(it, host) || it.destination.as_deref() == Some(host);
+        let departed = Vec::from_iter(
+            servers
+                .iter()
+                .filter(|it| it.is_down_elsewhere(host))
+                .map(|it| &it.id),
+        );
+        let involves = |it: &&Migration| {
+            is_from(it, host)
+                || departed.contains(&&it.instance)
+                || it.destination.as_deref() == Some(host)
+        };
         let migrations = self.migrations.iter().filter(involves).cloned().collect();
         Inventory {
             servers,

@@ -171,7 +171,17 @@ impl Nova {
 
         let (path, query) = (["os-migrations"], [("host", host)]);
         let migrations = self.list(&path, &query, "migrations", records::migration, deadline);
-        let migrations = migrations.await?;
+        let mut migrations = migrations.await?;
+        let departed = servers.values().filter(|it| it.is_down_elsewhere(host));
+        let histories = Vec::from_iter(departed.map(|it| self.migrations_of(&it.id, deadline)));
+        for row in concurrently(histories).await?.into_iter().flatten() {
+            if !migrations
+                .iter()
+                .any(|it| it.id == row.id && it.instance == row.instance)
+            {
+                migrations.push(row);
+            }
+        }
         let open = migrations.iter().filter(|row| row.is_open());
         let mut idle = BTreeSet::from_iter(open.map(|row| &row.instance));
         idle.retain(|id| servers.get(*id).is_some_and(|it| it.task_state.is_none()));
@@ -304,6 +314,12 @@ impl Nova {
     pub(super) async fn migrations(&self, filter: (&str, &str)) -> Result<Vec<Migration>, Failure> {
         let (path, deadline) = (["os-migrations"], self.listing_deadline());
         self.list(&path, &[filter], "migrations", records::migration, deadline)
+            .await
+    }
+
+    async fn migrations_of(&self, id: &str, deadline: Instant) -> Result<Vec<Migration>, Failure> {
+        let (path, query) = (["os-migrations"], [("instance_uuid", id)]);
+        self.list(&path, &query, "migrations", records::migration, deadline)
             .await
     }
 
