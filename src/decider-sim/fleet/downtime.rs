@@ -26,6 +26,8 @@ const EXTRA_MAX: Seconds = 120;
 const WAIT_MAX: Seconds = 600;
 /// A guest that dies within this time has not recovered from its crash.
 const RUNNING_MIN: Seconds = 30;
+/// An outage is over once the guest has worked for this long with and without the decider.
+const OUTAGE_OVER_AFTER: Seconds = 120;
 
 pub(super) struct Downtime {
     /// The same cloud and timeline without a decider.
@@ -43,6 +45,10 @@ struct Account {
     without_decider: Seconds,
     /// The part of the difference between the two that has an excuse.
     extra_excused: Seconds,
+    /// The part of that difference that belongs to earlier outages.
+    extra_earlier: Seconds,
+    /// For how long the guest has worked in both clouds.
+    worked: Seconds,
     /// When the guest last died by a fault of its own, or was still down from that.
     died_at: Option<Seconds>,
     has_failed_to_launch: bool,
@@ -102,6 +108,7 @@ impl Downtime {
                 continue;
             };
             account.without_decider += Seconds::from(is_twin_down);
+            account.separate_outages(is_down || is_twin_down);
             if !is_down {
                 (account.waited, account.waited_unexcused, account.cause) = (0, 0, None);
                 continue;
@@ -283,6 +290,19 @@ fn is_down(world: &World, id: &str) -> bool {
 }
 
 impl Account {
+    /// Starts the comparison again once an outage is over, so that it counts neither for nor against the next.
+    fn separate_outages(&mut self, is_down_in_either: bool) {
+        self.worked = if is_down_in_either {
+            0
+        } else {
+            self.worked + 1
+        };
+        if self.worked == OUTAGE_OVER_AFTER {
+            self.extra_earlier = self.with_decider - self.without_decider;
+            self.extra_excused = 0;
+        }
+    }
+
     /// Counts a second in which the guest is down.
     fn wait(&mut self, has_safe_way: bool, excuse: Option<Excuse>, now: Seconds) {
         if !has_safe_way {
@@ -313,7 +333,7 @@ impl Account {
             *self.excuses.entry(excuse).or_default() += 1;
         }
         let (extra, limit) = (
-            self.with_decider - self.without_decider,
+            self.with_decider - self.without_decider - self.extra_earlier,
             EXTRA_MAX + self.boot,
         );
         self.is_over_a_limit |= extra > limit;
