@@ -148,6 +148,7 @@ impl Transaction {
         let history: Vec<&Row<'_>> = history.collect();
         report.thinned += sorted.new.len() - history.len();
         self.put_history(&history).await?;
+        self.cancel_due_samples(&history, &changes.advanced, &mut windows);
         self.put_current_state(&sorted, changes, &windows, report)
             .await?;
         self.correct_postdated(&sorted).await?;

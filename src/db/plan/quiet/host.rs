@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ha_model::{Received, UtcTime};
 use ha_wire::RepeatedFrame;
 
-use super::series::{Kept, Series};
+use super::series::{Kept, Poll, Series};
 use super::state_set::Interruption;
 use super::stored::{Fresh, Repeated, StoredReadings};
 use super::watermark::{Registration, RowKey, Watermarks};
@@ -141,6 +141,14 @@ impl Host {
             .filter(|it| seen.contains(it.last_seq.unsigned_abs()))
             .max_by_key(|it| it.last_seq)
             .map(|it| it.observed_at)
+    }
+
+    pub(super) fn period_start(&self, message: &Received, next: ReadingOrder) -> Option<Poll> {
+        let polls = self
+            .series
+            .iter()
+            .filter_map(|it| it.period_start(message, next));
+        polls.max_by_key(|it| it.last_seq)
     }
 
     pub(super) fn series(&self) -> usize {

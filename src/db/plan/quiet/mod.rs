@@ -30,6 +30,8 @@ mod state_set;
 mod stored;
 mod watermark;
 
+use std::ops::RangeInclusive;
+
 use foldhash::HashMap;
 use ha_model::Received;
 use ha_wire::RepeatedFrame;
@@ -202,6 +204,24 @@ impl QuietFrames {
         self.hosts
             .get(reading.observer)?
             .recorded_until(message, reading.order, seen)
+    }
+
+    /// The sequence numbers of the unchanged frame that began a reading's history period.
+    pub(crate) fn first_of_period(
+        &self,
+        message: &Received,
+        reading: &AgentReading<'_>,
+    ) -> Option<RangeInclusive<i64>> {
+        let poll = self
+            .hosts
+            .get(reading.observer)?
+            .period_start(message, reading.order)?;
+        let is_earlier = self.downsampling?.differ_in_period(
+            reading.observer,
+            poll.observed_at,
+            reading.observed_at.unix_micros(),
+        );
+        (poll.is_consecutive && !is_earlier).then(|| poll.seqs())
     }
 
     /// Begins a publication. The series do not change until [`Self::resume`], so that its steps see the same frames.

@@ -102,7 +102,7 @@ pub(super) struct Poll {
     first_seq: i64,
     pub(super) last_seq: i64,
     /// Whether no other reading has a sequence number between those two.
-    is_consecutive: bool,
+    pub(super) is_consecutive: bool,
     /// The latest timestamp, by the host's clock.
     pub(super) observed_at: i64,
     /// The earliest and the latest arrival of its readings, by this machine's clock.
@@ -143,7 +143,7 @@ impl Poll {
         self.completed_at - self.observed_at
     }
 
-    fn seqs(&self) -> RangeInclusive<i64> {
+    pub(super) fn seqs(&self) -> RangeInclusive<i64> {
         self.first_seq..=self.last_seq
     }
 }

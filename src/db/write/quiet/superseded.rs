@@ -4,7 +4,7 @@ use foldhash::{HashMap, HashSet};
 use ha_model::meter_properties;
 
 use crate::error::StoreError;
-use crate::plan::batch::{Deduplicated, StateKey, distinct};
+use crate::plan::batch::{Deduplicated, StateKey, Windows, distinct};
 use crate::plan::quiet::{Repeated, StoredHost, StoredRow, repeats_of};
 use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, Row};
@@ -151,6 +151,30 @@ impl Transaction {
         });
         closed.dedup_by_key(|it| &it.key);
         self.close_registrations(&closed).await.map(|()| advanced)
+    }
+
+    /// Records as seen each kept frame whose period has got its sample from one of these rows instead. A collector
+    /// that still holds that frame would otherwise add a second one.
+    pub(crate) fn cancel_due_samples<'a>(
+        &self,
+        history: &[&Row<'a>],
+        advanced: &HashSet<StateKey<'a>>,
+        windows: &mut Windows<'a>,
+    ) {
+        for row in history {
+            if let Some(reading) = shareable(row).filter(|it| advanced.contains(&key_of(row, it)))
+                && let Some(Some(window)) =
+                    windows.get_mut(&(reading.observer, reading.order.epoch))
+                && let Some(seqs) = self
+                    .quiet_frames
+                    .lock()
+                    .first_of_period(row.received, &reading)
+            {
+                for seq in seqs {
+                    window.seen.insert(seq.unsigned_abs());
+                }
+            }
+        }
     }
 
     /// Returns the open registrations of the epochs before a reading's. Records when the latest of those epochs was last
