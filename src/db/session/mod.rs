@@ -198,7 +198,7 @@ impl DbSession {
         let begun = match self {
             DbSession::Sqlite(session) => session.begin_journal_write().await,
             DbSession::Mysql(session) => {
-                let start = session.start_transaction();
+                let start = session.start_transaction(mysql::CONCURRENT_IDLE_SECONDS_MAX);
                 session.run_all(&start).await
             }
         };

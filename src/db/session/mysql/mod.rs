@@ -56,6 +56,9 @@ const LOCK_SECONDS: u32 = 3;
 /// heartbeats have a gap.
 const IDLE_SECONDS_MAX: u32 = 2;
 
+/// The same for a transaction without the collectors' lock. A leader whose commit fails loses its term.
+pub(super) const CONCURRENT_IDLE_SECONDS_MAX: u32 = 5;
+
 /// The size of the prepared statement cache, which exceeds the number of distinct statements.
 const STATEMENTS_MAX: usize = 256;
 
@@ -551,7 +554,7 @@ impl MysqlSession {
     async fn lock_writer(&mut self) -> Result<OtherWriters, sqlx::Error> {
         self.turn = self.turn.wrapping_add(1);
         let (start, own) = (
-            self.start_transaction(),
+            self.start_transaction(IDLE_SECONDS_MAX),
             format!("{} {}", self.name, self.turn),
         );
         let texts = format!("{start}; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE");
@@ -566,12 +569,12 @@ impl MysqlSession {
     }
 
     /// The statements that start a write transaction, which the server ends if it stays idle.
-    pub(super) fn start_transaction(&mut self) -> String {
+    pub(super) fn start_transaction(&mut self, idle_seconds: u32) -> String {
         let transaction = WriteTransaction {
             lowers_wait_timeout: !self.is_mariadb,
             is_on_galera: self.is_on_galera,
         };
-        self.transaction.insert(transaction).start()
+        self.transaction.insert(transaction).start(idle_seconds)
     }
 
     /// After an error, the transaction stays recorded, so that the rollback restores the session's settings.

@@ -19,10 +19,15 @@ pub(super) struct WriteTransaction {
 }
 
 impl WriteTransaction {
-    pub(super) fn start(self) -> String {
-        let idle_limit = format!("SET SESSION wait_timeout = {IDLE_SECONDS_MAX}");
+    pub(super) fn start(self, idle_seconds: u32) -> String {
+        let own_limit = format!("SET SESSION idle_transaction_timeout = {idle_seconds}");
+        let idle_limit = format!("SET SESSION wait_timeout = {idle_seconds}");
         join(&[
             (self.lowers_wait_timeout, &idle_limit),
+            (
+                !self.lowers_wait_timeout && idle_seconds != IDLE_SECONDS_MAX,
+                &own_limit,
+            ),
             (self.is_on_galera, "SET autocommit = 0"),
             (true, "START TRANSACTION"),
             (self.is_on_galera, "SAVEPOINT ha"),
