@@ -145,10 +145,11 @@ impl Transaction {
                     .downsampling
                     .selects_by_time(&row.received.meter.name, &reading),
             });
-        let history: Vec<&Row<'_>> = history.collect();
+        let mut history: Vec<&Row<'_>> = history.collect();
+        self.settle_samples(&mut history, &changes.advanced, &mut windows);
         report.thinned += sorted.new.len() - history.len();
         self.put_history(&history).await?;
-        self.cancel_due_samples(&history, &changes.advanced, &mut windows);
+
         self.put_current_state(&sorted, changes, &windows, report)
             .await?;
         self.correct_postdated(&sorted).await?;

@@ -153,28 +153,40 @@ impl Transaction {
         self.close_registrations(&closed).await.map(|()| advanced)
     }
 
-    /// Records as seen each kept frame whose period has got its sample from one of these rows instead. A collector
-    /// that still holds that frame would otherwise add a second one.
-    pub(crate) fn cancel_due_samples<'a>(
+    /// Keeps one sample in each period that a kept frame began. If that frame is recorded, it is the sample. Otherwise the
+    /// row replaces it, and it is marked as seen, since a collector that still holds it would add a second one.
+    pub(crate) fn settle_samples<'a>(
         &self,
-        history: &[&Row<'a>],
+        history: &mut Vec<&Row<'a>>,
         advanced: &HashSet<StateKey<'a>>,
         windows: &mut Windows<'a>,
     ) {
-        for row in history {
-            if let Some(reading) = shareable(row).filter(|it| advanced.contains(&key_of(row, it)))
-                && let Some(Some(window)) =
-                    windows.get_mut(&(reading.observer, reading.order.epoch))
-                && let Some(seqs) = self
-                    .quiet_frames
-                    .lock()
-                    .first_of_period(row.received, &reading)
-            {
+        history.retain(|row| {
+            let Some(reading) = shareable(row).filter(|it| advanced.contains(&key_of(row, it)))
+            else {
+                return true;
+            };
+            let Some(seqs) = self
+                .quiet_frames
+                .lock()
+                .first_of_period(row.received, &reading)
+            else {
+                return true;
+            };
+            let key = (reading.observer, reading.order.epoch);
+            let is_recorded = self
+                .cache
+                .window(key)
+                .is_some_and(|it| it.seen.contains(seqs.end().unsigned_abs()));
+            if let Some(Some(window)) = windows.get_mut(&key) {
                 for seq in seqs {
                     window.seen.insert(seq.unsigned_abs());
                 }
             }
-        }
+            !is_recorded
+                || meter_properties::of(&row.received.meter.name).history
+                    != meter_properties::History::Regular
+        });
     }
 
     /// Returns the open registrations of the epochs before a reading's. Records when the latest of those epochs was last
