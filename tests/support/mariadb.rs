@@ -296,6 +296,8 @@ impl Cluster {
                 "--binlog-format=ROW",
                 "--innodb-autoinc-lock-mode=2",
                 "--wsrep-on=ON",
+                // MariaDB 11 would refuse changes of wsrep_provider_options.
+                "--loose-plugin-wsrep-provider=OFF",
                 "--wsrep-provider=/usr/lib/galera/libgalera_smm.so",
                 &format!("--wsrep-cluster-address=gcomm://{}", group.join(",")),
                 &format!("--wsrep-node-address={address}"),

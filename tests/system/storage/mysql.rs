@@ -174,7 +174,7 @@ async fn tls_verifies_the_server_certificate() {
     let (plain, port) = on_port(if server.is_mysql() {
         &["--tls-version="]
     } else {
-        &[]
+        &["--skip-ssl"]
     });
     assert_ne!(
         plain.sql("SHOW VARIABLES LIKE 'have_ssl'"),
@@ -795,8 +795,12 @@ async fn ages_are_correct_when_daylight_saving_time_ends() {
         assert_eq!(history, "node-1\t6\t1\tup");
         hours_off += is_off.parse::<u32>().unwrap();
     }
+    // In MariaDB 11.8, now() is a TIMESTAMP, which is unambiguous.
+    let columns =
+        server.sql("CREATE TEMPORARY TABLE probe SELECT now() AS moment; SHOW COLUMNS FROM probe");
     assert_eq!(
-        hours_off, 1,
+        hours_off,
+        u32::from(columns[0].contains("datetime")),
         "now() is off by an hour, but no query uses it"
     );
 }
