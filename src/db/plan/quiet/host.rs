@@ -174,10 +174,18 @@ impl Host {
     }
 
     pub(super) fn abandon(&mut self) {
-        self.series.iter_mut().for_each(Series::abandon);
         (self.paths, self.ended, self.is_due_taken) = (Vec::new(), Vec::new(), false);
-        // The record must not contain a frame that is pending again, since that would make it a duplicate.
+        // The record must contain every sample, or another collector would store it too. It must not contain a frame
+        // that is pending again, since that would make it a duplicate.
+        for pending in self.series.iter_mut().filter_map(Series::abandon) {
+            self.due
+                .frames
+                .retain(|it| seqs_of(it).ne(seqs_of(&pending)));
+        }
         self.due.seqs = SeqSet::default();
+        for seq in self.due.frames.iter().flat_map(|it| seqs_of(it)) {
+            self.due.seqs.insert(seq);
+        }
     }
 
     /// Returns whether the host must still be remembered.
@@ -343,6 +351,10 @@ impl Host {
     }
 }
 
+fn seqs_of(frame: &RepeatedFrame) -> impl Iterator<Item = u64> {
+    frame.measurements.iter().map(|(it, _)| it.seq)
+}
+
 /// Moves the frames that a series' registration accounts for into the publication.
 fn account(series: &mut Series, clock: Clock, due: &mut DueSamples, out: &mut Publication) {
     let (epoch, timing) = (series.epoch, series.timing());
@@ -359,8 +371,8 @@ fn account(series: &mut Series, clock: Clock, due: &mut DueSamples, out: &mut Pu
             };
         }
         let mut is_copy = true;
-        for (measurement, _) in &frame.measurements {
-            is_copy &= !due.seqs.insert(measurement.seq);
+        for seq in seqs_of(&frame) {
+            is_copy &= !due.seqs.insert(seq);
         }
         due.seqs.close_gaps(MAX_GAPS);
         let received_at = clock.convert(poll.completed_at);

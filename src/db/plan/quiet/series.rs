@@ -478,10 +478,13 @@ impl Series {
         to.extend(frames.map(Arc::unwrap_or_clone));
     }
 
-    /// Drops the registration without a write. A frame whose publication may have failed is pending again.
-    pub(super) fn abandon(&mut self) {
+    /// Drops the registration without a write. Returns the frame whose publication may have failed, which is pending
+    /// again.
+    pub(super) fn abandon(&mut self) -> Option<Arc<RepeatedFrame>> {
         (self.registration, self.attempts) = (None, (0, 0));
-        self.pending.splice(..0, self.unconfirmed.take());
+        let kept = self.unconfirmed.take()?;
+        self.pending.insert(0, kept.clone());
+        Some(kept.frame)
     }
 
     pub(super) fn confirm(&mut self) {

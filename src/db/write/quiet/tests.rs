@@ -16,7 +16,8 @@ use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 use crate::database::with_reader;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
 use crate::plan::history::downsampling::{CHECKPOINT_MICROS, period_number};
-use crate::plan::quiet::{Clock, Dropped, Publication, QuietFrames};
+use crate::plan::quiet::{Clock, Dropped, Publication, QuietFrames, StoredHost};
+use crate::plan::rows::ReadingOrder;
 use crate::write::repeated_frames_tests::{repeated_frame, store_frames};
 use crate::{CollectorHeartbeat, Database, ListeningCollector};
 
@@ -525,6 +526,39 @@ fn frames_that_arrive_during_a_publication_are_taken_in_after_it() {
     assert!(!quiet_frames.has_work());
     quiet_frames.resume();
     assert_eq!(quiet_frames.take_returned(), frames);
+}
+
+#[test]
+fn a_sample_is_either_recorded_or_stored_as_usual_after_a_failed_publication() {
+    // One of these lengths ends with the first frame of a period.
+    for seconds in 20..30 {
+        let (mut quiet_frames, frames) = (keeper(), heartbeats(seconds));
+        let stored = Vec::from_iter(frames.into_iter().flat_map(|it| quiet_frames.keep(it)));
+        let (base, arrived_at) = stored.last().unwrap().measurements[0];
+        let order = ReadingOrder {
+            epoch: 1,
+            seq: base.seq.cast_signed(),
+        };
+        let readings = BTreeMap::from([(order, arrived_at.unix_micros())]);
+        let host = StoredHost {
+            epoch: Some(1),
+            ..StoredHost::default()
+        };
+        let clock = Clock {
+            now: (START_SECONDS + seconds) * 1_000_000,
+            ahead: 0,
+        };
+        let mut out = Publication::default();
+        quiet_frames.register("calm", &host, &readings, clock, &mut || 1, &mut out);
+
+        quiet_frames.abandon();
+        quiet_frames.publish(clock, &mut out);
+        let due = quiet_frames.take_samples("calm", |_| false).unwrap();
+        let is_recorded = |frame: &RepeatedFrame| due.seqs.contains(frame.measurements[0].0.seq);
+        assert!(!due.frames.is_empty());
+        assert!(due.frames.iter().all(|it| is_recorded(it)));
+        assert!(!is_recorded(&quiet_frames.take_returned()[0]));
+    }
 }
 
 #[test]
