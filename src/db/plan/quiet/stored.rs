@@ -115,7 +115,7 @@ impl StoredHost {
         let epoch = self.epoch.filter(|it| *it == reading.order.epoch)?;
         let is_set_back = reading.order.seq > self.seq
             && reading.observed_at.unix_micros() < self.observed_at - reading.believed_for;
-        if is_set_back || reading.order.seq > self.last_accounted_seq(reading) {
+        if is_set_back {
             return None;
         }
         let of_paths = self
@@ -127,8 +127,10 @@ impl StoredHost {
             .observed_at
             .unix_micros()
             .saturating_add(self.clock_offset);
-        (until < reading.received_at - STOPPED_MICROS && predicted <= until + PREDICTION_MICROS)
-            .then_some(predicted)
+        let is_replay = until < reading.received_at - STOPPED_MICROS
+            && predicted <= until + PREDICTION_MICROS
+            && reading.order.seq <= self.last_accounted_seq(reading);
+        is_replay.then_some(predicted)
     }
 
     /// The highest sequence number that the registered frames can have reached since the newest stored reading.
