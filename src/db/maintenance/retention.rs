@@ -323,10 +323,12 @@ async fn scan_unused(
     let mut end: Option<i64> = session
         .fetch_one(operation, AssertSqlSafe(text), values)
         .await?;
-    // Scalar subqueries, because MySQL turns NOT EXISTS into an antijoin that reads all of `sample`.
+    // Scalar subqueries, because MySQL turns NOT EXISTS into an antijoin that reads all of `sample`. The outer one needs only
+    // the index; otherwise MariaDB 11 prefers a table scan if there are few meters.
     let text = format!(
         "SELECT {id} FROM {table} WHERE {id} > ? AND {id} <= ? AND \
-         (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id} AND NOT {IS_EXPIRED} LIMIT 1) IS NULL \
+         (SELECT 1 FROM sample AS entry WHERE entry.{column} = {table}.{id} \
+         AND (SELECT NOT {IS_EXPIRED} FROM sample WHERE sample.id = entry.id) LIMIT 1) IS NULL \
          ORDER BY {id}"
     );
     let values = values![sweep.after, end, cutoff(session, sweep, now)];
