@@ -24,11 +24,12 @@ pub(super) async fn schema(scratch: &Scratch) -> Vec<String> {
         "SELECT t.name, t.wr, c.* FROM pragma_table_list AS t JOIN pragma_table_info(t.name) AS c ORDER BY 1, 3;
          SELECT name, sql FROM sqlite_master WHERE name <> 'ha_schema' ORDER BY name"
     } else {
+        // The default collation of `ha_host_key` depends on the server's version, and none of its columns uses it.
         "SELECT table_name, ordinal_position, column_name, column_type, is_nullable, column_default, collation_name, extra
          FROM information_schema.columns WHERE table_schema = DATABASE() ORDER BY 1, 2;
          SELECT table_name, index_name, seq_in_index, column_name, non_unique
          FROM information_schema.statistics WHERE table_schema = DATABASE() ORDER BY 1, 2, 3;
-         SELECT table_name, engine, table_collation
+         SELECT table_name, engine, IF(table_name = 'ha_host_key', NULL, table_collation)
          FROM information_schema.tables WHERE table_schema = DATABASE() ORDER BY 1;
          SELECT view_definition, security_type
          FROM information_schema.views WHERE table_schema = DATABASE() ORDER BY table_name"
