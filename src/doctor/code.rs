@@ -29,6 +29,8 @@ pub struct Code {
     pub check: Check,
     /// The released subject, unless the finding names an item.
     pub subject: &'static str,
+    /// The word under which the table shows the finding. Empty if that is the check's name.
+    pub area: &'static str,
     pub severity: Severity,
     /// What to do. Words in capitals are placeholders. Empty for a pass.
     pub remedy: &'static str,
@@ -37,8 +39,15 @@ pub struct Code {
 /// Declares codes as constants of [`Code`], grouped by their released check and subject. The doc comment of each is its
 /// meaning in the manual. They are constants so that a program contains only the texts that it uses.
 macro_rules! catalogue {
-    ($list:ident: $($check:ident $subject:literal {
+    ($list:ident: $($check:ident $subject:literal $(in $area:literal)? {
         $(#[doc = $meaning:literal] $name:ident: $severity:ident $(, $remedy:literal)?;)+
+    })+) => {
+        catalogue!(@codes $list: $($check $subject, concat!("" $(, $area)?), {
+            $($meaning $name $severity concat!("" $(, $remedy)?);)+
+        })+);
+    };
+    (@codes $list:ident: $($check:ident $subject:literal, $area:expr, {
+        $($meaning:literal $name:ident $severity:ident $remedy:expr;)+
     })+) => {
         #[allow(non_upper_case_globals)] // A code has the same spelling in Rust and in JSON.
         impl Code {
@@ -48,8 +57,9 @@ macro_rules! catalogue {
                     name: stringify!($name),
                     check: Check::$check,
                     subject: $subject,
+                    area: $area,
                     severity: Severity::$severity,
-                    remedy: concat!("" $(, $remedy)?),
+                    remedy: $remedy,
                 };
             )+)+
 

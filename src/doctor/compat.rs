@@ -142,8 +142,12 @@ impl Report {
 
     /// Renders the report as newline-terminated lines, wrapped to the width in `options`.
     pub fn table(&self, options: &TableOptions) -> String {
-        let mut lines = Vec::from_iter(self.findings.iter().map(|it| (None, it)));
-        lines.sort_by_key(|(_, finding)| (finding.check, finding.verdict));
+        let mut lines = Vec::from_iter(self.findings.iter().map(|finding| table::Line {
+            finding,
+            code: None,
+            area: "",
+        }));
+        lines.sort_by_key(|it| (it.finding.check, it.finding.verdict));
         table::render(&lines, &self.host, self.seconds, options)
     }
 

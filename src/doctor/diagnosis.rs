@@ -18,6 +18,9 @@ pub struct Diagnosis {
     pub code: Cow<'static, str>,
     #[serde(skip)]
     pub severity: Severity,
+    /// See [`Code::area`].
+    #[serde(skip)]
+    pub area: &'static str,
     #[serde(flatten)]
     pub finding: Finding,
 }
@@ -36,6 +39,7 @@ impl Code {
         Diagnosis {
             code: self.name.into(),
             severity: self.severity,
+            area: self.area,
             finding: Finding {
                 check: self.check,
                 subject: self.subject.to_owned(),
@@ -53,6 +57,11 @@ impl Diagnosis {
     pub fn about(mut self, subject: &str) -> Self {
         self.finding.subject = sanitize(subject);
         self
+    }
+
+    /// Sets the word under which the table shows the finding.
+    pub fn in_area(self, area: &'static str) -> Self {
+        Diagnosis { area, ..self }
     }
 
     /// Replaces a placeholder in the remedy.
@@ -98,6 +107,7 @@ impl Diagnosis {
             name: "",
             check,
             subject: "",
+            area: "",
             severity,
             remedy: "",
         };

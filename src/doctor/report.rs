@@ -71,7 +71,11 @@ fn worst_first(diagnoses: &[Diagnosis]) -> Vec<Line<'_>> {
     });
     let lines = sorted.into_iter();
     lines
-        .map(|it| (Some(it.code.to_string()), &it.finding))
+        .map(|it| Line {
+            finding: &it.finding,
+            code: Some(&it.code),
+            area: it.area,
+        })
         .collect()
 }
 
@@ -91,7 +95,7 @@ mod tests {
             Code::queue_missing,
         ];
         let diagnoses = codes.map(|it| it.found(""));
-        let names = Vec::from_iter(worst_first(&diagnoses).into_iter().filter_map(|it| it.0));
+        let names = Vec::from_iter(worst_first(&diagnoses).into_iter().filter_map(|it| it.code));
         let expected =
             "queue_missing queue_missing broker_hung queue_backlog ntp_unchecked broker_ok";
         assert_eq!(names.join(" "), expected);
@@ -111,6 +115,15 @@ mod tests {
             "warn  clock  this machine: could not be checked: why [ntp_unchecked]"
         );
         assert_eq!(lines[2], "n1: 1 warned (clock), in 0.0 s");
+    }
+
+    #[test]
+    fn a_finding_keeps_its_area_when_it_names_an_item() {
+        let diagnoses = [Code::device_checks_ok.found("why").about("node-1")];
+        assert_eq!(
+            table::names(&worst_first(&diagnoses), diagnoses[0].finding.verdict),
+            "fencing"
+        );
     }
 
     #[test]

@@ -13,36 +13,21 @@ use super::finding::{CheckResult, Finding};
 /// lines. The rest are counted, and the JSON output has all.
 const LINES_MAX: usize = 20;
 
-/// A finding, and its code if it has one.
-pub(super) type Line<'a> = (Option<String>, &'a Finding);
-
-/// The area of each subject that the released check `host` also covers.
-const AREAS: [(&str, &str); 13] = [
-    ("failover", "failover"),
-    ("decider", "decider"),
-    ("stop file", "decider"),
-    ("incidents", "decider"),
-    ("OpenStack", "openstack"),
-    ("rights", "openstack"),
-    ("coverage", "coverage"),
-    ("autostart", "coverage"),
-    ("fence devices", "fencing"),
-    ("fence devices file", "fencing"),
-    ("fence agents", "fencing"),
-    ("Ceph locks", "ceph"),
-    ("database accounts", "database"),
-];
+/// A finding as the table shows it.
+pub(super) struct Line<'a> {
+    pub(super) finding: &'a Finding,
+    pub(super) code: Option<&'a str>,
+    /// See [`super::Code::area`].
+    pub(super) area: &'static str,
+}
 
 /// The single word under which a finding is shown.
-fn area((code, finding): &Line<'_>) -> String {
-    // A reason of the coverage report is its own subject.
-    if finding.check == Check::Host && code.as_ref() == Some(&finding.subject) {
-        return "coverage".to_owned();
+fn area(line: &Line<'_>) -> String {
+    if line.area.is_empty() {
+        line.finding.check.to_string()
+    } else {
+        line.area.to_owned()
     }
-    let own = AREAS
-        .iter()
-        .find(|(subject, _)| finding.check == Check::Host && finding.subject == *subject);
-    own.map_or_else(|| finding.check.to_string(), |(_, area)| (*area).to_owned())
 }
 
 /// Renders the findings and a summary as newline-terminated lines, wrapped to the width in `options`. Lines with the
@@ -56,22 +41,21 @@ pub(super) fn render(
     let mut printer = Printer::new(options);
     let name_columns = lines.iter().map(|line| area(line).len());
     let name_columns = name_columns.max().unwrap_or(0);
-    for group in
-        lines.chunk_by(|a, b| (&a.0, a.1.check, a.1.verdict) == (&b.0, b.1.check, b.1.verdict))
-    {
-        let [line @ (code, first), ..] = group else {
+    let kind = |line: &Line<'_>| (line.finding.check, line.finding.verdict);
+    for group in lines.chunk_by(|a, b| a.code == b.code && kind(a) == kind(b)) {
+        let [first, ..] = group else {
             continue;
         };
-        let area = area(line);
-        let code = code.as_ref().map_or(String::new(), |it| format!(" [{it}]"));
-        let (word, tone) = match first.verdict {
+        let area = area(first);
+        let code = first.code.map_or(String::new(), |it| format!(" [{it}]"));
+        let (word, tone) = match first.finding.verdict {
             CheckResult::Pass => ("pass", Tone::Good),
             CheckResult::Warn => ("warn", Tone::Doubtful),
             CheckResult::Fail => ("fail", Tone::Bad),
         };
         let word = printer.paint(word, Some(tone));
         let prefix = format!("{word}  {area:<name_columns$}  ");
-        for (_, finding) in group.iter().take(LINES_MAX) {
+        for Line { finding, .. } in group.iter().take(LINES_MAX) {
             let is_implied = finding.subject.is_empty()
                 || finding.check == Check::Host && finding.subject.eq_ignore_ascii_case(&area);
             let words = if is_implied {
@@ -97,9 +81,9 @@ pub(super) fn render(
 
 /// Lists the distinct areas of the lines with this verdict.
 pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
-    let lines = lines.iter().filter(|(_, it)| it.verdict == verdict);
+    let lines = lines.iter().filter(|it| it.finding.verdict == verdict);
     let mut names = Vec::new();
-    for (_, name) in BTreeSet::from_iter(lines.map(|line| (line.1.check, area(line)))) {
+    for (_, name) in BTreeSet::from_iter(lines.map(|line| (line.finding.check, area(line)))) {
         if !names.contains(&name) {
             names.push(name);
         }
@@ -109,12 +93,15 @@ pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
 
 /// Counts the verdicts, such as `1 failed (gateway), 2 warned (clock, ways), 14 passed`.
 fn counts(lines: &[Line<'_>]) -> String {
-    let part =
-        |verdict, words: &str| match lines.iter().filter(|(_, it)| it.verdict == verdict).count() {
-            0 => None,
-            count if verdict == CheckResult::Pass => Some(format!("{count} {words}")),
-            count => Some(format!("{count} {words} ({})", names(lines, verdict))),
-        };
+    let part = |verdict, words: &str| match lines
+        .iter()
+        .filter(|it| it.finding.verdict == verdict)
+        .count()
+    {
+        0 => None,
+        count if verdict == CheckResult::Pass => Some(format!("{count} {words}")),
+        count => Some(format!("{count} {words} ({})", names(lines, verdict))),
+    };
     let parts = [
         part(CheckResult::Fail, "failed"),
         part(CheckResult::Warn, "warned"),

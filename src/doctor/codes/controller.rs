@@ -163,7 +163,7 @@ catalogue! { CONTROLLER:
 }
 
 catalogue! { FAILOVER:
-    Host "decider" {
+    Host "decider" in "decider" {
         /// A decider holds the lease.
         decider_ok: Pass;
         /// No decider has written to the database lately.
@@ -173,13 +173,13 @@ catalogue! { FAILOVER:
         /// The deciders could not be listed, so the stop file, incidents, coverage and device checks are unknown too.
         decider_unchecked: Unconfirmed, "resolve the database and schema findings first";
     }
-    Host "stop file" {
+    Host "stop file" in "decider" {
         /// The leader's stop file exists.
         leader_stopped: Blocks, "to resume, remove `[decider] stop_file` there, by default /etc/ceilometer/decider/stop; if it does not exist, let the decider's user search its directory";
         /// The stop file of a standby, or of this host, exists.
         stop_file_present: Warn, "to resume, remove `[decider] stop_file` there, by default /etc/ceilometer/decider/stop; if it does not exist, let the decider's user search its directory";
     }
-    Host "incidents" {
+    Host "incidents" in "decider" {
         /// No open incident needs an operator.
         incidents_ok: Pass;
         /// An incident needs an operator. While no decider runs, it only warns.
@@ -187,7 +187,7 @@ catalogue! { FAILOVER:
         /// The open incidents could not be read.
         incidents_unchecked: Unconfirmed, "resolve the database and schema findings first";
     }
-    Host "OpenStack" {
+    Host "OpenStack" in "openstack" {
         /// The named services answer requests from this host.
         openstack_ok: Pass;
         /// Keystone is down or hung, or refuses the decider's credential.
@@ -207,7 +207,7 @@ catalogue! { FAILOVER:
         /// OpenStack's services could not be asked, for lack of a token or of time.
         openstack_unchecked: Unconfirmed, "run doctor again once Keystone accepts the decider's login";
     }
-    Host "rights" {
+    Host "rights" in "openstack" {
         /// The decider has every right that it tested.
         rights_ok: Pass;
         /// OpenStack denies the decider a right.
@@ -217,7 +217,7 @@ catalogue! { FAILOVER:
         /// The leader is too old to test its rights.
         rights_unchecked: Unconfirmed, "upgrade it";
     }
-    Host "coverage" {
+    Host "coverage" in "coverage" {
         /// Every instance is protected, unless an operator chose otherwise.
         coverage_ok: Pass;
         /// Some instances are not protected.
@@ -237,7 +237,7 @@ catalogue! { FAILOVER:
         /// There is no report, or it could not be read.
         coverage_unchecked: Unconfirmed, "`compute-ha coverage` asks for a report, and shows why there is none";
     }
-    Host "fence devices" {
+    Host "fence devices" in "fencing" {
         /// The leader's latest checks of the devices passed.
         device_checks_ok: Pass;
         /// A host's only usable level failed the leader's check. If another level works, it only warns.
@@ -261,7 +261,7 @@ catalogue! { FAILOVER:
         /// A level controls another machine.
         device_wrong: Fail, "correct the host's entry in the fence devices file, and reload the deciders";
     }
-    Host "fence devices file" {
+    Host "fence devices file" in "fencing" {
         /// The devices file is valid and private.
         devices_file_ok: Pass;
         /// The devices file is invalid, or open to other users.
@@ -283,7 +283,7 @@ catalogue! { FAILOVER:
         /// Entries of the devices file match no single agent.
         devices_entry_unmatched: Warn, "use the names that `compute-ha status` shows, or remove the entries";
     }
-    Host "fence agents" {
+    Host "fence agents" in "fencing" {
         /// The fence agents are installed and know their options.
         fence_agents_ok: Pass;
         /// A fence agent or its tool is missing, or an option is misspelt.
@@ -291,7 +291,7 @@ catalogue! { FAILOVER:
         /// The fence agents did not describe themselves in time.
         fence_agents_unchecked: Unconfirmed, "check this host's load and disk, and run each agent with `-o metadata`";
     }
-    Host "Ceph locks" {
+    Host "Ceph locks" in "ceph" {
         /// The Ceph users on the compute nodes may break locks.
         ceph_locks_ok: Pass;
         /// Hosts use Ceph, but the decider has no login.
@@ -305,13 +305,13 @@ catalogue! { FAILOVER:
         /// Ceph's clients could not be compared with the compute nodes.
         ceph_locks_unchecked: Unconfirmed, "resolve any database finding first; otherwise check the monitors with `ceph status`";
     }
-    Host "autostart" {
+    Host "autostart" in "coverage" {
         /// libvirt starts a guest at boot.
         autostart_on: Warn, "run `virsh autostart --disable UUID` there; an evacuated guest would run twice when its host returns";
         /// The guests could not be read.
         autostart_unchecked: Unchecked, "resolve the database and schema findings first";
     }
-    Host "database accounts" {
+    Host "database accounts" in "database" {
         /// Only the decider's account can write the journal.
         accounts_ok: Pass;
         /// The collector or the dashboard can write the journal.

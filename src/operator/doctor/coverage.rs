@@ -76,7 +76,9 @@ pub(super) fn blocked(blocker: Blocker) -> Diagnosis {
         remedy,
         is_of_cloud: _,
     } = blocker;
-    Diagnosis::foreign(&code, Check::Host, Severity::Fail, &message, &remedy).about("failover")
+    Diagnosis::foreign(&code, Check::Host, Severity::Fail, &message, &remedy)
+        .about("failover")
+        .in_area("failover")
 }
 
 /// Returns the number of instances in a report.
@@ -167,6 +169,8 @@ fn notes(summary: &Summary) -> impl Iterator<Item = Diagnosis> {
         findings.filter(|it| !matches!(it.reason, Reason::ObserveMode | Reason::LimitedRights));
     findings.map(|it| {
         let code = it.reason.as_str();
-        Diagnosis::foreign(code, Check::Host, Severity::Warn, &it.message, &it.remedy).about(code)
+        Diagnosis::foreign(code, Check::Host, Severity::Warn, &it.message, &it.remedy)
+            .about(code)
+            .in_area("coverage")
     })
 }
