@@ -75,6 +75,8 @@ pub(super) struct Schedule {
     /// When the next report is due; None before the term's first step.
     due: Option<Instant>,
     is_requested: bool,
+    /// Whether a fence device has changed since the running report began.
+    is_outdated: bool,
     /// The report thread, and a sender that cancels the report when the sender is dropped.
     running: Option<(JoinHandle<Finished>, oneshot::Sender<()>)>,
     digests: Option<Digests>,
@@ -129,6 +131,7 @@ pub struct Job {
 impl Schedule {
     /// Brings the next report forward, because a fence device has changed. The term's first report keeps its time.
     pub(super) fn note_device_change(&mut self) {
+        self.is_outdated = self.running.is_some();
         if self.digests.is_some() {
             self.due = self.due.min(Some(clock::now() + DEVICE_CHANGE_DELAY));
         }
@@ -149,6 +152,9 @@ impl Schedule {
             let finished = thread.join().unwrap_or_default();
             let pause = (finished.took * PAUSE_SHARE).clamp(PAUSE_MIN, PERIOD);
             (self.digests, self.due) = (finished.digests, Some(clock::now() + pause));
+            if self.is_outdated {
+                self.note_device_change();
+            }
             update_metrics(finished.figures.as_ref(), facts.decider.has_nova);
             self.error = finished.error;
             if let Some(figures) = finished.figures {
