@@ -40,6 +40,7 @@ pub use self::maintenance::hosts::{ForgetOptions, Forgetting, Forgotten, Reset, 
 pub use self::maintenance::retention::{Expired, Reach, Sweep};
 pub use self::maintenance::windows::MaintenanceChange;
 pub use self::plan::history::first_samples::SMALL_FLEET;
+pub use self::plan::liveness::listening::is_broker;
 pub use self::plan::rows::{HeldBack, RowRefusal};
 pub use self::plan::state::identity::IdentityConflict;
 pub use self::queries::CHANGES_MAX;

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use ha_db::QuietRoute;
+use ha_db::{QuietRoute, is_broker};
 use ha_model::Received;
 use ha_support::clock;
 use ha_support::log::now_and_then;
@@ -418,11 +418,7 @@ impl Outlet {
         let messages = states.alone.iter().map(|it| &it.message);
         let from_broker = Vec::from_iter(
             messages
-                .filter(|it| {
-                    it.path
-                        .as_ref()
-                        .is_some_and(|path| path.starts_with("notifier:"))
-                })
+                .filter(|it| it.path.as_deref().is_some_and(is_broker))
                 .cloned(),
         );
         let since = states.alone.first().filter(|_| !from_broker.is_empty())?.at;

@@ -304,6 +304,7 @@ impl PathLog {
     }
 }
 
-fn is_broker(path: &str) -> bool {
+/// Whether a path leads through RabbitMQ.
+pub fn is_broker(path: &str) -> bool {
     path.starts_with("notifier:")
 }
