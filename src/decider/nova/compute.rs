@@ -169,11 +169,11 @@ impl Nova {
         further.retain(|id| is_uuid(id) && !servers.contains_key(*id));
         servers.extend(self.servers(further, deadline).await?);
 
-        let (path, query) = (["os-migrations"], [("host", host)]);
-        let migrations = self.list(&path, &query, "migrations", records::migration, deadline);
-        let mut migrations = migrations.await?;
+        let mut migrations = self.migrations_until(("host", host), deadline).await?;
         let departed = servers.values().filter(|it| it.is_down_elsewhere(host));
-        let histories = Vec::from_iter(departed.map(|it| self.migrations_of(&it.id, deadline)));
+        let histories = Vec::from_iter(
+            departed.map(|it| self.migrations_until(("instance_uuid", &it.id), deadline)),
+        );
         for row in concurrently(histories).await?.into_iter().flatten() {
             if !migrations
                 .iter()
@@ -312,14 +312,16 @@ impl Nova {
 
     /// Lists the migrations that match a filter, across all hosts.
     pub(super) async fn migrations(&self, filter: (&str, &str)) -> Result<Vec<Migration>, Failure> {
-        let (path, deadline) = (["os-migrations"], self.listing_deadline());
-        self.list(&path, &[filter], "migrations", records::migration, deadline)
-            .await
+        self.migrations_until(filter, self.listing_deadline()).await
     }
 
-    async fn migrations_of(&self, id: &str, deadline: Instant) -> Result<Vec<Migration>, Failure> {
-        let (path, query) = (["os-migrations"], [("instance_uuid", id)]);
-        self.list(&path, &query, "migrations", records::migration, deadline)
+    async fn migrations_until(
+        &self,
+        filter: (&str, &str),
+        deadline: Instant,
+    ) -> Result<Vec<Migration>, Failure> {
+        let path = ["os-migrations"];
+        self.list(&path, &[filter], "migrations", records::migration, deadline)
             .await
     }
 
