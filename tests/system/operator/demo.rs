@@ -56,17 +56,20 @@ impl Demo {
         });
     }
 
-    /// Runs the `compute-ha` command line that the demo printed, with its subcommand replaced by `arguments`.
     pub(super) fn compute_ha(&self, arguments: &str) -> Json {
+serde_json::from_str(&self.output_of(arguments, "json")).unwrap_or_default() }
+
+/// Runs the `compute-ha` command line that the demo printed, with its subcommand replaced by `arguments`.
+pub(super) fn output_of(&self, arguments: &str, format: &str) -> String {
         let log = self.process.log();
         let line = log.lines().find_map(|line| line.strip_prefix("CLI "));
         let line = line
             .unwrap()
             .replace(" incidents", &format!(" {arguments}"));
-        let line = format!(r#"compute-ha() {{ "$PROGRAM" "$@" --format json; }}; {line}"#);
+        let line = format!(r#"compute-ha() {{ "$PROGRAM" "$@" --format {format}; }}; {line}"#);
         let mut shell = Command::new("bash");
         shell.env("PROGRAM", program("compute-ha"));
-        serde_json::from_slice(&run_unchecked(shell.args(["-c", &line])).stdout).unwrap_or_default()
+        String::from_utf8(run_unchecked(shell.args(["-c", &line])).stdout).unwrap()
     }
 
     #[track_caller]

@@ -112,6 +112,11 @@ fn a_restored_backup_does_not_power_off_a_host_in_service() {
     let command = format!(".backup '{}'", backup.display());
     run(Command::new("sqlite3").arg(database(&demo)).arg(command));
     await_state(&demo, "recovered");
+    let page = demo.output_of("incidents 1", "table");
+    let fenced = page
+        .lines()
+        .find(|it| it.trim_start().starts_with("Fenced"));
+    assert!(fenced.is_some_and(|it| it.contains(", through ")), "{page}");
 
     fs::rename(backup, database(&demo)).unwrap();
     await_log(&demo, "recovered: the host is healthy again", 2);
