@@ -146,10 +146,9 @@ impl Transaction {
                     .selects_by_time(&row.received.meter.name, &reading),
             });
         let mut history: Vec<&Row<'_>> = history.collect();
-        self.settle_samples(&mut history, &changes.advanced, &mut windows);
+        self.settle_samples(&mut history, &registered, &mut windows);
         report.thinned += sorted.new.len() - history.len();
         self.put_history(&history).await?;
-
         self.put_current_state(&sorted, changes, &windows, report)
             .await?;
         self.correct_postdated(&sorted).await?;

@@ -127,22 +127,6 @@ impl Host {
             .find_map(|it| it.unbroken_since(message, order))
     }
 
-    pub(super) fn recorded_until(
-        &self,
-        message: &Received,
-        next: ReadingOrder,
-        seen: &SeqSet,
-    ) -> Option<i64> {
-        let polls = self
-            .series
-            .iter()
-            .filter_map(|it| it.period_start(message, next));
-        polls
-            .filter(|it| seen.contains(it.last_seq.unsigned_abs()))
-            .max_by_key(|it| it.last_seq)
-            .map(|it| it.observed_at)
-    }
-
     pub(super) fn period_start(&self, message: &Received, next: ReadingOrder) -> Option<Poll> {
         let polls = self
             .series

@@ -44,7 +44,6 @@ use self::watermark::Watermarks;
 pub(crate) use self::watermark::{Bounds, RegistrationRow, RowKey, Watermark};
 use super::history::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
-use super::seq_set::SeqSet;
 
 /// A registration has one row for each block of this many sequence numbers that it touches, so that a reading's
 /// registrations are found by equality.
@@ -192,18 +191,6 @@ impl QuietFrames {
             .get(reading.observer)?
             .unbroken_since(message, reading.order)?;
         Some(clock.convert(since))
-    }
-
-    /// The timestamp of the last sample that was due before a reading, if `seen` shows that a collector has stored it.
-    pub(crate) fn recorded_until(
-        &self,
-        message: &Received,
-        reading: &AgentReading<'_>,
-        seen: &SeqSet,
-    ) -> Option<i64> {
-        self.hosts
-            .get(reading.observer)?
-            .recorded_until(message, reading.order, seen)
     }
 
     /// The sequence numbers of the unchanged frame that began a reading's history period.

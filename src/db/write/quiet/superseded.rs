@@ -1,7 +1,7 @@
 //! Prepares a batch for states that collectors have accounted for instead of storing them.
 
 use foldhash::{HashMap, HashSet};
-use ha_model::meter_properties;
+use ha_model::meter_properties::{self, History};
 
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, StateKey, Windows, distinct};
@@ -122,17 +122,7 @@ impl Transaction {
                 .chain(repeats_of(&host.rows, stored))
                 .reduce(Repeated::max)
             {
-                let mut state = repeated.apply(state, reading);
-                let window = self.cache.window((reading.observer, reading.order.epoch));
-                let recorded = window.and_then(|it| {
-                    self.quiet_frames
-                        .lock()
-                        .recorded_until(row.received, reading, &it.seen)
-                });
-                if let Some((sample, at)) = state.in_history.as_mut().zip(recorded) {
-                    sample.at = sample.at.max(at);
-                }
-                self.cache.set_state(key, state);
+                self.cache.set_state(key, repeated.apply(state, reading));
                 advanced.insert(key);
             }
         }
@@ -158,11 +148,11 @@ impl Transaction {
     pub(crate) fn settle_samples<'a>(
         &self,
         history: &mut Vec<&Row<'a>>,
-        advanced: &HashSet<StateKey<'a>>,
+        registered: &Registered,
         windows: &mut Windows<'a>,
     ) {
         history.retain(|row| {
-            let Some(reading) = shareable(row).filter(|it| advanced.contains(&key_of(row, it)))
+            let Some(reading) = shareable(row).filter(|it| registered.contains_key(it.observer))
             else {
                 return true;
             };
@@ -183,9 +173,8 @@ impl Transaction {
                     window.seen.insert(seq.unsigned_abs());
                 }
             }
-            !is_recorded
-                || meter_properties::of(&row.received.meter.name).history
-                    != meter_properties::History::Regular
+            let history = meter_properties::of(&row.received.meter.name).history;
+            !(is_recorded && matches!(history, History::Regular | History::Sparse))
         });
     }
 

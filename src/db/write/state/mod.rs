@@ -132,7 +132,7 @@ pub(crate) struct StateChanges<'r, 'a> {
     /// The sorted hosts whose instance poll was stored as a repeat.
     repeated: Vec<&'a str>,
     /// The states whose rows lack the history samples that were stored for their unwritten repeats.
-    pub(super) advanced: HashSet<StateKey<'a>>,
+    advanced: HashSet<StateKey<'a>>,
 }
 
 impl Transaction {
