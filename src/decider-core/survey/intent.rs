@@ -2,6 +2,7 @@
 
 use ha_model::{UtcTime, is_same_host};
 
+use super::copies::CLOCK_SKEW_MAX;
 use super::host_instances::HostInstances;
 use crate::{CRASH_AGE_MAX, Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server, between};
 
@@ -30,7 +31,10 @@ impl<'a> HostInstances<'a> {
             let has_only_arrived = self.last_migration_of(&server.id).is_some_and(|row| {
                 self.is_host(row.destination.as_deref())
                     && server.vm_state == "stopped"
-                    && guest.ran_until < row.created_at
+                    && guest.ran_until
+                        < row
+                            .created_at
+                            .map(|at| at.before(CLOCK_SKEW_MAX.as_secs_f64()))
             });
             guest.is_active()
                 || awaits_restart
