@@ -19,6 +19,10 @@ pub const TIMEOUT_MICROS_MIN: i64 = 3_000_000;
 /// With more doubtful agents than this, listing them saves nothing.
 const DOUBTFUL_MAX: usize = 256;
 
+/// An agent is late between these ages of its last reading: from a quarter interval after the next one was due, until
+/// its silence is proven.
+const LATE_MICROS: Range<i64> = 1_250_000..5_000_000;
+
 const OPERATION: &str = "failed to list hosts with overdue readings";
 
 /// Remembers which agents need the view, until the watermark no longer shows that the others are current.
@@ -28,6 +32,8 @@ pub struct OverdueSearch(Option<Doubtful>);
 #[derive(Debug, Clone)]
 struct Doubtful {
     agents: Vec<String>,
+    /// The watermark that the other agents follow.
+    watermark: i64,
     /// The time in which no other agent can become overdue.
     valid: Range<i64>,
 }
@@ -49,6 +55,29 @@ impl OverdueSearch {
             self.0 = doubtful.filter(|it| it.agents.len() <= DOUBTFUL_MAX);
         }
         Ok(layout)
+    }
+
+    /// Lists the agents whose unchanged readings have just failed to arrive on every path. This is only a hint, and finds
+    /// none without the quiet layout.
+    pub async fn late(&self, session: &mut DbSession, now: i64) -> Result<Vec<String>, StoreError> {
+        let Some(doubtful) = &self.0 else {
+            return Ok(Vec::new());
+        };
+        let text = AssertSqlSafe(format!(
+            "SELECT agent.observer FROM ha_observer_stored AS agent WHERE agent.received_at < ? \
+             AND (SELECT received_at FROM ha_steady WHERE observer = agent.observer AND epoch = agent.epoch \
+             AND block = {PATH_BLOCK} AND first_seq = 0 AND watermark = ?) > ? \
+             AND (SELECT 1 FROM ha_steady AS steady WHERE observer = agent.observer AND epoch = agent.epoch \
+             AND block = {PATH_BLOCK} AND steady.received_at IS NULL \
+             AND (SELECT oldest FROM ha_watermark WHERE id = steady.watermark) >= ? LIMIT 1) IS NULL"
+        ));
+        let values = values![
+            now - LATE_MICROS.start,
+            doubtful.watermark,
+            now - LATE_MICROS.end,
+            now - TIMEOUT_MICROS_MIN
+        ];
+        session.fetch_all(OPERATION, text, values).await
     }
 
     /// Runs a query that selects only agents that are overdue, dated in the future or in a name conflict. The last two
@@ -76,16 +105,17 @@ async fn doubtful_agents(
     session: &mut DbSession,
     now: i64,
 ) -> Result<Option<Doubtful>, StoreError> {
-    let text = "SELECT mark.id, mark.oldest, mark.newest, coalesce(listener.hosts, 0) FROM ha_watermark AS mark \
+    let text = "SELECT mark.id, mark.oldest, mark.newest, coalesce(listener.hosts, 0), mark.believed_for \
+         FROM ha_watermark AS mark \
          LEFT JOIN ha_listener AS listener ON listener.collector = mark.collector AND listener.path = mark.path \
          WHERE mark.oldest >= ?";
     let current = session.fetch_all(OPERATION, text, values![now - TIMEOUT_MICROS_MIN]);
-    let current: Vec<(i64, i64, i64, i64)> = current.await?;
+    let current: Vec<(i64, i64, i64, i64, i64)> = current.await?;
     let future = now + FUTURE_MICROS_MAX;
     let most_used = current
         .iter()
-        .max_by_key(|(_, oldest, _, hosts)| (hosts, oldest));
-    let has_future = current.iter().any(|(_, _, newest, _)| *newest > future);
+        .max_by_key(|(_, oldest, _, hosts, timeout)| (hosts, -timeout, oldest));
+    let has_future = current.iter().any(|(_, _, newest, ..)| *newest > future);
     let Some((watermark, oldest, ..)) = most_used.filter(|_| !has_future) else {
         return Ok(None);
     };
@@ -97,6 +127,7 @@ async fn doubtful_agents(
     ));
     let values = values![*watermark, future, now - CONFLICT_MICROS];
     Ok(Some(Doubtful {
+        watermark: *watermark,
         agents: session.fetch_all(OPERATION, text, values).await?,
         valid: now..now.min(*oldest) + TIMEOUT_MICROS_MIN,
     }))

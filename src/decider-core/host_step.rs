@@ -164,7 +164,7 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
     let checks = memory.explaining_since.or(memory.drill_since);
     let is_checking = checks.or(memory.planning_since).is_some();
     let is_waiting = record.has_work()
-        || turn.case.host.is_newly_unreachable(timer.now)
+        || turn.case.host.is_late()
         || record.is_abandoned
         || memory.booted_at.is_some()
         || is_checking
@@ -191,7 +191,7 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
 /// Whether a verdict, the end of a grace period or the confirmation of a fence is imminent.
 fn is_time_critical(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
     let Some(incident) = incident else {
-        return turn.case.host.is_newly_unreachable(turn.timer.now);
+        return turn.case.host.is_late();
     };
     match incident.phase {
         Phase::Failed => grace::grace(&turn.case, turn.finding.verdict)

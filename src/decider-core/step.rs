@@ -235,10 +235,7 @@ fn agenda<'a>(
     let needs_turn = |(name, host): &&(&String, &Host)| {
         let is_degraded = policy.drain_mode.is_some() && host.lost_paths().next().is_some();
         host.is_compute
-            && (!host.is_healthy()
-                || host.excuse.is_some()
-                || is_degraded
-                || host.is_newly_unreachable(now))
+            && (!host.is_healthy() || host.excuse.is_some() || is_degraded || host.is_late())
             || state.fenced_or_abandoned.contains(*name)
                 && state
                     .stored

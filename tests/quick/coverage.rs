@@ -61,6 +61,7 @@ fn healthy_host(_: &str) -> Host {
         system_uuid: None,
         addresses: Vec::new(),
         libvirt_host: None,
+        late_since: None,
         storage: Storage::Reachable { since: now() },
         ceph_monitors: Vec::new(),
         ceph_sources: Vec::new(),

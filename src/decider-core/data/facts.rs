@@ -10,9 +10,6 @@ use super::codes::codes;
 use super::commands::Command;
 use ha_model::{UnknownReason, UtcTime, named};
 
-/// A host that has failed is silent this long after its first lost ping.
-const NEWLY_UNREACHABLE_SECONDS: f64 = 5.0;
-
 /// Everything that a step knows about the outside world. The daemon updates one value in place between steps.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Facts {
@@ -79,6 +76,9 @@ pub struct Host {
     /// The host's additional roles from its tags: `storage` or `control`.
     pub roles: Vec<String>,
     pub heartbeat: Heartbeat,
+    /// For a few seconds after a missed heartbeat, the time of the last heartbeat or ping reply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_since: Option<UtcTime>,
     pub excuse: Option<Excuse>,
     /// Whether the agent announced that it was stopping while the host keeps running.
     pub is_agent_stopped: bool,
@@ -292,19 +292,9 @@ impl Host {
         self.is_alive() && (!self.is_compute || matches!(self.storage, Storage::Reachable { .. }))
     }
 
-    /// Whether the host has just stopped answering pings, and is not silent yet. That decides nothing, but it shows a
-    /// failure about two seconds before the heartbeats do.
-    pub(crate) fn is_newly_unreachable(&self, now: UtcTime) -> bool {
-        let is_new = |probe: &Probe| match probe.result {
-            ProbeResult::Down { since, .. } => {
-                now.seconds_since(since).abs() < NEWLY_UNREACHABLE_SECONDS
-            }
-            ProbeResult::Answers | ProbeResult::Unknown => false,
-        };
-        !self.answers_pings()
-            && !self.is_silent()
-            && self.excuse.is_none()
-            && self.probes.iter().any(is_new)
+    /// Whether the host has just missed a heartbeat. That decides nothing, but precedes its silence by up to two seconds.
+    pub(crate) fn is_late(&self) -> bool {
+        self.late_since.is_some() && self.excuse.is_none()
     }
 
     pub(crate) fn is_in_maintenance(&self) -> bool {

@@ -19,6 +19,9 @@ use crate::{
 /// Minimum interval between the two "off" readings that confirm a fence.
 const CONFIRM_GAP: Duration = seconds(2);
 
+/// How often a BMC is read while its fence agent is still at work, which pauses for seconds after the command.
+const WATCH_INTERVAL: Duration = Duration::from_millis(400);
+
 /// Timeout for confirming a power-off. Within this time, the level must report off and the host must become silent.
 pub(crate) const CONFIRM_TIMEOUT: Duration = seconds(30);
 
@@ -102,6 +105,9 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         level: level.clone(),
     };
     let Some(Attempt::Ended(ended, mark)) = turn.memory.attempts.get(&off).cloned() else {
+        if turn.is_pending(&off) {
+            watch_power_off(turn, incident, &level);
+        }
         let is_sent = turn.act(off, format!("powering off through {level}"));
         incident.is_switched_off |= is_sent && may_have_power(turn, incident);
         if is_sent && !incident.levels_off.contains(&level) {
@@ -152,6 +158,23 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     turn.memory.round.failed.push(level);
 }
 
+/// Takes the first "off" reading while the power-off is pending. Only a BMC that has shown its system UUID is read,
+/// because a PDU may allow just one session.
+fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
+    let is_bmc = turn
+        .case
+        .record
+        .verified
+        .get(level)
+        .is_some_and(|it| it.by.is_none());
+    let is_due = (WATCH_INTERVAL..CONFIRM_GAP).contains(&turn.timer.age(incident.phase_since));
+    if turn.fresh_power(level) == Some(Power::Off) {
+        turn.memory.round.off_at.get_or_insert(turn.timer.now);
+    } else if is_bmc && is_due && !turn.memory.off_since.contains_key(level) {
+        turn.poll_power(level, Pace::Urgent(WATCH_INTERVAL));
+    }
+}
+
 /// Surveys a host that has been seen off while its fence is still being confirmed.
 fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     if incident.fenced_at.is_some() || !turn.memory.off_since.contains_key(level) {
@@ -196,14 +219,15 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
     let off_since = turn.memory.off_since.get(level).copied();
     let first = off_since.into_iter().chain(turn.memory.round.off_at).min();
     let interval = match (&reading, first) {
-        (Some(it), Some(first)) if between(first, it.sent_at) < CONFIRM_GAP => {
-            CONFIRM_GAP.saturating_sub(between(first, it.at))
-        }
+        (Some(it), Some(first)) if between(first, it.sent_at) < CONFIRM_GAP => Duration::ZERO,
         (Some(it), _) if Some(it.id) <= turn.memory.round.off_mark => Duration::ZERO,
         (Some(_), _) => CONFIRM_GAP,
         (None, _) => Duration::ZERO,
     };
-    turn.poll_power(level, Pace::Urgent(interval));
+    // An earlier reading could not be the second, and would delay it.
+    if turn.timer.is_due(first, CONFIRM_GAP) {
+        turn.poll_power(level, Pace::Urgent(interval));
+    }
     let Some(reading) = reading else {
         return Some(Unconfirmed::Reading);
     };
@@ -213,8 +237,8 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
         let why = error.map_or("it reports power on".to_owned(), |error| error.message);
         return Some(Unconfirmed::Contradicted(why));
     }
-    let off_at = *turn.memory.round.off_at.get_or_insert(reading.at);
-    let first = off_since.map_or(off_at, |since| since.min(off_at));
+    turn.memory.round.off_at.get_or_insert(reading.at);
+    let first = first.unwrap_or(reading.at);
     let obstacle = match &turn.case.host.heartbeat {
         Heartbeat::Alive => "heartbeats continue",
         _ if turn.case.host.answers_pings() => "the host still answers pings",

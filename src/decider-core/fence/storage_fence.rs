@@ -55,6 +55,22 @@ pub(crate) fn is_drilled(turn: &Turn<'_>, incident: &Incident) -> bool {
         .is_some_and(|it| turn.case.devices.is_storage_level(&it.level))
 }
 
+/// Inspects the cluster just before a grace period ends, if no power level is likely to work.
+pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
+    let Some(level) = &turn.case.devices.storage else {
+        return;
+    };
+    let (cluster, pace) = (level.cluster.clone(), Pace::Routine(POWER_AGE_MAX));
+    let unresponsive = fencing::unresponsive_level(turn);
+    let is_first = turn
+        .case
+        .levels()
+        .all(|it| Some(it) == unresponsive.as_ref());
+    if is_first && turn.is_due(turn.memory.ceph.as_ref(), pace) {
+        turn.read(Action::InspectCeph { cluster }, pace);
+    }
+}
+
 /// Inspects the cluster, blocklists the host, and reads the blocklist back.
 pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) {
     let sent = incident.blocklist.as_ref().map(Blocklist::adding);
@@ -111,10 +127,9 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     if !turn.may_act() {
         return Ok(());
     }
-    let (timer, mark) = (turn.timer, turn.memory.phase_mark);
+    let timer = turn.timer;
     let inspection = turn.memory.ceph.take();
-    let Some(read) = inspection.filter(|it| it.id > mark && timer.age(it.at) <= POWER_AGE_MAX)
-    else {
+    let Some(read) = inspection.filter(|it| timer.age(it.at) <= POWER_AGE_MAX) else {
         if turn.memory.round.awaits_ceph_since.is_some() {
             turn.wait("Ceph has not marked the host's monitor or OSD as down");
         }

@@ -46,11 +46,14 @@ impl HostMemory {
             (self.kdump, self.bmc_log) = (None, None);
         }
         // An "off" counts only if no sign of the host has followed it.
-        if host.responds() && !host.is_newly_unreachable(now) {
+        if host.responds() && !host.is_late() {
             self.off_since.clear();
         }
         self.off_since
-            .retain(|_, at| Some(*at) >= host.silent_since());
+            .retain(|_, at| Some(*at) >= host.silent_since().max(host.late_since));
+        // The clock may have been set back.
+        self.off_since.retain(|_, at| *at <= now);
+        self.round.off_at.take_if(|at| *at > now);
     }
 
     /// Notices that the power of a silent host has returned. `reading` is its BMC's latest answer.
@@ -160,7 +163,7 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
         if turn.memory.service_down_at.is_some() && turn.case.host.excuse.is_none() {
             turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
         }
-        if turn.case.host.is_newly_unreachable(turn.timer.now) {
+        if turn.case.host.is_late() {
             read_ahead(turn);
         }
         return None;
@@ -221,7 +224,7 @@ fn read_ahead(turn: &mut Turn<'_>) {
         turn.poll_power(&level, Pace::Routine(POWER_AGE_MAX));
     }
     turn.poll_services(Pace::URGENT);
-    // A brief loss of pings is common, and listing a host's instances is costly for Nova.
+    // A lost heartbeat is common, and listing a host's instances is costly for Nova.
     if !turn.memory.off_since.is_empty() {
         turn.poll_survey(Pace::Routine(POWER_AGE_MAX));
         turn.poll_rights();

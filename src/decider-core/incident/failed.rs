@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::fence::fencing;
+use crate::fence::{fencing, storage_fence};
 use crate::guests::ledger;
 use crate::host::observing;
 use crate::turn::{Pace, Turn};
@@ -16,6 +16,9 @@ const HOLD_AFTER: Duration = seconds(5);
 
 /// Delay after which an incident is escalated to an operator if OpenStack is still unavailable.
 const OPENSTACK_WAIT: Duration = seconds(30);
+
+/// How long before the end of the grace period a storage fence is prepared.
+const READ_AHEAD_SECONDS: u64 = 2;
 
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let verdict = turn.finding.verdict;
@@ -96,6 +99,13 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         return observe(turn, incident, &assessment);
     }
     if !assessment.is_due() {
+        if assessment
+            .grace
+            .as_ref()
+            .is_some_and(|it| it.remaining_seconds <= READ_AHEAD_SECONDS)
+        {
+            storage_fence::read_ahead(turn);
+        }
         if let Some(grace) = assessment.grace.filter(|it| !it.detail.is_empty()) {
             turn.wait(format!("the grace period has not ended ({})", grace.detail));
         }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Range;
 
 use ha_decider_core::{
     Duplicates, Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host,
@@ -18,6 +19,8 @@ use super::{Machines, Seconds, seconds, utc};
 /// The detection delay. A host counts as silent after three intervals without a reading, and as down after three polls
 /// without a reply.
 const DETECTION: Seconds = 3;
+/// The ages of its last reading at which a host is late.
+const LATE: Range<Seconds> = 2..5;
 /// The interval between complete lists of a host's guests.
 const POLL_INTERVAL: Seconds = 30;
 /// How long a guest's state stays valid.
@@ -102,6 +105,7 @@ impl Collector {
             for (index, (_, observer)) in others.enumerate().take(record.missed.len()) {
                 record.probe(index, observer, machine, &moment);
             }
+            record.note_lateness(&moment);
         }
     }
 
@@ -227,6 +231,7 @@ impl Record {
                     machine.hosting.clone()
                 },
                 libvirt_host: None,
+                late_since: None,
             },
         }
     }
@@ -263,6 +268,16 @@ impl Record {
             Some((Excuse::Reboot, at)) if now - at > REBOOT_EXCUSE => None,
             announced => announced.map(|(excuse, _)| excuse),
         };
+    }
+
+    fn note_lateness(&mut self, moment: &Moment) {
+        let age = moment.now - self.received_at;
+        self.evidence.late_since = (moment.is_collecting && LATE.contains(&age)).then(|| {
+            let probes = self.evidence.probes.iter().zip(&self.missed);
+            let replies = probes.filter(|(it, _)| it.result == ProbeResult::Answers);
+            let age = replies.fold(age, |age, (_, missed)| age.min(*missed));
+            moment.clock.before(age as f64)
+        });
     }
 
     fn forget_readings(&mut self) {

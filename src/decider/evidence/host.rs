@@ -64,6 +64,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
             .cloned()
             .collect(),
         heartbeat: rows.heartbeat(),
+        late_since: None,
         excuse: rows.excuse(),
         is_agent_stopped: rows.announced(STOP).is_some(),
         boot_id: rows.boot_id().cloned(),
@@ -91,6 +92,14 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
 impl HostRows {
     fn own(&self, meter: &Meter) -> Option<&Reading> {
         self.own.iter().find(|reading| reading.meter == meter.name)
+    }
+
+    /// The latest arrival of the host's readings, or of a report that it answers pings.
+    pub(super) fn last_sign(&self) -> UtcTime {
+        let replies = self.probes.iter().filter(|it| it.value == 1.0);
+        replies
+            .map(|it| self.read_at.before(it.age_seconds))
+            .fold(self.agent.received_at, Ord::max)
     }
 
     /// The meter's reading from the agent's current run, regardless of its age.

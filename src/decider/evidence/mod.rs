@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `changes` | finds the hosts whose evidence may have changed |
 //! | `backlog` | defers those that no decision is waiting for |
+//! | `late` | tracks the hosts that have just missed a heartbeat |
 //! | `rows` | reads what is stored about some hosts |
 //! | `host` | turns those rows into a [`Host`] |
 //! | `guests` | reads the agents' reports of instances |
@@ -22,6 +23,7 @@ mod crashes;
 mod duplicates;
 mod guests;
 mod host;
+mod late;
 mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +43,7 @@ pub use self::crashes::crashes;
 pub use self::duplicates::duplicates;
 pub use self::guests::{complete_polls, guest_list, guests};
 pub use self::host::Topology;
+use self::late::LateHosts;
 
 /// Every host is re-read within this many seconds. This catches changes that leave no row in `ha_change`, such as new
 /// tags or an expired reading.
@@ -69,6 +72,7 @@ pub struct Evidence {
     cursor: Option<Cursor>,
     overdue: OverdueSearch,
     backlog: Backlog,
+    late: LateHosts,
     /// Whether no decision depends on the hosts yet, so that the rolling refresh may be slow.
     pub(crate) is_standby: bool,
     /// When the latest slow pass ended, and for how many seconds only urgent hosts are read after it.
@@ -101,6 +105,7 @@ impl Evidence {
             cursor: None,
             overdue: OverdueSearch::default(),
             backlog: Backlog::default(),
+            late: LateHosts::default(),
             is_standby: false,
             rest: None,
             unrefreshed: Vec::new(),
@@ -166,6 +171,12 @@ impl Evidence {
             wanted = every_name(session, hosts).await?;
             self.refreshed_at = began_at;
         }
+        let late = if is_full || is_resting || self.is_standby {
+            Vec::new()
+        } else {
+            self.overdue.late(session, began_at.unix_micros()).await?
+        };
+        wanted.extend(self.late.update(late, began_at));
         let names = Vec::from_iter(wanted);
         // A full read always counts as a change, because the previous pass may have changed the host list and then
         // failed.
@@ -174,6 +185,7 @@ impl Evidence {
             self.similar_names = similar_names(hosts);
         }
         self.mark_conflicts(hosts);
+        self.late.review(hosts, began_at);
         let ended_at = UtcTime::from_unix_micros(session.now().await?);
         self.cursor = Some(cursor);
         let took = ended_at.seconds_since(began_at);
@@ -229,7 +241,8 @@ impl Evidence {
             for name in chunk {
                 is_list_changed |= match found.remove(name) {
                     Some(rows) => {
-                        let host = host::build(&rows, &self.topology);
+                        let mut host = host::build(&rows, &self.topology);
+                        host.late_since = self.late.contains(name).then(|| rows.last_sign());
                         hosts.insert(name.clone(), host).is_none()
                     }
                     None => hosts.remove(name).is_some(),

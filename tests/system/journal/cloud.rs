@@ -119,6 +119,7 @@ fn healthy() -> Host {
         system_uuid: None,
         addresses: Vec::new(),
         libvirt_host: None,
+        late_since: None,
         storage: Storage::Reachable { since: ago(3600) },
         ceph_monitors: Vec::new(),
         ceph_sources: Vec::new(),

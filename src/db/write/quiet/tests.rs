@@ -1,7 +1,7 @@
 //! Compares collectors that account for unchanged frames with collectors that store every reading. Both get the same
 //! datagrams and faults, on real databases with a virtual clock.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::RandomState;
 use std::time::Duration;
 
@@ -69,6 +69,8 @@ struct Cloud {
     /// The latest arrival that the database has ever shown of each state, host and path.
     arrivals: BTreeMap<String, i64>,
     overdue: OverdueSearch,
+    /// The agents that were ever late while they were not overdue.
+    late: BTreeSet<String>,
 }
 
 impl Cloud {
@@ -86,6 +88,7 @@ impl Cloud {
             frames: (0, 0),
             arrivals: BTreeMap::new(),
             overdue: OverdueSearch::default(),
+            late: BTreeSet::new(),
         };
         cloud
             .run(
@@ -243,6 +246,10 @@ async fn compare_overdue(quiet: &mut Cloud, context: &str) {
     let found = async {
         with_reader!(database, |session| async {
             quiet.overdue.prepare(session, now).await?;
+            let late = quiet.overdue.late(session, now).await?;
+            quiet
+                .late
+                .extend(late.into_iter().filter(|it| !expected.contains_key(it)));
             quiet.overdue.fetch(session, text, Vec::new()).await
         })
     };
@@ -458,6 +465,10 @@ async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, co
             exact.rows(changes).await,
             "{context}"
         );
+    }
+    if fault == Fault::None {
+        let late = ["dying", "calm"].map(|it| quiet.late.contains(it));
+        assert_eq!(late, [true, false], "{context}");
     }
     let (received, kept) = quiet.frames;
     assert!(
