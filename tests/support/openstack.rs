@@ -28,17 +28,18 @@ pub struct OpenStack {
 impl OpenStack {
     /// Starts a lab, with these lines appended to `nova.conf`.
     pub fn start(nova_options: &str) -> Self {
-        Self::with_computes(3, nova_options)
+        Self::with_computes(3, 0, nova_options)
     }
 
-    /// Like [`Self::start`], with this many compute services.
-    pub fn with_computes(computes: usize, nova_options: &str) -> Self {
+    /// Like [`Self::start`], with this many compute services, and instances on `node-1`.
+    pub fn with_computes(computes: usize, instances: usize, nova_options: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("override")).unwrap();
         fs::write(folder.path().join("override/nova.conf"), nova_options).unwrap();
         let mut command = lab();
         command.arg("run").arg(folder.path());
         command.env("LAB_COMPUTES", computes.to_string());
+        command.env("LAB_INSTANCES", instances.to_string());
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let mut line = String::new();
@@ -113,15 +114,6 @@ impl OpenStack {
             self.wait_for_server(id, "to start", |server| server["status"] == "ACTIVE");
         }
         ids
-    }
-
-    /// Requests this many instances on a host, without waiting for them.
-    pub fn request_servers(&self, host: &str, count: usize) {
-        let server = json!({
-            "name": "guest", "host": host, "networks": "none", "min_count": count,
-            "imageRef": self.facts["image"], "flavorRef": "small",
-        });
-        self.nova("POST /servers", &json!({"server": server}));
     }
 
     pub fn server(&self, id: &str) -> Json {

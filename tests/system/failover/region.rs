@@ -29,6 +29,8 @@ const FAST: &str =
 #[derive(Clone, Copy)]
 pub(crate) struct Setup {
     pub(crate) nodes: &'static [&'static str],
+    /// How many instances `node-1` has besides [`Region::instances`].
+    pub(crate) further_instances: usize,
     /// Whether the decider and Nova use their default timings.
     pub(crate) has_default_times: bool,
     /// Additional lines for the `[decider]` section.
@@ -50,6 +52,7 @@ impl Default for Setup {
     fn default() -> Self {
         Setup {
             nodes: &NODES,
+            further_instances: 0,
             has_default_times: false,
             options: "",
             nova_options: "",
@@ -87,6 +90,7 @@ impl Region {
         };
         let lab = Arc::new(OpenStack::with_computes(
             setup.nodes.len(),
+            setup.further_instances,
             &format!(
                 "[DEFAULT]\nreport_interval = {interval}\nservice_down_time = 60\n{}\n",
                 setup.nova_options

@@ -57,10 +57,11 @@ impl Demo {
     }
 
     pub(super) fn compute_ha(&self, arguments: &str) -> Json {
-serde_json::from_str(&self.output_of(arguments, "json")).unwrap_or_default() }
+        serde_json::from_str(&self.output_of(arguments, "json")).unwrap_or_default()
+    }
 
-/// Runs the `compute-ha` command line that the demo printed, with its subcommand replaced by `arguments`.
-pub(super) fn output_of(&self, arguments: &str, format: &str) -> String {
+    /// Runs the `compute-ha` command line that the demo printed, with its subcommand replaced by `arguments`.
+    pub(super) fn output_of(&self, arguments: &str, format: &str) -> String {
         let log = self.process.log();
         let line = log.lines().find_map(|line| line.strip_prefix("CLI "));
         let line = line

@@ -64,23 +64,20 @@ fn by_script(region: &mut Region, instances: &[String]) -> f64 {
 fn measure(slots: usize, evacuate: fn(&mut Region, &[String]) -> f64) {
     let mut region = Region::start(Setup {
         nodes: &NODES,
+        further_instances: INSTANCES - 2,
         has_default_times: true,
+        options: "startup_period = 3",
         ..Setup::default()
     });
-    region
-        .lab
-        .request_servers(NODES[0], INSTANCES - region.instances.len());
+
     let instances = wait_for_guests(&region, &NODES[..1]);
-    wait_for_statuses(&region, "/servers/detail", "servers", "ACTIVE");
-    for id in &instances {
-        region.wait_until_reported(id);
-    }
+
     let limits = json!({"seconds": 8, "slots": slots});
     fs::write(region.lab.path("spawn.json"), limits.to_string()).unwrap();
 
     let began = evacuate(&mut region, &instances);
     wait_for_guests(&region, &NODES[1..]);
-    wait_for_statuses(&region, "/os-migrations", "migrations", "done");
+    wait_for_migrations(&region);
     let seconds = wall_clock() - began;
     let requests = region.proxy.requests("");
     let requests = requests.iter().filter(|it| it.at >= began).count();
@@ -103,17 +100,12 @@ fn wait_for_guests(region: &Region, nodes: &[&str]) -> Vec<String> {
     })
 }
 
-fn wait_for_statuses(region: &Region, path: &str, key: &str, status: &str) {
-    wait_within(STEP_LIMIT, &format!("all {key} to be {status}"), || {
-        let listing = region.lab.nova(&format!("GET {path}"), &Json::Null);
-        let found = Vec::from_iter(
-            listing[key]
-                .as_array()
-                .unwrap()
-                .iter()
-                .map(|it| &it["status"]),
-        );
-        (found == [status; INSTANCES])
+fn wait_for_migrations(region: &Region) {
+    wait_within(STEP_LIMIT, "all migrations to be done", || {
+        let listing = region.lab.nova("GET /os-migrations", &Json::Null);
+        let migrations = listing["migrations"].as_array().unwrap();
+        let found = Vec::from_iter(migrations.iter().map(|it| &it["status"]));
+        (found == ["done"; INSTANCES])
             .then_some(())
             .ok_or(format!("{found:?}"))
     });
