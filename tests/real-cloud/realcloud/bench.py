@@ -1,14 +1,14 @@
 """Times failovers, from the fault until the guests write again. The product supplies only two of the steps."""
 import contextlib
 import json
-import random
 import re
 import statistics
 import subprocess
 import time
 from datetime import datetime, timezone
+from pathlib import Path
 
-from . import bringup, faults, instances, machines, masakari, services, verify
+from . import bringup, configure, faults, instances, machines, masakari, services, verify
 from .api import HOST, TENANT, Client, Json
 from .layout import CONTROL_PLANE, CONTROLLERS, NODES, STORAGE, Failed, Lab, wait_for
 
@@ -71,7 +71,9 @@ def return_node(lab: Lab, node: str) -> None:
     path = f"/os-services/{compute_service(client, node)['id']}"
     client.request("PUT", "compute", path, {"forced_down": False})
     wait_for(f"the service of {node}", lambda: compute_service(client, node)["state"] == "up")
-    set_status(client, node, "enabled")
+    # The first request races with the decider's, which has waited in the node's queue.
+    for _ in range(2):
+        set_status(client, node, "enabled")
     warm_up(node)
 
 
@@ -87,11 +89,17 @@ def evacuate(node: str, servers: list[Json]) -> None:
         client.request("POST", "compute", f"/servers/{server['id']}/action", {"evacuate": {}})
 
 
+def wait_for_phase(node: str, phase: float) -> None:
+    """Waits until this share of the node's report interval has passed, and at least half an interval."""
+    reported_at = seconds_of(compute_service(Client(), node)["updated_at"])
+    least = REPORT_SECONDS / 2
+    time.sleep(least + (reported_at + phase * REPORT_SECONDS - time.time() - least) % REPORT_SECONDS)
+
+
 def fail_over(lab: Lab, fault: str, servers: list[Json], tool: str) -> dict[str, float]:
     """Breaks the instances' node, and returns the seconds until each step of the first guest to write."""
     node = servers[0][HOST]
     boots = {it["id"]: verify.read_acks(lab, it["id"])[-1].boot for it in servers}
-    time.sleep(REPORT_SECONDS * (0.5 + random.random()))
     began = time.time()
     lab.record(fault, node)
     faults.FAULTS[fault](lab, node)
@@ -124,8 +132,9 @@ def fail_over(lab: Lab, fault: str, servers: list[Json], tool: str) -> dict[str,
     return {step: at - began for step, at in times.items()}
 
 
-def show(label: str, times: dict[str, float]) -> None:
-    print(f"{label:24}", *(f"{times[step]:11.1f}" if step in times else " " * 11 for step in STEPS), flush=True)
+def show(label: str, times: dict[str, float], programs: Path | None) -> None:
+    cells = (f"{times[step]:11.1f}" if step in times else " " * 11 for step in STEPS)
+    print(f"{label:24}", *cells, programs or "", flush=True)
 
 
 def make_room(client: Client, count: int) -> None:
@@ -162,7 +171,29 @@ def set_parallelism(lab: Lab, evacuations: int) -> None:
         path.write_text(text.replace("[decider]\n", f"[decider]\nparallel_evacuations = {evacuations}\n", 1))
 
 
-def run(lab: Lab, kinds: list[str], runs: int, guests: int, tool: str, parallel: int | None) -> None:
+def measure(lab: Lab, fault: str, guests: int, tool: str, programs: Path | None, phase: float) -> dict[str, float]:
+    """Times one failover, checks the disks and returns the node to service."""
+    servers = gather_guests(lab, guests)
+    node = servers[0][HOST]
+    if programs:
+        configure.install_product(lab, programs)
+    # The gates would close after earlier fences.
+    bringup.reset_product(lab, with_deciders=tool == "product")
+    if tool == "product":
+        wait_for_gates(lab, node)
+    wait_for_phase(node, phase)
+    times = fail_over(lab, fault, servers, tool)
+    with (lab.run / "verify.log").open("w") as log, contextlib.redirect_stdout(log):
+        if not verify.verify(lab, []):
+            raise Failed(f"a write was lost, or a disk had two writers; see {log.name}")
+    return_node(lab, node)
+    if tool == "masakari":
+        masakari.end_maintenance(node)
+    return times
+
+
+def run(lab: Lab, kinds: list[str], runs: int, guests: int, tool: str, parallel: int | None,
+        builds: list[Path]) -> None:
     if lab.converged.exists():
         raise Failed("the benchmark needs a lab that is not converged")
     if tool == "masakari":
@@ -171,27 +202,12 @@ def run(lab: Lab, kinds: list[str], runs: int, guests: int, tool: str, parallel:
         set_parallelism(lab, parallel)
     print(f"{'seconds after the fault':24}", *(f"{step:>11}" for step in STEPS))
     for fault in kinds:
-        results = []
-        for number in range(1, runs + 1):
-            servers = gather_guests(lab, guests)
-            node = servers[0][HOST]
-            # With a single target, the guests stay together for the next run.
-            spares = [it for it in NODES if it != node][1:] if guests > 1 else []
-            for spare in spares:
-                set_status(Client(), spare, "disabled")
-            # The gates would close after earlier fences.
-            bringup.reset_product(lab, with_deciders=tool == "product")
-            if tool == "product":
-                wait_for_gates(lab, node)
-            results.append(fail_over(lab, fault, servers, tool))
-            show(f"{fault} {number}", results[-1])
-            with (lab.run / "verify.log").open("w") as log, contextlib.redirect_stdout(log):
-                if not verify.verify(lab, []):
-                    raise Failed(f"a write was lost, or a disk had two writers; see {log.name}")
-            for spare in spares:
-                set_status(Client(), spare, "enabled")
-            return_node(lab, node)
-            if tool == "masakari":
-                masakari.end_maintenance(node)
-        show(f"{fault}, median", {step: statistics.median(it[step] for it in results) for step in results[0]})
+        results: dict[Path | None, list[dict[str, float]]] = {it: [] for it in builds} or {None: []}
+        for number in range(runs):
+            for programs, times in results.items():
+                times.append(measure(lab, fault, guests, tool, programs, (number + 0.5) / runs))
+                show(f"{fault} {number + 1}", times[-1], programs)
+        for programs, times in results.items():
+            medians = {step: statistics.median(it[step] for it in times) for step in times[0]}
+            show(f"{fault}, median", medians, programs)
     print("No write was lost, and no disk had two writers.")

@@ -60,6 +60,8 @@ def parser() -> argparse.ArgumentParser:
     timing.add_argument("--runs", type=int, default=5)
     timing.add_argument("--guests", type=int, default=1)
     timing.add_argument("--parallel", type=int, help="set parallel_evacuations, also for later runs")
+    timing.add_argument("--programs", type=Path, action="append", default=[],
+                        help="install these programs, by an absolute path; repeat it to run several builds in turn")
     timing.add_argument("--tool", choices=["product", "masakari", "script"], default="product",
                         help="what evacuates; the others do not fence, so use them only with power-loss")
     add("reset-product", "restart the product with an empty database")
@@ -148,7 +150,7 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
         case "verify":
             sys.exit(0 if verify.verify(lab, options.names) else 1)
         case "bench":
-            bench.run(lab, options.kinds, options.runs, options.guests, options.tool, options.parallel)
+            bench.run(lab, options.kinds, options.runs, options.guests, options.tool, options.parallel, options.programs)
         case "reset-product":
             bringup.reset_product(lab)
         case "credential":
