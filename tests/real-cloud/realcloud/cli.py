@@ -150,7 +150,8 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
         case "verify":
             sys.exit(0 if verify.verify(lab, options.names) else 1)
         case "bench":
-            bench.run(lab, options.kinds, options.runs, options.guests, options.tool, options.parallel, options.programs)
+            bench.run(lab, options.kinds, options.runs, options.guests, options.tool, options.parallel,
+                      options.programs)
         case "reset-product":
             bringup.reset_product(lab)
         case "credential":
