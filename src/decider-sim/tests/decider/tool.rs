@@ -32,7 +32,7 @@ fn every_file_gets_a_result_and_any_failure_sets_the_exit_code() {
     let bad = format!("{POWER_LOSS}expect:\n  never vm1 evacuate\n");
     let files = [("good.txt", &*good), ("bad.txt", &*bad)];
     assert_eq!(run(&files, &["good.txt"]), (0, "pass good\n".to_owned()));
-    let expected = "fail bad\n  expected `never vm1 evacuate`, found it at [17]\n\
+    let expected = "fail bad\n  expected `never vm1 evacuate`, found it at [16]\n\
                     fail missing\n  cannot read the file: No such file or directory (os error 2)\n\
                     pass good\n";
     assert_eq!(
