@@ -301,6 +301,7 @@ impl Cluster {
                 "--wsrep-provider=/usr/lib/galera/libgalera_smm.so",
                 &format!("--wsrep-cluster-address=gcomm://{}", group.join(",")),
                 &format!("--wsrep-node-address={address}"),
+                &format!("--wsrep-node-name={address}"),
                 &format!(
                     "--wsrep-provider-options=gmcast.listen_addr=tcp://{address}:{GROUP_PORT};{GALERA_OPTIONS}"
                 ),
@@ -323,6 +324,13 @@ impl Cluster {
             addresses,
             _own: own,
         }
+    }
+
+    /// Starts a killed node with the state of `donor`. MariaDB 11 gives up the transfer if a client of the donor keeps it
+    /// from locking its tables at once.
+    pub fn rejoin(&mut self, node: usize, donor: usize) {
+        let donor = format!("--wsrep-sst-donor={}", self.addresses[donor]);
+        self.nodes[node].start_once_with(&[&donor]);
     }
 
     /// The database URL for `[database] connection`, listing these nodes in order.

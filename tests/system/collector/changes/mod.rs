@@ -67,7 +67,7 @@ async fn every_change_is_recorded_while_the_writer_is_killed_on_galera() {
     let mut run = Run::start(&cluster.url(&[0, 1, 2])).await;
     cluster.nodes[0].kill();
     run.continue_for(4, 13).await;
-    cluster.nodes[0].start_again();
+    cluster.rejoin(0, 2);
     run.assert_recorded(&Scratch::of(cluster.nodes.pop().unwrap()))
         .await;
 }
