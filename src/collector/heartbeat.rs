@@ -4,6 +4,9 @@
 //! earlier messages have been stored. The collector then checks which hosts were seen, through a recently opened
 //! connection. It records in `ha_collector` that it was able to receive up to the time of this heartbeat.
 //!
+//! A host is silent only once every collector has stored a heartbeat from after its timeout. Heartbeats are therefore
+//! more frequent in the second that follows a timeout.
+//!
 //! ```text
 //! send ──► own socket ──► queue ──► writer ──► recent connection ──► ha_collector
 //! ```
@@ -22,7 +25,7 @@ use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
 use ha_wire::Signing;
 use ha_wire::keys::{HostKey, KeyRing};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::health::CollectorHealth;
 use crate::receiver::intake::Inlet;
@@ -31,6 +34,9 @@ use crate::receiver::verdicts::refused_so_far;
 /// The heartbeat interval. Each heartbeat also flushes the queued frames of hosts whose readings have not changed. This
 /// interval is therefore also the write interval and the maximum delay of those frames.
 const EVERY: Duration = Duration::from_millis(750);
+
+/// The shortest pause before an additional heartbeat.
+const PAUSE_MIN: Duration = Duration::from_millis(60);
 
 /// The key ID that authenticates heartbeats when host keys are in use. It is never issued to a host.
 const KEY: u32 = u32::MAX;
@@ -46,6 +52,8 @@ pub(super) struct Heartbeat {
     /// The start time. A heartbeat's sequence number is the microseconds elapsed since then.
     began: Instant,
     completed: Arc<watch::Sender<u64>>,
+    /// Requests an additional heartbeat.
+    requested: Arc<Notify>,
 }
 
 /// How heartbeats reach the writer.
@@ -65,6 +73,7 @@ impl Heartbeat {
             key: HostKey::new(&observer, KEY, secret::random()?),
             began: clock::now(),
             completed: Arc::new(watch::Sender::new(0)),
+            requested: Arc::default(),
         })
     }
 
@@ -102,7 +111,10 @@ impl Heartbeat {
         let mut ticks = tokio::time::interval(EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
+            tokio::select! {
+                _ = ticks.tick() => {}
+                () = self.requested.notified() => {}
+            }
             let now = clock::now();
             let number = now.saturating_duration_since(self.began).as_micros();
             let number = u64::try_from(number).unwrap_or(u64::MAX);
@@ -160,6 +172,7 @@ impl Heartbeat {
             clocks_off: Vec::new(),
             refused: refused_so_far(),
         };
+        let mut sent = clock::now();
         while !stop.is_set() {
             match database.prove_listening(&mut listener, heartbeat).await {
                 Ok(listened) => {
@@ -176,10 +189,21 @@ impl Heartbeat {
                     warn_failure("failed to store the collector heartbeat", &error, now);
                 }
             }
+            if let Some(due_in) = listener.silence_due_in.take() {
+                // A slow database gets no additional heartbeats.
+                let took = clock::now().saturating_duration_since(sent);
+                let pause = due_in.max(PAUSE_MIN).max(3 * took);
+                if tokio::time::timeout(pause, completed.clone().changed())
+                    .await
+                    .is_err()
+                {
+                    self.requested.notify_one();
+                }
+            }
             if completed.changed().await.is_err() {
                 return;
             }
-            let sent = self.began + Duration::from_micros(*completed.borrow_and_update());
+            sent = self.began + Duration::from_micros(*completed.borrow_and_update());
             let now = clock::now();
             health.readiness().sign_came_back(now);
             listener.refused_hosts = health.receivers.refused_hosts(now);

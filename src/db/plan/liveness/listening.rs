@@ -40,6 +40,12 @@ const SERVED_MAX: usize = 65_536;
 /// How long a refused or delayed message is remembered: longer than any host's timeout.
 const UNUSABLE_MICROS: i64 = 200_000_000;
 
+/// A host's timeout is imminent for this long before and after it ends.
+const IMMINENT_MICROS: i64 = 1_000_000;
+
+/// If more timeouts are imminent at once, their cause may be an overload, which additional heartbeats would worsen.
+const IMMINENT_MAX: usize = 4;
+
 /// A period without interruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Period {
@@ -243,6 +249,22 @@ impl Receptions {
         traffic.collect()
     }
 
+    /// The end of the first imminent timeout, among the hosts that have stopped reporting on all their paths.
+    pub(crate) fn imminent_timeout(&self, now: i64) -> Option<i64> {
+        let end = |log: &HostLog| log.received_at + log.timeout;
+        let mut imminent = BTreeMap::new();
+        for (host, log) in self.paths.values().flat_map(|it| &it.hosts) {
+            let mut all_paths = self.paths.values().filter_map(|it| it.hosts.get(host));
+            if (end(log) - now).abs() < IMMINENT_MICROS
+                && all_paths.all(|it| it.received_at <= log.received_at)
+            {
+                imminent.insert(host, end(log));
+            }
+        }
+        let first = imminent.values().copied().min();
+        first.filter(|_| imminent.len() <= IMMINENT_MAX)
+    }
+
     /// Forgets a path that no longer leads to this collector.
     pub(crate) fn forget(&mut self, path: &str) {
         self.paths.remove(path);
@@ -307,4 +329,40 @@ impl PathLog {
 /// Whether a path leads through RabbitMQ.
 pub fn is_broker(path: &str) -> bool {
     path.starts_with("notifier:")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: i64 = 1_000_000;
+
+    /// Takes the path, the host and the second of each arrival.
+    fn receptions(arrivals: &[(&str, &str, i64)]) -> Receptions {
+        let mut receptions = Receptions::default();
+        for (path, host, second) in arrivals {
+            let log = receptions.paths.entry((*path).to_owned());
+            let log = log.or_insert_with(|| PathLog::new(0, 3 * SECOND));
+            log.record_witness(host, second * SECOND, 3 * SECOND);
+        }
+        receptions
+    }
+
+    #[test]
+    fn a_timeout_is_imminent_only_around_its_end_on_the_last_path() {
+        let receptions = receptions(&[("a", "n1", 0), ("b", "n1", 5)]);
+        let seconds = (0..20).filter(|it| receptions.imminent_timeout(it * SECOND).is_some());
+        assert_eq!(Vec::from_iter(seconds), [8]);
+        assert_eq!(receptions.imminent_timeout(7_500_000), Some(8 * SECOND));
+    }
+
+    #[test]
+    fn many_timeouts_at_once_are_not_imminent() {
+        let arrivals = ["n1", "n2", "n3", "n4", "n5"].map(|host| ("a", host, 0));
+        assert_eq!(
+            receptions(&arrivals[1..]).imminent_timeout(3 * SECOND),
+            Some(3 * SECOND)
+        );
+        assert_eq!(receptions(&arrivals).imminent_timeout(3 * SECOND), None);
+    }
 }

@@ -59,6 +59,9 @@ pub struct ListeningCollector {
     /// The hosts whose messages were refused recently, with the reason and age of the last refusal.
     #[doc(hidden)]
     pub refused_hosts: Vec<(String, &'static str, Duration)>,
+    /// How long after the latest heartbeat a host's silence can be proven, if that is imminent.
+    #[doc(hidden)]
+    pub silence_due_in: Option<Duration>,
 }
 
 /// A heartbeat that a collector sent to itself and received through its socket and queue.
@@ -97,6 +100,7 @@ impl ListeningCollector {
             foreign_heartbeats: 0,
             overdue: OverdueSearch::default(),
             refused_hosts: Vec::new(),
+            silence_due_in: None,
         }
     }
 
@@ -265,6 +269,9 @@ impl Transaction {
             for (host, reason, age) in &collector.refused_hosts {
                 receptions.record_refusal(host, ago(*age), reason);
             }
+            let remaining =
+                |end: i64| Duration::from_micros((end - self.now).try_into().unwrap_or(0));
+            collector.silence_due_in = receptions.imminent_timeout(self.now).map(remaining);
             receptions.summarize(self.now)
         };
         let known = tables.listeners.keys().chain(traffic.keys());
