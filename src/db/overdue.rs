@@ -21,7 +21,7 @@ const DOUBTFUL_MAX: usize = 256;
 
 /// An agent is late between these ages of its last reading: from a quarter interval after the next one was due, until
 /// its silence is proven.
-const LATE_MICROS: Range<i64> = 1_250_000..5_000_000;
+pub const LATE_MICROS: Range<i64> = 1_250_000..5_000_000;
 
 const OPERATION: &str = "failed to list hosts with overdue readings";
 

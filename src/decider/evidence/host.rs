@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 
 use ha_config::{DeciderSettings, Subnet};
+use ha_db::overdue::LATE_MICROS;
 use ha_db::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
 use ha_decider_core::{Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Storage};
 use ha_model::storage_probe;
@@ -94,12 +95,14 @@ impl HostRows {
         self.own.iter().find(|reading| reading.meter == meter.name)
     }
 
-    /// The latest arrival of the host's readings, or of a report that it answers pings.
-    pub(super) fn last_sign(&self) -> UtcTime {
+    /// If the host's readings are late, the latest arrival of one, or of a report that the host answers pings.
+    pub(super) fn late_since(&self) -> Option<UtcTime> {
+        let age = self.read_at.unix_micros() - self.agent.received_at.unix_micros();
         let replies = self.probes.iter().filter(|it| it.value == 1.0);
-        replies
+        let last_sign = replies
             .map(|it| self.read_at.before(it.age_seconds))
-            .fold(self.agent.received_at, Ord::max)
+            .fold(self.agent.received_at, Ord::max);
+        LATE_MICROS.contains(&age).then_some(last_sign)
     }
 
     /// The meter's reading from the agent's current run, regardless of its age.

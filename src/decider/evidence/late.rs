@@ -1,8 +1,10 @@
 //! Tracks the hosts that have just missed a heartbeat, and limits the reads that false alarms cause.
 //!
+//! A search finds such hosts. From then on, only a host's own rows decide how long it is late.
+//!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::{Heartbeat, Host};
 use ha_model::UtcTime;
@@ -10,41 +12,41 @@ use ha_model::UtcTime;
 /// If more hosts are late at once, the cause is shared, and none would be fenced soon.
 const LATE_MAX: usize = 4;
 
-/// How long no host counts as late after one has only lost a datagram.
+/// The shortest time between searches, each of which visits every agent.
+const SEARCH_SECONDS: f64 = 0.25;
+
+/// How long the search pauses after a host has only lost a datagram.
 const PAUSE_SECONDS: f64 = 10.0;
 
 #[derive(Debug, Default)]
 pub(super) struct LateHosts {
-    current: Vec<String>,
-    /// Those that were late in the previous pass only.
-    former: Vec<String>,
-    false_alarm_at: Option<UtcTime>,
+    pub(super) names: BTreeSet<String>,
+    /// Since when the search pauses, and for how many seconds.
+    pause: Option<(UtcTime, f64)>,
 }
 
 impl LateHosts {
-    /// Takes the result of a search. Returns the hosts that must be read.
-    pub(super) fn update(&mut self, mut found: Vec<String>, now: UtcTime) -> Vec<String> {
-        let is_paused = self
-            .false_alarm_at
-            .is_some_and(|at| now.seconds_since(at).abs() < PAUSE_SECONDS);
-        if is_paused || found.len() > LATE_MAX {
-            found.retain(|it| self.contains(it));
-        }
-        self.former = std::mem::replace(&mut self.current, found);
-        self.former.retain(|it| !self.current.contains(it));
-        [&self.current[..], &self.former].concat()
+    pub(super) fn is_search_due(&self, now: UtcTime) -> bool {
+        self.pause
+            .is_none_or(|(since, seconds)| now.seconds_since(since).abs() >= seconds)
     }
 
-    /// Notices a false alarm, once the hosts have been read.
+    /// Takes the result of a search.
+    pub(super) fn add(&mut self, found: Vec<String>, now: UtcTime) {
+        self.pause = Some((now, SEARCH_SECONDS));
+        if found.len() <= LATE_MAX {
+            self.names.extend(found);
+        }
+    }
+
+    /// Drops the hosts that are no longer late, once they have been read.
     pub(super) fn review(&mut self, hosts: &BTreeMap<String, Host>, now: UtcTime) {
-        let mut former = self.former.iter().filter_map(|it| hosts.get(it));
-        if former.any(|it| it.heartbeat == Heartbeat::Alive) {
-            self.false_alarm_at = Some(now);
+        let mut read = self.names.iter().filter_map(|it| hosts.get(it));
+        if read.any(|it| it.late_since.is_none() && it.heartbeat == Heartbeat::Alive) {
+            self.pause = Some((now, PAUSE_SECONDS));
         }
-    }
-
-    pub(super) fn contains(&self, host: &String) -> bool {
-        self.current.contains(host)
+        self.names
+            .retain(|name| hosts.get(name).is_some_and(|it| it.late_since.is_some()));
     }
 }
 
@@ -52,29 +54,43 @@ impl LateHosts {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_host_that_loses_every_other_datagram_is_rarely_late() {
-        let host = Host {
-            heartbeat: Heartbeat::Alive,
-            ..Host::default()
-        };
+    /// The seconds in which a host counts as late, given those in which a search and its rows show it so.
+    fn late_seconds(is_found: fn(i64) -> bool, is_late: fn(i64) -> bool) -> Vec<i64> {
         let (name, mut late) = ("n1".to_owned(), LateHosts::default());
-        let hosts = BTreeMap::from([(name.clone(), host)]);
         let seconds = (0..30).filter(|second| {
             let now = UtcTime::from_unix_micros(second * 1_000_000);
-            late.update(Vec::from_iter((second % 2 == 0).then(|| name.clone())), now);
-            late.review(&hosts, now);
-            late.contains(&name)
+            if late.is_search_due(now) {
+                late.add(Vec::from_iter(is_found(*second).then(|| name.clone())), now);
+            }
+            let host = Host {
+                heartbeat: Heartbeat::Alive,
+                late_since: is_late(*second).then_some(now),
+                ..Host::default()
+            };
+            late.review(&BTreeMap::from([(name.clone(), host)]), now);
+            late.names.contains(&name)
         });
-        assert_eq!(Vec::from_iter(seconds), [0, 12, 24]);
+        seconds.collect()
+    }
+
+    #[test]
+    fn a_host_that_loses_every_other_datagram_is_rarely_late() {
+        let is_even = |second| second % 2 == 0;
+        assert_eq!(late_seconds(is_even, is_even), [0, 12, 24]);
+    }
+
+    #[test]
+    fn a_host_stays_late_although_a_search_misses_it() {
+        assert_eq!(late_seconds(|it| it == 0, |it| it < 4), [0, 1, 2, 3]);
     }
 
     #[test]
     fn many_late_hosts_cause_no_read() {
-        let found = Vec::from_iter((0..=LATE_MAX).map(|it| it.to_string()));
-        assert_eq!(
-            LateHosts::default().update(found, UtcTime::default()),
-            [""; 0]
+        let mut late = LateHosts::default();
+        late.add(
+            Vec::from_iter((0..=LATE_MAX).map(|it| it.to_string())),
+            UtcTime::default(),
         );
+        assert_eq!(late.names, BTreeSet::new());
     }
 }

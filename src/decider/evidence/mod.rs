@@ -171,12 +171,11 @@ impl Evidence {
             wanted = every_name(session, hosts).await?;
             self.refreshed_at = began_at;
         }
-        let late = if is_full || is_resting || self.is_standby {
-            Vec::new()
-        } else {
-            self.overdue.late(session, began_at.unix_micros()).await?
-        };
-        wanted.extend(self.late.update(late, began_at));
+        if !(is_full || is_resting || self.is_standby) && self.late.is_search_due(began_at) {
+            let found = self.overdue.late(session, began_at.unix_micros()).await?;
+            self.late.add(found, began_at);
+        }
+        wanted.extend(self.late.names.iter().cloned());
         let names = Vec::from_iter(wanted);
         // A full read always counts as a change, because the previous pass may have changed the host list and then
         // failed.
@@ -242,7 +241,8 @@ impl Evidence {
                 is_list_changed |= match found.remove(name) {
                     Some(rows) => {
                         let mut host = host::build(&rows, &self.topology);
-                        host.late_since = self.late.contains(name).then(|| rows.last_sign());
+                        host.late_since =
+                            rows.late_since().filter(|_| self.late.names.contains(name));
                         hosts.insert(name.clone(), host).is_none()
                     }
                     None => hosts.remove(name).is_some(),
