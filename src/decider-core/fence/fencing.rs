@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ha_model::UnknownReason;
+use ha_model::{UnknownReason, UtcTime};
 
 use super::ceph_clients;
 use crate::guests::ledger;
@@ -175,9 +175,16 @@ fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     }
 }
 
+/// When the level gave the first of its two "off" readings. That may precede the power-off, if the host had lost its
+/// power by itself.
+fn first_off(turn: &Turn<'_>, level: &str) -> Option<UtcTime> {
+    let off_since = turn.memory.off_since.get(level).copied();
+    off_since.into_iter().chain(turn.memory.round.off_at).min()
+}
+
 /// Surveys a host that has been seen off while its fence is still being confirmed.
 fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
-    if incident.fenced_at.is_some() || !turn.memory.off_since.contains_key(level) {
+    if incident.fenced_at.is_some() || first_off(turn, level).is_none() {
         turn.memory.round.off_mark = None;
         return;
     }
@@ -215,14 +222,15 @@ enum Unconfirmed {
 fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
     let reading = turn.memory.power.get(level).cloned();
     let reading = reading.filter(|it| it.id > mark);
-    // The first of the two readings may be older, if the host had lost its power by itself.
-    let off_since = turn.memory.off_since.get(level).copied();
-    let first = off_since.into_iter().chain(turn.memory.round.off_at).min();
-    let interval = match (&reading, first) {
-        (Some(it), Some(first)) if between(first, it.sent_at) < CONFIRM_GAP => Duration::ZERO,
-        (Some(it), _) if Some(it.id) <= turn.memory.round.off_mark => Duration::ZERO,
-        (Some(_), _) => CONFIRM_GAP,
-        (None, _) => Duration::ZERO,
+    let first = first_off(turn, level);
+    let is_second = reading.as_ref().is_some_and(|it| {
+        first.is_none_or(|first| between(first, it.sent_at) >= CONFIRM_GAP)
+            && Some(it.id) > turn.memory.round.off_mark
+    });
+    let interval = if is_second {
+        CONFIRM_GAP
+    } else {
+        Duration::ZERO
     };
     // An earlier reading could not be the second, and would delay it.
     if turn.timer.is_due(first, CONFIRM_GAP) {
