@@ -22,7 +22,7 @@ use virt_sys as sys;
 use self::events::{closed, event_callbacks, release, start_event_loop};
 pub use self::failure::LibvirtFailure;
 use self::failure::{last_failure, text_of};
-use self::statistics::take_records;
+use self::statistics::{counters_of, state_of, take_records};
 use super::access::AccessProblem;
 use super::report::{Counters, DomainState, Event};
 
@@ -111,22 +111,14 @@ impl LibvirtConnection {
         if count < 0 {
             return Err(self.failure());
         }
-        let records = take_records(records, count);
-        if records.len() > DOMAINS_MAX {
-            let found = records.len();
+        let states = take_records(records, count, state_of);
+        if states.len() > DOMAINS_MAX {
+            let found = states.len();
             let text =
                 format!("libvirt reports {found} domains, more than the limit of {DOMAINS_MAX}");
             return Err(LibvirtFailure::new(FailReason::HypervisorError, text));
         }
-        // A domain that vanished during the call has no state.
-        let states = records.into_iter().filter_map(|(uuid, counters)| {
-            Some(DomainState {
-                uuid,
-                state: counters.number("state.state")?,
-                reason: counters.number("state.reason")?,
-            })
-        });
-        Ok(states.collect())
+        Ok(states)
     }
 
     /// Returns a domain's XML definition; `None` if there is no such domain.
@@ -161,8 +153,7 @@ impl LibvirtConnection {
             let count = unsafe {
                 sys::virDomainListGetStats(list.as_mut_ptr(), GROUPS, &raw mut records, 0)
             };
-            let mut records = take_records(records, count).into_iter();
-            records.next().map(|(_, counters)| counters)
+            take_records(records, count, |it| Some(counters_of(it))).pop()
         })
     }
 

@@ -1,48 +1,68 @@
 //! Copies and frees libvirt's domain statistics records.
 
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 use std::slice;
 
 use ha_model::Value;
-use uuid::Uuid;
 use virt_sys as sys;
 
 use super::events::domain_uuid;
 use super::failure::text_of;
-use crate::pollsters::libvirt::report::Counters;
+use crate::pollsters::libvirt::report::{Counters, DomainState};
 
-/// Copies and frees the records that a libvirt call returned. A failed call has none.
-pub(super) fn take_records(
+/// Converts and frees the records that a libvirt call returned. A failed call has none.
+pub(super) fn take_records<T>(
     records: *mut sys::virDomainStatsRecordPtr,
     count: c_int,
-) -> Vec<(Uuid, Counters)> {
+    convert: impl Fn(&sys::virDomainStatsRecord) -> Option<T>,
+) -> Vec<T> {
     let Some(count) = usize::try_from(count).ok().filter(|_| !records.is_null()) else {
         return Vec::new();
     };
     // SAFETY: libvirt returned an array of `count` record pointers, which are valid until the array is freed, once.
     unsafe {
         let all = slice::from_raw_parts(records, count).iter();
-        let copies = all.filter_map(|record| {
-            let record = record.as_ref()?;
-            Some((domain_uuid(record.dom)?, counters_of(record)))
-        });
+        let copies = all.filter_map(|record| convert(record.as_ref()?));
         let copies = copies.collect();
         sys::virDomainStatsRecordListFree(records);
         copies
     }
 }
 
-fn counters_of(record: &sys::virDomainStatsRecord) -> Counters {
-    let count = usize::try_from(record.nparams).unwrap_or(0);
-    if record.params.is_null() {
-        return Counters::default();
-    }
-    // SAFETY: `params` has `nparams` entries, which live as long as the record. Each name is NUL-terminated within its
-    // 80 bytes.
-    let named = unsafe { slice::from_raw_parts(record.params, count) }
-        .iter()
-        .filter_map(|one| Some((unsafe { text_of(one.field.as_ptr()) }, value_of(one)?)));
+/// Returns a domain's state. A domain that vanished during the call has none.
+pub(super) fn state_of(record: &sys::virDomainStatsRecord) -> Option<DomainState> {
+    let number = |wanted: &CStr| match parameters(record).find(|(name, _)| *name == wanted)? {
+        (_, Value::Int(number)) => i64::try_from(number).ok(),
+        _ => None,
+    };
+    Some(DomainState {
+        uuid: domain_uuid(record.dom)?,
+        state: number(c"state.state")?,
+        reason: number(c"state.reason")?,
+    })
+}
+
+pub(super) fn counters_of(record: &sys::virDomainStatsRecord) -> Counters {
+    let named =
+        parameters(record).map(|(name, value)| (name.to_string_lossy().into_owned(), value));
     Counters(named.collect())
+}
+
+fn parameters(record: &sys::virDomainStatsRecord) -> impl Iterator<Item = (&CStr, Value)> {
+    let all = match usize::try_from(record.nparams) {
+        // SAFETY: `params` has `nparams` entries, which live as long as the record.
+        Ok(count) if !record.params.is_null() => unsafe {
+            slice::from_raw_parts(record.params, count)
+        },
+        _ => &[],
+    };
+    // SAFETY: each name is NUL-terminated within its 80 bytes.
+    all.iter().filter_map(|one| {
+        Some((
+            unsafe { CStr::from_ptr(one.field.as_ptr()) },
+            value_of(one)?,
+        ))
+    })
 }
 
 fn value_of(parameter: &sys::virTypedParameter) -> Option<Value> {
