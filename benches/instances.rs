@@ -8,7 +8,7 @@
 //!   more memory than a bare libvirt and tokio client, and at most 0.5 % of a core over a minute.
 //! - Measures the latency from a real guest's lifecycle event to the database row.
 //!
-//! Twenty guests are real QEMUs under a private libvirtd. Needs root.
+//! Twenty guests are real QEMUs under a private libvirtd. Needs root. The argument `bulk` selects the first part.
 
 // A benchmark reads the clock and may panic on the first error. The bare libvirt call needs `unsafe`.
 #![allow(
@@ -60,6 +60,9 @@ fn main() {
         node.run(&Guest::idle(&format!("guest-{number}")));
     }
     bulk(&node);
+    if args.iter().any(|arg| arg == "bulk") {
+        return;
+    }
     events(&node);
     for number in 0..DEFINED {
         node.define(&Guest::idle(&format!("spare-{number}")));
