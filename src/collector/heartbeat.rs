@@ -25,7 +25,8 @@ use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
 use ha_wire::Signing;
 use ha_wire::keys::{HostKey, KeyRing};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
+use tokio::time::Interval;
 
 use super::health::CollectorHealth;
 use crate::receiver::intake::Inlet;
@@ -52,8 +53,8 @@ pub(super) struct Heartbeat {
     /// The start time. A heartbeat's sequence number is the microseconds elapsed since then.
     began: Instant,
     completed: Arc<watch::Sender<u64>>,
-    /// Requests an additional heartbeat.
-    requested: Arc<Notify>,
+    /// The stored heartbeat after which an additional one is wanted.
+    requested: Arc<watch::Sender<Option<u64>>>,
 }
 
 /// How heartbeats reach the writer.
@@ -110,14 +111,12 @@ impl Heartbeat {
         health.readiness().expect_signs(clock::now());
         let mut ticks = tokio::time::interval(EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut requested, mut number) = (self.requested.subscribe(), 0);
         loop {
-            tokio::select! {
-                _ = ticks.tick() => {}
-                () = self.requested.notified() => {}
-            }
+            wait_until_due(&mut ticks, &mut requested, number).await;
             let now = clock::now();
-            let number = now.saturating_duration_since(self.began).as_micros();
-            let number = u64::try_from(number).unwrap_or(u64::MAX);
+            let elapsed = now.saturating_duration_since(self.began).as_micros();
+            number = u64::try_from(elapsed).unwrap_or(u64::MAX);
             match &transport {
                 HeartbeatTransport::Socket(socket) => {
                     if let Err(error) = self.send_udp(socket, number, &signing.get()) {
@@ -172,7 +171,7 @@ impl Heartbeat {
             clocks_off: Vec::new(),
             refused: refused_so_far(),
         };
-        let mut sent = clock::now();
+        let (mut number, mut sent) = (0, clock::now());
         while !stop.is_set() {
             match database.prove_listening(&mut listener, heartbeat).await {
                 Ok(listened) => {
@@ -197,13 +196,14 @@ impl Heartbeat {
                     .await
                     .is_err()
                 {
-                    self.requested.notify_one();
+                    self.requested.send_replace(Some(number));
                 }
             }
             if completed.changed().await.is_err() {
                 return;
             }
-            sent = self.began + Duration::from_micros(*completed.borrow_and_update());
+            number = *completed.borrow_and_update();
+            sent = self.began + Duration::from_micros(number);
             let now = clock::now();
             health.readiness().sign_came_back(now);
             listener.refused_hosts = health.receivers.refused_hosts(now);
@@ -214,6 +214,19 @@ impl Heartbeat {
                 refused: refused_so_far(),
             };
         }
+    }
+}
+
+/// Waits a whole interval after the `latest` heartbeat, unless that one is stored and another is requested. The stored
+/// times of two heartbeats that are sent together could be reversed, which would restart the listening period.
+async fn wait_until_due(
+    ticks: &mut Interval,
+    requested: &mut watch::Receiver<Option<u64>>,
+    latest: u64,
+) {
+    tokio::select! {
+        _ = ticks.tick() => {}
+        _ = requested.wait_for(|after| *after == Some(latest)) => ticks.reset(),
     }
 }
 
@@ -253,5 +266,23 @@ pub(super) fn name(settings: &Settings) -> String {
     match settings.collector.udp_address {
         Some(_) => format!("{}:{}", settings.host, settings.collector.udp_port),
         None => settings.host.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{interval, timeout};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_additional_heartbeat_waits_until_the_latest_is_stored() {
+        let mut ticks = interval(Duration::from_secs(3600));
+        ticks.tick().await;
+        let (_sender, mut requested) = watch::channel(Some(1));
+        for (latest, is_due) in [(2, false), (1, true)] {
+            let wait = wait_until_due(&mut ticks, &mut requested, latest);
+            assert_eq!(timeout(Duration::ZERO, wait).await.is_ok(), is_due);
+        }
     }
 }
