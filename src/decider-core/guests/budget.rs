@@ -22,6 +22,11 @@ const UNANSWERED_MAX: usize = 8;
 /// How many evacuations may await the scheduler, which Nova gives a minute for each.
 const UNSCHEDULED_MAX: usize = 48;
 
+/// How many evacuations of a full host get a head start, and for how long. In a burst of requests, they would take
+/// seconds longer to reach their targets, which are idle meanwhile.
+const HEAD_START_COUNT: usize = 4;
+const HEAD_START: Duration = seconds(2);
+
 /// An evacuation is slow after this time. A refusal or failure counts for as long.
 const SLOW_AFTER: Duration = seconds(30);
 
@@ -61,9 +66,21 @@ pub(crate) fn free_slots(
         let share = limit.div_ceil(sharers).saturating_sub(used(&own));
         share.min(limit.saturating_sub(used(&all)))
     };
-    free(budget, |it| it.in_progress + it.refused)
+    let slots = free(budget, |it| it.in_progress + it.refused)
         .min(free(UNANSWERED_MAX, |it| it.unanswered))
-        .min(free(UNSCHEDULED_MAX, |it| it.unscheduled))
+        .min(free(UNSCHEDULED_MAX, |it| it.unscheduled));
+    if is_in_head_start(incident, turn.timer) {
+        return slots.min(HEAD_START_COUNT.saturating_sub(own.in_progress));
+    }
+    slots
+}
+
+/// Whether the evacuations have only just begun, on a host with too many instances to schedule at once.
+fn is_in_head_start(incident: &Incident, timer: Timer) -> bool {
+    let instances = || incident.instances.values();
+    let waiting = instances().filter(|it| it.is_held_by(None)).count();
+    let first_request = instances().filter_map(|it| it.requested_at).min();
+    waiting > UNSCHEDULED_MAX && first_request.is_none_or(|at| timer.is_within(at, HEAD_START))
 }
 
 /// Counts the targets that add to the budget. One without an agent is taken to be healthy.
