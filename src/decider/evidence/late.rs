@@ -34,8 +34,10 @@ impl LateHosts {
     /// Takes the result of a search.
     pub(super) fn add(&mut self, found: Vec<String>, now: UtcTime) {
         self.pause = Some((now, SEARCH_SECONDS));
-        if found.len() <= LATE_MAX {
-            self.names.extend(found);
+        let mut names = self.names.clone();
+        names.extend(found);
+        if names.len() <= LATE_MAX {
+            self.names = names;
         }
     }
 
@@ -92,5 +94,14 @@ mod tests {
             UtcTime::default(),
         );
         assert_eq!(late.names, BTreeSet::new());
+    }
+
+    #[test]
+    fn successive_searches_share_the_limit() {
+        let mut late = LateHosts::default();
+        for number in 0..=LATE_MAX {
+            late.add(vec![number.to_string()], UtcTime::default());
+        }
+        assert_eq!(late.names.len(), LATE_MAX);
     }
 }
