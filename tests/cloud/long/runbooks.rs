@@ -31,13 +31,14 @@ fn fill_targets(lab: &Lab) {
 fn following_the_evacuation_runbooks_closes_the_incident() {
     let lab = Lab::up(&["--credential", "evacuator"]);
     lab.configure_deciders("return_stranded_after = 0");
-    let [refused, unanswered, _, affine, paused, stopped] = lab.boot([
+    let [refused, unanswered, _, affine, paused, stopped, _] = lab.boot([
         "refused:node-1",
         "unanswered:node-1",
         "stuck:node-1:port",
         "affine:node-1:affinity",
         "paused:node-1",
         "stopped:node-1",
+        "unplaced:node-1",
     ]);
     lab.act(&paused, &json!({"pause": null}));
     lab.act(&stopped, &json!({"os-stop": null}));
@@ -89,6 +90,9 @@ fn following_the_evacuation_runbooks_closes_the_incident() {
         assert!(needs.contains(text), "{text}: {needs}");
     }
 
+    // A request without room would have put it in error.
+    assert_eq!(lab.server(&stopped)["status"], "SHUTOFF");
+
     for path in &faults {
         fs::write(path, "").unwrap();
     }
@@ -99,7 +103,14 @@ fn following_the_evacuation_runbooks_closes_the_incident() {
     lab.run_command("approve 1");
     lab.wait_for_state("evacuated");
     assert_eq!(lab.server(&stopped)["status"], "SHUTOFF");
-    lab.verify(&["refused", "unanswered", "stuck", "affine", "paused"]);
+    lab.verify(&[
+        "refused",
+        "unanswered",
+        "stuck",
+        "affine",
+        "paused",
+        "unplaced",
+    ]);
 
     // Each start of nova-compute completes only one migration per instance. The instance `stuck` has several, so
     // recovery stalls until more restarts.
