@@ -67,8 +67,8 @@ enum Command {
         format: Format,
     },
 
-    /// Put a host into maintenance, which mutes its alerts and keeps it from being reported as dead; end or list
-    /// maintenance
+    /// Put a host into maintenance, which turns off its failover, mutes its alerts and keeps it from being reported as
+    /// dead; end or list maintenance
     Maintenance(maintenance::MaintenanceArgs),
 
     /// Run the decider, which fences failed hosts and evacuates their instances; in the default observe mode it only

@@ -574,14 +574,16 @@ options! {
         storage_networks: Vec<Subnet>, takes: "list of ADDRESS/PREFIX";
         /// Keys of [compute] host_tags whose values name failure domains.
         domain_tags: Vec<String> = "rack, chassis, power_feed";
-        /// Keys of [compute] host_tags that mark a further role, as in storage:true. Fencing a powered host needs
-        /// approval while another host with its role is down.
+        /// Keys of [compute] host_tags that mark a further role, as in storage:true. While another host with its role
+        /// is down, fencing a host that is hung or has lost its storage needs approval. One that answers on no network
+        /// is fenced without it.
         role_tags: Vec<String> = "storage, control";
         /// Seconds that a storage loss or a host's death must last before fencing; doubled with only one witness or
         /// observer. The default outlasts a bond failover or a firewall reload.
         grace_period: Duration = "30", range: 1.0..=3600.0;
         /// The grace period when hosts fail together, or several of one failure domain have failed. The default
-        /// outlasts a switch reboot.
+        /// outlasts a switch reboot. It is also the time that a host gets to boot before it may be powered off again,
+        /// so raise it for slow servers.
         domain_grace_period: Duration = "300", range: 1.0..=86_400.0;
         /// Seconds of continuous evidence needed before fencing, after a start, a database outage or a clock jump.
         startup_period: Duration = "30", range: 1.0..=3600.0;
@@ -599,9 +601,12 @@ options! {
         mass_failure_hosts: u16 = "2", range: 1.0..=10_000.0;
         /// Percentage of a cluster's hosts; see mass_failure_hosts.
         mass_failure_percent: u16 = "20", range: 0.0..=50.0;
-        /// Most running hosts that this decider powers off within an hour. No approval lifts the limit.
+        /// Most hosts that this decider powers off or blocklists within an hour. A dead host counts too, unless its
+        /// fence device reports that it is off. No approval lifts the limit.
         power_offs_per_hour: u16 = "10", range: 1.0..=10_000.0;
-        /// Seconds to wait for approval when fencing would stop guests that do not need the lost storage.
+        /// Seconds to wait for approval when fencing would stop guests that do not need the lost storage. The fence
+        /// then proceeds only if it recovers more guests than it stops, and none of those has ha_never_stop. Otherwise
+        /// it keeps waiting.
         benefit_wait: Duration = "300", range: 0.0..=86_400.0;
         /// Maximum seconds by which a kdump notice delays the power-off.
         kdump_max: Duration = "600", range: 0.0..=3600.0;
