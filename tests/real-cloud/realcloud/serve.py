@@ -2,6 +2,7 @@
 
 With EVENTS_FILE, every evacuation request is recorded there on arrival, independently of what its sender claims.
 Each line `STATUS PATTERN` of /etc/api-faults/PORT makes the requests fail whose method, path and body match.
+With the status `hang`, they are listed in /var/log/hung-requests, and fail only once no such line matches any more.
 """
 import importlib
 import io
@@ -16,17 +17,35 @@ from typing import Any
 Application = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
 
 
+def injected_status(faults: Path, request: str) -> str | None:
+    for line in faults.read_text().splitlines() if faults.exists() else []:
+        status, pattern = line.split(maxsplit=1)
+        if re.search(pattern, request):
+            return status
+    return None
+
+
+def hang(faults: Path, request: str) -> None:
+    with open("/var/log/hung-requests", "a") as file:
+        print(request, file=file)
+    while injected_status(faults, request) == "hang":
+        time.sleep(0.2)
+
+
 def intercepting(application: Application, faults: Path, events: list[str]) -> Application:
     def wrapper(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         path, body = environ["PATH_INFO"], b""
         if path.endswith("/action"):
             body = environ["wsgi.input"].read()
             environ["wsgi.input"] = io.BytesIO(body)
-        for line in faults.read_text().splitlines() if faults.exists() else []:
-            status, pattern = line.split(maxsplit=1)
-            if re.search(pattern, f"{environ['REQUEST_METHOD']} {path} {body.decode()}"):
-                start_response(f"{status} Injected", [])
-                return []
+        request = f"{environ['REQUEST_METHOD']} {path} {body.decode()}"
+        status = injected_status(faults, request)
+        if status == "hang":
+            hang(faults, request)
+            status = "503"
+        if status:
+            start_response(f"{status} Injected", [])
+            return []
         # With `force`, the request only tests the right.
         if events and b'"evacuate"' in body and b'"force"' not in body:
             with open(events[0], "a") as file:
