@@ -1,4 +1,4 @@
-"""Times failovers, from the fault until the guests write again. The product supplies only two of the steps."""
+"""Times failovers, from the fault until the guests write and answer pings. The product supplies only two steps."""
 import contextlib
 import json
 import re
@@ -12,7 +12,7 @@ from . import bringup, configure, faults, instances, machines, masakari, service
 from .api import HOST, TENANT, Client, Json
 from .layout import CONTROL_PLANE, CONTROLLERS, NODES, STORAGE, Failed, Lab, wait_for
 
-STEPS = ["verdict", "fenced", "request", "QEMU", "kernel", "first write", "last guest"]
+STEPS = ["verdict", "fenced", "request", "QEMU", "kernel", "first write", "first answer", "last guest"]
 FEATURES = frozenset({"port", "boot-volume"})
 # Nova's services report at this interval, so the faults are spread over it.
 REPORT_SECONDS = 10
@@ -121,9 +121,15 @@ def fail_over(lab: Lab, fault: str, servers: list[Json], tool: str) -> dict[str,
         wait_for("another guest to write", read_first_writes, period=2 + len(servers) / 5)
     server = min(servers, key=lambda it: firsts[it["id"]].time)
     first = firsts[server["id"]]
+    client = Client()
+
+    def new_answers() -> list[float]:
+        return [at for at in verify.answers_of(lab, client, server) or [] if at > first.time - first.uptime]
+
+    wait_for("the guest to answer a ping", new_answers, period=2)
     times = {"request": min(it.time for it in verify.read_events(lab) if it.action == "evacuate" and it.time > began),
              "QEMU": verify.qemu_start(lab, server, first)[0], "kernel": first.time - first.uptime,
-             "first write": first.time}
+             "first write": first.time, "first answer": new_answers()[0]}
     if len(servers) > 1:
         times["last guest"] = max(it.time for it in firsts.values())
     if tool == "product":
@@ -133,7 +139,7 @@ def fail_over(lab: Lab, fault: str, servers: list[Json], tool: str) -> dict[str,
 
 
 def show(label: str, times: dict[str, float], programs: Path | None) -> None:
-    cells = (f"{times[step]:11.1f}" if step in times else " " * 11 for step in STEPS)
+    cells = (f"{times[step]:12.1f}" if step in times else " " * 12 for step in STEPS)
     print(f"{label:24}", *cells, programs or "", flush=True)
 
 
@@ -185,7 +191,7 @@ def measure(lab: Lab, fault: str, guests: int, tool: str, programs: Path | None,
     times = fail_over(lab, fault, servers, tool)
     with (lab.run / "verify.log").open("w") as log, contextlib.redirect_stdout(log):
         if not verify.verify(lab, []):
-            raise Failed(f"a write was lost, or a disk had two writers; see {log.name}")
+            raise Failed(f"a guest failed its verification; see {log.name}")
     return_node(lab, node)
     if tool == "masakari":
         masakari.end_maintenance(node)
@@ -200,7 +206,7 @@ def run(lab: Lab, kinds: list[str], runs: int, guests: int, tool: str, parallel:
         masakari.start(lab)
     if parallel:
         set_parallelism(lab, parallel)
-    print(f"{'seconds after the fault':24}", *(f"{step:>11}" for step in STEPS))
+    print(f"{'seconds after the fault':24}", *(f"{step:>12}" for step in STEPS))
     for fault in kinds:
         results: dict[Path | None, list[dict[str, float]]] = {it: [] for it in builds} or {None: []}
         for number in range(runs):
@@ -210,4 +216,4 @@ def run(lab: Lab, kinds: list[str], runs: int, guests: int, tool: str, parallel:
         for programs, times in results.items():
             medians = {step: statistics.median(it[step] for it in times) for step in times[0]}
             show(f"{fault}, median", medians, programs)
-    print("No write was lost, and no disk had two writers.")
+    print("No write was lost, no disk had two writers, and every guest answered pings.")

@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
-from . import (bench, bringup, configure, credentials, faults, init, install, instances, kolla, machines, proxy,
-               services, verify, witness)
+from . import (bench, bringup, configure, credentials, faults, init, install, instances, kolla, machines, pinger,
+               proxy, services, verify, witness)
 from .api import CATALOG, HOST, TENANT, Client
 from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab, write
 
@@ -37,6 +37,8 @@ def parser() -> argparse.ArgumentParser:
                          help="run Ceph, Galera and the product's controller daemons on the three nodes")
     variant.add_argument("--kolla", action="store_true",
                          help="use kolla-ansible's settings, boot Debian 13 hosts, and do not install the product")
+    variant.add_argument("--shared-directory", action="store_true",
+                         help="keep Nova's own disks as qcow2 files in one directory that all nodes mount")
     add("down", "stop everything; logs stay until the next `up`")
     add("status", "show the machines and instances")
     boot = add("boot", "create instances, wait for their first writes, and print their IDs")
@@ -54,7 +56,7 @@ def parser() -> argparse.ArgumentParser:
     add("power-on", "press a node's power button").add_argument("node", choices=MACHINES)
     wait = add("wait", "wait until these instances write again")
     wait.add_argument("names", nargs="+")
-    add("verify", "report lost writes, double writers and downtime").add_argument("names", nargs="*")
+    add("verify", "check the guests' disks, answers, ports, volumes and allocations").add_argument("names", nargs="*")
     timing = add("bench", "time failovers; this deletes other instances, and empties the product's database")
     timing.add_argument("kinds", nargs="+", choices=faults.FAULTS, metavar="FAULT")
     timing.add_argument("--runs", type=int, default=5)
@@ -68,8 +70,8 @@ def parser() -> argparse.ArgumentParser:
     credential = add("credential", "give the deciders another credential, and the services its policy files")
     credential.add_argument("kind", choices=credentials.KINDS)
     credential.add_argument("further_roles", nargs="*")
-    service = add("service", "start or stop a machine's service")
-    service.add_argument("action", choices=["start", "stop", "restart"])
+    service = add("service", "start, stop or signal a machine's service; one that is killed restarts")
+    service.add_argument("action", choices=["start", "stop", "restart", *services.SIGNALS])
     service.add_argument("machine", choices=[RACK, *MACHINES])
     service.add_argument("names", nargs="+")
     execute = add("on", "run a command on a machine")
@@ -96,7 +98,7 @@ def continue_in_rack(lab: Lab) -> NoReturn:
     os.execvpe(command[0], command, lab.environment() | {INSIDE_RACK: "1"})
 
 
-def prepare_rack(lab: Lab, programs: Path, is_kolla: bool, is_converged: bool) -> None:
+def prepare_rack(lab: Lab, programs: Path, is_kolla: bool, is_converged: bool, is_shared: bool) -> None:
     if not lab.image.exists():
         raise Failed("run scripts/install-test-parts first")
     is_new = not machines.pid_of(lab, RACK)
@@ -104,6 +106,8 @@ def prepare_rack(lab: Lab, programs: Path, is_kolla: bool, is_converged: bool) -
         shutil.rmtree(lab.run, ignore_errors=True)
         if is_converged:
             write(lab.converged, "")
+        if is_shared:
+            lab.shared.mkdir(parents=True)
         configure.configure(lab)
     if not is_kolla:
         configure.install_product(lab, programs)
@@ -156,6 +160,9 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
             bringup.reset_product(lab)
         case "credential":
             credentials.use(lab, options.kind, options.further_roles)
+        case "service" if options.action in services.SIGNALS:
+            for name in options.names:
+                services.send_signal(lab, options.machine, name, services.SIGNALS[options.action])
         case "service":
             if options.action != "start":
                 services.stop(lab, options.machine, *options.names)
@@ -182,6 +189,8 @@ def dispatch() -> None:
             return init.main(Lab(Path(directory)), machine)
         case [directory, "_witness"]:
             return witness.main(Lab(Path(directory)))
+        case [directory, "_pinger"]:
+            return pinger.main(Lab(Path(directory)))
         case [directory, "_chassis", node, *request]:
             return machines.chassis(Lab(Path(directory)), node, request)
     options = parser().parse_args()
@@ -200,7 +209,7 @@ def dispatch() -> None:
         kolla.remove_cgroups(lab)
     else:
         if options.command == "up":
-            prepare_rack(lab, options.programs, options.kolla, options.converged)
+            prepare_rack(lab, options.programs, options.kolla, options.converged, options.shared_directory)
         continue_in_rack(lab)
 
 

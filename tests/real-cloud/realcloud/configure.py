@@ -35,7 +35,8 @@ def with_decider_files(lab: Lab) -> list[str]:
 
 def roles_of(lab: Lab, machine: str) -> list[str]:
     members = {"all": MACHINES, "controller": with_decider_files(lab), "control-plane": [CONTROL_PLANE], "node": NODES,
-               "converged": NODES if lab.converged.exists() else []}
+               "converged": NODES if lab.converged.exists() else [],
+               "shared-directory": NODES if lab.shared.exists() else []}
     return [role for role, machines in members.items() if machine in machines]
 
 

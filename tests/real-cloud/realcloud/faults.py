@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from . import machines, services
+from . import machines, services, share
 from .api import CATALOG
-from .layout import CONTROL_PLANE, NODES, RACK, Lab, address, networks_of, run, write
+from .layout import CONTROL_PLANE, NODES, RACK, Failed, Lab, address, networks_of, run, write
 
 
 def power_loss(lab: Lab, node: str) -> None:
@@ -78,6 +78,13 @@ def qemu_crash(lab: Lab, node: str) -> None:
     machines.run_on(lab, node, "sh", "-ec", script)
 
 
+def mount_loss(lab: Lab, node: str) -> None:
+    """the shared instances directory is detached; the guests keep their open files"""
+    if not lab.shared.exists():
+        raise Failed("the lab was started without --shared-directory")
+    machines.run_on(lab, node, "umount", "--lazy", share.MOUNT_POINT)
+
+
 def api_outage(lab: Lab, seconds: float) -> None:
     """Stands for the time in which a control plane recovers from the loss of a member."""
     files = [lab.root(CONTROL_PLANE) / f"etc/api-faults/{port}" for _, port, _ in CATALOG.values()]
@@ -99,9 +106,12 @@ def reconnect(lab: Lab, node: str) -> None:
     if machines.pid_of(lab, node):
         machines.set_links(node, networks_of(node), "up")
         machines.signal_all(lab, node, signal.SIGCONT)
+        if node in NODES and lab.shared.exists():
+            machines.wait_for_boot(lab, node)
+            machines.run_on(lab, node, *share.mount_command(lab))
 
 
 FAULTS: dict[str, Callable[[Lab, str], None]] = {
     fault.__name__.replace("_", "-"): fault
     for fault in [power_loss, power_cord, storage_cut, management_cut, isolate, hang, freeze, panic, bmc_loss,
-                  qemu_crash, daemons_hang]}
+                  qemu_crash, daemons_hang, mount_loss]}

@@ -61,7 +61,10 @@ class Lab:
         self.kolla = self.run / "kolla"
         # Exists only with --converged.
         self.converged = self.run / "converged"
+        # Exists only with --shared-directory. The agent reads the server's name from this path.
+        self.shared = self.run / "filer:/nova"
         self.acks = self.run / "acks"
+        self.answers = self.run / "answers"
         self.events = self.run / "events.log"
 
     @property

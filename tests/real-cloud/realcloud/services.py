@@ -1,11 +1,12 @@
 """The services that machines can run, as shell scripts for their init."""
 import shlex
 
-from . import kolla
+from . import kolla, machines
 from .api import CATALOG
 from .layout import NODES, RACK, SERVICE_UID, SOURCE, Failed, Lab, wait_for, write
 
 UNPRIVILEGED = f"setpriv --reuid={SERVICE_UID} --regid={SERVICE_UID} --clear-groups"
+SIGNALS = {"kill": "KILL", "pause": "STOP", "resume": "CONT"}
 
 OVSDB = """
 mkdir -p /run/openvswitch /var/lib/openvswitch /var/log/openvswitch
@@ -34,6 +35,7 @@ def scripts(lab: Lab) -> dict[str, str]:
     return {
         **kolla.scripts(lab),
         "witness": "exec " + shlex.join(lab.command("_witness")),
+        "pinger": "exec " + shlex.join(lab.command("_pinger")),
         **{f"bmc-{node}": f"cd {lab.root(RACK)}/bmc-{node}\nexec ipmi_sim -n -p -c lan.conf -f commands -s state"
            for node in NODES},
         "ceph-mon": "mkdir -p /run/ceph\nexec ceph-mon -d --id $(hostname)",
@@ -73,6 +75,14 @@ def start(lab: Lab, machine: str, *names: str) -> None:
         if name not in known:
             raise Failed(f"there is no service {name}; choose from {', '.join(known)}")
         write(lab.root(machine) / "services" / name, known[name] + "\n")
+
+
+def send_signal(lab: Lab, machine: str, name: str, signal: str) -> None:
+    """Signals the service and its workers. The machine's init restarts a service that has ended."""
+    running = lab.root(machine) / "running" / name
+    if not running.exists():
+        raise Failed(f"{name} does not run on {machine}")
+    machines.run_on(lab, machine, "kill", "-s", signal, "--", f"-{running.read_text().strip()}")
 
 
 def stop(lab: Lab, machine: str, *names: str) -> None:

@@ -1,21 +1,21 @@
-"""Compares what each guest acknowledged with what is on its disk, and times its failovers."""
+"""Judges each guest as its tenant would, by its disks and its answers to pings, and times its failovers."""
 import itertools
 import re
 import time
 from dataclasses import dataclass
 from datetime import datetime
 
+from . import journals, pinger, resources
 from .api import HOST, Client, Json
 from .faults import FAULTS
-from .layout import STORAGE, Lab, wait_for
+from .layout import Lab, wait_for
 
-# Keep these in step with guest/init.c.
-JOURNAL_OFFSET = 64 << 20
-SECTOR = 512
-MAGIC = b"record "
-
-CHUNK = 1 << 20
 STALL_SECONDS = 5
+# A guest writes before Nova has finished its move, and before Neutron's agent has wired its port.
+SETTLE_SECONDS = 60
+# Whether a guest should run after each of these requests by its owner.
+RUNS_AFTER = {"create": True, "start": True, "reboot": True, "unpause": True, "resume": True, "unshelve": True,
+              "stop": False, "pause": False, "suspend": False, "shelve": False}
 
 
 @dataclass(frozen=True)
@@ -61,33 +61,38 @@ def wait_for_writes(lab: Lab, servers: list[str]) -> None:
     wait_for("the guests to write", lambda: all(map(has_written, servers)), period=2)
 
 
-def images_of(lab: Lab, server: Json) -> list[tuple[str, str]]:
-    """The pool and name of each RBD image with a readable journal. With --kolla, Nova's own disks are local."""
-    client = Client()
-    attached = server["os-extended-volumes:volumes_attached"]
-    volumes = [client.get("block-storage", f"/volumes/{it['id']}")["volume"] for it in attached]
-    root = [("vms", f"{server['id']}_disk")] if server["image"] and not lab.kolla.exists() else []
-    return root + [("volumes", f"volume-{it['id']}") for it in volumes if not it["encrypted"]]
+def should_run(client: Client, server: Json) -> bool:
+    """Only the owner's requests count, because Nova also records a stop for a guest that has crashed."""
+    newest_first = client.get("compute", f"/servers/{server['id']}/os-instance-actions")["instanceActions"]
+    wishes = (RUNS_AFTER[action["action"]] for action in newest_first
+              if action["user_id"] == server["user_id"] and action["action"] in RUNS_AFTER)
+    return server["status"] == "ACTIVE" or next(wishes, True)
 
 
-def read_journal(lab: Lab, pool: str, name: str) -> dict[int, str]:
-    """The boot that wrote each record. The image is opened read-only, which takes no lock from the guest."""
-    # Not at the top, because `install` has to run without them.
-    import rados
-    import rbd
+def answers_of(lab: Lab, client: Client, server: Json) -> list[float] | None:
+    """The times of the guest's answers to pings, or None if it has no port. It raises only its first interface."""
+    ports = resources.ports_of(client, server)
+    return sorted(at for port in ports for at in pinger.read_answers(lab, port["mac_address"])) if ports else None
 
-    etc = lab.root(STORAGE) / "etc/ceph"
-    journal: dict[int, str] = {}
-    with (rados.Rados(conffile=str(etc / "ceph.conf"), conf={"keyring": str(etc / "keyring")}) as cluster,
-          cluster.open_ioctx(pool) as context, rbd.Image(context, name, read_only=True) as image):
-        for offset in range(0, image.size() - JOURNAL_OFFSET, CHUNK):
-            chunk = image.read(JOURNAL_OFFSET + offset, CHUNK)
-            found = {(offset + at) // SECTOR: chunk[at:at + SECTOR].split()[1].decode()
-                     for at in range(0, CHUNK, SECTOR) if chunk.startswith(MAGIC, at)}
-            if not found:
-                break
-            journal |= found
-    return journal
+
+def usability_problems(lab: Lab, client: Client, server: Json, since: float) -> list[str]:
+    problems = resources.problems(client, server)
+    answers = answers_of(lab, client, server)
+    if answers is not None and max(answers, default=0) < since and should_run(client, server):
+        problems.append(f"the guest has not answered pings for {time.time() - answers[-1]:.1f} s" if answers
+                        else "the guest has never answered a ping")
+    return problems
+
+
+def settle(lab: Lab, client: Client, server_id: str) -> tuple[Json, list[str]]:
+    """Returns the instance once it is usable and has answered a new ping, or else with its lasting problems."""
+    since = time.time()
+    while True:
+        server = client.get("compute", f"/servers/{server_id}")["server"]
+        problems = usability_problems(lab, client, server, since)
+        if not problems or time.time() > since + SETTLE_SECONDS:
+            return server, problems
+        time.sleep(3)
 
 
 def forgotten(old: list[Ack], new: list[Ack]) -> set[Ack]:
@@ -114,8 +119,10 @@ def qemu_start(lab: Lab, server: Json, first: Ack) -> list[float]:
     return [at for stamp in stamps if (at := datetime.fromisoformat(stamp).timestamp()) < first.time][-1:]
 
 
-def describe_restart(lab: Lab, server: Json, old: list[Ack], first: Ack, events: list[Event]) -> list[str]:
+def describe_restart(lab: Lab, server: Json, old: list[Ack], new: list[Ack], events: list[Event],
+                     answers: list[float]) -> list[str]:
     """The events between two boots, timed from the old node's latest fault, or else from its last write."""
+    first = new[0]
     last = max((ack for ack in old if ack.time < first.time), key=lambda ack: ack.time)
     events = [it for it in events if old[0].time < it.time < first.time and it.subject in (last.node, server["id"])]
     repaired = max((it.time for it in events if it.action == "repair" and it.time < last.time), default=0.0)
@@ -124,39 +131,49 @@ def describe_restart(lab: Lab, server: Json, old: list[Ack], first: Ack, events:
     steps += [(at, f"QEMU starts on {first.node}") for at in qemu_start(lab, server, first)]
     steps += [(last.time, f"last write on {last.node}"), (first.time - first.uptime, "guest kernel starts"),
               (first.time, f"first write on {first.node}")]
+    steps += [(at, "first answer to a ping") for at in answers if first.time - first.uptime < at < new[-1].time][:1]
     return [f"{last.node} -> {first.node}: no acknowledged write for {first.time - last.time:.1f} s",
             *(f"  {at - origin:+7.1f} s  {text}" for at, text in sorted(steps))]
 
 
-def verify_server(lab: Lab, server: Json, events: list[Event]) -> bool:
+def verify_server(lab: Lab, client: Client, server_id: str) -> bool:
+    server, problems = settle(lab, client, server_id)
+    answers = answers_of(lab, client, server) or []
     # In this order, every acknowledgement is older than the reading of the disk.
-    acks = read_acks(lab, server["id"])
-    journals = [read_journal(lab, pool, name) for pool, name in images_of(lab, server)]
+    acks = read_acks(lab, server_id)
+    found = journals.read_all(lab, client, server)
+    disks = [journal for journal in found.values() if journal is not None]
     by_boot: dict[str, list[Ack]] = {}
     for ack in acks:
         by_boot.setdefault(ack.boot, []).append(ack)
     boots = list(by_boot.values())
-    lost = {ack for ack in acks for journal in journals if journal.get(ack.sequence) != ack.boot}
+    lost = {ack for ack in acks for journal in disks if journal.get(ack.sequence) != ack.boot}
     for old, new in itertools.combinations(boots, 2):
         lost |= forgotten(old, new)
-    doubles = [problem for journal in journals or [{}] for problem in double_writes(boots, journal)]
+    doubles = [problem for journal in disks or [{}] for problem in double_writes(boots, journal)]
 
     print(f"{server['name']} ({server['status']} on {server[HOST]}): {len(boots)} boots, {len(acks)} writes "
-          f"acknowledged, {len(journals)} disks read, {len(lost)} lost, {len(doubles)} double writers")
-    lines = [] if acks else ["FAILED: the guest has acknowledged nothing"]
-    lines += [f"FAILED: {count} writes of boot {boot[0].boot} on {boot[0].node} are lost"
-              for boot in boots if (count := len(lost.intersection(boot)))]
-    lines += [f"FAILED: {problem}" for problem in doubles]
+          f"acknowledged, {len(disks)} disks read, {len(lost)} lost, {len(doubles)} double writers")
+    if not acks:
+        problems.append("the guest has acknowledged nothing")
+    problems += [f"the disk {name} is gone" for name, journal in found.items() if journal is None]
+    problems += [f"{count} writes of boot {boot[0].boot} on {boot[0].node} are lost"
+                 for boot in boots if (count := len(lost.intersection(boot)))]
+    problems += doubles
+    lines = [f"FAILED: {problem}" for problem in problems]
     for old, new in itertools.pairwise(boots):
-        lines += describe_restart(lab, server, old, new[0], events)
+        lines += describe_restart(lab, server, old, new, read_events(lab), answers)
+    lines += [f"no answer to pings for {after - before:.1f} s"
+              for before, after in itertools.pairwise(answers) if after - before > STALL_SECONDS]
     for boot in boots:
         lines += [f"stalled for {after.time - before.time:.1f} s on {after.node} at write {after.sequence}"
                   for before, after in itertools.pairwise(boot) if after.time - before.time > STALL_SECONDS]
     for line in lines:
         print(f"  {line}")
-    return bool(acks) and not lost and not doubles
+    return not problems
 
 
 def verify(lab: Lab, names: list[str]) -> bool:
-    results = [verify_server(lab, server, read_events(lab)) for server in Client().servers(names)]
+    client = Client()
+    results = [verify_server(lab, client, server["id"]) for server in client.servers(names)]
     return bool(results) and all(results)

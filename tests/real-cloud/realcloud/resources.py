@@ -1,0 +1,60 @@
+"""Checks that an instance's port bindings, volume attachments and allocations name its host, and no other."""
+from .api import HOST, Client, Json
+
+CLOSED_MIGRATIONS = {"cancelled", "completed", "confirmed", "done", "error", "failed", "reverted"}
+
+
+def ports_of(client: Client, server: Json) -> list[Json]:
+    return list(client.get("network", f"/v2.0/ports?device_id={server['id']}")["ports"])
+
+
+def binding_problems(client: Client, server: Json) -> list[str]:
+    problems = []
+    for port in ports_of(client, server):
+        bindings = client.get("network", f"/v2.0/ports/{port['id']}/bindings")["bindings"]
+        if port["binding:host_id"] != server[HOST]:
+            problems.append(f"port {port['id']} is bound to {port['binding:host_id'] or 'no host'}")
+        elif port["binding:vif_type"] in ("binding_failed", "unbound"):
+            problems.append(f"port {port['id']} is {port['binding:vif_type']}")
+        problems += [f"port {port['id']} has an inactive binding to {binding['host']}"
+                     for binding in bindings if binding["status"] != "ACTIVE"]
+    return problems
+
+
+def attachment_problems(client: Client, server: Json) -> list[str]:
+    """A volume shows only its attachments that are `attached`, and only the volume shows their hosts."""
+    mappings = client.get("compute", f"/servers/{server['id']}/os-volume_attachments")["volumeAttachments"]
+    listed = client.get("block-storage", f"/attachments?all_tenants=1&instance_id={server['id']}")["attachments"]
+    used = {mapping["attachment_id"] for mapping in mappings}
+    problems = [f"volume {attachment['volume_id']} has a leftover attachment that is {attachment['status']}"
+                for attachment in listed if attachment["id"] not in used]
+    for mapping in mappings:
+        volume = client.get("block-storage", f"/volumes/{mapping['volumeId']}")["volume"]
+        hosts = {attachment["attachment_id"]: attachment["host_name"] for attachment in volume["attachments"]}
+        if (host := hosts.get(mapping["attachment_id"])) != server[HOST]:
+            problems.append(f"volume {volume['id']} is attached to {host or 'no host'}")
+        if volume["status"] != "in-use":
+            problems.append(f"volume {volume['id']} is {volume['status']}")
+    return problems
+
+
+def allocation_problems(client: Client, server: Json) -> list[str]:
+    providers = client.get("placement", "/resource_providers")["resource_providers"]
+    names = {provider["uuid"]: provider["name"].partition(".")[0] for provider in providers}
+    hosts = {names[provider] for provider in client.get("placement", f"/allocations/{server['id']}")["allocations"]}
+    allowed = {server[HOST]}
+    for migration in client.get("compute", f"/os-migrations?instance_uuid={server['id']}")["migrations"]:
+        if migration["status"] not in CLOSED_MIGRATIONS:
+            allowed |= {migration["source_compute"], migration["dest_compute"]}
+        elif migration["status"] == "done":
+            # The source's nova-compute frees it at its next start.
+            allowed.add(migration["source_compute"])
+    problems = [f"it has a leftover allocation on {host}" for host in sorted(hosts - allowed)]
+    # During a migration, the allocation on the source belongs to the migration's record.
+    if server[HOST] not in hosts and server["status"] not in ("MIGRATING", "RESIZE"):
+        problems.append(f"it has no allocation on {server[HOST]}")
+    return problems
+
+
+def problems(client: Client, server: Json) -> list[str]:
+    return binding_problems(client, server) + attachment_problems(client, server) + allocation_problems(client, server)
