@@ -1,6 +1,7 @@
 //! Decides how many evacuations may be in progress. The number grows with the healthy targets, shrinks while Nova is
 //! slow or refuses requests, and is shared by the failed hosts of a cell.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::survey::host_instances::HostInstances;
@@ -19,13 +20,9 @@ const REDUCED_BUDGET: usize = 8;
 /// How many requests may await Nova's answer. More would only queue in its API, and lose their order there.
 const UNANSWERED_MAX: usize = 8;
 
-/// How many evacuations may await the scheduler, which Nova gives a minute for each.
-const UNSCHEDULED_MAX: usize = 48;
-
-/// How many evacuations of a full host get a head start, and for how long. In a burst of requests, they would take
-/// seconds longer to reach their targets, which are idle meanwhile.
-const HEAD_START_COUNT: usize = 4;
-const HEAD_START: Duration = seconds(2);
+/// How many evacuations one host may have to rebuild at once. The scheduler sends a whole burst to the emptiest host,
+/// so each one that has no target yet counts too. With many more, libvirtd drops Nova's connection.
+const ONE_TARGET_MAX: usize = 20;
 
 /// An evacuation is slow after this time. A refusal or failure counts for as long.
 const SLOW_AFTER: Duration = seconds(30);
@@ -66,21 +63,11 @@ pub(crate) fn free_slots(
         let share = limit.div_ceil(sharers).saturating_sub(used(&own));
         share.min(limit.saturating_sub(used(&all)))
     };
-    let slots = free(budget, |it| it.in_progress + it.refused)
-        .min(free(UNANSWERED_MAX, |it| it.unanswered))
-        .min(free(UNSCHEDULED_MAX, |it| it.unscheduled));
-    if is_in_head_start(incident, turn.timer) {
-        return slots.min(HEAD_START_COUNT.saturating_sub(own.in_progress));
-    }
-    slots
-}
-
-/// Whether the evacuations have only just begun, on a host with too many instances to schedule at once.
-fn is_in_head_start(incident: &Incident, timer: Timer) -> bool {
-    let instances = || incident.instances.values();
-    let waiting = instances().filter(|it| it.is_held_by(None)).count();
-    let first_request = instances().filter_map(|it| it.requested_at).min();
-    waiting > UNSCHEDULED_MAX && first_request.is_none_or(|at| timer.is_within(at, HEAD_START))
+    let busiest_target = all.by_target.values().copied().max().unwrap_or(0);
+    let unscheduled_max = ONE_TARGET_MAX.saturating_sub(busiest_target);
+    free(budget, |load| load.in_progress + load.refused)
+        .min(free(UNANSWERED_MAX, |load| load.unanswered))
+        .min(free(unscheduled_max, |load| load.unscheduled))
 }
 
 /// Counts the targets that add to the budget. One without an agent is taken to be healthy.
@@ -101,6 +88,7 @@ struct Load {
     unscheduled: usize,
     refused: usize,
     troubled: usize,
+    by_target: BTreeMap<String, usize>,
 }
 
 impl Load {
@@ -119,7 +107,10 @@ impl Load {
             if is_within(SLOT_TIME_MAX) {
                 self.in_progress += 1;
                 self.unanswered += usize::from(instance.state == State::Requested);
-                self.unscheduled += usize::from(instance.target.is_none());
+                match &instance.target {
+                    Some(target) => *self.by_target.entry(target.clone()).or_default() += 1,
+                    None => self.unscheduled += 1,
+                }
             }
             return;
         }
