@@ -38,6 +38,9 @@
 # Evacuate instances.
 "os_compute_api:os-evacuate": "role:admin or role:evacuator"
 
+# End an evacuation that Nova has lost, so that it can be repeated without an approval.
+"os_compute_api:os-admin-actions:reset_state": "role:admin or role:evacuator"
+
 # Stop a stopped instance again that a repeated evacuation has started, and start those of a host that rebooted itself.
 "os_compute_api:servers:stop": "rule:project_member_or_admin or role:evacuator"
 "os_compute_api:servers:start": "rule:project_member_or_admin or (role:evacuator and rule:os_compute_api:servers:stop)"

@@ -10,7 +10,7 @@ use super::data::records::{HostRecord, Incident, Need, Write};
 use super::data::states::{Phase, Verdict};
 use super::data::timer::seconds;
 use super::drain::{degradation, drain_order};
-use super::guests::{crashes, duplicates};
+use super::guests::{connections, crashes, duplicates};
 use super::host::{boots, observing, wanted};
 use super::incident::{drill, failed, orders, phases};
 use super::judge::case::Case;
@@ -87,6 +87,7 @@ pub(super) fn run(
         is_inherited,
         has_powered_off: false,
         waits: BTreeSet::new(),
+        connection_queries: Vec::new(),
         other_incidents: &state.stored.incidents,
         requests: &mut state.requests,
         events: Vec::new(),
@@ -126,6 +127,7 @@ pub(super) fn run(
             crashes::advance(&mut turn, incident.as_ref());
         }
     }
+    connections::send_queries(&mut turn);
     explain(&mut turn, incident.as_ref(), commands, output);
     let is_watched = summarize(&mut turn, incident.as_ref(), &mut output.report);
 

@@ -46,6 +46,7 @@ pub use self::data::bmc_log::{BmcLog, CrashKind, HostCrash, LogEntry, LogMark};
 pub use self::data::causes::{Cause, Opener};
 pub use self::data::cloud::*;
 pub use self::data::commands::*;
+pub use self::data::connections::*;
 pub use self::data::explanation::*;
 pub use self::data::facts::*;
 use self::data::names::name_list;

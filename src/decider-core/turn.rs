@@ -10,6 +10,7 @@ use ha_model::UtcTime;
 use super::data::actions::{Action, GuestList, Power, Request};
 use super::data::causes::Cause;
 use super::data::cloud::Service;
+use super::data::connections::ConnectionQuery;
 use super::data::facts::Facts;
 use super::data::policy::Mode;
 use super::data::preflight::Access;
@@ -85,6 +86,8 @@ pub(super) struct Turn<'a> {
     pub(super) events: Vec<(EventKind, String)>,
     pub(super) needs: Vec<Need>,
     pub(super) waits: BTreeSet<String>,
+    /// The instances whose ports and volumes are read at the end of the turn.
+    pub(super) connection_queries: Vec<ConnectionQuery>,
     /// How often this host needs Nova's service list.
     pub(super) listing_interval: Duration,
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::bmc_log::BmcLog;
 use super::cloud::{Crash, Duplicates, Guest, Inventory, Resources, Service};
 use super::codes::codes;
+use super::connections::{ConnectionQuery, Connections};
 use super::preflight::{Preflight, Samples};
 use super::queue::{Departure, Queued};
 
@@ -95,6 +96,8 @@ pub enum Action {
     CheckRights { samples: Samples },
     /// Reads the free resources of all hosts from Placement: [`Outcome::Room`].
     MeasureRoom,
+    /// Reads these instances' ports and volumes from Neutron and Cinder: [`Outcome::Connections`].
+    ReadConnections { queries: Vec<ConnectionQuery> },
     /// Powers off every device of a fence level.
     PowerOff { level: String },
     /// Powers on every device of a fence level.
@@ -133,8 +136,19 @@ pub enum Action {
     },
     /// Completes a cold migration.
     ConfirmMigration { instance: String },
-    /// Deletes the volume attachments and port bindings that an unsuccessful live migration has left.
-    RemoveLeftovers { instance: String },
+    /// Cleans up after a move that did not finish. It deletes the volume attachments and port bindings that Nova does
+    /// not use and the allocations on other hosts, and completes the attachments that are `attaching`.
+    RemoveLeftovers {
+        instance: String,
+        /// If set, only reserved attachments are deleted. Deleting another could disconnect the running guest.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_running: bool,
+    },
+    /// Binds an instance's ports to its host, by that host's name in Nova. It fails if the instance is elsewhere by
+    /// now, or has a task.
+    BindPorts { instance: String, host: String },
+    /// Sets an instance's state to `error` and clears its task, unless it has stopped rebuilding by now.
+    ResetState { instance: String },
     /// Starts or ends the host's maintenance.
     SetMaintenance { is_on: bool },
     /// Stops an instance that an evacuation has started.
@@ -167,6 +181,7 @@ impl Action {
                 | Action::ListDuplicates { .. }
                 | Action::CheckRights { .. }
                 | Action::MeasureRoom
+                | Action::ReadConnections { .. }
                 | Action::HandOver
         )
     }
@@ -219,6 +234,8 @@ pub enum Outcome {
     Preflight(Preflight),
     /// The free resources by provider name.
     Room(BTreeMap<String, Resources>),
+    /// One entry for each instance of the request.
+    Connections(BTreeMap<String, Connections>),
 }
 
 /// Why an action failed.

@@ -83,6 +83,10 @@ pub struct Server {
     pub evacuation_started_at: Option<UtcTime>,
     /// For a traced instance, the error of its newest `evacuate` action, and where that error is logged.
     pub evacuation_error: Option<String>,
+    /// For a traced instance in error, the hosts that have begun to rebuild it since its last successful evacuation and
+    /// have not finished, each with the latest such time by Nova's clock. None if that is unknown.
+    #[serde(default)]
+    pub open_rebuilds: Option<BTreeMap<String, UtcTime>>,
     /// For a traced instance, whether a user ordered its newest `stop` action, and no start has followed. Nova also
     /// stops instances on its own when their guest is down.
     pub is_stopped_by_user: Option<bool>,

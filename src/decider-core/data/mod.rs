@@ -6,6 +6,7 @@ pub(super) mod causes;
 pub(super) mod cloud;
 pub(super) mod codes;
 pub(super) mod commands;
+pub(super) mod connections;
 pub(super) mod explanation;
 pub(super) mod facts;
 pub(super) mod names;

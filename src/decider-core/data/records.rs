@@ -56,9 +56,6 @@ pub struct FleetRecord {
     pub auto_since: BTreeMap<String, UtcTime>,
     /// The times of recent evacuation requests, by instance and incident ID.
     pub evacuations: BTreeMap<String, BTreeMap<u64, UtcTime>>,
-    /// The instances that a drain migrated after an unsuccessful live migration, newest first.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub leftovers: Vec<String>,
     pub outages: Outages,
 }
 
@@ -160,6 +157,9 @@ pub struct Entry {
     /// Whether an operator has allowed one more start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_approved: bool,
+    /// Whether the guest has reached [`Goal::Done`] although its ports or volumes were not checked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unchecked: bool,
 }
 
 impl Entry {
@@ -513,6 +513,15 @@ pub struct Instance {
     /// Evacuations with a migration ID up to this value count as abandoned, even if Nova still lists them as open.
     #[serde(default)]
     pub given_up: u64,
+    /// When a target began the latest evacuation, or last finished another one meanwhile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progressed_at: Option<UtcTime>,
+    /// Whether the decider may have reset the instance's state to end an evacuation, which may still be running.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_reset: bool,
+    /// The target of a request that got no answer, and may still arrive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unanswered_target: Option<String>,
     /// Whether a drain has requested a cold migration. In a failover of release 0.4, the instance had been stopped.
     #[serde(default, rename = "was_stopped")]
     pub is_cold: bool,

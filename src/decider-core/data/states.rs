@@ -104,7 +104,7 @@ codes! {
         NoCapacity = "no_capacity",
         /// Nova refused every request.
         Refused = "refused",
-        /// The request got no answer and left no trace in Nova. Only an operator can resend it.
+        /// The request got no answer and left no trace in Nova. Unless it named a target, only an operator can resend it.
         Unanswered = "unanswered",
         /// The evacuation failed, so a copy may run on the target.
         Failed = "failed",

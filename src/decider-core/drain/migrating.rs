@@ -269,10 +269,6 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostIns
         if let Some(instance) = instance.filter(is_due)
             && migrate(turn, server, instance, host_instances, target)
         {
-            let earlier = host_instances.unsuccessful_live_migration(&server.id);
-            if earlier.is_some_and(|row| row.destination.is_some()) {
-                turn.fleet.record_leftovers(&server.id);
-            }
             return;
         }
     }

@@ -108,7 +108,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
             Progress::Stuck(why) => format!("is not restarted: {why}"),
             Progress::Blocked(why) if age >= BLOCKED_MAX => format!("is not restarted: {why}"),
             Progress::Waiting(why) if age >= WAIT_MAX => format!("does not run again: {why}"),
-            Progress::Blocked(_) | Progress::Waiting(_) => {
+            Progress::Disconnected(why) if age >= WAIT_MAX => {
+                format!("does not run again as it should: {why}")
+            }
+            Progress::Blocked(_) | Progress::Waiting(_) | Progress::Disconnected(_) => {
                 turn.case.record.ledger.insert(id, entry);
                 continue;
             }

@@ -5,8 +5,10 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::budget::SLOT_TIME_MAX;
+use super::connections::Preparation;
+use super::lost::Repeat;
 use super::placement::Destination;
-use super::{budget, guard, placement};
+use super::{budget, connections, guard, lost, placement};
 use crate::fence::{fencing, storage_fence};
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
@@ -22,18 +24,7 @@ const GROUP_WAIT_MAX: Duration = seconds(100);
 const REPEATS_MAX: usize = 2;
 const REPEAT_PERIOD: Duration = seconds(3600);
 
-/// Limits [`FleetRecord::leftovers`], from which a deleted instance is never removed otherwise.
-const LEFTOVERS_MAX: usize = 256;
-
 impl FleetRecord {
-    /// Records that the instance needs a cleanup before its next evacuation. An earlier cleanup could detach a volume
-    /// from the running guest.
-    pub(crate) fn record_leftovers(&mut self, instance: &str) {
-        self.leftovers.retain(|it| it != instance);
-        self.leftovers.insert(0, instance.to_owned());
-        self.leftovers.truncate(LEFTOVERS_MAX);
-    }
-
     /// Whether the instance was evacuated so often recently that another evacuation needs approval. Evacuations by
     /// `incident` itself do not count.
     pub(crate) fn is_repeated(&self, instance: &str, incident: Option<u64>, now: UtcTime) -> bool {
@@ -73,18 +64,68 @@ pub(crate) fn request(
             continue;
         };
         let mut instance = instance.clone();
-        let hold = find_hold(turn, incident, server, &instance, host_instances);
+        let repeat = lost::repeat(turn, server, &instance, host_instances);
+        let hold = match &repeat {
+            Repeat::Blocked(why) => Some((Hold::Busy, why.clone())),
+            _ => find_hold(turn, incident, server, &instance, host_instances),
+        };
         let is_free = instance.set_hold(turn, &id, hold);
         if let Some(reason) = wait(turn, incident, server, &instance, host_instances) {
             turn.waits.extend(is_free.then(|| reason.to_owned()));
         } else if is_free && free_slots == 0 {
             turn.wait("the most evacuations that may run at once are in progress");
-        } else if is_free && clean_up(turn, &id, &instance, host_instances) {
-            evacuate(turn, incident, server, &mut instance, host_instances);
-            free_slots -= usize::from(instance.is_in_flight());
+        } else if is_free {
+            let takes_a_slot = prepare_and_evacuate(
+                turn,
+                incident,
+                server,
+                &mut instance,
+                repeat,
+                host_instances,
+            );
+            free_slots -= usize::from(takes_a_slot);
         }
         incident.instances.insert(id, instance);
     }
+}
+
+/// Returns whether the instance takes a slot of the budget. One that is being prepared does, so that it keeps its turn.
+fn prepare_and_evacuate(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    server: &Server,
+    instance: &mut Instance,
+    repeat: Repeat,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let named = match repeat {
+        Repeat::Anywhere => None,
+        Repeat::OnlyTo(host) => Some(host),
+        Repeat::NotYet | Repeat::Blocked(_) => {
+            if server.is_rebuilding() {
+                lost::reset(turn, server, instance);
+            }
+            turn.wait("Nova has not shown what has become of a lost evacuation");
+            return false;
+        }
+    };
+    let preparation = connections::prepare_evacuation(turn, server, host_instances);
+    if preparation != Preparation::Done {
+        return preparation == Preparation::InProgress;
+    }
+    let destination = match named {
+        Some(host) => Destination::Named(host),
+        None => placement::destination(turn, incident, server, instance, host_instances),
+    };
+    evacuate(
+        turn,
+        incident,
+        server,
+        instance,
+        destination,
+        host_instances,
+    );
+    instance.is_in_flight()
 }
 
 fn evacuate(
@@ -92,10 +133,11 @@ fn evacuate(
     incident: &mut Incident,
     server: &Server,
     instance: &mut Instance,
+    destination: Destination,
     host_instances: HostInstances<'_>,
 ) {
     let (id, now) = (&server.id, turn.timer.now);
-    let target = match placement::destination(turn, incident, server, instance, host_instances) {
+    let target = match destination {
         Destination::Any => None,
         Destination::Named(host) => Some(host),
         Destination::RoomUnknown => {
@@ -116,13 +158,14 @@ fn evacuate(
     if !turn.act(action, format!("evacuating {} ({id}){to}", instance.name)) {
         return;
     }
-    turn.fleet.leftovers.retain(|it| it != id);
+    connections::forget(turn, server);
     if incident.drill.is_none() {
         turn.fleet.record_evacuation(id, incident.id, turn.timer);
     }
     (instance.state, instance.since) = (State::Requested, now);
     instance.requested_at.get_or_insert(now);
     instance.server_error_at = None;
+    instance.progressed_at = None;
     turn.memory
         .room
         .take_if(|_| incident.goal(id) == Some(Goal::Start));
@@ -130,34 +173,6 @@ fn evacuate(
     if let Some(entry) = incident.ledger.get_mut(id) {
         entry.evacuate(server, now);
     }
-}
-
-/// Removes the leftovers of a live migration before each evacuation, and returns whether that is over. If it fails, the
-/// evacuation is still requested, because there may be no leftovers.
-fn clean_up(
-    turn: &mut Turn<'_>,
-    id: &str,
-    instance: &Instance,
-    host_instances: HostInstances<'_>,
-) -> bool {
-    // Leftovers outlast a later migration, but the survey lists only the migrations from and to this host.
-    let suspects_earlier_host = turn.fleet.leftovers.iter().any(|it| it == id)
-        || instance.failures > 0 && host_instances.was_migrated(id);
-    if host_instances.unsuccessful_live_migration(id).is_none() && !suspects_earlier_host {
-        return true;
-    }
-    let action = Action::RemoveLeftovers {
-        instance: id.to_owned(),
-    };
-    if turn.ended(&action).is_some() {
-        // A retry of the evacuation repeats the removal.
-        turn.memory.attempts.remove(&action);
-        return true;
-    }
-    let name = &instance.name;
-    let what = format!("cleaning up after the live migration of {name} ({id})");
-    turn.act(action, what);
-    false
 }
 
 fn find_hold(

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{dispatch, guard, instance_needs, instances, ledger, reconciler};
+use super::{dispatch, guard, instance_needs, instances, ledger, lost, reconciler};
 use crate::fence::fencing;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
@@ -18,8 +18,9 @@ use crate::{
 /// tries the other levels.
 const UNCONFIRMED_MAX: Duration = seconds(90);
 
-/// Evacuations in progress are polled about every second until nothing has changed for this long.
-const FAST_POLL_PERIOD: Duration = seconds(120);
+/// Evacuations in progress are polled about every second until nothing has changed for this long. That includes the
+/// reset of a lost one.
+const FAST_POLL_PERIOD: Duration = seconds(150);
 
 /// How often recovered guests are checked once all instances are settled.
 const REVIEW_INTERVAL: Duration = seconds(15);
@@ -45,6 +46,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     if let Some(host_instances) = host_instances {
         if turn.services.is_forced_down(&turn.case.name) {
+            lost::end_stuck(turn, incident, host_instances);
             dispatch::request(turn, incident, host_instances);
         }
         if incident.phase == Phase::Evacuating && is_complete(turn, incident, host_instances) {
@@ -202,7 +204,7 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInst
             )),
             Some(server) => {
                 instance.hold.take_if(|hold| *hold == Hold::Unlisted);
-                instance.follow(server, host_instances, turn.timer)
+                instance.follow(turn, server, host_instances)
             }
             None if instance.is_settled() || !turn.memory.surveyed.contains(id) => None,
             None if instance.hold == Some(Hold::Unlisted) => None,
@@ -282,6 +284,7 @@ fn summary(incident: &Incident) -> String {
             text += &format!(", {} {label}", count(state));
         }
     }
+    text += &incident.unchecked_remark();
     if incident.drill.is_some() {
         return text;
     }

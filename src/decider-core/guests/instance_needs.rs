@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use crate::turn::Turn;
 use crate::{
     Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase, between, name_list,
@@ -29,7 +31,7 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
         && held(incident.changed_at()) >= BLOCKED_MAX;
     let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
     for instance in instances() {
-        if let Some(code) = code(instance, held(instance.since), is_stalled) {
+        if let Some(code) = code(instance, now, is_stalled) {
             groups.entry(code).or_default().push(instance);
         }
     }
@@ -45,17 +47,23 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
         turn.need(NeedCode::NovaRefuses, message);
     }
-    // A need lasts through a slow retry.
-    if instances().any(|it| {
-        it.is_retried_slowly()
-            && held(it.since) < BLOCKED_MAX
-            && (it.is_in_flight() || it.is_held_by(None))
-    }) {
-        let lasting = [
+    // A need lasts through a slow retry, and through the repeat of a lost request.
+    let is_being_retried = |instance: &Instance| {
+        let is_under_way = instance.is_in_flight() || instance.is_held_by(None);
+        let is_repeating =
+            instance.has_lost_request() && (is_under_way || instance.will_be_retried());
+        let is_retrying = instance.is_retried_slowly() && is_under_way;
+        (is_retrying || is_repeating) && held(instance.since) < BLOCKED_MAX
+    };
+    if instances().any(is_being_retried) {
+        let mut lasting = vec![
             NeedCode::NoCapacity,
             NeedCode::NovaRefuses,
             NeedCode::EvacuationFailed,
         ];
+        if instances().any(|instance| instance.has_lost_request() && is_being_retried(instance)) {
+            lasting.push(NeedCode::InstanceBlocked);
+        }
         let is_lasting = |need: &&Need| {
             lasting.contains(&need.code) && turn.needs.iter().all(|it| it.code != need.code)
         };
@@ -73,14 +81,16 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
-fn code(instance: &Instance, held: Duration, is_stalled: bool) -> Option<NeedCode> {
+fn code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<NeedCode> {
+    let held = between(instance.since, now);
     let is_blocked = held >= BLOCKED_MAX && instance.hold.is_some();
     let are_disks_open = !instance.are_disks_accepted;
     Some(match instance.state {
         State::Planned if instance.hold == Some(Hold::Withheld) => NeedCode::FenceFailed,
         State::Planned if instance.hold == Some(Hold::Repeated) => NeedCode::Approval,
         State::Planned if is_blocked || is_stalled => NeedCode::InstanceBlocked,
-        State::Moving if instance.is_stuck(held) => NeedCode::InstanceBlocked,
+        State::Planned if instance.has_lost_request() => NeedCode::InstanceBlocked,
+        State::Moving if instance.is_stuck(now) => NeedCode::InstanceBlocked,
         State::Moved if held >= DISKS_WAIT_MAX && are_disks_open => NeedCode::NotRunning,
         State::NoCapacity => NeedCode::NoCapacity,
         State::Refused => NeedCode::NovaRefuses,

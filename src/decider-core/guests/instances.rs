@@ -9,14 +9,15 @@
 //!    └↔ ineligible, opted_out
 //! ```
 //!
-//! A request is retried for as long as it takes, but only if it has certainly ended and left no copy of the guest. An
-//! evacuation that someone else requested is detected and tracked in any state.
+//! A request is retried for as long as it takes, but only if it has left no copy of the guest. `lost` deals with one that
+//! may not have ended. An evacuation that someone else requested is detected and tracked in any state.
 
 use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::placement;
+use super::lost::LOST_AFTER;
+use super::{connections, placement};
 use crate::memory::targets::Fit;
 use crate::survey::disks;
 use crate::survey::disks::Comparison;
@@ -24,20 +25,11 @@ use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
     EventKind, Failure, FailureKind, Goal, Hold, Incident, Instance, InstanceState as State,
-    Migration, Phase, Server, Timer, between, seconds,
+    Migration, Phase, Server, between, seconds,
 };
 
 /// The number of quick retries of a refused, unsent or failed request. An operator is notified after them.
 const RETRIES_MAX: u32 = 3;
-
-/// How long Nova's records are searched for a request that got no answer.
-const TRACE_TIMEOUT: Duration = seconds(120);
-
-/// An evacuation counts as stuck if it has no target host after this long. The value is twice Nova's scheduler timeout.
-const SCHEDULING_MAX: Duration = seconds(120);
-
-/// An evacuation that has a target is stuck after this long.
-const MOVING_MAX: Duration = seconds(600);
 
 /// The longest interval between retries, for evacuations and starts.
 pub(crate) const SLOW_RETRY: Duration = seconds(300);
@@ -180,17 +172,13 @@ impl Instance {
         self.errors > 0 || self.refusals.max(self.failures) > RETRIES_MAX
     }
 
-    pub(crate) fn is_stuck(&self, age: Duration) -> bool {
-        let limit = self.target.as_ref().map_or(SCHEDULING_MAX, |_| MOVING_MAX);
-        self.state == State::Moving && age >= limit
-    }
-
     /// Whether `approve` retries the instance's evacuation.
     pub fn is_retryable(&self, now: UtcTime) -> bool {
         use State::{Failed, NoCapacity, Refused, Unanswered};
         matches!(self.state, NoCapacity | Refused | Unanswered | Failed)
             || self.is_held_by(Some(Hold::Repeated))
-            || self.is_stuck(between(self.since, now))
+            || self.is_stuck(now)
+            || (self.state == State::Planned && self.has_lost_request())
     }
 
     /// Whether an automatic retry of the evacuation is due.
@@ -210,6 +198,7 @@ impl Instance {
             State::NoCapacity => {
                 age >= SLOW_RETRY && placement::has_room(turn, server, host_instances) == Some(true)
             }
+            State::Unanswered => self.target.is_some(),
             State::Refused => age >= retry_pause(self.refusals),
             State::Failed => {
                 self.awaits_retry
@@ -236,6 +225,9 @@ impl Instance {
 
     /// Plans a retry. The instance's earlier evacuations are marked as abandoned, so that they do not block the retry.
     pub(crate) fn retry(&mut self, id: &str, host_instances: HostInstances<'_>) -> Option<Change> {
+        if self.state == State::Unanswered {
+            self.unanswered_target.clone_from(&self.target);
+        }
         self.given_up = host_instances.last_evacuation_of(id);
         (self.migration_floor, self.awaits_retry) = (self.given_up, false);
         Some((State::Planned, String::new()))
@@ -273,9 +265,9 @@ impl Instance {
     /// Updates the instance from a survey that includes it, and returns the resulting state change.
     pub(crate) fn follow(
         &mut self,
+        turn: &Turn<'_>,
         server: &Server,
         host_instances: HostInstances<'_>,
-        timer: Timer,
     ) -> Option<Change> {
         match self.state {
             State::Recovered | State::Deleted => return None,
@@ -300,7 +292,7 @@ impl Instance {
         let is_attempted = !matches!(self.state, Planned | Ineligible | OptedOut | Refused);
         match newest.filter(|row| is_attempted || row.status != "error") {
             Some(row) => Some(self.follow_migration(row, server, host_instances)),
-            None => self.follow_without_migration(server, host_instances, timer),
+            None => self.follow_without_migration(turn, server, host_instances),
         }
     }
 
@@ -342,24 +334,33 @@ impl Instance {
         };
         self.failures += u32::from(self.state != State::Failed);
         let has_copy = host_instances.copies(&server.id).next().is_some();
-        self.awaits_retry = has_ended && !has_copy;
+        self.awaits_retry = (has_ended || self.was_reset) && !has_copy;
         (State::Failed, detail)
     }
 
     fn follow_without_migration(
-        &self,
+        &mut self,
+        turn: &Turn<'_>,
         server: &Server,
         host_instances: HostInstances<'_>,
-        timer: Timer,
     ) -> Option<Change> {
+        let timer = turn.timer;
         match self.state {
+            // Nova's API has failed between setting the task and creating the migration.
+            State::Moving
+                if self.was_reset && self.is_stuck(timer.now) && server.is_idle_in_error() =>
+            {
+                self.failures += 1;
+                self.awaits_retry = true;
+                Some((State::Failed, "Nova has created no migration".to_owned()))
+            }
             State::Requested | State::Unanswered if server.is_rebuilding() => {
                 Some((State::Moving, String::new()))
             }
             State::Requested
-                if self.server_error_at.is_none() && timer.held(self.since) >= TRACE_TIMEOUT =>
+                if self.server_error_at.is_none() && timer.held(self.since) >= LOST_AFTER =>
             {
-                let is_own_request = |started| between(started, self.since) < TRACE_TIMEOUT;
+                let is_own_request = |started| between(started, self.since) < LOST_AFTER;
                 let detail = if server.evacuation_started_at.is_some_and(is_own_request) {
                     "Nova recorded an evacuate action, but no migration"
                 } else {
@@ -373,7 +374,10 @@ impl Instance {
                     Some(Exclusion::Ineligible(it)) => {
                         (State::Ineligible, format!("{it}; {}", it.remedy()))
                     }
-                    None => (State::Planned, String::new()),
+                    None => match connections::obstacle(turn, server) {
+                        Some(why) => (State::Ineligible, why),
+                        None => (State::Planned, String::new()),
+                    },
                 })
             }
             _ => None,

@@ -42,6 +42,15 @@ impl Incident {
     pub(crate) fn owes_guests(&self) -> bool {
         self.ledger.values().any(Entry::is_due)
     }
+
+    /// A clause for a summary if some guest's ports or volumes were not checked; otherwise empty.
+    pub(crate) fn unchecked_remark(&self) -> String {
+        let entries = self.ledger.values();
+        match entries.filter(|entry| entry.is_unchecked).count() {
+            0 => String::new(),
+            count => format!("; guests whose ports or volumes were not checked: {count}"),
+        }
+    }
 }
 
 /// Enters the host's instances and guests in the ledger, until the host begins to return to service.
@@ -225,6 +234,7 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
         _ if incident.is_some_and(Incident::is_drain) => false,
         State::Moving if is_scheduled(id) => false,
         State::Requested | State::Moving => timer.age(one.since) >= trace_after,
+        State::Planned => one.was_reset,
         state => state == State::Failed,
     });
     let stopped =

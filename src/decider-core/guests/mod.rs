@@ -2,9 +2,11 @@
 //!
 //! `ledger` records the decision, `reconciler` starts and stops guests, and `guard` clears every request that can start
 //! one. `evacuating` moves the instances of a fenced host, `crashes` enters crashed guests in a ledger, and
-//! `duplicates` finds the guests that run on the wrong host as well.
+//! `duplicates` finds the guests that run on the wrong host as well. `connections` and `lost` repair what an unfinished
+//! evacuation has left.
 
 pub(super) mod budget;
+pub(super) mod connections;
 pub(super) mod crashes;
 pub(super) mod dispatch;
 pub(super) mod duplicates;
@@ -13,6 +15,7 @@ pub(super) mod guard;
 pub(super) mod instance_needs;
 pub(super) mod instances;
 pub(super) mod ledger;
+pub(super) mod lost;
 pub(super) mod placement;
 pub(super) mod reconciler;
 pub(super) mod reserves;

@@ -2,15 +2,16 @@
 //!
 //! A guest is started once. If it dies again, or has crashed, a further start counts against
 //! `crash_restarts_per_hour`. Beyond that limit, a guest that has not run since its host's failure is still tried every
-//! five minutes. An entry ends when its guest has run for 30 s, or its owner has stopped or deleted it. Anything else
-//! becomes a need.
+//! five minutes. An entry ends when its guest has run for 30 s with its ports and volumes, or its owner has stopped or
+//! deleted it. Anything else becomes a need.
 
 use std::time::Duration;
 
 use ha_model::UtcTime;
 
+use super::connections::Check;
 use super::instances::{Change, SLOW_RETRY};
-use super::{guard, instances};
+use super::{connections, guard, instances};
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::Turn;
 use crate::{
@@ -47,6 +48,8 @@ const BLOCKED_MAX: Duration = seconds(120);
 const WAIT_MAX: Duration = seconds(300);
 const NOT_SEEN: &str = "the target's agent has not seen it run";
 
+const NOT_READ: &str = "the ports and volumes of a guest have not been checked yet";
+
 const NOT_RETURNED: &str = "it has not run since the host's return";
 
 /// Where a guest stands. Each text is a reason, and does not change from step to step.
@@ -57,6 +60,8 @@ pub(crate) enum Progress {
     Waiting(&'static str),
     /// Something prevents the start, but may end by itself.
     Blocked(String),
+    /// Its ports or volumes are not known to belong to its host. The text has the remedy, since a start is none.
+    Disconnected(String),
     /// The decider does nothing more.
     Stuck(String),
 }
@@ -70,6 +75,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             .extend(known.filter(|it| it.code == NeedCode::NotRunning).cloned());
     };
     let mut problems = Vec::new();
+    let mut disconnected = Vec::new();
     let ranks = ranks(host_instances.servers.iter(), host_instances.policy);
     let mut entries = Vec::from_iter(incident.ledger.clone());
     entries.sort_by_key(|(id, _)| ranks.get(id.as_str()).copied());
@@ -101,6 +107,13 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
                 turn.wait(format!("{} is blocked: {why}", server.label()));
                 Some((why, BLOCKED_MAX))
             }
+            Progress::Disconnected(why) => {
+                turn.wait(format!("{} is not usable: {why}", server.label()));
+                if between(since, turn.timer.now) >= BLOCKED_MAX {
+                    disconnected.push((server.name.as_str(), why));
+                }
+                None
+            }
             Progress::Waiting(why) if is_here => {
                 turn.wait(why);
                 Some((NOT_RETURNED.to_owned(), WAIT_MAX))
@@ -121,6 +134,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             "{names}: not running as it should ({first}: {why}); check the guest, then start it or run `compute-ha approve {}`",
             incident.id
         );
+        turn.need(NeedCode::NotRunning, message);
+    }
+    if let Some((first, why)) = disconnected.first() {
+        let names: Vec<&str> = disconnected.iter().map(|(name, _)| *name).collect();
+        let message = format!("{}: not usable ({first}: {why})", name_list(&names));
         turn.need(NeedCode::NotRunning, message);
     }
 }
@@ -153,14 +171,16 @@ pub(crate) fn reconcile(
             Goal::Off
         }
         _ if instance.is_some_and(|it| it.state == State::DiskReplaced) => Goal::Off,
-        Goal::Stop if server.vm_state == "stopped" || host_instances.is_here(server) => Goal::Off,
+        Goal::Stop if host_instances.is_here(server) => {
+            return leave_stopped(turn, server, host_instances, entry);
+        }
+        Goal::Stop if server.vm_state == "stopped" => Goal::Off,
         Goal::Stop if was_started_again(turn, server) => Goal::Start,
         Goal::Stop => return stop(turn, server, entry),
         Goal::Running | Goal::Start => match guest {
-            Some(guest) if guest.is_active() => match has_run(server, guest, entry, timer) {
-                Progress::Reached => Goal::Done,
-                progress => return progress,
-            },
+            Some(guest) if guest.is_active() => {
+                return confirm(turn, server, guest, host_instances, entry);
+            }
             Some(guest)
                 if server.vm_state != "error"
                     && was_halted_unseen(turn, incident, guest, entry) =>
@@ -173,6 +193,59 @@ pub(crate) fn reconcile(
         },
     };
     entry.set(goal, timer.now);
+    Progress::Reached
+}
+
+/// Ends the entry of a guest that is active, once it has run for long enough and is usable.
+fn confirm(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    guest: &Guest,
+    host_instances: HostInstances<'_>,
+    entry: &mut Entry,
+) -> Progress {
+    let progress = has_run(server, guest, entry, turn.timer);
+    // A port that is bound elsewhere is repaired at once, not after the 30 s.
+    let check = connections::confirm(turn, server, host_instances);
+    if !matches!(progress, Progress::Reached) {
+        return progress;
+    }
+    let remark = match check {
+        Check::Connected => None,
+        Check::Unchecked(why) => Some(why),
+        Check::Disconnected(why) if entry.is_approved => {
+            Some(format!("an operator has accepted that {why}"))
+        }
+        Check::Disconnected(why) => return Progress::Disconnected(why),
+        Check::Pending => return Progress::Waiting(NOT_READ),
+    };
+    entry.set(Goal::Done, turn.timer.now);
+    if let Some(remark) = remark {
+        entry.is_unchecked = true;
+        turn.log(
+            EventKind::Instance,
+            format!("{} runs, but {remark}", server.label()),
+        );
+    }
+    Progress::Reached
+}
+
+/// Ends the entry of an instance that should not run, and whose evacuation has failed. Its owner may start it later,
+/// so its ports are bound to its host first.
+fn leave_stopped(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+    entry: &mut Entry,
+) -> Progress {
+    match connections::prepare_start(turn, server, host_instances) {
+        Check::Pending => return Progress::Waiting(NOT_READ),
+        Check::Disconnected(why) if server.vm_state == "error" => {
+            return Progress::Disconnected(why);
+        }
+        Check::Connected | Check::Unchecked(_) | Check::Disconnected(_) => {}
+    }
+    entry.set(Goal::Off, turn.timer.now);
     Progress::Reached
 }
 
@@ -300,6 +373,22 @@ fn start(
     if incident.is_some_and(|it| awaits_earlier_start(turn, it, server, host_instances)) {
         return Progress::Waiting("an instance with a higher priority is not running yet");
     }
+    match connections::prepare_start(turn, server, host_instances) {
+        Check::Pending => return Progress::Waiting(NOT_READ),
+        Check::Disconnected(why) => return Progress::Disconnected(why),
+        Check::Unchecked(why)
+            if connections::are_volumes_in_doubt(turn, server, host_instances)
+                && !entry.is_approved =>
+        {
+            let approval = incident.map_or(String::new(), |incident| {
+                format!(", then run `compute-ha approve {}`", incident.id)
+            });
+            return Progress::Disconnected(format!(
+                "its evacuation has failed, and {why}; check that its volumes are attached to its host{approval}"
+            ));
+        }
+        Check::Connected | Check::Unchecked(_) => {}
+    }
     let start_retry = service_retry(timer.age(down_since));
     let (action, verb, retry) = match server.vm_state.as_str() {
         "stopped" => (Action::Start { instance }, "starting", start_retry),
@@ -343,6 +432,7 @@ fn start(
         && !timer.is_due(entry.started_at.max(reporting_since), retry);
     if !is_early && turn.ensure(action, retry, &format!("{verb} {}", server.label())) {
         (entry.started_at, entry.is_approved) = (Some(timer.now), false);
+        connections::forget(turn, server);
         if is_restart {
             turn.case
                 .record

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::power;
-use crate::guests::{guard, placement};
+use crate::guests::{connections, guard, placement};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{Goal, Hold, Incident, Instance, InstanceState as State, Power, Server, seconds};
@@ -149,6 +149,7 @@ fn chance(
     host_instances: HostInstances<'_>,
 ) -> Chance {
     let is_possible = host_instances.exclusion(server).is_none()
+        && connections::obstacle(turn, server).is_none()
         && placement::has_target(turn, &server.id, host_instances)
         && guard::objection_after_fence(turn, incident, server, host_instances).is_none();
     let has_new_target = turn

@@ -10,4 +10,5 @@ pub(super) mod power;
 pub(super) mod queued;
 pub(super) mod recovering;
 pub(super) mod releasing;
+pub(super) mod shared_directory;
 pub(super) mod watchdog;

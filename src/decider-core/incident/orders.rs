@@ -191,10 +191,13 @@ fn approve(
         (instance.refusals, instance.errors, instance.failures) = (0, 0, 0);
         instance.is_approved = true;
         let change = instance.retry(id, host_instances);
+        // The operator vouches that no earlier request is left.
+        instance.was_reset = false;
+        instance.unanswered_target = None;
         instances::apply(turn, id, instance, change);
     }
     for entry in incident.ledger.values_mut() {
-        entry.is_approved |= entry.goal == Goal::Start;
+        entry.is_approved |= can_start && entry.goal == Goal::Start;
     }
     Ok(format!(
         "incident {id}: the {what} from {host} will be retried"
@@ -249,7 +252,7 @@ fn recover(
     // The next phase checks again with a fresh survey.
     if let Some(blocker) = turn
         .host_instances()
-        .and_then(|it| power::power_on_blocker(&assured, it))
+        .and_then(|it| power::power_on_blocker(turn, &assured, it))
     {
         return Err(format!("{host} must stay off: {blocker}"));
     }

@@ -28,10 +28,12 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::watchdog::UNFENCED_MAX;
-use super::{drill, failed, justification, power, queued, recovering, releasing, watchdog};
+use super::{
+    drill, failed, justification, power, queued, recovering, releasing, shared_directory, watchdog,
+};
 use crate::drain::draining;
 use crate::fence::{fencing, storage_fence};
-use crate::guests::{evacuating, ledger, reserves};
+use crate::guests::{connections, evacuating, ledger, reserves};
 use crate::host::wanted;
 use crate::judge::grace;
 use crate::turn::{Pace, Turn};
@@ -105,6 +107,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     reserves::advance(turn, incident);
     queued::advance(turn, incident);
+    if incident.fenced_at.is_some() && incident.phase < Phase::Releasing {
+        connections::watch(turn, incident);
+        shared_directory::report(turn, incident);
+    }
     use Phase::{Degraded, Drained, Evacuated, Failed};
     if !matches!(incident.phase, Failed | Evacuated | Degraded | Drained) {
         turn.report_suspension();
@@ -180,6 +186,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
             // Meanwhile, read what the first evacuation request needs.
             let pace = Pace::Urgent(backoff(turn.timer.age(incident.phase_since)));
             ledger::survey(turn, Some(incident), pace);
+            connections::read_ahead(turn);
             if let Some(level) = fencing::watched_level(turn, incident) {
                 turn.poll_power(&level, pace);
             }

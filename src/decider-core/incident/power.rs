@@ -6,12 +6,14 @@
 //! | was switched off by the decider | the same, and a guest needs it or `return_fenced_after` has passed |
 //! | was found off | the same, and a guest needs it and `return_stranded_after` has passed |
 //!
-//! The reasons are an open evacuation, a copy that could start, a replaced disk, a repeated failure, and an operator's
-//! word. `booting` watches the host from there.
+//! The reasons are an open evacuation, a copy that could start, a disk that the boot could delete, a repeated
+//! failure, and an operator's word. `booting` watches the host from there.
 
 use std::time::Duration;
 
+use super::shared_directory;
 use crate::fence::fencing;
+use crate::guests::connections;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
@@ -38,8 +40,8 @@ impl Incident {
 }
 
 impl Instance {
-    /// Whether no other host can take the instance for now, although its own could run it.
-    fn is_stranded(&self) -> bool {
+    /// Whether no other host can take the instance for now.
+    pub(crate) fn is_stranded(&self) -> bool {
         match self.state {
             InstanceState::Ineligible
             | InstanceState::OptedOut
@@ -55,7 +57,7 @@ impl Instance {
 /// Updates [`Incident::is_boot_safe`], if Nova has answered.
 pub(crate) fn assess_boot(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
-        incident.is_boot_safe = is_boot_safe(incident, host_instances);
+        incident.is_boot_safe = is_boot_safe(turn, incident, host_instances);
     }
 }
 
@@ -150,7 +152,7 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.wait("the host stays off, since libvirt may start evacuated guests when it boots");
     }
     match demand {
-        _ if !is_boot_safe(incident, host_instances) => {}
+        _ if !is_boot_safe(turn, incident, host_instances) => {}
         Some(why) => {
             incident.returns += 1;
             begin_return(turn, incident, why);
@@ -192,7 +194,11 @@ fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
         && incident.returns == 0
         && policy.auto_recover_after.is_none()
         && !has_failed_repeatedly(turn);
-    if is_available && incident.waiting_instances().any(|(_, it)| it.is_stranded()) {
+    // An instance whose volumes have left gains nothing from its host, and can only be evacuated.
+    let needs_its_host = |(id, instance): (&String, &Instance)| {
+        instance.is_stranded() && connections::can_start_at_home(turn, id)
+    };
+    if is_available && incident.waiting_instances().any(needs_its_host) {
         Some("the remaining instances can run nowhere else")
     } else if is_available && incident.phase == Phase::Evacuated && is_room_needed(turn) {
         Some("the guests of another host need room")
@@ -249,11 +255,15 @@ fn has_failed_repeatedly(turn: &Turn<'_>) -> bool {
 }
 
 /// Whether the host can boot without an operator's judgement.
-fn is_boot_safe(incident: &Incident, host_instances: HostInstances<'_>) -> bool {
-    power_on_blocker(incident, host_instances).is_none()
+fn is_boot_safe(turn: &Turn<'_>, incident: &Incident, host_instances: HostInstances<'_>) -> bool {
+    let may_arrive = |instance: &Instance| {
+        let was_repeated = instance.unanswered_target.is_some() && instance.destination.is_none();
+        instance.state == InstanceState::Unanswered || was_repeated
+    };
+    power_on_blocker(turn, incident, host_instances).is_none()
         && incident.is_queue_harmless()
         && !starts_copies(incident, host_instances)
-        && !incident.any_instance(|it| it.state == InstanceState::Unanswered)
+        && !incident.any_instance(may_arrive)
 }
 
 /// Whether libvirt may start a guest on boot that has been evacuated. A blocklist keeps the guests that it has released
@@ -273,6 +283,7 @@ pub(crate) fn starts_copies(incident: &Incident, host_instances: HostInstances<'
 /// Returns the reason why the host must stay off, if any. When nova-compute starts, it destroys the local guests that
 /// it believes were evacuated.
 pub(crate) fn power_on_blocker(
+    turn: &Turn<'_>,
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
@@ -288,6 +299,9 @@ pub(crate) fn power_on_blocker(
         return Some(format!(
             "{name} is not known to have kept its disks, and the host would delete the originals; see --accept-disks"
         ));
+    }
+    if let Some(hazard) = shared_directory::hazard(turn, incident, host_instances) {
+        return Some(hazard.description);
     }
     if let Some(requests) = incident.queued_requests() {
         return Some(requests);

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::booting;
 use super::power::power_on_blocker;
+use super::{booting, shared_directory};
 use crate::fence::{fencing, storage_fence, unblocking};
 use crate::guests::{instance_needs, ledger, reconciler};
 use crate::host::wanted;
@@ -62,7 +62,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     ledger::survey(turn, Some(incident), pace);
     reconciler::advance(turn, incident);
     let host_instances = turn.fresh_host_instances();
-    let blocker = host_instances.map(|host_instances| power_on_blocker(incident, host_instances));
+    let blocker =
+        host_instances.map(|host_instances| power_on_blocker(turn, incident, host_instances));
     let is_cleaned = host_instances.map(HostInstances::is_cleaned_up);
     let is_safe = blocker == Some(None) && incident.is_queue_harmless();
     // The host was powered on before the request was known, and its nova-compute has not started yet.
@@ -70,6 +71,14 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         incident.fence.is_none() && incident.blocklist.is_none() && is_cleaned == Some(false);
     if let Some(requests) = incident.queued_requests().filter(|_| is_exposed) {
         return fencing::repeat(turn, incident, &requests);
+    }
+    // A blocklist does not protect a shared directory.
+    let hazard =
+        host_instances.and_then(|surveyed| shared_directory::hazard(turn, incident, surveyed));
+    if let Some(hazard) = hazard
+        && incident.fence.is_none()
+    {
+        return fencing::repeat(turn, incident, &hazard.description);
     }
     match &blocker {
         Some(Some(blocker)) if incident.fence.is_some() => {

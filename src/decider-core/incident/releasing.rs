@@ -75,6 +75,7 @@ fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
         (_, Some(outage)) if !is_fenced => format!("the host came back by itself after {outage} s"),
         _ => "the host is healthy again".to_owned(),
     };
+    message += &incident.unchecked_remark();
     let ending = if is_drained.unwrap_or(is_fenced) {
         Ending::Recovered
     } else {

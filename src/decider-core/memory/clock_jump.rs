@@ -25,6 +25,7 @@ pub(crate) fn clamp(incident: &mut Incident, now: UtcTime) {
         optional.extend([
             &mut it.requested_at,
             &mut it.running_at,
+            &mut it.progressed_at,
             &mut it.server_error_at,
         ]);
     }

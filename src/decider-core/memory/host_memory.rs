@@ -12,8 +12,8 @@ use super::requests::Finished;
 use super::storage_loss::Losses;
 use super::waits::Waits;
 use crate::{
-    Action, BmcLog, CephCluster, Departure, Gate, GuestList, Outcome, POWER_AGE_MAX, Power,
-    Preflight, Resources, Survey, Verdict, between,
+    Action, BmcLog, CephCluster, Connections, Departure, Gate, GuestList, Outcome, POWER_AGE_MAX,
+    Power, Preflight, Resources, Survey, Verdict, between,
 };
 
 /// The volatile state of one host.
@@ -75,6 +75,8 @@ pub(crate) struct HostMemory {
     /// The latest search for queued requests: the departures that it covered, each with its result.
     pub(crate) queued: Option<Finished<BTreeMap<String, Departure>>>,
     pub(crate) kdump: Option<Finished<bool>>,
+    /// The latest reading of each instance's ports and volumes. A failed read is stored as a reading that says so.
+    pub(crate) connections: BTreeMap<String, Finished<Connections>>,
     /// The latest attempt at each effect.
     pub(crate) attempts: BTreeMap<Action, Attempt>,
     /// Reads with a request ID up to this value were sent before the incident's current phase began.
@@ -171,6 +173,24 @@ impl HostMemory {
                 self.rights = Some(finished.narrow(|it| it.try_as_preflight().map(Arc::new)));
             }
             Action::MeasureRoom => self.room = Some(finished.narrow(Outcome::try_as_room)),
+            Action::ReadConnections { queries } => {
+                let read = finished.narrow(Outcome::try_as_connections);
+                for query in queries {
+                    let connections = match &read.result {
+                        Ok(found) => found.get(&query.instance).cloned(),
+                        Err(failure) => Some(Connections::unavailable(&failure.message)),
+                    };
+                    let reading = Finished {
+                        id: read.id,
+                        sent_at: read.sent_at,
+                        at: read.at,
+                        result: Ok(
+                            connections.unwrap_or_else(|| Connections::unavailable("no answer"))
+                        ),
+                    };
+                    self.connections.insert(query.instance, reading);
+                }
+            }
             effect => {
                 if let Some(attempt) = self.attempts.get_mut(&effect) {
                     *attempt = Attempt::Ended(finished.narrow(|_| Some(())), mark);

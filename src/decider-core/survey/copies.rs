@@ -131,6 +131,15 @@ impl<'a> HostInstances<'a> {
         incident.is_some_and(|it| it.fence.is_some() && !it.is_storage_fenced())
     }
 
+    /// Whether a host was fenced after `time`, and has been returned to service. It has then rebooted.
+    pub(crate) fn was_fenced_since(self, nova_host: &str, time: UtcTime) -> bool {
+        let mut records = self.fences.records.iter();
+        let record = records.find(|(host, _)| is_same_host(host, nova_host));
+        let last_fence = record.and_then(|(_, record)| record.fences.last());
+        last_fence.is_some_and(|fence| fence.at > time)
+            && self.fences.incident_on(nova_host).is_none()
+    }
+
     /// Whether a storage fence keeps that host from all disks of this host's instance.
     fn is_blocklisted_for(self, nova_host: &str, id: &str) -> bool {
         let incident = self

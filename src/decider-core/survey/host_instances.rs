@@ -368,7 +368,7 @@ impl Server {
         format!("{} ({})", self.name, self.id)
     }
 
-    pub(crate) fn is_rebuilding(&self) -> bool {
+    pub fn is_rebuilding(&self) -> bool {
         self.task().starts_with("rebuild")
     }
 

@@ -39,6 +39,11 @@ impl Migration {
     pub(crate) fn is_unclaimed(&self) -> bool {
         self.is_evacuation() && self.status == "accepted"
     }
+
+    /// Whether this is an evacuation that a host has started, and has not ended.
+    pub(crate) fn is_claimed(&self) -> bool {
+        self.is_evacuation() && self.status == "pre-migrating"
+    }
 }
 
 impl Server {
@@ -150,14 +155,25 @@ impl<'a> HostInstances<'a> {
         self.migrations_of(id).max_by_key(|row| row.id)
     }
 
-    /// Whether a migration of the instance has succeeded, not counting evacuations.
-    pub(crate) fn was_migrated(self, id: &str) -> bool {
-        self.migrations_of(id)
-            .any(|row| row.has_succeeded() && !row.is_evacuation())
+    /// The evacuations and live migrations since the instance's last successful move that may have left something
+    /// behind. An evacuation for which the scheduler has found no host has not.
+    pub(crate) fn unfinished_moves(self, id: &str) -> impl Iterator<Item = &'a Migration> {
+        let successes = self.migrations_of(id).filter(|row| row.has_succeeded());
+        let last_success = successes.map(|row| row.id).max();
+        self.migrations_of(id).filter(move |row| {
+            let has_begun = row.is_live() || (row.is_evacuation() && row.status != "error");
+            has_begun && Some(row.id) > last_success
+        })
+    }
+
+    /// Whether such a move has reached another host, which may have taken over the ports and volumes.
+    pub(crate) fn has_touched_another_host(self, server: &Server) -> bool {
+        let mut moves = self.unfinished_moves(&server.id);
+        moves.any(|row| !row.is_unclaimed() && row.destination.is_some())
     }
 
     /// Returns the instance's last live migration, unless it or a later migration has succeeded.
-    pub(crate) fn unsuccessful_live_migration(self, id: &str) -> Option<&'a Migration> {
+    fn unsuccessful_live_migration(self, id: &str) -> Option<&'a Migration> {
         let rows = self.migrations_of(id);
         let relevant = rows.filter(|row| row.is_live() || row.has_succeeded());
         let last = relevant.max_by_key(|row| row.id);

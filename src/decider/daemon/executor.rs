@@ -140,7 +140,17 @@ impl Executor {
             Action::ConfirmMigration { instance } => {
                 self.nova()?.confirm_migration(instance).await.map(done)
             }
-            Action::RemoveLeftovers { instance } => self.nova()?.remove_leftovers(instance).await,
+            Action::ReadConnections { queries } => Ok(Outcome::Connections(
+                self.nova()?.connections(queries).await,
+            )),
+            Action::RemoveLeftovers {
+                instance,
+                is_running,
+            } => self.nova()?.remove_leftovers(instance, *is_running).await,
+            Action::BindPorts { instance, host } => {
+                self.nova()?.bind_ports(instance, host).await.map(done)
+            }
+            Action::ResetState { instance } => self.nova()?.reset_state(instance).await.map(done),
             Action::MeasureRoom => self.nova()?.room().await.map(Outcome::Room),
             Action::SetMaintenance { is_on } => self
                 .query(self.set_maintenance(request, *is_on))

@@ -18,8 +18,10 @@ use ha_support::clock;
 use ha_support::text::sanitize;
 use reqwest::Method;
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
 use super::marks::MarkCache;
+use super::peer::Peer;
 use super::placement;
 use super::records::{self, InstanceAction, RecordError};
 
@@ -37,7 +39,7 @@ const SERVERS_PER_PAGE: &str = "100";
 const PAGES_MAX: usize = 200;
 
 /// Maximum number of concurrent requests for one inventory. Additional requests wait.
-const CONCURRENT_REQUESTS_MAX: usize = 4;
+pub(super) const CONCURRENT_REQUESTS_MAX: usize = 4;
 
 /// The longest `disabled_reason` that Nova accepts. A longer one is truncated.
 const REASON_CHARS_MAX: usize = 255;
@@ -48,6 +50,9 @@ const REASON_CHARS_MAX: usize = 255;
 /// [`CELL_WAIT`], because Nova may be waiting for a hung cell.
 pub struct Nova {
     pub(super) client: Client,
+    pub(super) neutron: Peer,
+    /// Its service type is known only after the first login.
+    cinder: OnceCell<Peer>,
     /// Whether the latest service listing took at least as long as the normal timeout.
     is_slow: AtomicBool,
     pub(super) marks: Arc<MarkCache>,
@@ -72,8 +77,14 @@ impl Nova {
     }
 
     pub fn new(settings: Settings, timeout: Duration) -> Nova {
+        Nova::with_client(Client::new(settings, timeout).with_microversion(MICROVERSION))
+    }
+
+    fn with_client(client: Client) -> Nova {
         Nova {
-            client: Client::new(settings, timeout).with_microversion(MICROVERSION),
+            neutron: Peer::new(client.for_service("network", "v2.0")),
+            cinder: OnceCell::new(),
+            client,
             is_slow: AtomicBool::new(false),
             marks: Arc::default(),
             warnings: Vec::new(),
@@ -88,15 +99,19 @@ impl Nova {
     /// Returns a copy of the client with its own Keystone session.
     pub fn detached(&self) -> Nova {
         Nova {
-            client: self.client.detached(),
             is_slow: AtomicBool::new(self.is_slow.load(Ordering::Relaxed)),
             marks: Arc::clone(&self.marks),
-            warnings: Vec::new(),
+            ..Nova::with_client(self.client.detached())
         }
     }
 
+    pub(super) async fn cinder(&self, deadline: Instant) -> Result<&Peer, Error> {
+        let create = async || self.new_cinder_client(deadline).await.map(Peer::new);
+        self.cinder.get_or_try_init(create).await
+    }
+
     /// Returns a client for Cinder, under the service type that the catalog has.
-    pub(super) async fn cinder(&self, deadline: Instant) -> Result<Client, Error> {
+    pub(super) async fn new_cinder_client(&self, deadline: Instant) -> Result<Client, Error> {
         let types = self.client.service_types(deadline).await?;
         let kind = if types.contains("volumev3") {
             "volumev3"
@@ -289,7 +304,7 @@ impl Nova {
         Ok(())
     }
 
-    async fn act(&self, instance: &str, action: &Value) -> Result<(), Failure> {
+    pub(super) async fn act(&self, instance: &str, action: &Value) -> Result<(), Failure> {
         let path = ["servers", checked(instance)?, "action"];
         let call = Call::with_body(Method::POST, &path, action);
         self.client
@@ -364,6 +379,9 @@ impl Nova {
         let orders = ["stop", "start", "reboot"].into_iter().filter_map(newest);
         let order = orders.max_by_key(|it| it.started_at);
         server.is_stopped_by_user = Some(order.is_some_and(|it| it.name == "stop" && it.has_user));
+        if server.vm_state == "error" {
+            server.open_rebuilds = self.open_rebuilds(&server.id, &actions, deadline).await;
+        }
         let newest = newest("evacuate");
         server.evacuation_started_at = newest.map(|it| it.started_at);
         if let Some(InstanceAction { request, .. }) = newest.filter(|it| it.has_failed) {

@@ -2,15 +2,21 @@
 //! evacuation requires.
 
 mod aggregates;
+mod allocations;
 mod compute;
+mod connections;
 mod failure;
 mod fleet;
 mod leftovers;
 mod marks;
+mod peer;
 mod placement;
+mod ports;
 mod queued;
+mod rebuilds;
 mod records;
 mod rights;
+mod volumes;
 
 pub use self::aggregates::Aggregate;
 pub use self::compute::Nova;

@@ -132,6 +132,7 @@ impl ServerFields {
             metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
             evacuation_started_at: None,
             evacuation_error: None,
+            open_rebuilds: None,
             is_stopped_by_user: None,
             fault: self.fault.and_then(|it| it.message).map(|it| one_line(&it)),
             project: self.tenant_id,
@@ -358,7 +359,14 @@ pub(super) fn next_marker(page: &Value, key: &str) -> Result<Option<String>, Rec
     marker().map(Some).ok_or_else(missing)
 }
 
-fn parse<T: DeserializeOwned>(what: &'static str, value: &Value) -> Result<T, RecordError> {
+pub(super) fn text<'a>(record: &'a Value, key: &str) -> Option<&'a str> {
+    record.get(key)?.as_str()
+}
+
+pub(super) fn parse<T: DeserializeOwned>(
+    what: &'static str,
+    value: &Value,
+) -> Result<T, RecordError> {
     T::deserialize(value)
         .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
 }

@@ -27,7 +27,7 @@ use super::records;
 const DURATION_MAX: Duration = Duration::from_secs(15);
 
 /// The last microversion that includes Nova's proxy APIs for Cinder and Glance.
-const PROXY_MICROVERSION: &str = "compute 2.35";
+pub(super) const PROXY_MICROVERSION: &str = "compute 2.35";
 
 /// A well-formed UUID that matches no service.
 const NO_SERVICE: &str = "00000000-0000-4000-8000-000000000000";
@@ -169,7 +169,7 @@ impl Nova {
     /// Tests access to the volumes' encryption keys. Nova has no proxy API for keys, so Cinder and Barbican are queried
     /// directly.
     async fn test_keys(&self, volumes: &[String], deadline: Instant) -> Result<Access, Error> {
-        let cinder = self.cinder(deadline).await?;
+        let cinder = self.new_cinder_client(deadline).await?;
         let barbican = self.client.for_service("key-manager", "v1");
         let mut access = Access::Unverified("Cinder names no key".to_owned());
         for volume in volumes {

@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn endpoint_without_a_prefix_adds_no_rule() {
         assert_eq!(added("compute", "http://nova:8774/v2.1/0123"), [""; 0]);
-        assert_eq!(added("network", "http://cloud/networking"), [""; 0]);
+        assert_eq!(added("dns", "http://cloud/dns"), [""; 0]);
     }
 
     #[test]
@@ -81,10 +81,12 @@ mod tests {
             added("image", "http://cloud/image/"),
             ["image /image/v2/images"]
         );
+        let mut of_cinder = added("volumev3", "http://cloud/volume/v3/0123");
+        of_cinder.retain(|rule| rule.ends_with("encryption"));
         let expected = [
             "volumev3 /v3/volumes/*/encryption",
             "volumev3 /volume/v3/volumes/*/encryption",
         ];
-        assert_eq!(added("volumev3", "http://cloud/volume/v3/0123"), expected);
+        assert_eq!(of_cinder, expected);
     }
 }

@@ -1,0 +1,432 @@
+//! Keeps an instance's ports and volumes on the host that runs it.
+//!
+//! An evacuation binds the ports to its target, then replaces the volume attachments, and then launches the guest. Nova
+//! undoes none of that if it is interrupted, and no start or reboot repairs it. So the decider reads what Neutron and
+//! Cinder hold before it evacuates an instance, before it starts one whose move was interrupted, and before it calls a
+//! guest recovered.
+
+use std::time::Duration;
+
+use ha_model::is_same_host;
+
+use crate::memory::host_memory::Attempt;
+use crate::survey::host_instances::HostInstances;
+use crate::turn::{Pace, Turn};
+use crate::{
+    Action, Attachment, AttachmentState, ConnectionQuery, Connections, Goal, Incident, Lookup,
+    Port, Server, backoff, seconds, service_retry,
+};
+
+/// Maximum age of a reading on which a request may be based.
+const READING_AGE_MAX: Duration = seconds(10);
+
+/// Maximum number of instances in one read, which must end within `api_timeout`. The others follow in later ones.
+const QUERIES_MAX: usize = 16;
+
+/// The statuses in which Cinder reserves the attachment for an evacuation.
+const ATTACHABLE: [&str; 4] = ["in-use", "reserved", "available", "downloading"];
+
+/// Whether the ports and volumes of an instance belong to its host.
+pub(crate) enum Check {
+    Connected,
+    /// The decider cannot see all of them. The text says which, and why.
+    Unchecked(String),
+    /// They are being read or repaired.
+    Pending,
+    /// The text has the cause and the remedy.
+    Disconnected(String),
+}
+
+/// Whether an evacuation can be requested.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Preparation {
+    Done,
+    /// A read or a clean-up has been sent.
+    InProgress,
+    Blocked,
+}
+
+/// The latest reading of one instance.
+struct Reading {
+    connections: Connections,
+    /// Whether it is recent, and shows all of the decider's repairs.
+    is_current: bool,
+}
+
+/// Cleans up after an earlier move, and checks that Cinder would accept the volumes.
+pub(crate) fn prepare_evacuation(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Preparation {
+    let clean_up = clean_up(server, false);
+    let what = format!("cleaning up after an unfinished move of {}", server.label());
+    let is_cleaned_up = turn.ended(&clean_up).is_some();
+    if !is_cleaned_up && host_instances.unfinished_moves(&server.id).next().is_some() {
+        turn.act(clean_up, what);
+        return Preparation::InProgress;
+    }
+    if server.volumes.is_empty() {
+        return Preparation::Done;
+    }
+    let Some(connections) = current(turn, server) else {
+        return Preparation::InProgress;
+    };
+    let attachments = connections.attachments.items();
+    let is_attaching = attachments.iter().any(Attachment::is_attaching);
+    // The survey lists only the migrations from and to this host, but their leftovers outlast a later one.
+    let has_unused = attachments.iter().any(|volume| volume.has_unused_siblings);
+    let needs_clean_up = is_attaching || (has_unused && !is_cleaned_up);
+    if needs_clean_up && turn.ensure(clean_up, service_retry(Duration::ZERO), &what) {
+        return Preparation::InProgress;
+    }
+    if is_attaching || connections.volume_statuses.is_err() || connections.busy_volume().is_some() {
+        turn.wait("Cinder has not shown that it accepts an instance's volumes");
+        return Preparation::Blocked;
+    }
+    Preparation::Done
+}
+
+/// Returns why Cinder would refuse an evacuation, and the remedy. Nova asks Cinder only after it has moved the ports.
+pub(crate) fn obstacle(turn: &Turn<'_>, server: &Server) -> Option<String> {
+    let (volume, status) = latest(turn, &server.id)?.busy_volume()?;
+    let is_still_attached = server.volumes.contains(volume);
+    is_still_attached.then(|| format!(
+        "its volume is {status}; it is evacuated once that has ended, or after `openstack volume set --state in-use --attached {volume}`"
+    ))
+}
+
+/// Checks an instance that is about to be started, and binds its ports to its host again.
+///
+/// A guest must never start on volumes that were prepared for another host. Nova would use that host's LUN numbers,
+/// which may be another guest's disks here, and a reboot drops a volume whose attachment is gone.
+pub(crate) fn prepare_start(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Check {
+    // A host that boots marks an open evacuation as completed, so the records may not show the interruption.
+    let may_have_moved =
+        server.vm_state == "error" || host_instances.has_touched_another_host(server);
+    if !server.has_connections() || !may_have_moved {
+        return Check::Connected;
+    }
+    let Some(reading) = read(turn, server) else {
+        return Check::Pending;
+    };
+    match judge(turn, server, &reading, host_instances) {
+        Check::Connected | Check::Unchecked(_) if !reading.is_current => Check::Pending,
+        verdict => verdict,
+    }
+}
+
+/// Whether an evacuation has failed on a target, and the decider cannot see where that has left the volumes.
+pub(crate) fn are_volumes_in_doubt(
+    turn: &Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let is_hidden = latest(turn, &server.id)
+        .is_some_and(|connections| matches!(connections.attachments, Lookup::Hidden(_)));
+    let mut moves = host_instances.unfinished_moves(&server.id);
+    let has_failed_on_a_target = moves.any(|row| row.is_evacuation() && !row.is_unclaimed());
+    is_hidden && has_failed_on_a_target && server.vm_state == "error"
+}
+
+/// Whether the instance could be started on its fenced host, as far as its volumes go.
+pub(crate) fn can_start_at_home(turn: &Turn<'_>, id: &str) -> bool {
+    let Some(host_instances) = turn.host_instances() else {
+        return false;
+    };
+    let Some(server) = host_instances.server(id) else {
+        return true;
+    };
+    if server.volumes.is_empty() || !host_instances.has_touched_another_host(server) {
+        return true;
+    }
+    match latest(turn, id).map(|connections| &connections.attachments) {
+        Some(Lookup::Found(attachments)) => attachments
+            .iter()
+            .all(|attachment| attachment.belongs_to(host_instances.nova_host)),
+        Some(Lookup::Hidden(_)) => !are_volumes_in_doubt(turn, server, host_instances),
+        Some(Lookup::Unavailable(_)) | None => false,
+    }
+}
+
+/// Checks a guest that runs, and repairs what can be repaired under it.
+pub(crate) fn confirm(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Check {
+    if !server.has_connections() {
+        return Check::Connected;
+    }
+    // One good reading since the start is enough.
+    let host = server.host.as_deref().unwrap_or_default();
+    let known = latest(turn, &server.id).filter(|connections| connections.fault(host).is_none());
+    let connections = match known {
+        Some(connections) => connections.clone(),
+        None => {
+            return match read(turn, server) {
+                Some(reading) => judge(turn, server, &reading, host_instances),
+                None => Check::Pending,
+            };
+        }
+    };
+    // A reservation that remains would keep the volume from becoming available after a later detach.
+    let mut attachments = connections.attachments.items().iter();
+    let clean_up = clean_up(server, true);
+    if attachments.any(|volume| volume.has_unused_siblings) && turn.ended(&clean_up).is_none() {
+        let what = format!("removing the unused attachments of {}", server.label());
+        turn.act(clean_up, what);
+        return Check::Pending;
+    }
+    connections
+        .unchecked()
+        .map_or(Check::Connected, Check::Unchecked)
+}
+
+/// Keeps reading the volumes that decide whether a waiting instance can leave its fenced host, or could run there.
+pub(crate) fn watch(turn: &mut Turn<'_>, incident: &Incident) {
+    let Some(host_instances) = turn.host_instances() else {
+        return;
+    };
+    for (id, instance) in &incident.instances {
+        let server = host_instances.resident(id);
+        let Some(server) = server.filter(|server| !server.volumes.is_empty()) else {
+            continue;
+        };
+        let may_be_stranded = incident.goal(id) == Some(Goal::Start)
+            && instance.is_stranded()
+            && !can_start_at_home(turn, id);
+        let read_at = turn.memory.connections.get(id).map(|reading| reading.at);
+        let interval = backoff(turn.timer.age(instance.since)).max(READING_AGE_MAX);
+        if (may_be_stranded || obstacle(turn, server).is_some())
+            && turn.timer.is_due(read_at, interval)
+        {
+            ask(turn, server);
+        }
+    }
+}
+
+/// Reads ahead what the first evacuations need.
+pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
+    let residents = turn
+        .host_instances()
+        .into_iter()
+        .flat_map(HostInstances::residents);
+    for server in residents
+        .filter(|server| !server.volumes.is_empty())
+        .take(QUERIES_MAX)
+    {
+        read(turn, server);
+    }
+}
+
+/// Discards what is known of an instance, because a request is about to change it.
+pub(crate) fn forget(turn: &mut Turn<'_>, server: &Server) {
+    turn.memory.connections.remove(&server.id);
+    for action in repairs(server) {
+        if !turn.is_pending(&action) {
+            turn.memory.attempts.remove(&action);
+        }
+    }
+}
+
+/// Sends one read for the instances that this step has asked for.
+pub(crate) fn send_queries(turn: &mut Turn<'_>) {
+    let queries = std::mem::take(&mut turn.connection_queries);
+    if !queries.is_empty() {
+        turn.read(Action::ReadConnections { queries }, Pace::URGENT);
+    }
+}
+
+/// Compares a reading with the instance's host, and binds the ports to that host if necessary.
+fn judge(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    reading: &Reading,
+    host_instances: HostInstances<'_>,
+) -> Check {
+    let host = server.host.as_deref().unwrap_or_default();
+    let connections = &reading.connections;
+    let is_at_rest =
+        server.task_state.is_none() && host_instances.open_migrations(server).next().is_none();
+    let mut ports = connections.ports.items().iter();
+    let can_rebind = ports.any(|port| !port.is_bound_to(host) && !port.is_passthrough);
+    if can_rebind {
+        let action = bind_ports(server);
+        let is_first_attempt = turn.ended(&action).is_none();
+        if reading.is_current && is_at_rest {
+            let what = format!("binding the ports of {} to {host}", server.label());
+            turn.ensure(action, service_retry(Duration::ZERO), &what);
+        }
+        if is_first_attempt {
+            return Check::Pending;
+        }
+    }
+    match connections.fault(host) {
+        Some(fault) => Check::Disconnected(fault),
+        None => connections
+            .unchecked()
+            .map_or(Check::Connected, Check::Unchecked),
+    }
+}
+
+fn latest<'a>(turn: &'a Turn<'_>, id: &str) -> Option<&'a Connections> {
+    turn.memory.connections.get(id)?.result.as_ref().ok()
+}
+
+fn current(turn: &mut Turn<'_>, server: &Server) -> Option<Connections> {
+    let reading = read(turn, server)?;
+    reading.is_current.then_some(reading.connections)
+}
+
+/// Returns the latest reading, and asks for another unless it is current.
+fn read(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
+    let finished = turn.memory.connections.get(&server.id);
+    let mut is_current = finished.is_some_and(|read| turn.timer.age(read.at) <= READING_AGE_MAX);
+    let mut is_repairing = false;
+    for action in repairs(server) {
+        match turn.memory.attempts.get(&action) {
+            Some(Attempt::Pending) => is_repairing = true,
+            Some(Attempt::Ended(_, mark)) => {
+                is_current &= finished.is_some_and(|read| read.id > *mark);
+            }
+            None => {}
+        }
+    }
+    if !is_current && !is_repairing {
+        ask(turn, server);
+    }
+    Some(Reading {
+        connections: latest(turn, &server.id)?.clone(),
+        is_current: is_current && !is_repairing,
+    })
+}
+
+fn ask(turn: &mut Turn<'_>, server: &Server) {
+    let queries = &mut turn.connection_queries;
+    let is_asked = queries.iter().any(|query| query.instance == server.id);
+    if !is_asked && queries.len() < QUERIES_MAX {
+        queries.push(ConnectionQuery {
+            instance: server.id.clone(),
+            has_ports: server.has_ports,
+            volumes: server.volumes.clone(),
+        });
+    }
+}
+
+fn repairs(server: &Server) -> [Action; 3] {
+    [
+        clean_up(server, false),
+        clean_up(server, true),
+        bind_ports(server),
+    ]
+}
+
+fn clean_up(server: &Server, is_running: bool) -> Action {
+    Action::RemoveLeftovers {
+        instance: server.id.clone(),
+        is_running,
+    }
+}
+
+fn bind_ports(server: &Server) -> Action {
+    Action::BindPorts {
+        instance: server.id.clone(),
+        host: server.host.clone().unwrap_or_default(),
+    }
+}
+
+impl Server {
+    fn has_connections(&self) -> bool {
+        self.has_ports || !self.volumes.is_empty()
+    }
+}
+
+impl Connections {
+    /// A volume whose status rules out an evacuation, with that status. The clean-up ends `attaching`.
+    fn busy_volume(&self) -> Option<(&String, &String)> {
+        let can_be_completed = |volume: &String| {
+            let mut attachments = self.attachments.items().iter();
+            attachments.any(|attachment| attachment.volume == *volume && attachment.is_attaching())
+        };
+        let mut statuses = self.volume_statuses.iter().flatten();
+        statuses.find(|(volume, status)| {
+            !ATTACHABLE.contains(&status.as_str()) && !can_be_completed(volume)
+        })
+    }
+
+    /// Describes what keeps a guest on this host from being usable, or from being checked for now.
+    fn fault(&self, host: &str) -> Option<String> {
+        let mut attachments = self.attachments.items().iter();
+        if let Some(attachment) = attachments.find(|attachment| !attachment.belongs_to(host)) {
+            return Some(format!(
+                "its volume {} is not attached to {host}; stop it, and start it only after `nova-manage volume_attachment refresh`",
+                attachment.volume
+            ));
+        }
+        if let Some(port) = self
+            .ports
+            .items()
+            .iter()
+            .find(|port| !port.is_bound_to(host))
+        {
+            let id = &port.id;
+            let profile = if port.is_passthrough {
+                " with the `--binding-profile` of its device there"
+            } else {
+                ""
+            };
+            return Some(format!(
+                "its port is not bound to {host}; run `openstack port set --host {host} {id}`{profile}"
+            ));
+        }
+        match (&self.ports, &self.attachments) {
+            (Lookup::Unavailable(_), _) => {
+                Some("its ports cannot be read; check Neutron".to_owned())
+            }
+            (_, Lookup::Unavailable(_)) => {
+                Some("its volumes cannot be read; check Cinder".to_owned())
+            }
+            _ => None,
+        }
+    }
+
+    /// Describes what the decider cannot see.
+    fn unchecked(&self) -> Option<String> {
+        let (what, cause) = match (&self.ports, &self.attachments) {
+            (Lookup::Hidden(cause), Lookup::Hidden(_)) => ("ports and volumes", cause),
+            (Lookup::Hidden(cause), _) => ("ports", cause),
+            (_, Lookup::Hidden(cause)) => ("volumes", cause),
+            _ => return None,
+        };
+        Some(format!("its {what} were not checked: {cause}"))
+    }
+}
+
+impl Port {
+    pub fn is_bound_to(&self, host: &str) -> bool {
+        let bound = self.host.as_ref();
+        bound.is_some_and(|bound| bound.eq_ignore_ascii_case(host))
+    }
+}
+
+impl Attachment {
+    fn is_attaching(&self) -> bool {
+        self.state == AttachmentState::Attaching
+    }
+
+    /// An attachment without a host predates the attachment API, so no evacuation has made it.
+    fn belongs_to(&self, host: &str) -> bool {
+        match &self.state {
+            AttachmentState::Attached {
+                host: Some(attached),
+            } => is_same_host(attached, host),
+            AttachmentState::Attached { host: None } => true,
+            AttachmentState::Attaching | AttachmentState::Disconnected => false,
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Keeps a fenced host off while its boot could delete the disks of an evacuated guest in a shared directory.
+//!
+//! For each evacuated instance, a starting nova-compute creates a file in the instance's directory, and asks the
+//! evacuation's destination whether it sees that file. If the answer is no, it deletes the directory. A destination
+//! that has lost its mount answers no. One that does not answer is taken to see the file.
+
+use crate::survey::host_instances::HostInstances;
+use crate::turn::Turn;
+use crate::{Guest, Incident, InstanceState, NeedCode};
+
+/// A destination that could deny sharing an instance's directory.
+pub(crate) struct Hazard {
+    pub(crate) description: String,
+    /// Whether its agent reports that. Otherwise it only reports nothing reliable.
+    is_confirmed: bool,
+}
+
+pub(crate) fn hazard(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> Option<Hazard> {
+    // nova-compute looks only at the instances of which it still has a domain.
+    let mut domains = host_instances.own_guests();
+    domains.find_map(|guest| hazard_of(turn, incident, guest, host_instances))
+}
+
+/// Tells an operator, who might otherwise switch the host on.
+pub(crate) fn report(turn: &mut Turn<'_>, incident: &Incident) {
+    let Some(host_instances) = turn.host_instances() else {
+        return;
+    };
+    match hazard(turn, incident, host_instances) {
+        Some(hazard) if hazard.is_confirmed => {
+            let message = format!(
+                "do not start the host: {}; mount the directory there, or stop its nova-compute",
+                hazard.description
+            );
+            turn.need(NeedCode::RecoveryStalled, message);
+        }
+        Some(hazard) => turn.wait(format!("the host stays off: {}", hazard.description)),
+        None => {}
+    }
+}
+
+fn hazard_of(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    guest: &Guest,
+    host_instances: HostInstances<'_>,
+) -> Option<Hazard> {
+    let id = &guest.instance;
+    // About RBD, it asks nothing.
+    let directory = guest
+        .shared_stores()
+        .find(|store| !store.starts_with("rbd:"))?;
+    if host_instances.resident(id).is_some() {
+        return None;
+    }
+    let instance = incident.instances.get(id);
+    let has_no_use_for_it = instance.is_some_and(|instance| {
+        matches!(
+            instance.state,
+            InstanceState::Deleted | InstanceState::DiskReplaced
+        )
+    });
+    if has_no_use_for_it {
+        return None;
+    }
+
+    // It takes the newest record, and asks the instance's host if that names no destination.
+    let rows = host_instances.evacuations_of(id);
+    let due = rows.filter(|row| row.status == "done" || row.is_open());
+    let newest = due.max_by_key(|row| row.id)?;
+    let new_host = instance.and_then(|instance| instance.destination.as_ref());
+    let destination = newest.destination.as_ref().or(new_host)?;
+    let mut services = turn.services.by_host.iter();
+    let (agent, history) =
+        services.find(|(_, history)| history.service.host.eq_ignore_ascii_case(destination))?;
+    let host = turn.facts.hosts.get(agent)?;
+    // A service that is forced down still answers.
+    let may_answer = history.service.is_up || (history.service.is_forced_down && host.responds());
+    let has_directory = host.hosting.nova_storage.contains(directory);
+    if !may_answer || (has_directory && host.is_healthy()) {
+        return None;
+    }
+    let name = instance.map_or(id, |instance| &instance.name);
+    let is_confirmed = host.is_alive() && !has_directory;
+    let verb = if is_confirmed {
+        "does not report"
+    } else {
+        "may have lost"
+    };
+    Some(Hazard {
+        description: format!(
+            "it would delete the disks of {name}, because {destination} {verb} {directory}"
+        ),
+        is_confirmed,
+    })
+}

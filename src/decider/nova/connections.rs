@@ -1,0 +1,88 @@
+//! Reads instances' ports and volumes. If Neutron or Cinder does not show them, Nova's proxies tell whether that
+//! service works.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use futures_util::{StreamExt, stream};
+use ha_decider_core::{Attachment, ConnectionQuery, Connections, Lookup, Port};
+use ha_openstack::client::Call;
+use ha_support::clock;
+
+use super::compute::{CONCURRENT_REQUESTS_MAX, Nova};
+use super::peer::PeerError;
+use super::volumes::Statuses;
+
+impl Nova {
+    /// Returns an entry for each instance, whichever service fails.
+    pub(crate) async fn connections(
+        &self,
+        queries: &[ConnectionQuery],
+    ) -> BTreeMap<String, Connections> {
+        let deadline = self.client.deadline();
+        let mut reads = Vec::new();
+        for query in queries {
+            reads.push(async move {
+                let (ports, (attachments, volume_statuses)) = tokio::join!(
+                    self.look_up_ports(query, deadline),
+                    self.look_up_volumes(query, deadline)
+                );
+                let connections = Connections {
+                    ports,
+                    attachments,
+                    volume_statuses,
+                };
+                (query.instance.clone(), connections)
+            });
+        }
+        let reads = stream::iter(reads).buffer_unordered(CONCURRENT_REQUESTS_MAX);
+        reads.collect().await
+    }
+
+    async fn look_up_ports(&self, query: &ConnectionQuery, deadline: Instant) -> Lookup<Vec<Port>> {
+        if !query.has_ports {
+            return Lookup::Found(Vec::new());
+        }
+        match self.ports(&query.instance, halfway_to(deadline)).await {
+            Ok(ports) => Lookup::Found(ports),
+            Err(error) => {
+                let path = ["servers", &query.instance, "os-interface"];
+                let through_nova = self.client.call(&Call::get(&path, &[]), deadline).await;
+                unread(error, through_nova.is_ok())
+            }
+        }
+    }
+
+    async fn look_up_volumes(
+        &self,
+        query: &ConnectionQuery,
+        deadline: Instant,
+    ) -> (Lookup<Vec<Attachment>>, Result<Statuses, String>) {
+        if query.volumes.is_empty() {
+            return (Lookup::Found(Vec::new()), Ok(Statuses::new()));
+        }
+        match self.volumes(query, halfway_to(deadline)).await {
+            Ok((attachments, statuses)) => (Lookup::Found(attachments), Ok(statuses)),
+            Err(error) => {
+                let statuses = self.statuses_through_nova(&query.volumes, deadline).await;
+                let attachments = unread(error, statuses.is_ok());
+                (attachments, statuses.map_err(|failure| failure.message))
+            }
+        }
+    }
+}
+
+/// Leaves half of the time for the question to Nova.
+fn halfway_to(deadline: Instant) -> Instant {
+    let now = clock::now();
+    now + deadline.saturating_duration_since(now) / 2
+}
+
+fn unread<T>(error: PeerError, does_service_work: bool) -> Lookup<T> {
+    match error {
+        PeerError::Denied(failure) if does_service_work => Lookup::Hidden(failure.message),
+        PeerError::Denied(failure) | PeerError::Failed(failure) => {
+            Lookup::Unavailable(failure.message)
+        }
+    }
+}

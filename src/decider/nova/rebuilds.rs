@@ -1,0 +1,63 @@
+//! Ends an evacuation that Nova has lost, and finds the hosts that may still be working on one.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use ha_decider_core::{Failure, FailureKind};
+use ha_model::UtcTime;
+use serde_json::json;
+
+use super::compute::{Nova, checked};
+use super::records::{self, InstanceAction};
+
+/// Maximum number of unfinished evacuations that are examined. With more, the result is unknown.
+const UNFINISHED_MAX: usize = 8;
+
+impl Nova {
+    /// Sets a rebuilding instance to `error`. The evacuation may just have finished, so the instance is read first.
+    pub(crate) async fn reset_state(&self, instance: &str) -> Result<(), Failure> {
+        let server = self.server(checked(instance)?, self.client.deadline());
+        if !server.await?.is_some_and(|server| server.is_rebuilding()) {
+            return Err(Failure {
+                kind: FailureKind::NotSent,
+                message: "the instance is no longer rebuilding".to_owned(),
+            });
+        }
+        self.act(instance, &json!({"os-resetState": {"state": "error"}}))
+            .await
+    }
+
+    /// Reads [`Server::open_rebuilds`](ha_decider_core::Server::open_rebuilds). `actions` are the newest first.
+    ///
+    /// The migrations cannot show this, because two requests may share one record. But each request has its own action,
+    /// to which a target adds an event before it does anything else.
+    pub(super) async fn open_rebuilds(
+        &self,
+        instance: &str,
+        actions: &[InstanceAction],
+        deadline: Instant,
+    ) -> Option<BTreeMap<String, UtcTime>> {
+        if actions.is_empty() {
+            return None;
+        }
+        let mut rebuilds = BTreeMap::new();
+        let evacuations = actions
+            .iter()
+            .filter(|action| action.name == "evacuate" && !action.has_failed);
+        for (count, action) in evacuations.enumerate() {
+            if count == UNFINISHED_MAX {
+                return None;
+            }
+            let details = self.action_details(instance, &action.request, deadline);
+            let events = records::compute_events(&details.await.ok()?).ok()?;
+            if !events.is_empty() && events.iter().all(|event| event.is_finished) {
+                // This evacuation has succeeded.
+                break;
+            }
+            for event in events {
+                rebuilds.entry(event.host?).or_insert(event.started_at);
+            }
+        }
+        Some(rebuilds)
+    }
+}
