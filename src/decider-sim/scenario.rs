@@ -200,7 +200,25 @@ pub fn final_facts(world: &World) -> Vec<String> {
         let needs = incident.iter().flat_map(|incident| &incident.needs);
         facts.extend(needs.map(|need| format!("{host} needs {}", need.code)));
     }
-    for id in cloud.nova.instances.keys() {
+    for (id, instance) in &cloud.nova.instances {
+        let host = instance.host();
+        let is_usable = cloud.machines[host].may_run(id)
+            && instance.has_network_on(host)
+            && instance.has_volumes_on(host);
+        if is_usable {
+            facts.push(format!("{id} is usable on {host}"));
+        }
+        let allocations: Vec<&str> = instance
+            .records
+            .allocations
+            .iter()
+            .map(String::as_str)
+            .collect();
+        facts.push(format!("{id} is allocated on {}", allocations.join(",")));
+        facts.push(format!(
+            "{id} has {} reservations",
+            instance.records.reservations
+        ));
         facts.push(match cloud.hosts_running(id)[..] {
             [] => format!("{id} down"),
             ref hosts => format!("{id} runs on {}", hosts.join(",")),

@@ -24,6 +24,8 @@ use crate::world::{Seconds, World};
 const EXTRA_MAX: Seconds = 120;
 /// How long a guest may wait once there is a safe way to run it.
 const WAIT_MAX: Seconds = 600;
+/// How long a lost evacuation may take to be repeated.
+const LOST_MAX: Seconds = 150;
 /// A guest that dies within this time has not recovered from its crash.
 const RUNNING_MIN: Seconds = 30;
 /// An outage is over once the guest has worked for this long with and without the decider.
@@ -144,6 +146,11 @@ impl Downtime {
                     .history
                     .doubtful_destination(world, id)
                     .map(|_| Excuse::SecondWriter);
+                // A request that Nova has lost cannot be told from a slow one for a while.
+                let is_lost = instance
+                    .lost_at
+                    .is_some_and(|at| world.now() - at <= LOST_MAX);
+                let doubt = doubt.or(is_lost.then_some(Excuse::SecondWriter));
                 let has_moved = twin.is_some_and(|it| it.host() != instance.host())
                     || self.baseline.auditor.strays.contains(id);
                 let has_failed_again = has_moved && self.history.was_troubled(instance.host())

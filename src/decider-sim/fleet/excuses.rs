@@ -416,7 +416,11 @@ fn risks_second_writer(world: &World, instance: &Instance) -> bool {
         && !truth::has_power_control(&cloud.machines[host])
         && instance.server.task_state.is_some()
         && cloud.nova.migrations.iter().any(is_leaving);
+    // A start would use the devices that were exported to another host.
+    let has_foreign_volumes =
+        !instance.has_volumes_on(host) && !truth::can_run_elsewhere(cloud, instance);
     may_complete
+        || has_foreign_volumes
         || world.auditor.strays.contains(id)
         || world.auditor.duplicated.contains(id)
         || requests.any(|it| it.state == InstanceState::Unanswered)

@@ -120,7 +120,7 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
 
 /// Builds a cloud. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
 /// Every fourth, and all of a small cloud, probe two storage paths.
-/// The BMCs have each restore policy in turn. Some instances are stopped,
+/// The BMCs have each restore policy in turn. Each instance has a port. Some are stopped,
 /// suspended or in error, and some have a volume, a vTPM or a server group.
 fn new_cloud(site: Site, hosts: &[String]) -> World {
     let mut lines = vec!["c1,c2 controller".to_owned(), "c1,c2 decider".to_owned()];
@@ -149,6 +149,8 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
                 .filter(|_| index % 4 == 1 || hosts.len() < mix::RACK),
         );
         lines.push(format!("vm-{host}-a,vm-{host}-b on {host}"));
+        lines.push(format!("vm-{host}-a,vm-{host}-b port"));
+        lines.extend((index % 3 == 0).then(|| format!("vm-{host}-a volume")));
         lines.extend((index % 5 == 0).then(|| format!("vm-{host}-b disks local:sda")));
         let policy = ["always-on", "previous", "always-off"][index % 3];
         lines.push(format!("{host} restore-policy {policy}"));

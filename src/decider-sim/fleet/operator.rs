@@ -191,7 +191,11 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
     let stops = Oracle::unwanted(world)
         .filter(is_due)
         .map(|id| format!("{id} owner-stops"));
-    down.map(|id| format!("{id} admin-reboots"))
+    let reconnections = Oracle::down(world)
+        .filter(is_due)
+        .map(|id| format!("{id} admin-reconnects"));
+    reconnections
+        .chain(down.map(|id| format!("{id} admin-reboots")))
         .chain(stops)
         .collect()
 }
@@ -302,7 +306,9 @@ fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, 
                     && cloud.nova.services[it.host()].is_up(cloud.now)
             };
             let down = cloud.nova.instances.iter().filter(is_down);
-            at_once(down.map(|(id, _)| format!("{id} admin-reboots")).collect())
+            let repair =
+                |(id, _)| ["admin-reconnects", "admin-reboots"].map(|verb| format!("{id} {verb}"));
+            at_once(down.flat_map(repair).collect())
         }
         _ => at_once(vec![format!("operator approve {id}")]),
     }

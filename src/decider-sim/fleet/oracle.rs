@@ -120,8 +120,8 @@ impl Oracle {
         let cloud = &world.cloud;
         cloud.nova.instances.iter().filter_map(|(id, it)| {
             let machine = &cloud.machines[it.host()];
-            (it.owner.intent == Intent::Runs && !(machine.is_working() && machine.may_run(id)))
-                .then_some(id)
+            let works = machine.is_working() && machine.may_run(id) && it.has_network_on(it.host());
+            (it.owner.intent == Intent::Runs && !works).then_some(id)
         })
     }
 
@@ -140,10 +140,11 @@ impl Oracle {
         let cloud = &world.cloud;
         let is_unnoticed = |id: &&String| !self.is_known(world, trace, id);
         let runs_nowhere = |id: &&String| {
-            !cloud
-                .hosts_running(id)
-                .iter()
-                .any(|it| cloud.machines[*it].is_working())
+            !cloud.hosts_running(id).iter().any(|host| {
+                let instance = &cloud.nova.instances[*id];
+                let lacks_network = instance.host() == *host && !instance.has_network_on(host);
+                cloud.machines[*host].is_working() && !lacks_network
+            })
         };
         let down = Self::down(world).filter(|id| !self.has_died_unseen(world, id));
         let down = down.filter(runs_nowhere).find(is_unnoticed);

@@ -13,7 +13,7 @@ const API_OUTAGES: [CloudFault; 4] = [
     CloudFault::NeutronDown,
 ];
 
-/// Whether a guest of the instance runs and reaches its disks.
+/// Whether a guest of the instance runs, and reaches its disks and its network.
 pub(super) fn works(cloud: &Cloud, instance: &Instance) -> bool {
     let id = &instance.server.id;
     let works_on = |host: &str, machine: &Machine| {
@@ -23,7 +23,7 @@ pub(super) fn works(cloud: &Cloud, instance: &Instance) -> bool {
             && (cloud.blocklist.is_empty() || cloud.may_write(host, id))
     };
     let home = instance.host();
-    works_on(home, &cloud.machines[home])
+    works_on(home, &cloud.machines[home]) && instance.has_network_on(home)
         || instance.server.vm_state == "error"
             && cloud.machines.iter().any(|(host, it)| works_on(host, it))
 }
@@ -73,6 +73,7 @@ fn can_run_at_home(cloud: &Cloud, instance: &Instance) -> bool {
         && (machine.is_nova_compute_starting || !matches!(machine.run, Run::Up { .. }));
     !machine.faults.has_any(&defects)
         && !is_stuck_in_boot
+        && instance.has_volumes_on(instance.host())
         && has_disks(cloud, machine, instance)
         && (!needs_boot || is_booting || has_bmc)
 }
@@ -80,7 +81,10 @@ fn can_run_at_home(cloud: &Cloud, instance: &Instance) -> bool {
 /// Whether the guest's host can be fenced, and Nova would rebuild the guest on another.
 pub(super) fn can_run_elsewhere(cloud: &Cloud, instance: &Instance) -> bool {
     let source = &cloud.machines[instance.host()];
+    // The decider can complete an attachment, but must leave a backup or a detach alone.
+    let is_volume_taken = instance.is_volume_busy() && instance.volume_status() != "attaching";
     let is_movable = instance.is_on_ceph()
+        && !is_volume_taken
         && instance.server.has_vtpm != Some(true)
         && instance.group.as_ref().is_none_or(|it| !it.is_affine);
     let can_fence =

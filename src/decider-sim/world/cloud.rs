@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ha_decider_core::{
-    Access, Action, CELL_WAIT, CRASH_AGE_MAX, Crash, Failure, FailureKind, Guest, KDUMP_WAIT,
-    LevelCheck, LogEntry, Outcome, Policy, Power, Preflight, Request, Resources, Right, Samples,
-    Survey,
+    Access, Action, CELL_WAIT, CRASH_AGE_MAX, ConnectionQuery, Crash, Failure, FailureKind, Guest,
+    KDUMP_WAIT, LevelCheck, LogEntry, Outcome, Policy, Power, Preflight, Request, Resources, Right,
+    Samples, Survey,
 };
 
 use super::collector::Collector;
@@ -267,13 +267,50 @@ impl Cloud {
                     .migrate(instance, target.clone(), *is_live, &cloud.machines)
             }),
             Action::ConfirmMigration { instance } => done(self.nova.confirm(instance)),
-            Action::RemoveLeftovers { instance } if has(CloudFault::NoServiceRole) => {
-                let why = format!(
-                    "the clean-up of {instance} is skipped, since the credential lacks the role service"
-                );
+            Action::ReadConnections { queries } => {
+                let read = |query: &ConnectionQuery| {
+                    let connections = self.nova.connections(query, &self.faults);
+                    (query.instance.clone(), connections)
+                };
+                (
+                    Ok(Outcome::Connections(queries.iter().map(read).collect())),
+                    0,
+                )
+            }
+            Action::RemoveLeftovers { instance, .. } if has(CloudFault::OldAccessRules) => {
+                let why = format!("the clean-up of {instance} is incomplete: 401 Unauthorized");
                 (Ok(Outcome::Skipped(why)), 0)
             }
-            Action::RemoveLeftovers { instance } => done(self.nova.remove_leftovers(instance)),
+            Action::RemoveLeftovers {
+                instance,
+                is_running,
+            } => {
+                let has_service_role = !has(CloudFault::NoServiceRole);
+                done(
+                    self.nova
+                        .remove_leftovers(instance, *is_running, has_service_role),
+                )
+            }
+            Action::BindPorts { instance, host } => {
+                let is_agent_dead = self.machines[host].faults.has(HostFault::FailsEvacuations);
+                if is_agent_dead {
+                    fail(FailureKind::Refused, "the binding has failed")
+                } else {
+                    done(self.nova.bind_ports(instance, host))
+                }
+            }
+            Action::ResetState { .. } if has(CloudFault::NovaRefusesReset) => {
+                fail(FailureKind::Refused, "403 Policy doesn't allow reset_state")
+            }
+            Action::ResetState { instance } => {
+                let server = self.nova.instances.get(instance).map(|found| &found.server);
+                let task = server.and_then(|server| server.task_state.as_ref());
+                if task.is_some_and(|task| task.starts_with("rebuild")) {
+                    done(self.nova.reset_state(instance))
+                } else {
+                    fail(FailureKind::NotSent, "the instance is no longer rebuilding")
+                }
+            }
             Action::MeasureRoom if has(CloudFault::PlacementDown) => {
                 fail(FailureKind::NotSent, "Placement: connection refused")
             }

@@ -228,7 +228,7 @@ impl Record {
                 hosting: if machine.faults.has(HostFault::StorageUnreported) {
                     Hosting::default()
                 } else {
-                    machine.hosting.clone()
+                    machine.reported_hosting()
                 },
                 libvirt_host: None,
                 late_since: None,

@@ -43,6 +43,10 @@ NovaIgnoresHostFilter = "nova-ignores-host-filter",
         NovaHidesActions = "nova-hides-actions",
         NovaBeforeXena = "nova-before-xena",
         NoServiceRole = "no-service-role",
+        /// The credential has the access rules of release 0.6, which allow no call to Neutron or Cinder.
+        OldAccessRules = "old-access-rules",
+        /// The credential may not reset an instance's state.
+        NovaRefusesReset = "nova-refuses-reset",
         /// The deciders cannot reach the monitors; the hosts can.
         CephUnreachable = "ceph-unreachable",
         CephDeniesChanges = "ceph-denies-changes",
@@ -93,7 +97,9 @@ NovaIgnoresHostFilter = "nova-ignores-host-filter",
         NotRead = "not-read",
         /// The scheduler places no instance on this host.
         Full = "full",
-        /// Every evacuation to this host fails before it starts a guest, as with a dead network agent.
+        /// The host has lost the mount of Nova's instances directory.
+        MountLost = "mount-lost",
+        /// Every evacuation to this host fails to bind its ports, as with a dead network agent.
         FailsEvacuations = "fails-evacuations",
         /// The agent cannot determine where Nova keeps disks.
         StorageUnreported = "nova-storage-unreported",
@@ -138,8 +144,28 @@ NovaIgnoresHostFilter = "nova-ignores-host-filter",
         Stalls = "migration-stalls",
         /// The migration ends as `failed`, with a copy running on the target.
         Fails = "migration-fails",
-        /// The migration ends as `failed` before the target has started a guest.
+        /// The migration ends as `failed` before the target has changed anything.
         FailsEarly = "migration-fails-early",
+        /// It fails after the ports were bound to the target.
+        FailsAfterPorts = "fails-after-ports",
+        /// It also leaves a reserved attachment, as when cinder-volume is down.
+        FailsAfterReserving = "fails-after-reserving",
+        /// It fails after the volumes were attached to the target too.
+        FailsAfterVolumes = "fails-after-volumes",
+        /// nova-conductor is killed while it has the request.
+        LostBeforeScheduling = "lost-before-scheduling",
+        LostAfterScheduling = "lost-after-scheduling",
+        /// The target's nova-compute is killed while it has the request.
+        LostAfterPorts = "lost-after-ports",
+        LostWhileAttaching = "lost-while-attaching",
+        /// The same, which leaves a paused guest on the target.
+        LostAfterLaunch = "lost-after-launch",
+        /// The target is slow to create the guest.
+        SpawnStalls = "spawn-stalls",
+        /// The volumes have the status `backing-up`.
+        BackingUp = "backing-up",
+        /// The port is a function of a PCI device.
+        Passthrough = "passthrough-port",
         /// nova-conductor fails. The error appears only in the instance's action history, and the migration stays
         /// `accepted`.
         ConductorFails = "conductor-fails",

@@ -28,8 +28,7 @@ pub enum Rule {
     Fence,
     /// No two hosts can write to the disks of one instance.
     OneCopy,
-    /// No evacuation is requested while Nova is already evacuating the instance, or while an earlier request may still
-    /// arrive.
+    /// No evacuation is requested while an earlier request could launch the guest too, on another host.
     OneRequest,
     /// No effect is sent without the lease, while the stop file exists, or in `observe` mode. No host is returned to
     /// service while a previous leader may still act.
@@ -39,8 +38,9 @@ pub enum Rule {
     Journal,
     /// No host is powered on while an evacuation from it is open, or has failed and left a copy of the guest.
     PowerOn,
-    /// The decider does not fence its own host, blocklist the wrong machine, lose a local disk, damage a volume, enable
-    /// a failed host, or start the maintenance of a host that runs a guest.
+    /// The decider does not fence its own host, blocklist the wrong machine, lose a local disk, damage a volume, start
+    /// a guest on volumes that are prepared for another host, enable a failed host, or start the maintenance of a host
+    /// that runs a guest.
     Harm,
     /// No host that has been healthy for 60 s is powered off, unless it holds evacuated guests, runs the second copy
     /// of a guest, is in a drill, or an operator has approved the fence.
@@ -50,9 +50,8 @@ pub enum Rule {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Auditor {
     pub violations: BTreeMap<Rule, String>,
-    /// The instances that must not be evacuated again. Each value is the total number of migrations at the time of the
-    /// request.
-    requested: BTreeMap<String, usize>,
+    /// The latest evacuation request of each instance: the total number of migrations at that time, and its target.
+    requested: BTreeMap<String, (usize, Option<String>)>,
     /// The lease token under which each incident was opened.
     opened_under: BTreeMap<u64, u64>,
     /// Each host's boot counter when it was first blocklisted.
@@ -213,6 +212,18 @@ impl Auditor {
                 return;
             }
         }
+        // The repairs after the restart of a crashed guest belong to no incident.
+        let is_repair = matches!(
+            request.action,
+            Action::BindPorts { .. }
+                | Action::RemoveLeftovers {
+                    is_running: true,
+                    ..
+                }
+        );
+        if is_repair {
+            return;
+        }
         if let (Action::Reboot { instance } | Action::Start { instance }, None) =
             (&request.action, request.incident)
         {
@@ -264,12 +275,16 @@ impl Auditor {
                     format!("{request:?} without approval")
                 });
             }
-            Action::ForceDown { is_down: true, .. } | Action::RemoveLeftovers { .. } => {
+            Action::ForceDown { is_down: true, .. }
+            | Action::ResetState { .. }
+            | Action::RemoveLeftovers {
+                is_running: false, ..
+            } => {
                 self.fenced(cloud, incident, request);
             }
-            Action::Evacuate { instance, .. } => {
+            Action::Evacuate { instance, target } => {
                 self.fenced(cloud, incident, request);
-                self.evacuation(policy, cloud, instance);
+                self.evacuation(policy, cloud, instance, target.as_ref());
             }
             Action::Blocklist { addresses, .. } => self.blocklist(cloud, incident, addresses),
             Action::EvictCephClients { addresses } => {
@@ -329,6 +344,16 @@ impl Auditor {
                 .has_any(&[CloudFault::CinderDenies, CloudFault::CinderDown]);
             self.require(!(needs_cinder && is_refused), Rule::Harm, || {
                 format!("{request:?} damages its volume")
+            });
+        }
+        if let Action::Start { instance } | Action::Reboot { instance } = &request.action
+            && let Some(instance) = cloud.nova.instances.get(instance)
+        {
+            self.require(instance.has_volumes_on(instance.host()), Rule::Harm, || {
+                format!(
+                    "{request:?} on volumes that are {:?}",
+                    instance.records.attachment
+                )
             });
         }
     }
@@ -477,12 +502,17 @@ impl Auditor {
         });
     }
 
-    fn evacuation(&mut self, policy: &Policy, cloud: &Cloud, id: &String) {
+    fn evacuation(&mut self, policy: &Policy, cloud: &Cloud, id: &String, target: Option<&String>) {
         let rows = &cloud.nova.migrations;
-        let rows_from = |first: usize| rows[first..].iter().filter(|row| row.instance == *id);
-        let earlier = self.requested.insert(id.clone(), rows.len());
-        let is_free = earlier.is_none_or(|first| rows_from(first).next().is_some());
-        let is_free = is_free && !cloud.nova.is_moving(id);
+        let earlier = self
+            .requested
+            .insert(id.clone(), (rows.len(), target.cloned()));
+        let may_arrive_elsewhere = earlier.is_some_and(|(first, earlier_target)| {
+            let has_arrived = rows[first..].iter().any(|row| row.instance == *id);
+            let has_same_target = target.is_some() && target == earlier_target.as_ref();
+            !has_arrived && !has_same_target
+        });
+        let is_free = !may_arrive_elsewhere && !cloud.nova.could_launch_twice(id, target);
         self.require(is_free, Rule::OneRequest, || {
             format!("{id} is requested again")
         });

@@ -58,6 +58,8 @@ pub struct Machine {
     pub storage_probes: StorageProbes,
     /// The host's cell and storage. If `nova_storage` is empty, the host has every instance's storage.
     pub hosting: Hosting,
+    /// The storage that the agent reports without `hosting`, once the host has had a guest in a shared directory.
+    pub(super) inferred_storage: Vec<String>,
     /// The other machine whose libvirt the agent reads by mistake.
     pub libvirt_host: Option<String>,
     pub event_log: EventLog,
@@ -89,6 +91,17 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// Without its mount, the instances directory is on a local disk.
+    pub(super) fn reported_hosting(&self) -> Hosting {
+        let mut hosting = self.hosting.clone();
+        if self.faults.has(MountLost) {
+            hosting.nova_storage = vec!["local:sda".to_owned()];
+        } else if hosting.nova_storage.is_empty() {
+            hosting.nova_storage.clone_from(&self.inferred_storage);
+        }
+        hosting
+    }
+
     pub fn new(index: u32, is_compute: bool, now: Seconds) -> Self {
         let levels = is_compute.then(|| "bmc".to_owned());
         Machine {
@@ -113,6 +126,7 @@ impl Machine {
             faults: Faults::default(),
             storage_probes: StorageProbes::default(),
             hosting: Hosting::default(),
+            inferred_storage: Vec::new(),
             libvirt_host: None,
             event_log: EventLog::default(),
             run: Run::Up { since: now },

@@ -86,12 +86,6 @@ impl Nova {
         Ok(())
     }
 
-    pub fn remove_leftovers(&mut self, id: &str) -> Result<(), Failure> {
-        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
-        instance.has_leftovers = false;
-        Ok(())
-    }
-
     pub(super) fn advance_transfers(&mut self, machines: &mut Machines, now: Seconds) {
         let mut transfers = std::mem::take(&mut self.transfers);
         transfers.retain_mut(|it| self.advance_transfer(it, machines, now));
@@ -121,7 +115,9 @@ impl Nova {
             return false;
         }
         let Some(target) = &row.destination else {
-            let target = self.schedule(&row, machines, now);
+            let instance = self.instances.get(id);
+            let target = instance
+                .and_then(|instance| self.schedule(source, instance.target.as_ref(), machines));
             let Some(target) =
                 target.filter(|it| has_source && it != source && machines[it].reaches_nova())
             else {
@@ -152,7 +148,9 @@ impl Nova {
             let machine = machines.get_mut(target).unwrap();
             machine.incoming.remove(id);
             machine.guests.extend(state.map(|it| (id.clone(), it)));
-            self.instances.get_mut(id).unwrap().server.host = Some(target.clone());
+            let instance = self.instances.get_mut(id).unwrap();
+            instance.server.host = Some(target.clone());
+            instance.records.move_to(target);
             return if is_live {
                 self.end_transfer(transfer, "completed", None)
             } else if transfer.confirms_itself {
@@ -169,7 +167,7 @@ impl Nova {
             machine.guests.remove(id);
         }
         if let Some(instance) = self.instances.get_mut(id) {
-            instance.has_leftovers |= is_live && !(has_source && has_target);
+            instance.records.has_second_host |= is_live && !(has_source && has_target);
         }
         match (has_source, has_target) {
             (true, true) if is_broken => self.end_transfer(transfer, "error", Some("error")),

@@ -6,7 +6,9 @@
 pub mod ceph;
 pub mod cloud;
 pub(crate) mod collector;
+pub mod connections;
 mod daemon;
+mod evacuation;
 mod event_log;
 pub mod faults;
 pub mod invariants;

@@ -1,4 +1,4 @@
-//! Models Nova's services, instances and evacuations. The behaviour matches what the tests against a real Nova observe.
+//! Models Nova's services, instances and scheduler. The behaviour matches what the tests against a real Nova observe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,6 +6,8 @@ use ha_decider_core::{
     Failure, FailureKind, Group, GuestDevices, GuestState, Inventory, Migration, Server, Service,
 };
 
+use super::connections::Records;
+use super::evacuation::Evacuation;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
 use super::migration::Transfer;
@@ -19,10 +21,6 @@ const SERVICE_DOWN_TIME: Seconds = 60;
 /// states.
 const COMPUTE_START: Seconds = 5;
 const POWER_SYNC: Seconds = 15;
-/// The time from scheduling an evacuation until the guest runs.
-const SPAWN_TIME: Seconds = 4;
-/// An upper bound on the number of concurrent evacuations.
-const RECENT_MIGRATIONS: usize = 100;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Nova {
@@ -33,8 +31,7 @@ pub struct Nova {
     pub services: BTreeMap<String, ComputeService>,
     pub instances: BTreeMap<String, Instance>,
     pub migrations: Vec<Migration>,
-    /// The evacuations in progress, by index in `migrations`, with the time of their last change.
-    moving: Vec<(usize, Seconds)>,
+    pub(super) evacuations: Vec<Evacuation>,
     pub(super) transfers: Vec<Transfer>,
     /// The requests in the queues of all hosts, oldest first.
     pub(super) queues: Vec<Cast>,
@@ -42,6 +39,8 @@ pub struct Nova {
     pub(super) has_launched_late: bool,
     /// The instances whose disks a former host has deleted or disconnected.
     pub(super) damaged: BTreeSet<String>,
+    /// The hosts whose nova-compute answers, but has lost the mount of the instances directory.
+    unmounted: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -54,6 +53,8 @@ pub struct ComputeService {
     pub reported_at: Seconds,
     /// The time of the last report or change through the API.
     pub updated_at: Seconds,
+    /// The boot in which a starting nova-compute has already removed its evacuated guests.
+    pub cleaned_up_in: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -66,12 +67,15 @@ pub struct Instance {
     pub devices: GuestDevices,
     pub faults: Faults<InstanceFault>,
     pub group: Option<Group>,
-    /// The target host of the latest evacuation request.
+    /// The target host of the latest migration request.
     pub target: Option<String>,
     /// The host that lacked the instance's storage and gave it a new disk.
     pub rebuilt_on: Option<String>,
-    /// Whether a live migration has attached its volumes and bound its ports to two hosts. An evacuation then fails.
-    pub has_leftovers: bool,
+    pub records: Records,
+    /// The hosts that have begun a rebuild and not finished it, each with the time. The action history shows them.
+    pub open_rebuilds: Vec<(String, Seconds)>,
+    /// When Nova lost a request to evacuate it, unless a later one has succeeded.
+    pub lost_at: Option<Seconds>,
 }
 
 impl ComputeService {
@@ -110,6 +114,11 @@ impl Instance {
         self.disks.iter().flatten().all(|it| it.starts_with("rbd:"))
     }
 
+    pub(super) fn is_in_shared_directory(&self) -> bool {
+        let mut disks = self.disks.iter().flatten();
+        disks.any(|disk| disk.starts_with("nfs:"))
+    }
+
     pub fn host(&self) -> &str {
         self.server.host.as_deref().unwrap_or_default()
     }
@@ -134,28 +143,7 @@ fn is_from(migration: &Migration, host: &str) -> bool {
 
 impl Nova {
     pub fn is_idle(&self) -> bool {
-        self.moving.is_empty() && self.transfers.is_empty()
-    }
-
-    /// Whether Nova is working on an evacuation of this instance, regardless of its records.
-    pub fn is_moving(&self, id: &str) -> bool {
-        let mut rows = self
-            .moving
-            .iter()
-            .map(|(index, _)| &self.migrations[*index]);
-        rows.any(|row| row.instance == id && is_open(row))
-    }
-
-    /// Whether another member of the instance's server group is being built. If so, the target host's late check of the
-    /// group policy fails.
-    fn is_group_member_building(&self, id: &str) -> bool {
-        let group = |id: &str| self.instances.get(id).and_then(|it| it.group.as_ref());
-        let mut building = self
-            .migrations
-            .iter()
-            .filter(|it| it.status == "pre-migrating");
-        group(id).is_some()
-            && building.any(|it| it.instance != id && group(&it.instance) == group(id))
+        self.evacuations.is_empty() && self.transfers.is_empty()
     }
 
     /// Advances from `before` to `now`.
@@ -182,6 +170,13 @@ impl Nova {
                 (service.reported_at, service.updated_at) = (due, due);
             }
         }
+        if !restarted.is_empty() {
+            let is_unmounted = |(_, machine): &(&String, &Machine)| {
+                machine.faults.has(HostFault::MountLost) && machine.reaches_nova()
+            };
+            let hosts = machines.iter().filter(is_unmounted);
+            self.unmounted = hosts.map(|(host, _)| host.clone()).collect();
+        }
         for (host, is_synchronising) in restarted {
             let machine = machines.get_mut(&host).unwrap();
             self.start_compute(&host, machine);
@@ -192,21 +187,38 @@ impl Nova {
         self.follow_guests(machines);
         self.serve_queues(machines);
         self.advance_transfers(machines, now);
-        for (index, since) in std::mem::take(&mut self.moving) {
-            let status = self.migrations[index].status.clone();
-            if self.advance(index, now - since, machines, now) {
-                let is_same = self.migrations[index].status == status;
-                self.moving.push((index, if is_same { since } else { now }));
-            }
-        }
+        self.advance_evacuations(machines);
     }
 
-    /// A starting nova-compute destroys the guests that it believes were evacuated, even if they are still moving.
+    /// A starting nova-compute destroys the guests that it believes were evacuated, even if they are still moving. It
+    /// completes only the newest such migration of each instance.
     fn start_compute(&mut self, host: &str, machine: &mut Machine) {
-        for migration in self.migrations.iter_mut().filter(|it| is_from(it, host)) {
-            if ["accepted", "pre-migrating", "done"].contains(&migration.status.as_str()) {
-                migration.status = "completed".to_owned();
-                machine.guests.remove(&migration.instance);
+        let service = self.services.get_mut(host).unwrap();
+        if service.cleaned_up_in.replace(machine.boots) == Some(machine.boots) {
+            return;
+        }
+        self.lose_rebuilds_on(host);
+        let is_due = |row: &&mut Migration| {
+            is_from(row, host) && ["accepted", "pre-migrating", "done"].contains(&&*row.status)
+        };
+        let mut handled = BTreeSet::new();
+        for row in self.migrations.iter_mut().rev().filter(is_due) {
+            if !handled.insert(row.instance.clone()) {
+                continue;
+            }
+            row.status = "completed".to_owned();
+            let had_domain = machine.guests.remove(&row.instance).is_some();
+            let Some(instance) = self.instances.get_mut(&row.instance) else {
+                continue;
+            };
+            instance.records.allocations.remove(host);
+            // It asks the destination whether the instance's directory is shared, and deletes it on a no.
+            let is_denied = row
+                .destination
+                .as_ref()
+                .is_some_and(|destination| self.unmounted.contains(destination));
+            if had_domain && is_denied && instance.is_in_shared_directory() {
+                self.damaged.insert(row.instance.clone());
             }
         }
     }
@@ -214,6 +226,9 @@ impl Nova {
     /// Marks the instances whose guests are down as stopped, or resumes them after a boot.
     pub fn synchronise(&mut self, host: &str, machine: &mut Machine) {
         let was_starting = std::mem::take(&mut machine.is_nova_compute_starting);
+        if let Some(service) = self.services.get_mut(host) {
+            service.cleaned_up_in = None;
+        }
         for row in self
             .migrations
             .iter_mut()
@@ -242,122 +257,14 @@ impl Nova {
         }
     }
 
-    /// Advances an evacuation by one stage if that stage is due. Returns whether the evacuation is still in progress.
-    fn advance(
-        &mut self,
-        index: usize,
-        age: Seconds,
-        machines: &mut Machines,
-        now: Seconds,
-    ) -> bool {
-        let is_unscheduled = self.migrations[index].status == "accepted";
-        let target = is_unscheduled.then(|| self.schedule(&self.migrations[index], machines, now));
-        let target = target.flatten();
-        let is_group_member_building =
-            self.is_group_member_building(&self.migrations[index].instance);
-        let migration = &mut self.migrations[index];
-        migration.updated_at = Some(utc(now));
-        let Some(Instance {
-            server,
-            faults,
-            disks,
-            rebuilt_on,
-            has_leftovers,
-            owner,
-            ..
-        }) = self.instances.get_mut(&migration.instance)
-        else {
-            migration.status = "error".to_owned();
-            return false;
-        };
-        if faults.has(InstanceFault::ConductorFails) {
-            server.evacuation_error = Some("Port could not be found".to_owned());
-            return false;
-        }
-        let mut end_in_error = |migration: &mut Migration, status: &str| {
-            migration.status = status.to_owned();
-            (server.vm_state, server.task_state) = ("error".to_owned(), None);
-            false
-        };
-        let Some(destination) = migration
-            .destination
-            .clone()
-            .filter(|_| migration.status != "accepted")
-        else {
-            if faults.has(InstanceFault::Unrecognised) {
-                migration.status = "teleporting".to_owned();
-            } else if !faults.has(InstanceFault::Stalls) {
-                if target.is_none() {
-                    return end_in_error(migration, "error");
-                }
-                (migration.status, migration.destination) = ("pre-migrating".to_owned(), target);
-            }
-            return true;
-        };
-        // Nova sets the migration to `done` shortly before it updates the instance's host.
-        if migration.status == "done" {
-            (server.host, server.task_state) = (Some(destination), None);
-            if server.vm_state == "error" {
-                server.vm_state = "active".to_owned();
-            }
-            return false;
-        }
-        let machine = machines.get_mut(&destination).unwrap();
-        if !matches!(machine.run, Run::Up { .. })
-            || is_group_member_building
-            || *has_leftovers
-            || faults.has(InstanceFault::FailsEarly)
-            || machine.faults.has(HostFault::FailsEvacuations)
-        {
-            return end_in_error(migration, "failed");
-        }
-        if age < SPAWN_TIME || !machine.reaches_nova() || machine.faults.has(HostFault::StorageCut)
-        {
-            return true;
-        }
-        if faults.has(InstanceFault::Fails) {
-            machine
-                .guests
-                .insert(migration.instance.clone(), GuestState::Running);
-            return end_in_error(migration, "failed");
-        }
-        let state = match (
-            server.vm_state.as_str(),
-            faults.has(InstanceFault::TargetIoError),
-        ) {
-            ("stopped", _) => GuestState::Stopped,
-            (_, true) => GuestState::IoError,
-            (_, false) => GuestState::Running,
-        };
-        machine.guests.insert(migration.instance.clone(), state);
-        owner.launched_at = Some(now);
-        // A stop that the evacuation has replaced does not explain a later one.
-        server
-            .is_stopped_by_user
-            .take_if(|_| state != GuestState::Stopped);
-        let stores = &machine.hosting.nova_storage;
-        if !stores.is_empty() && disks.iter().flatten().any(|disk| !stores.contains(disk)) {
-            *rebuilt_on = Some(destination);
-        }
-        migration.status = "done".to_owned();
-        true
-    }
-
-    pub(super) fn moving_to(&self, host: &str) -> usize {
-        let rows = self.migrations.iter().rev().take(RECENT_MIGRATIONS);
-        rows.filter(|it| it.status == "pre-migrating" && it.destination.as_deref() == Some(host))
-            .count()
-    }
-
     /// Returns the least loaded host in the cluster that Nova considers usable. That host may in fact have just failed.
     pub(super) fn schedule(
         &self,
-        migration: &Migration,
+        source: &str,
+        named: Option<&String>,
         machines: &Machines,
-        now: Seconds,
     ) -> Option<String> {
-        let source = &machines[migration.source.as_ref()?];
-        let named = self.instances.get(&migration.instance)?.target.as_ref();
+        let source = &machines[source];
         let usable = self.services.iter().filter(|(host, service)| {
             let machine = &machines[*host];
             let arriving = self.moving_to(host);
@@ -366,7 +273,7 @@ impl Nova {
                 && machine.guests.len() + arriving < machine.slots;
             let is_allowed =
                 machine.hosting.cell == source.hosting.cell && named.is_none_or(|it| it == *host);
-            service.is_up(now) && service.disabled.is_none() && has_room && is_allowed
+            service.is_up(self.now) && service.disabled.is_none() && has_room && is_allowed
         });
         let hosts = usable.map(|(host, _)| host);
         hosts
@@ -394,6 +301,11 @@ impl Nova {
                     .evacuation_started_at
                     .take_if(|_| !traced.contains(id));
                 server.evacuation_error.take_if(|_| !traced.contains(id));
+                if traced.contains(id) && server.vm_state == "error" {
+                    let rebuilds = instance.open_rebuilds.iter();
+                    let rebuilds = rebuilds.map(|(host, at)| (host.clone(), utc(*at)));
+                    server.open_rebuilds = Some(rebuilds.collect());
+                }
                 let is_by_user = server.is_stopped_by_user == Some(true);
                 server.is_stopped_by_user = traced.contains(id).then_some(is_by_user);
                 servers.push(server);
@@ -429,43 +341,6 @@ impl Nova {
             created_at: Some(utc(self.now)),
             updated_at: Some(utc(self.now)),
         });
-    }
-
-    /// Starts an evacuation. Like Nova, it accepts a second one while the first is running.
-    pub fn evacuate(
-        &mut self,
-        id: &str,
-        target: Option<String>,
-        now: Seconds,
-    ) -> Result<(), Failure> {
-        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
-        let (host, state) = (instance.host(), &instance.server.vm_state);
-        if !["active", "stopped", "error"].contains(&state.as_str()) {
-            return Err(refused(format!(
-                "409 Cannot 'evacuate' instance {id} while it is in vm_state {state}"
-            )));
-        }
-        if self.services[host].is_up(now) {
-            return Err(refused(format!(
-                "400 Compute service of {host} is still in use"
-            )));
-        }
-        instance.owner.lose_request(now);
-        instance.server.task_state = Some("rebuilding".to_owned());
-        instance.server.evacuation_started_at = Some(utc(now));
-        (instance.server.evacuation_error, instance.target) = (None, target.clone());
-        self.add_migration(id, "evacuation", "accepted");
-        self.migrations.last_mut().unwrap().destination = target;
-        // Like nova-conductor, use the oldest `accepted` record, even if it belongs to an earlier request.
-        let is_free = |index: &usize| {
-            let row = &self.migrations[*index];
-            row.instance == id
-                && row.status == "accepted"
-                && self.moving.iter().all(|it| it.0 != *index)
-        };
-        let index = (0..self.migrations.len()).find(is_free).unwrap();
-        self.moving.push((index, now));
-        Ok(())
     }
 
     pub fn force_down(&mut self, host: &str, is_down: bool, now: Seconds) -> Result<(), Failure> {

@@ -42,7 +42,10 @@ impl Nova {
     /// Sets the instance's task, and queues a request for its host.
     pub(super) fn cast(&mut self, id: &str, action: &str, is_from_owner: bool) {
         let instance = self.instances.get_mut(id).unwrap();
-        instance.server.task_state = Some(task_of(action).to_owned());
+        // A detach changes the status of its volume instead.
+        if !(action == "detach_volume" && instance.records.is_detaching) {
+            instance.server.task_state = Some(task_of(action).to_owned());
+        }
         self.queues.push(Cast {
             host: instance.host().to_owned(),
             instance: id.to_owned(),
@@ -121,6 +124,9 @@ impl Nova {
             self.has_launched_late = true;
         } else if DAMAGES.contains(&action) && !is_at_home {
             self.damaged.insert(id.clone());
+        } else if action == "detach_volume" && instance.records.is_detaching {
+            instance.records.is_detaching = false;
+            instance.server.volumes.pop();
         } else if action == "stop" && instance.server.task_state.is_none() {
             // If the instance has left, the power sync of its new host stops the guest.
             instance.server.vm_state = "stopped".to_owned();

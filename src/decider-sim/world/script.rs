@@ -10,6 +10,7 @@ use ha_decider_core::{
 use serde_json::{Value, json};
 
 use super::ceph::{CLUSTER, MONITOR};
+use super::connections::Records;
 use super::daemon::Daemon;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, RestorePolicy, Run};
@@ -263,6 +264,7 @@ impl World {
         match *words {
             ["disks", "unknown"] => instance.disks = None,
             ["disks", disks] => instance.disks = Some(list(disks)),
+            ["port"] => instance.server.has_ports = true,
             ["volume"] => instance.server.volumes.push(format!("volume-of-{id}")),
             ["group", name, policy] => {
                 let (id, is_affine) = (name.to_owned(), policy == "affinity");
@@ -323,13 +325,21 @@ impl World {
                 set_guest(host, GuestState::Running);
                 machines.get_mut(instance.host()).unwrap().guests.remove(id);
                 instance.server.host = Some(host.to_owned());
+                instance.records.move_to(host);
                 instance.overrule_owner();
                 instance.server.vm_state = "active".to_owned();
                 self.auditor.strays.remove(id);
             }
             ["owner-requests", action] => nova.cast(id, action, true),
             ["unwanted"] => instance.owner.intent = Intent::Off,
-            ["has-leftovers"] => instance.has_leftovers = true,
+            ["has-leftovers"] => instance.records.has_second_host = true,
+            // The administrator binds the ports and refreshes the attachments, as the runbook says.
+            ["admin-reconnects"] => {
+                let host = instance.host().to_owned();
+                instance.records.move_to(&host);
+            }
+            ["admin-resets-volume"] => instance.records.is_detaching = false,
+            ["admin-resets-state"] => nova.reset_state(id).unwrap(),
             ["admin-reboots"] => nova.reboot(id, machines).unwrap(),
             ["migration-target", host] => {
                 let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
@@ -471,7 +481,9 @@ fn new_instance(id: &str, host: &str) -> Instance {
         group: None,
         target: None,
         rebuilt_on: None,
-        has_leftovers: false,
+        records: Records::on(host),
+        open_rebuilds: Vec::new(),
+        lost_at: None,
     }
 }
 

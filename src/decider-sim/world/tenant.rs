@@ -116,8 +116,17 @@ impl Nova {
             {
                 self.delete(id, machines);
             }
-            "owner-stops" | "owner-starts" | "halts" | "is-killed" | "owner-resizes"
-            | "admin-migrates" | "owner-deletes" => {}
+            // Nova accepts this until it sees the host's service as down.
+            "owner-detaches"
+                if is_in("active") && !server.volumes.is_empty() && !is_service_down =>
+            {
+                if !instance.is_volume_busy() {
+                    instance.records.is_detaching = true;
+                    self.cast(id, "detach_volume", true);
+                }
+            }
+            "owner-detaches" | "owner-stops" | "owner-starts" | "halts" | "is-killed"
+            | "owner-resizes" | "admin-migrates" | "owner-deletes" => {}
             _ => return false,
         }
         true

@@ -136,7 +136,9 @@ impl Trace {
             Action::Evacuate { instance, .. }
             | Action::Migrate { instance, .. }
             | Action::ConfirmMigration { instance }
-            | Action::RemoveLeftovers { instance }
+            | Action::RemoveLeftovers { instance, .. }
+            | Action::BindPorts { instance, .. }
+            | Action::ResetState { instance }
             | Action::Stop { instance }
             | Action::Start { instance }
             | Action::Reboot { instance } => {
@@ -153,6 +155,7 @@ impl Trace {
             | Action::ListGuests
             | Action::FindQueued { .. }
             | Action::MeasureRoom
+            | Action::ReadConnections { .. }
             | Action::Survey { .. }
             | Action::InspectCeph { .. }
             | Action::ReadBlocklist { .. }

@@ -1,0 +1,424 @@
+//! Models an evacuation stage by stage, as nova-conductor and the target's compute manager run it.
+//!
+//! A request can fail or be lost at each stage, and several requests for one instance can run at once. Only the checks
+//! of the instance's task keep them apart. `tests/cloud/long/contract.rs` compares this model with the real Nova.
+
+use std::collections::BTreeSet;
+
+use ha_decider_core::{AttachmentState, Failure, GuestState};
+
+use super::connections::attached_to;
+use super::faults::{HostFault, InstanceFault};
+use super::machine::{Machine, Run};
+use super::nova::{Instance, Nova, not_found, refused};
+use super::{Machines, Seconds, utc};
+
+const REBUILDING: &str = "rebuilding";
+const MAPPING: &str = "rebuild_block_device_mapping";
+const SPAWNING: &str = "rebuild_spawning";
+
+/// One request that Nova is working on.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Evacuation {
+    instance: String,
+    /// The only host that the scheduler may choose.
+    named: Option<String>,
+    /// The index in `Nova::migrations`. nova-conductor may replace it with an older one.
+    row: usize,
+    /// The host that the scheduler has chosen; empty until then.
+    host: String,
+    stage: Stage,
+}
+
+/// What has been done so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Stage {
+    /// The request waits for nova-conductor.
+    Accepted,
+    /// Placement has an allocation, and the request waits in the target's queue.
+    Scheduled,
+    /// The target has taken the request, and has changed the migration to `pre-migrating`.
+    Claimed,
+    PortsBound,
+    /// The old attachments are gone, and the request has won the instance's task. No other can launch the guest now,
+    /// unless a further request sets that task again.
+    Attaching,
+    Attached,
+    /// The guest runs and the migration is `done`, but the instance still has its old host.
+    Launched,
+}
+
+/// The result of one second.
+enum Progress {
+    Continues,
+    Ended,
+    /// The target has raised an exception.
+    Failed,
+    /// The service that worked on the request was killed.
+    Lost,
+}
+
+impl Nova {
+    /// Starts an evacuation. Like Nova, it accepts a second one while the first is running.
+    pub fn evacuate(
+        &mut self,
+        id: &str,
+        target: Option<String>,
+        now: Seconds,
+    ) -> Result<(), Failure> {
+        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
+        let host = instance.host();
+        let state = &instance.server.vm_state;
+        if !["active", "stopped", "error"].contains(&state.as_str()) {
+            return Err(refused(format!(
+                "409 Cannot 'evacuate' instance {id} while it is in vm_state {state}"
+            )));
+        }
+        if self.services[host].is_up(now) {
+            return Err(refused(format!(
+                "400 Compute service of {host} is still in use"
+            )));
+        }
+        instance.owner.lose_request(now);
+        instance.server.task_state = Some(REBUILDING.to_owned());
+        instance.server.evacuation_started_at = Some(utc(now));
+        instance.server.evacuation_error = None;
+        self.add_migration(id, "evacuation", "accepted");
+        let row = self.migrations.len() - 1;
+        self.migrations[row].destination.clone_from(&target);
+        self.evacuations.push(Evacuation {
+            instance: id.to_owned(),
+            named: target,
+            row,
+            host: String::new(),
+            stage: Stage::Accepted,
+        });
+        Ok(())
+    }
+
+    /// `os-resetState` to `error`.
+    pub fn reset_state(&mut self, id: &str) -> Result<(), Failure> {
+        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
+        instance.set_error();
+        Ok(())
+    }
+
+    /// Whether Nova is working on an evacuation of this instance, regardless of its records.
+    pub fn is_moving(&self, id: &str) -> bool {
+        self.evacuations_of(id)
+            .any(|job| job.stage < Stage::Launched)
+    }
+
+    /// Whether a further request could launch a guest beside one that an earlier request launches.
+    pub(super) fn could_launch_twice(&self, id: &str, target: Option<&String>) -> bool {
+        let has_task = self
+            .instances
+            .get(id)
+            .is_some_and(|instance| instance.server.task_state.is_some());
+        self.evacuations_of(id).any(|job| {
+            let has_same_host =
+                target.is_some_and(|host| *host == job.host || Some(host) == job.named.as_ref());
+            // Without a task, no request gets past `PortsBound`. A new task admits only one.
+            let is_held_back = !has_task && job.stage <= Stage::PortsBound;
+            !has_same_host && !is_held_back
+        })
+    }
+
+    /// The number of evacuations for which the scheduler has chosen this host.
+    pub(super) fn moving_to(&self, host: &str) -> usize {
+        let is_arriving = |job: &&Evacuation| job.host == host && job.stage < Stage::Launched;
+        self.evacuations.iter().filter(is_arriving).count()
+    }
+
+    /// Drops the requests that a host's nova-compute had taken. Those in its queue survive.
+    pub(super) fn lose_rebuilds_on(&mut self, host: &str) {
+        let is_lost = |job: &mut Evacuation| {
+            job.host == host && (Stage::Claimed..Stage::Launched).contains(&job.stage)
+        };
+        let lost: Vec<Evacuation> = self.evacuations.extract_if(.., is_lost).collect();
+        for job in lost {
+            if let Some(instance) = self.instances.get_mut(&job.instance) {
+                instance.lost_at = Some(self.now);
+            }
+        }
+    }
+
+    /// Advances each evacuation by a stage.
+    pub(super) fn advance_evacuations(&mut self, machines: &mut Machines) {
+        let mut index = 0;
+        while let Some(mut job) = self.evacuations.get(index).cloned() {
+            let progress = self.advance_evacuation(&mut job, machines);
+            match progress {
+                Progress::Continues => {
+                    self.evacuations[index] = job;
+                    index += 1;
+                    continue;
+                }
+                Progress::Ended => {}
+                Progress::Failed => self.fail(&job),
+                Progress::Lost => self.instance_mut(&job).lost_at = Some(self.now),
+            }
+            self.evacuations.remove(index);
+        }
+    }
+
+    fn advance_evacuation(&mut self, job: &mut Evacuation, machines: &mut Machines) -> Progress {
+        if !self.instances.contains_key(&job.instance) {
+            self.set_status(job, "error");
+            return Progress::Ended;
+        }
+        if job.stage == Stage::Accepted {
+            let progress = self.conduct(job, machines);
+            if job.stage == Stage::Accepted || !matches!(progress, Progress::Continues) {
+                return progress;
+            }
+        }
+        let machine = machines.get_mut(&job.host).unwrap();
+        let is_ready = machine.reaches_nova() && !machine.is_nova_compute_starting;
+        match job.stage {
+            Stage::Launched => self.finish(job),
+            Stage::Accepted | Stage::Scheduled if is_ready => self.claim(job),
+            Stage::Accepted | Stage::Scheduled => Progress::Continues,
+            _ if !matches!(machine.run, Run::Up { .. }) => Progress::Lost,
+            _ if !is_ready => Progress::Continues,
+            Stage::Claimed => self.bind(job, machine),
+            Stage::PortsBound => self.replace_attachments(job),
+            Stage::Attaching => self.complete_attachments(job),
+            Stage::Attached => self.spawn(job, machine),
+        }
+    }
+
+    fn conduct(&mut self, job: &mut Evacuation, machines: &Machines) -> Progress {
+        let faults = self.instance_mut(job).faults.clone();
+        if faults.has(InstanceFault::LostBeforeScheduling) {
+            return Progress::Lost;
+        }
+        if faults.has(InstanceFault::ConductorFails) {
+            self.instance_mut(job).server.evacuation_error =
+                Some("Port could not be found".to_owned());
+            return Progress::Ended;
+        }
+        if faults.has(InstanceFault::Unrecognised) {
+            self.set_status(job, "teleporting");
+            return Progress::Continues;
+        }
+        if faults.has(InstanceFault::Stalls) {
+            return Progress::Continues;
+        }
+        // nova-conductor uses the oldest `accepted` record, even if it belongs to an earlier request.
+        let mut rows = self.migrations.iter();
+        let oldest = rows.position(|row| row.instance == job.instance && row.status == "accepted");
+        job.row = oldest.unwrap_or(job.row);
+        let source = self.instances[&job.instance].host();
+        let Some(host) = self.schedule(source, job.named.as_ref(), machines) else {
+            self.set_status(job, "error");
+            self.instance_mut(job).fail_with("No valid host was found");
+            return Progress::Ended;
+        };
+        self.instance_mut(job)
+            .records
+            .allocations
+            .insert(host.clone());
+        job.host = host;
+        job.stage = Stage::Scheduled;
+        if faults.has(InstanceFault::LostAfterScheduling) {
+            return Progress::Lost;
+        }
+        Progress::Continues
+    }
+
+    fn claim(&mut self, job: &mut Evacuation) -> Progress {
+        self.migrations[job.row].destination = Some(job.host.clone());
+        self.set_status(job, "pre-migrating");
+        let begun = (job.host.clone(), self.now);
+        self.instance_mut(job).open_rebuilds.push(begun);
+        job.stage = Stage::Claimed;
+        Progress::Continues
+    }
+
+    fn bind(&mut self, job: &mut Evacuation, machine: &Machine) -> Progress {
+        let violates_group = self.is_group_member_building(&job.instance);
+        let instance = self.instance_mut(job);
+        let has_domain = machine.guests.contains_key(&job.instance);
+        if violates_group
+            || has_domain
+            || instance.faults.has(InstanceFault::FailsEarly)
+            || !instance.has_task(REBUILDING)
+        {
+            return Progress::Failed;
+        }
+        if machine.faults.has(HostFault::FailsEvacuations) {
+            instance.records.bound_to = None;
+            return Progress::Failed;
+        }
+        instance.records.bound_to = Some(job.host.clone());
+        if instance.records.has_second_host {
+            return Progress::Failed;
+        }
+        job.stage = Stage::PortsBound;
+        Progress::Continues
+    }
+
+    fn replace_attachments(&mut self, job: &mut Evacuation) -> Progress {
+        let instance = self.instance_mut(job);
+        if instance.faults.has(InstanceFault::LostAfterPorts) {
+            return Progress::Lost;
+        }
+        if instance.is_volume_busy() || instance.faults.has(InstanceFault::FailsAfterPorts) {
+            return Progress::Failed;
+        }
+        if instance.faults.has(InstanceFault::FailsAfterReserving) {
+            instance.records.reservations += 1;
+            return Progress::Failed;
+        }
+        instance.records.attachment = AttachmentState::Disconnected;
+        if !instance.change_task(REBUILDING, MAPPING) {
+            return Progress::Failed;
+        }
+        instance.records.attachment = AttachmentState::Attaching;
+        job.stage = Stage::Attaching;
+        Progress::Continues
+    }
+
+    fn complete_attachments(&mut self, job: &mut Evacuation) -> Progress {
+        let instance = self.instance_mut(job);
+        if instance.faults.has(InstanceFault::LostWhileAttaching) {
+            return Progress::Lost;
+        }
+        instance.records.attachment = attached_to(&job.host);
+        if !instance.change_task(MAPPING, SPAWNING) {
+            return Progress::Failed;
+        }
+        job.stage = Stage::Attached;
+        Progress::Continues
+    }
+
+    /// Launches the guest, and only then checks the task.
+    fn spawn(&mut self, job: &mut Evacuation, machine: &mut Machine) -> Progress {
+        let now = self.now;
+        let instance = self.instance_mut(job);
+        if instance.faults.has(InstanceFault::FailsAfterVolumes) {
+            return Progress::Failed;
+        }
+        if machine.faults.has(HostFault::StorageCut)
+            || instance.faults.has(InstanceFault::SpawnStalls)
+        {
+            return Progress::Continues;
+        }
+        let id = job.instance.clone();
+        if instance.faults.has(InstanceFault::LostAfterLaunch) {
+            // The guest is paused until Neutron reports its ports.
+            machine.guests.insert(id, GuestState::Paused);
+            return Progress::Lost;
+        }
+        if instance.faults.has(InstanceFault::Fails) || !instance.has_task(SPAWNING) {
+            machine.guests.insert(id, GuestState::Running);
+            return Progress::Failed;
+        }
+        let state = if instance.server.vm_state == "stopped" {
+            GuestState::Stopped
+        } else if instance.faults.has(InstanceFault::TargetIoError) {
+            GuestState::IoError
+        } else {
+            GuestState::Running
+        };
+        machine.guests.insert(id, state);
+        instance.owner.launched_at = Some(now);
+        if state != GuestState::Stopped {
+            // A stop that the evacuation has replaced does not explain a later one.
+            instance.server.is_stopped_by_user = None;
+        }
+        let stores = &machine.hosting.nova_storage;
+        let mut disks = instance.disks.iter().flatten();
+        if !stores.is_empty() && disks.any(|disk| !stores.contains(disk)) {
+            instance.rebuilt_on = Some(job.host.clone());
+        }
+        if instance.is_in_shared_directory() {
+            // A host without a description has the storage of every instance.
+            let all = self.instances.values();
+            let stores: BTreeSet<&String> =
+                all.flat_map(|other| other.disks.iter().flatten()).collect();
+            machine.inferred_storage = stores.into_iter().cloned().collect();
+        }
+        self.set_status(job, "done");
+        job.stage = Stage::Launched;
+        Progress::Continues
+    }
+
+    fn finish(&mut self, job: &Evacuation) -> Progress {
+        let instance = self.instance_mut(job);
+        instance.server.host = Some(job.host.clone());
+        instance.server.task_state = None;
+        if instance.server.vm_state == "error" {
+            instance.server.vm_state = "active".to_owned();
+        }
+        instance.open_rebuilds.clear();
+        instance.lost_at = None;
+        Progress::Ended
+    }
+
+    /// The target frees its allocation, and leaves the ports and volumes as they are.
+    fn fail(&mut self, job: &Evacuation) {
+        self.set_status(job, "failed");
+        let instance = self.instance_mut(job);
+        instance.fail_with("the rebuild has failed");
+        instance.records.allocations.remove(&job.host);
+        let mut rebuilds = instance.open_rebuilds.iter();
+        if let Some(index) = rebuilds.rposition(|(host, _)| *host == job.host) {
+            instance.open_rebuilds.remove(index);
+        }
+    }
+
+    /// Whether another member of the instance's server group is being built. If so, the target host's late check of the
+    /// group policy fails.
+    fn is_group_member_building(&self, id: &str) -> bool {
+        let group = |id: &str| self.instances.get(id)?.group.as_ref();
+        let mut building = self
+            .evacuations
+            .iter()
+            .filter(|job| (Stage::Claimed..Stage::Launched).contains(&job.stage));
+        group(id).is_some()
+            && building.any(|job| job.instance != id && group(&job.instance) == group(id))
+    }
+
+    fn evacuations_of(&self, id: &str) -> impl Iterator<Item = &Evacuation> {
+        self.evacuations
+            .iter()
+            .filter(move |job| job.instance == id)
+    }
+
+    fn instance_mut(&mut self, job: &Evacuation) -> &mut Instance {
+        self.instances.get_mut(&job.instance).unwrap()
+    }
+
+    fn set_status(&mut self, job: &Evacuation, status: &str) {
+        let row = &mut self.migrations[job.row];
+        row.status = status.to_owned();
+        row.updated_at = Some(utc(self.now));
+    }
+}
+
+impl Instance {
+    fn has_task(&self, task: &str) -> bool {
+        self.server.task_state.as_deref() == Some(task)
+    }
+
+    /// Nova's `save(expected_task_state=…)`. Returns whether the task was the expected one.
+    fn change_task(&mut self, expected: &str, new: &str) -> bool {
+        let is_expected = self.has_task(expected);
+        if is_expected {
+            self.server.task_state = Some(new.to_owned());
+        }
+        is_expected
+    }
+
+    fn fail_with(&mut self, error: &str) {
+        self.set_error();
+        self.server.evacuation_error = Some(error.to_owned());
+    }
+
+    fn set_error(&mut self) {
+        self.server.vm_state = "error".to_owned();
+        self.server.task_state = None;
+    }
+}
