@@ -52,9 +52,10 @@ impl Controller {
         fs::set_permissions(&agent, fs::Permissions::from_mode(0o700)).unwrap();
         let devices = json!({"hosts": {FENCED: {"levels": [{"agent": agent, "plug": FENCED}]}}});
         write_private(&site.path("devices.yaml"), devices.to_string());
+        // As in the demo, the host is not powered on for its opted-out guest, which would race with `recover`.
         let collector = site.collector_with(&format!(
             "{ANY_CLOCK}\n{}\n[decider]\nmode = auto\nclouds_file = clouds.yaml\nfence_devices_file = devices.yaml\n\
-             stop_file = stop\nstartup_period = 1\nrecovery_probation = 1",
+             stop_file = stop\nstartup_period = 1\nrecovery_probation = 1\nreturn_stranded_after = 0",
             connection(scratch)
         ));
         let decider = Process::start(&mut compute_ha(&site, "decide"), &site.path("decider.log"));
