@@ -76,9 +76,10 @@ test-servers: ## Run long simulations and the tests against other server version
 	@scripts/install-conda-parts mysql-8.4 mysql-9.6 rabbitmq-4
 	@scripts/install-newer-mariadb
 	target/openstack/venv/bin/python tests/policies/check.py target/policies
-	scripts/build-release 3bc7489
-	scripts/build-release f54a2a6
-	scripts/build-release 6d70bce8
+	scripts/build-release 0.1
+	scripts/build-release 0.2
+	scripts/build-release 0.4
+	scripts/build-release latest
 	@# Cargo does not notice that a Git dependency changed its commit if the target directory is shared.
 	cargo clean --workspace --target-dir target/installed/build
 	cargo install --force --locked --debug --git 'file://$(CURDIR)' --root target/installed --target-dir target/installed/build ceilometer-ha
@@ -92,8 +93,8 @@ test-hosts: release ## Build the packages and test them on whole hosts
 	@scripts/install-test-parts
 	@scripts/install-host-parts
 	@scripts/install-kolla-parts
-	scripts/build-release-packages f54a2a6
-	scripts/build-release-packages 6d70bce8
+	scripts/build-release-packages 0.2
+	scripts/build-release-packages latest
 	cargo nextest run --profile long --filterset 'binary(hosts) or test(/^long::kolla::/)'
 
 test-fresh: ## Run the README's commands in a new Debian root file system

@@ -289,30 +289,16 @@ mod tests {
             epoch: u64,
             gateways: crate::pollsters::storage_memory::AgentMemory,
         }
-        for (text, key) in [
-            (
-                include_str!("../../tests/fixtures/releases/3bc7489/agent.json"),
-                "answered",
-            ),
-            (
-                include_str!("../../tests/fixtures/releases/f54a2a6/agent.json"),
-                "routes",
-            ),
-            (
-                include_str!("../../tests/fixtures/releases/b795a27f/agent.json"),
-                "routes",
-            ),
-            (
-                include_str!("../../tests/fixtures/releases/6d70bce8/agent.json"),
-                "routes",
-            ),
-            (
-                include_str!("../../tests/fixtures/releases/c1d358ea/agent.json"),
-                "routes",
-            ),
-        ] {
-            let old: serde_json::Value = serde_json::from_str(text).unwrap();
-            let new = upgraded(text);
+        let releases = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/releases");
+        let index = fs::read_to_string(format!("{releases}/index.txt")).unwrap();
+        for (release, commit) in index.lines().map(|line| line.split_once(' ').unwrap()) {
+            let text = fs::read_to_string(format!("{releases}/{commit}/agent.json")).unwrap();
+            let key = match release {
+                "0.1" => "answered",
+                _ => "routes",
+            };
+            let old: serde_json::Value = serde_json::from_str(&text).unwrap();
+            let new = upgraded(&text);
             assert_eq!(new["version"], 2);
             assert_eq!(new["gateways"][key], old["gateways"][key]);
             let [old, new] =

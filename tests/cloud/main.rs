@@ -4,6 +4,9 @@
 
 mod lab;
 mod long;
+#[allow(dead_code, unreachable_pub)] // shared with the system tests
+#[path = "../support/releases.rs"]
+mod releases;
 
 use self::lab::Lab;
 

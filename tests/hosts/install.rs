@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::support::host::{self, Host, built};
 use crate::support::lab::{Family, Lab, SECRET, gateway_status, verdict};
 use crate::support::publishing::accepted;
-use crate::support::{query, rabbitmq, relay, run, run_unchecked, wait_until};
+use crate::support::{query, rabbitmq, relay, releases, run, run_unchecked, wait_until};
 use serde_json::{Value, json};
 
 const AGENT: &str = "ceilometer-polling-ha";
@@ -20,8 +20,7 @@ const DECIDER: &str = "compute-ha-decider";
 const CONFIG: &str = "/etc/ceilometer/ceilometer_ha.conf";
 const DATABASE: &str = "/var/lib/ceilometer-ha/ceilometer_ha.sqlite";
 const RESOURCE_AGENTS: &str = "/usr/lib/ocf/resource.d/ceilometer-ha";
-/// The release that the upgrade starts from.
-const PREVIOUS_RELEASE: &str = "f54a2a6";
+const SHIPPED_PIPELINE: &str = include_str!("../../pipeline_ha.yaml");
 /// The compute node's host name.
 const NODE: &str = "compute-1";
 
@@ -315,6 +314,18 @@ pub(crate) fn assert_unit_is_hardened(host: &Host, unit: &str, exposure: f64) {
 
 #[test]
 fn upgrade_under_load_keeps_readings_state_and_configuration() {
+    upgrade_under_load(releases::latest(), SHIPPED_PIPELINE);
+}
+
+/// The collectors of 0.2 cannot read compact frames.
+#[test]
+fn upgrade_from_0_2_also_keeps_the_wire_format() {
+    let pipeline = SHIPPED_PIPELINE.replace("- udp://?format=compact\n", "- udp://\n");
+    upgrade_under_load("0.2", &pipeline);
+}
+
+/// Upgrades both hosts from a release. `expected_pipeline` is what an unedited pipeline file must become.
+fn upgrade_under_load(release: &str, expected_pipeline: &str) {
     let deployment = Deployment::bare();
     let broker = rabbitmq::Server::start();
     let address = format!("{}:5672", Family::V4.controller_mgmt());
@@ -323,7 +334,7 @@ fn upgrade_under_load_keeps_readings_state_and_configuration() {
 
     let older = "/root/older";
     for host in [&deployment.node, &deployment.controller] {
-        host.copy_release(PREVIOUS_RELEASE, older);
+        host.copy_release(release, older);
     }
     deployment.install(older, &[]);
     for host in [&deployment.node, &deployment.controller] {
@@ -363,9 +374,7 @@ fn upgrade_under_load_keeps_readings_state_and_configuration() {
     let replaced = deployment
         .controller
         .run("cat /etc/ceilometer/pipeline_ha.yaml*");
-    let shipped = include_str!("../../pipeline_ha.yaml");
-    let kept_format = shipped.replace("- udp://?format=compact\n", "- udp://\n");
-    assert_eq!(replaced.trim(), kept_format.trim());
+    assert_eq!(replaced.trim(), expected_pipeline.trim());
     for ((host, unit), old) in daemons.into_iter().zip(old_builds) {
         let new = running_build(host, unit);
         assert_ne!(

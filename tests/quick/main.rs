@@ -34,6 +34,7 @@ mod packaging;
 mod pipeline;
 mod released_api;
 mod released_settings;
+mod released_versions;
 mod spool;
 mod status;
 mod wire_body;

@@ -149,8 +149,12 @@ impl Host {
 
     /// Copies a release's packages into a directory on the host.
     #[track_caller]
-    pub fn copy_release(&self, commit: &str, folder: &str) {
-        let packages = built(&format!("target/releases/{commit}/packages"));
+    pub fn copy_release(&self, release: &str, folder: &str) {
+        let packages = super::releases::build_directory(release).join("packages");
+        assert!(
+            packages.exists(),
+            "run `scripts/build-release-packages {release}`"
+        );
         run(Command::new("cp")
             .arg("-r")
             .arg(packages)

@@ -1,15 +1,50 @@
 //! Reads what each release recorded in `tests/fixtures/releases/COMMIT`.
+//!
+//! A release is named by its version, such as `0.4`. `index.txt` lists the versions and their commits, oldest first.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::Value as Json;
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/releases");
+const INDEX: &str = include_str!("../fixtures/releases/index.txt");
+
+/// The version and the commit of each release, oldest first.
+pub fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
+    INDEX.lines().map(|line| line.split_once(' ').unwrap())
+}
+
+/// The version of the latest release.
+pub fn latest() -> &'static str {
+    let (version, _) = all().last().unwrap();
+    version
+}
+
+fn commit_of(release: &str) -> &'static str {
+    let found = all().find(|(version, _)| *version == release);
+    let (_, commit) = found.unwrap_or_else(|| panic!("{release} is not in index.txt"));
+    commit
+}
+
+/// The directory with a release's `bin` and `packages`, once the scripts have built them.
+pub fn build_directory(release: &str) -> PathBuf {
+    let builds = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/releases");
+    builds.join(commit_of(release))
+}
+
+/// Builds a release's programs unless they exist, and returns their directory.
+pub fn programs(release: &str) -> PathBuf {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/build-release");
+    let status = Command::new(script).arg(release).status().unwrap();
+    assert!(status.success(), "building release {release} failed");
+    build_directory(release).join("bin")
+}
 
 pub fn fixture_path(release: &str, name: &str) -> PathBuf {
-    Path::new(DIRECTORY).join(release).join(name)
+    Path::new(DIRECTORY).join(commit_of(release)).join(name)
 }
 
 pub fn fixture(release: &str, name: &str) -> String {
@@ -17,11 +52,10 @@ pub fn fixture(release: &str, name: &str) -> String {
     text.unwrap_or_else(|error| panic!("{release}/{name}: {error}"))
 }
 
-/// The commits of the releases that recorded this file.
+/// The versions of the releases that recorded this file.
 pub fn releases_with(name: &str) -> BTreeSet<String> {
-    let releases: BTreeSet<String> = fs::read_dir(DIRECTORY)
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+    let releases: BTreeSet<String> = all()
+        .map(|(version, _)| version.to_owned())
         .filter(|release| fixture_path(release, name).exists())
         .collect();
     assert!(!releases.is_empty(), "no release has {name}");

@@ -193,29 +193,27 @@ mod tests {
         file
     }
 
-    fn released(commit: &str, name: &str) -> String {
+    fn released(path: &str) -> String {
         let root = env!("CARGO_MANIFEST_DIR");
-        fs::read_to_string(format!(
-            "{root}/../../tests/fixtures/releases/{commit}/{name}"
-        ))
-        .unwrap()
+        fs::read_to_string(format!("{root}/../../tests/fixtures/releases/{path}")).unwrap()
     }
 
     #[test]
     fn released_key_files_keep_their_keys_and_gain_only_a_comment() {
         let header = "# ceilometer-ha key file, format 1\n";
         let with_header = |text: &str| format!("{header}{}", text.trim_start_matches(header));
-        for commit in ["3bc7489", "f54a2a6", "6d70bce8", "c1d358ea"] {
-            let (ring_text, key_text) = (
-                released(commit, "host_keys"),
-                released(commit, "node-1.key"),
-            );
+        let index = released("index.txt");
+        let releases = index.lines().map(|line| line.split_once(' ').unwrap());
+        // No key files of 0.3 are recorded.
+        for (release, commit) in releases.filter(|(release, _)| *release != "0.3") {
+            let ring_text = released(&format!("{commit}/host_keys"));
+            let key_text = released(&format!("{commit}/node-1.key"));
             let key = load_host_key(private_file(&key_text).path(), "node-1").unwrap();
             let file = private_file(&ring_text);
             let added = [master_line(3, &[3; 32]), retired_line(3, None)];
             for line in &added {
                 let keys = ring(file.path()).unwrap();
-                assert_eq!(keys.find("node-1", 2).as_ref(), Some(&key), "{commit}");
+                assert_eq!(keys.find("node-1", 2).as_ref(), Some(&key), "{release}");
                 assert!(keys.is_retired("node-1", 1) && keys.is_retired("node-2", 2));
                 append(file.path(), line).unwrap();
             }

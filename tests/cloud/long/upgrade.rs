@@ -1,12 +1,9 @@
-//! Upgrades a running installation of 0.4 one controller at a time, and then fails a node over.
+//! Upgrades a running installation one controller at a time, and then fails a node over.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 
 use crate::lab::{Lab, current_programs, wait_for};
-
-const PREVIOUS: &str = "6d70bce8";
+use crate::releases;
 
 /// The agents whose readings follow a watermark that is current.
 const QUIET_HOSTS: &str = "SELECT count(DISTINCT observer) FROM ha_steady JOIN ha_watermark ON id = watermark, ha_clock \
@@ -30,11 +27,25 @@ fn wait_for_dbsync(lab: &Lab, expected: &str) {
 }
 
 #[test]
-fn a_failover_works_after_a_rolling_upgrade_from_0_4() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut build = Command::new(root.join("scripts/build-release"));
-    assert!(build.arg(PREVIOUS).status().unwrap().success());
-    let lab = Lab::up_with(&root.join(format!("target/releases/{PREVIOUS}/bin")), &[]);
+fn a_failover_works_after_a_rolling_upgrade_from_the_latest_release() {
+    let lab = upgrade_and_fail_over(releases::latest(), Layout::Quiet);
+    compare_with_simulation(&lab);
+}
+
+#[test]
+fn a_rolling_upgrade_from_0_4_switches_the_layout_and_a_failover_works() {
+    upgrade_and_fail_over("0.4", Layout::Plain);
+}
+
+/// The layout of a release's database.
+#[derive(Clone, Copy, PartialEq)]
+enum Layout {
+    Plain,
+    Quiet,
+}
+
+fn upgrade_and_fail_over(release: &str, layout: Layout) -> Lab {
+    let lab = Lab::up_with(&releases::programs(release), &[]);
     lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
     let history = format!(
@@ -46,11 +57,16 @@ fn a_failover_works_after_a_rolling_upgrade_from_0_4() {
     // This replaces the programs on all machines, and restarts the deciders.
     lab.run(&["up", "--programs", current_programs().to_str().unwrap()]);
     lab.run(&["service", "restart", "ctl-1", "collector", "agent"]);
-    wait_for_dbsync(&lab, "last ran an earlier release: ctl-2");
+    if layout == Layout::Plain {
+        wait_for_dbsync(&lab, "last ran an earlier release: ctl-2");
+    }
     lab.wait_until_protected("node-1");
     lab.run(&["service", "restart", "ctl-2", "collector", "agent"]);
-    wait_for_dbsync(&lab, "switched to the quiet layout");
-    // The node that fails keeps the agent of 0.4.
+    match layout {
+        Layout::Plain => wait_for_dbsync(&lab, "switched to the quiet layout"),
+        Layout::Quiet => wait_for_dbsync(&lab, "nothing to do"),
+    }
+    // The node that fails keeps the old agent.
     for node in ["node-2", "node-3"] {
         lab.run(&["service", "restart", node, "agent"]);
     }
@@ -62,7 +78,7 @@ fn a_failover_works_after_a_rolling_upgrade_from_0_4() {
     lab.run(&["fault", "power-loss", "node-1"]);
     lab.wait_for_state("evacuated");
     lab.verify(&["web"]);
-    compare_with_simulation(&lab);
+    lab
 }
 
 /// Checks that the benchmarks' hosts send every meter that real ones send, with similar metadata. The collectors would

@@ -48,7 +48,7 @@ fn an_unknown_format_is_refused_and_left_untouched() {
         ),
         ("three", "has no valid format version"),
     ] {
-        let spool = copy_of("f54a2a6");
+        let spool = copy_of("0.2");
         fs::write(spool.path().join("version"), version).unwrap();
         let before = files(spool.path());
         for error in [
@@ -82,7 +82,7 @@ fn spool_from_an_earlier_release_gets_a_version_file_and_resumes_after_restart()
 
 #[test]
 fn reading_resumes_at_the_position_in_a_format_1_progress_file() {
-    let spool = copy_of("3bc7489");
+    let spool = copy_of("0.1");
     let (_, all) = open(&spool);
     // Written by release 0.1: segment 1, offset 209.
     let progress = b"HAPROGR\x01\x01\0\0\0\0\0\0\0\xd1\0\0\0\0\0\0\0\xb5\x0f\xf5\x69";
@@ -93,7 +93,7 @@ fn reading_resumes_at_the_position_in_a_format_1_progress_file() {
 
 #[test]
 fn a_corrupt_format_1_record_loses_no_other_record() {
-    let spool = copy_of("3bc7489");
+    let spool = copy_of("0.1");
     let (_, all) = open(&spool);
     let path = spool.path().join(FIRST_SEGMENT);
     let intact = fs::read(&path).unwrap();

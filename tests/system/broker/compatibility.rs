@@ -212,7 +212,7 @@ fn database_outage_does_not_exhaust_the_queues_delivery_limit() {
 
 mod long {
     use std::fs;
-    use std::path::{Path, PathBuf};
+    use std::path::PathBuf;
     use std::process::Command;
 
     use super::*;
@@ -261,10 +261,10 @@ mod long {
     }
 
     fn released(name: &str) -> PathBuf {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("target/releases/f54a2a6/bin")
+        let path = crate::support::releases::build_directory("0.2")
+            .join("bin")
             .join(name);
-        assert!(path.exists(), "run `scripts/build-release f54a2a6`");
+        assert!(path.exists(), "run `scripts/build-release 0.2`");
         path
     }
 

@@ -68,7 +68,7 @@ fn start_fleet(site: &Site) -> [Process; 3] {
 
 /// Stores incident 1, so that its route has something to return.
 fn store_incident(site: &Site) {
-    let dump = fixture("6d70bce8", "sqlite-incident.sql");
+    let dump = fixture("0.4", "sqlite-incident.sql");
     let row = dump
         .lines()
         .find(|line| line.starts_with("INSERT INTO \"ha_incident\""));

@@ -3,6 +3,7 @@
 use ha_model::{Received, UtcTime, Value};
 use ha_support::clock;
 
+use crate::support::releases::fixture;
 use crate::support::store::{Scratch, about, on_each_engine, reading_of};
 
 const SHOWN: &str = "SELECT resource, value, rounds, seq, place, verdict, round(age), round(confirmed_age) \
@@ -83,11 +84,8 @@ on_each_engine! {
         for (first, age) in [(1, 160), (11, 80), (21, 0)] {
             database.store(&poll(&[("a", 1.0)], first, age)).await.unwrap();
         }
-        let queries = if scratch.is_sqlite() {
-include_str!("../../fixtures/releases/3bc7489/queries.sql")
-} else {
-include_str!("../../fixtures/releases/3bc7489/queries-mysql.sql")
-};
+        let file = if scratch.is_sqlite() { "queries.sql" } else { "queries-mysql.sql" };
+        let queries = fixture("0.1", file);
         let (_, query) = queries.split_once("-- name: instances\n").unwrap();
         assert_eq!(scratch.cells(query).await[0][5].as_deref(), Some("there"));
         assert_eq!(scratch.cells(OWN_ROWS).await[0][1].as_deref(), Some("1"));

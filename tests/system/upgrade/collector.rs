@@ -60,7 +60,7 @@ async fn a_new_installation_refuses_legacy_agents_until_the_option_is_set() {
 on_each_engine! {
     async fn legacy_messages_are_accepted_until_a_migrated_host_authenticates(scratch: Scratch) {
         let (site, mut scratch) = (Site::new(), scratch);
-        restore(&mut scratch, "3bc7489").await;
+        restore(&mut scratch, "0.1").await;
         let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
         let collector = site.collector_with(&lines);
         collector.wait_for_log("node-1, node-2");
@@ -86,7 +86,7 @@ async fn a_skipped_migration_is_retried_on_mariadb() {
     let (site, mut scratch) = (Site::new(), Scratch::mariadb());
     let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
 
-    restore(&mut scratch, "3bc7489").await;
+    restore(&mut scratch, "0.1").await;
     scratch.server().stop();
     let collector = site.collector_with(&lines);
     site.send(&signed(&newer("node-1", 1)));
@@ -96,7 +96,7 @@ async fn a_skipped_migration_is_retried_on_mariadb() {
     assert!(collector.terminate().success());
 
     // If an additive migration fails for lack of a privilege, readings are still stored.
-    restore(&mut scratch, "f54a2a6").await;
+    restore(&mut scratch, "0.2").await;
     scratch
         .server()
         .sql("REVOKE CREATE VIEW ON ceilometer.* FROM ceilometer@localhost");

@@ -221,7 +221,7 @@ on_each_engine! {
             let version = scratch.query_lines("SELECT max(version) FROM ha_schema").await;
             assert_eq!(version, ["1"], "release 0.2 refuses any other version");
 
-            let is_legacy = release == "3bc7489";
+            let is_legacy = release == "0.1";
             let fit = u8::from(!is_legacy);
             let present = "SELECT host, cluster, verdict, place, fit_for_fencing FROM ha_present
                  WHERE meter IN ('storage_connectivity', 'instance.state') ORDER BY meter, host";
@@ -254,7 +254,7 @@ on_each_engine! {
              ALTER TABLE ha_seen DROP COLUMN seen_at; ALTER TABLE ha_state DROP COLUMN confirmed_at"
         );
         for downgrade in [to_2, &to_1] {
-            restore(&mut scratch, "3bc7489").await;
+            restore(&mut scratch, "0.1").await;
             scratch.run(downgrade).await;
             let content = Content::read(&scratch).await;
             let error = Database::open(&scratch.url).await.unwrap_err();
@@ -283,7 +283,7 @@ on_each_engine! {
 
     async fn views_stay_readable_during_replacement_and_are_never_downgraded(scratch: Scratch) {
         let mut scratch = scratch;
-        restore(&mut scratch, "f54a2a6").await;
+        restore(&mut scratch, "0.2").await;
         let db = Database::open(&scratch.url).await.unwrap();
         let states = db.states_of("node-2").await.unwrap().len();
         let is_done = AtomicBool::new(false);
@@ -329,7 +329,7 @@ async fn migration_preserves_incidents_and_dead_hosts() {
 #[tokio::test]
 async fn migration_tolerates_corrupt_metadata_incomplete_rounds_and_custom_views() {
     let mut scratch = Scratch::sqlite();
-    restore(&mut scratch, "3bc7489").await;
+    restore(&mut scratch, "0.1").await;
     let changes = "UPDATE ha_state SET metadata = '{' WHERE observer = 'node-2';
          UPDATE ha_round SET completed_at = NULL;
          CREATE VIEW mine AS SELECT count(*) FROM ha_state";
@@ -356,7 +356,7 @@ async fn the_state_query_of_release_0_1_reports_an_unchanged_host_as_up() {
                 ..reading(seq.into())
             };
             db.store(&[reading]).await.unwrap();
-            let rows = answer(&scratch, "3bc7489", "present").await;
+            let rows = answer(&scratch, "0.1", "present").await;
             let age: f64 = rows[0].split('|').nth(3).unwrap().parse().unwrap();
             assert!(
                 rows[0].ends_with("|up") && age + f64::from(interval) < 15.0,
@@ -368,14 +368,14 @@ async fn the_state_query_of_release_0_1_reports_an_unchanged_host_as_up() {
 
 #[tokio::test]
 async fn an_interrupted_migration_resumes_on_mariadb() {
-    interrupt_migration("3bc7489", false).await;
+    interrupt_migration("0.1", false).await;
 }
 
 /// The version is recorded after the rows are copied, so a failure there must undo the copy.
 #[tokio::test]
 async fn a_migration_that_fails_after_copying_rolls_back_on_mariadb() {
     let mut scratch = Scratch::mariadb();
-    restore(&mut scratch, "3bc7489").await;
+    restore(&mut scratch, "0.1").await;
     let content = Content::read(&scratch).await;
     scratch.server().sql(
         "CREATE TRIGGER refuse BEFORE INSERT ON ha_schema FOR EACH ROW \
@@ -426,7 +426,8 @@ fn an_open_incident_from_release_0_3_is_loaded_without_losing_fields() {
             _ => assert_eq!(after, before),
         }
     }
-    let stored: serde_json::Value = fixture("", "b795a27f-incident.json").parse().unwrap();
+    let text = include_str!("../../fixtures/releases/b795a27f-incident.json");
+    let stored: serde_json::Value = text.parse().unwrap();
     let incident: ha_decider_core::Incident = serde_json::from_value(stored.clone()).unwrap();
     assert_kept(&stored, &serde_json::to_value(incident).unwrap());
 }

@@ -70,7 +70,7 @@ on_each_engine! {
 
     async fn the_switch_waits_for_the_last_collector_of_an_earlier_release(scratch: Scratch) {
         let (site, mut scratch) = (Site::new(), scratch);
-        migrated(&mut scratch, "6d70bce8").await;
+        migrated(&mut scratch, "0.4").await;
         let old = "INSERT INTO ha_collector SELECT 'old:4953', now, now, now, now, 0, '{}' FROM ha_clock;
             INSERT INTO ha_listener SELECT 'old:4953', '', now, now, now, 3000000, 0, 0 FROM ha_clock";
         scratch.run(old).await;
@@ -93,11 +93,11 @@ on_each_engine! {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_switch_stays_readable_and_resumes_on_mariadb() {
     let mut scratch = Scratch::mariadb();
-    migrated(&mut scratch, "6d70bce8").await;
+    migrated(&mut scratch, "0.4").await;
     dbsync(&scratch, &[]);
     let expected = schema(&scratch).await;
-    migrated(&mut scratch, "6d70bce8").await;
-    let (stored, before) = (content(&scratch).await, answers(&scratch, "6d70bce8").await);
+    migrated(&mut scratch, "0.4").await;
+    let (stored, before) = (content(&scratch).await, answers(&scratch, "0.4").await);
     // Each attempt is allowed one statement more than the one before, and continues from it.
     for statements in 1..200 {
         let allow = |scratch: &mut Scratch, statements: u32| {
@@ -109,7 +109,7 @@ async fn an_interrupted_switch_stays_readable_and_resumes_on_mariadb() {
         let is_done = try_dbsync(&scratch, &[]).status.success();
         allow(&mut scratch, 0);
         let context = format!("stopped after {statements} statements");
-        assert_same_lines(&answers(&scratch, "6d70bce8").await, &before, &context);
+        assert_same_lines(&answers(&scratch, "0.4").await, &before, &context);
         if is_done {
             assert!(statements > 10, "the limit had no effect");
             assert_same_lines(&schema(&scratch).await, &expected, &context);

@@ -10,7 +10,7 @@ use super::{connection, wait_for_rows};
 use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, Site};
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::{program, run, wait_for};
+use crate::support::{program, releases, run, wait_for};
 
 /// The directory with one build's programs.
 struct Build(PathBuf);
@@ -20,10 +20,8 @@ impl Build {
         Build(program("compute-ha").parent().unwrap().to_owned())
     }
 
-    fn release(commit: &str) -> Self {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        run(Command::new(root.join("scripts/build-release")).arg(commit));
-        Build(root.join("target/releases").join(commit).join("bin"))
+    fn release(version: &str) -> Self {
+        Build(releases::programs(version))
     }
 
     fn command(&self, program: &str, config: &Path) -> Command {
@@ -76,7 +74,7 @@ fn upgrade_from_0_1(
     (collector, agent): (&str, &str),
     quality: &str,
 ) {
-    let (old, new) = (Build::release("3bc7489"), Build::current());
+    let (old, new) = (Build::release("0.1"), Build::current());
     let lines = format!("{collector}\n{}", connection(scratch));
     old.dbsync(site, &lines);
     let collector = old.collector(site, &lines);
@@ -99,40 +97,60 @@ fn upgrade_from_0_1(
     assert_eq!(site.readings("stored"), 0);
 }
 
-on_each_engine! {
-    async fn release_0_2_and_this_build_work_together(scratch: Scratch) {
-        let (old, new) = (Build::release("f54a2a6"), Build::current());
-        let (first, second) = (Site::new(), Site::new());
-        let lines = connection(&scratch);
-        old.dbsync(&first, &lines);
-        let old_collector = old.collector(&first, &lines);
-        let new_agent = new.agent(&first, "");
-        wait_for_more_readings(&first);
-        let status = run(new.command("compute-ha", &first.path("collector.conf")).arg("status"));
-        assert!(status.contains("node-1"), "{status}");
+/// Runs a collector and an agent of a release, and of this build, on one database. Each agent reports to the collector
+/// of the other build.
+fn run_beside_this_build(scratch: &Scratch, release: &str) {
+    let old = Build::release(release);
+    let new = Build::current();
+    let first = Site::new();
+    let second = Site::new();
+    let lines = connection(scratch);
+    old.dbsync(&first, &lines);
+    let old_collector = old.collector(&first, &lines);
+    let new_agent = new.agent(&first, "");
+    wait_for_more_readings(&first);
+    let status = run(new
+        .command("compute-ha", &first.path("collector.conf"))
+        .arg("status"));
+    assert!(status.contains("node-1"), "{status}");
 
-        let new_collector = new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
+    let new_collector = new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
+    if release == "0.2" {
         new_collector.wait_for_log("applied migration 1");
-        let old_agent = old.agent(&second, "[DEFAULT]\nhost = node-2\n");
-        for site in [&first, &second] {
-            wait_for_more_readings(site);
-            assert_eq!(site.refused_messages(), 0);
-        }
+    }
+    let old_agent = old.agent(&second, "[DEFAULT]\nhost = node-2\n");
+    for site in [&first, &second] {
+        wait_for_more_readings(site);
+        assert_eq!(site.refused_messages(), 0);
+    }
 
-        assert!(old_collector.terminate().success());
-        old.dbsync(&first, &lines);
-        let _old_collector = old.collector(&first, &lines);
-        wait_for_more_readings(&first);
-        wait_for_storage(&scratch, &["up|shared_secret|1"; 2]);
-        let status = run(old.command("compute-ha", &first.path("collector.conf")).arg("status"));
-        assert!(status.contains("node-2"), "{status}");
+    assert!(old_collector.terminate().success());
+    old.dbsync(&first, &lines);
+    let _old_collector = old.collector(&first, &lines);
+    wait_for_more_readings(&first);
+    wait_for_storage(scratch, &["up|shared_secret|1"; 2]);
+    let status = run(old
+        .command("compute-ha", &first.path("collector.conf"))
+        .arg("status"));
+    assert!(status.contains("node-2"), "{status}");
 
-        // Each host reports to only one collector, and each collector must detect the silence of its own host.
-        new_agent.kill();
-        old_agent.kill();
-        wait_for_rows(&scratch, "SELECT state FROM ha_host", &["silent"; 2]);
-        let status = run(old.command("compute-ha", &first.path("collector.conf")).arg("status"));
-        assert!(status.contains("node-1, node-2 have"), "{status}");
+    // Each host reports to only one collector, and each collector must detect the silence of its own host.
+    new_agent.kill();
+    old_agent.kill();
+    wait_for_rows(scratch, "SELECT state FROM ha_host", &["silent"; 2]);
+    let status = run(old
+        .command("compute-ha", &first.path("collector.conf"))
+        .arg("status"));
+    assert!(status.contains("node-1, node-2 have"), "{status}");
+}
+
+on_each_engine! {
+    async fn the_latest_release_and_this_build_work_together(scratch: Scratch) {
+        run_beside_this_build(&scratch, releases::latest());
+    }
+
+    async fn release_0_2_and_this_build_work_together(scratch: Scratch) {
+        run_beside_this_build(&scratch, "0.2");
     }
 
     async fn release_0_1_agent_reports_until_it_is_upgraded(scratch: Scratch) {
@@ -155,7 +173,7 @@ on_each_engine! {
 #[tokio::test]
 async fn a_migration_resumes_after_any_statement_on_mariadb() {
     // The migration from release 0.2 includes those from all later ones.
-    for release in ["3bc7489", "f54a2a6"] {
+    for release in ["0.1", "0.2"] {
         interrupt_migration(release, true).await;
     }
 }

@@ -84,6 +84,12 @@ fn set_globals(lab: &Lab, variables: &Json) {
     fs::write(lab.kolla("globals.d/ha.json"), variables.to_string()).unwrap();
 }
 
+fn correct_cinder(lab: &Lab) {
+    let correction = "[keystone_authtoken]\nservice_type = block-storage\n";
+    fs::write(lab.kolla("config/cinder.conf"), correction).unwrap();
+    lab.run(&["reconfigure"]);
+}
+
 fn host_of(lab: &Lab, instance: &str) -> String {
     let server = lab.server(instance);
     server["OS-EXT-SRV-ATTR:host"].as_str().unwrap().to_owned()

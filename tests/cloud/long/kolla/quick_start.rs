@@ -13,12 +13,6 @@ fn prepare() -> (Lab, String) {
     (lab, web)
 }
 
-fn correct_cinder(lab: &Lab) {
-    let correction = "[keystone_authtoken]\nservice_type = block-storage\n";
-    fs::write(lab.kolla("config/cinder.conf"), correction).unwrap();
-    lab.run(&["reconfigure"]);
-}
-
 fn create_ceph_key(lab: &Lab) {
     let create = "on ceph-1 ceph auth get-or-create client.compute-ha";
     let keyring = lab.run(&Vec::from_iter(create.split(' ')));

@@ -1,10 +1,10 @@
-//! Follows docs/guide/routine.md from an installation of 0.4, while a node and the first controller are off.
+//! Follows docs/guide/routine.md from the latest release, while a node and the first controller are off.
 
 use serde_json::json;
 
 use super::*;
+use crate::releases;
 
-const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/releases/6d70bce8");
 const DEVICES: &str = "decider/fence_devices.yaml";
 const TARGETS: &str = "config/prometheus/prometheus.yml.d/ceilometer-ha.yml";
 const REMOVE: &str = "-e ceilometer_ha_state=absent -e ceilometer_ha_purge=true";
@@ -20,7 +20,11 @@ fn routine_tasks_work_while_a_node_and_a_controller_are_off() {
     )
     .unwrap();
     list_bmcs(&lab, &BMCS.replace("203.0.113.23,fencer,fencer,3\n", ""));
-    install_previous_release(&lab);
+    correct_cinder(&lab);
+    install_latest_release(&lab);
+    // Cinder now rejects the installed credential, so the upgrade has to replace it.
+    fs::remove_file(lab.kolla("config/cinder.conf")).unwrap();
+    lab.run(&["reconfigure"]);
 
     // OpenStack keeps running on the machine around this host.
     lab.run(&["service", "stop", "ctl-1", "host"]);
@@ -73,31 +77,17 @@ fn assert_fenced_and_scraped(lab: &Lab, nodes: &[&str]) {
     assert_contains(&targets, &["192.0.2.11:9182"]);
 }
 
-/// 0.4 finds neither the CA nor the storage of an empty node by itself.
-fn install_previous_release(lab: &Lab) {
-    let ca = lab.kolla("certificates/ca/root.crt");
-    let clouds = fs::read_to_string(lab.kolla("clouds.yaml")).unwrap();
-    let with_ca = format!("    cacert: {}\n    auth:", ca.display());
-    fs::write(
-        lab.kolla("with-ca.yaml"),
-        clouds.replace("    auth:", &with_ca),
-    )
-    .unwrap();
+fn install_latest_release(lab: &Lab) {
+    let packages = releases::build_directory(releases::latest()).join("packages");
     set_globals(
         lab,
-        &json!({
-            "ceilometer_ha_mode": "auto",
-            "ceilometer_ha_packages": format!("{PREVIOUS}/packages"),
-            "ceilometer_ha_admin_file": lab.kolla("with-ca.yaml"),
-            "ceilometer_ha_options": {"compute": {"storage_server_address": "ceph://198.51.100.10"}},
-        }),
+        &json!({"ceilometer_ha_mode": "auto", "ceilometer_ha_packages": packages}),
     );
-    play(lab, &format!("{PREVIOUS}/packages/ansible/deploy.yml"), "")
-        .unwrap_or_else(|printed| panic!("{printed}"));
+    let playbook = packages.join("ansible/deploy.yml");
+    play(lab, playbook.to_str().unwrap(), "").unwrap_or_else(|printed| panic!("{printed}"));
 }
 
 fn upgrade(lab: &Lab) {
-    // 0.4 succeeded although Cinder rejects its credential.
     set_globals(lab, &json!({}));
     let credential = installed(lab, "ctl-2", "decider/clouds.yaml");
     assert_contains(&play(lab, PLAYBOOK, "").unwrap_err(), &REMEDIES);
