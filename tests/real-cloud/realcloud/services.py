@@ -82,7 +82,8 @@ def send_signal(lab: Lab, machine: str, name: str, signal: str) -> None:
     running = lab.root(machine) / "running" / name
     if not running.exists():
         raise Failed(f"{name} does not run on {machine}")
-    machines.run_on(lab, machine, "kill", "-s", signal, "--", f"-{running.read_text().strip()}")
+    # The shell's own `kill`, because that of procps takes a small process group's number for a signal.
+    machines.run_on(lab, machine, "sh", "-c", f"kill -s {signal} -- -{running.read_text().strip()}")
 
 
 def stop(lab: Lab, machine: str, *names: str) -> None:
