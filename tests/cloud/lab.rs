@@ -19,6 +19,10 @@ const LIMIT: Duration = Duration::from_secs(420);
 /// the cloud.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The ports of the APIs, for [`Lab::set_api_faults`].
+pub(crate) const NOVA: u16 = 8774;
+pub(crate) const CINDER: u16 = 8776;
+
 pub(crate) struct Lab {
     /// A helper process that stops the cloud when its stdin closes, even if the test is killed.
     guard: Child,
@@ -54,6 +58,11 @@ pub(crate) fn wait_within<T>(
 /// Iterates over a JSON array. Yields nothing for any other value.
 pub(crate) fn items(list: &Json) -> impl Iterator<Item = &Json> {
     list.as_array().into_iter().flatten()
+}
+
+/// Parses a wall-clock time in one of the lab's logs.
+fn parse_time(seconds: &str) -> Duration {
+    Duration::from_secs_f64(seconds.parse().unwrap())
 }
 
 /// The directory with this build's programs, or the one that `CEILOMETER_HA_PROGRAMS` names.
@@ -177,6 +186,46 @@ impl Lab {
     pub(crate) fn append(&self, machine: &str, name: &str, text: &str) {
         let path = self.etc(machine, name);
         fs::write(&path, fs::read_to_string(&path).unwrap() + text).unwrap();
+    }
+
+    /// Returns the path of an instance's root disk in the shared instances directory.
+    pub(crate) fn shared_disk(&self, id: &str) -> PathBuf {
+        self.directory
+            .path()
+            .join(format!("run/filer:/nova/{id}/disk"))
+    }
+
+    /// Returns the complete lines of a log below `run`, which may not exist yet.
+    fn read_log(&self, name: &str) -> String {
+        let path = self.directory.path().join("run").join(name);
+        let mut text = fs::read_to_string(path).unwrap_or_default();
+        text.truncate(text.rfind('\n').unwrap_or(0));
+        text
+    }
+
+    /// Replaces the faults of the API on this port. `serve.py` describes their format.
+    pub(crate) fn set_api_faults(&self, port: u16, lines: &str) {
+        fs::write(self.etc("ctl-1", &format!("api-faults/{port}")), lines).unwrap();
+    }
+
+    /// Returns the requests that an API fault has made hang, one on each line.
+    pub(crate) fn hung_requests(&self) -> String {
+        self.read_log("ctl-1/var/log/hung-requests")
+    }
+
+    /// Returns the wall-clock time of the latest such event: a node's fault, `power-on`, `bmc-on` or `bmc-off`, or an
+    /// instance's `evacuate`.
+    pub(crate) fn event_time(&self, action: &str, subject: &str) -> Option<Duration> {
+        let log = self.read_log("events.log");
+        let event = format!(" {action} {subject} ");
+        let (time, _load) = log.lines().rev().find_map(|line| line.split_once(&event))?;
+        Some(parse_time(time))
+    }
+
+    /// Returns the wall-clock time of the first answer to a ping that came from this MAC address after `since`.
+    pub(crate) fn first_answer(&self, mac: &str, since: Duration) -> Option<Duration> {
+        let log = self.read_log(&format!("answers/{mac}"));
+        log.lines().map(parse_time).find(|time| *time > since)
     }
 
     /// Adds a line to `[decider]` on both controllers.
@@ -323,7 +372,8 @@ impl Lab {
             .unwrap()
     }
 
-    /// Checks that these guests are writing, that no acknowledged write was lost, and that no disk had two writers.
+    /// Checks that these guests write and answer pings, that no acknowledged write was lost, that no disk had two
+    /// writers, and that their ports, volumes and allocations name their hosts.
     #[track_caller]
     pub(crate) fn verify(&self, names: &[&str]) {
         self.run(&[&["wait"], names].concat());

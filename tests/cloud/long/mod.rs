@@ -1,6 +1,7 @@
 //! Long cloud tests, each of which takes about ten minutes.
 
 mod access;
+mod busy_volumes;
 mod converged;
 mod credentials;
 mod dead_bmc;
@@ -10,11 +11,14 @@ mod drain;
 mod duplicates;
 mod guests;
 mod kolla;
+mod lost_evacuations;
 mod operations;
 mod outlets;
 mod power;
 mod queued;
 mod rights;
 mod runbooks;
+mod shared_directory;
 mod speed;
+mod tenant;
 mod upgrade;
