@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use ha_decider_core::{Departure, Failure, FailureKind, Queued};
 use ha_model::UtcTime;
+use serde_json::Value;
 
 use super::compute::{Nova, checked, concurrently};
 use super::failure::request_failure;
@@ -29,6 +30,13 @@ const HARMFUL: [&str; 12] = [
     "attach_volume",
     "detach_volume",
 ];
+
+/// The last step of these actions runs on the destination, and binds the ports to it before it checks the task.
+const RESIZES: [&str; 2] = ["resize", "migrate"];
+
+/// Maximum number of resizes that are read for one instance, newest first. Only one that never left its source leads
+/// to the next, and older ones are ignored.
+const RESIZES_MAX: usize = 5;
 
 /// A late stop marks the instance as stopped, and its new host then stops the guest.
 const STOP: &str = "stop";
@@ -94,66 +102,131 @@ impl Nova {
             actions,
             deadline,
         };
-        if let Some(name) = history.untaken(&HARMFUL).await? {
-            return Ok(Queued::Request(name.to_owned()));
-        }
-        if history.untaken(&[STOP]).await?.is_none() {
+        let Some(name) = history.queued_action().await? else {
             return Ok(Queued::Nothing);
-        }
+        };
+        // Nova still lists the actions of a deleted instance.
         Ok(match self.server(instance, deadline).await? {
             None => Queued::Nothing,
-            Some(server) if server.is_stopped_or_stopping() => Queued::IdleStop,
-            Some(_) => Queued::Request(STOP.to_owned()),
+            Some(server) if name == STOP && server.is_stopped_or_stopping() => Queued::IdleStop,
+            Some(_) => Queued::Request(name.to_owned()),
         })
     }
 }
 
 impl History<'_> {
+    /// Returns the name of an action that could do harm and may still be queued or executing. A stop comes last.
+    async fn queued_action(&self) -> Result<Option<&str>, Failure> {
+        if let Some(name) = self.untaken(&HARMFUL).await? {
+            return Ok(Some(name));
+        }
+        if let Some(name) = self.unfinished_resize().await? {
+            return Ok(Some(name));
+        }
+        self.untaken(&[STOP]).await
+    }
+
+    /// Returns the actions with one of these names and their positions, newest first.
+    fn candidates(&self, names: &[&str]) -> impl Iterator<Item = (usize, &InstanceAction)> {
+        // A failed action was either executed or never queued.
+        let actions = self.actions.iter().enumerate();
+        actions.filter(|(_, action)| names.contains(&&*action.name) && !action.has_failed)
+    }
+
     /// Returns the name of the newest action with one of these names, if its request may still be queued or executing.
     async fn untaken(&self, names: &[&str]) -> Result<Option<&str>, Failure> {
-        // A failed action was either executed or never queued.
-        let is_candidate = |it: &InstanceAction| names.contains(&&*it.name) && !it.has_failed;
-        let mut actions = self.actions.iter().enumerate();
-        let Some((position, action)) = actions.find(|(_, it)| is_candidate(it)) else {
+        let Some((position, action)) = self.candidates(names).next() else {
             return Ok(None);
         };
         let events = self.events(action).await?;
+        let is_pending = self.is_pending(position, &events).await?;
+        Ok(is_pending.then_some(&*action.name))
+    }
+
+    /// Returns the name of a resize or cold migration that its source has handed over to the host, if the request to
+    /// finish it may still be queued or executing.
+    async fn unfinished_resize(&self) -> Result<Option<&str>, Failure> {
+        let resizes: Vec<_> = self.candidates(&RESIZES).take(RESIZES_MAX).collect();
+        for (position, action) in resizes {
+            let Some(details) = self.details(action).await? else {
+                return Ok(None);
+            };
+            let on_source = events_named(&details, "compute_resize_instance")?;
+            if !on_source.iter().any(|event| event.is_finished) {
+                continue;
+            }
+            // The destination prepares a resize. The policy may hide its name.
+            let prepared = events_named(&details, "compute_prep_resize")?;
+            let may_be_here = |event: &ComputeEvent| event.host.is_none() || self.is_here(event);
+            if !prepared.iter().any(may_be_here) {
+                return Ok(None);
+            }
+            let finishing = events_named(&details, "compute_finish_resize")?;
+            let is_pending = self.is_pending(position, &finishing).await?;
+            return Ok(is_pending.then_some(&*action.name));
+        }
+        Ok(None)
+    }
+
+    /// Whether a request of the action at `position` may still be queued or executing, given the request's events.
+    async fn is_pending(&self, position: usize, events: &[ComputeEvent]) -> Result<bool, Failure> {
         if !events.is_empty() {
             // The fence has ended a step that began before the evacuation. A later one may be launching the guest now.
-            let is_over =
-                |it: &ComputeEvent| it.is_finished || !is_after(it.started_at, self.left_at);
-            return Ok((!events.iter().all(is_over)).then_some(&*action.name));
+            let is_executing = |event: &ComputeEvent| {
+                !event.is_finished && is_after(event.started_at, self.left_at)
+            };
+            return Ok(events.iter().any(is_executing));
         }
         // The request may have been lost long ago.
         let later = self.actions.iter().take(position);
         for later in later.take(LATER_ACTIONS_MAX) {
             let events = self.events(later).await?;
-            let mut hosts = events.iter().flat_map(|it| &it.host);
-            if hosts.any(|host| host.eq_ignore_ascii_case(self.host)) {
-                return Ok(None);
+            if events.iter().any(|event| self.is_here(event)) {
+                return Ok(false);
             }
         }
-        Ok(Some(&action.name))
+        Ok(true)
+    }
+
+    fn is_here(&self, event: &ComputeEvent) -> bool {
+        let host = event.host.as_ref();
+        host.is_some_and(|host| host.eq_ignore_ascii_case(self.host))
     }
 
     async fn events(&self, action: &InstanceAction) -> Result<Vec<ComputeEvent>, Failure> {
+        if let Some(details) = self.details(action).await? {
+            return Ok(records::compute_events(&details)?);
+        }
+        // The list shows a step that has ended in a later second.
+        let updated_at = action.updated_at.filter(|at| *at > action.started_at);
+        let event = updated_at.map(|started_at| ComputeEvent {
+            host: None,
+            started_at,
+            is_finished: false,
+        });
+        Ok(event.into_iter().collect())
+    }
+
+    /// Returns an action's details, or None if the policy allows only the list, as that of release 0.3 does.
+    async fn details(&self, action: &InstanceAction) -> Result<Option<Value>, Failure> {
         let details = self
             .nova
             .action_details(self.instance, &action.request, self.deadline);
         match details.await.map_err(request_failure) {
-            Ok(details) => Ok(records::compute_events(&details)?),
-            // The policy of release 0.3 allows only the list. It shows a step that has ended in a later second.
-            Err(failure) if failure.kind == FailureKind::Refused => {
-                let updated_at = action.updated_at.filter(|at| *at > action.started_at);
-                Ok(Vec::from_iter(updated_at.map(|started_at| ComputeEvent {
-                    host: None,
-                    started_at,
-                    is_finished: false,
-                })))
-            }
+            Ok(details) => Ok(Some(details)),
+            Err(failure) if failure.kind == FailureKind::Refused => Ok(None),
             Err(failure) => Err(failure),
         }
     }
+}
+
+/// Returns the events of one step among the details of an action.
+fn events_named(details: &Value, name: &str) -> Result<Vec<ComputeEvent>, Failure> {
+    let mut details = details.clone();
+    if let Some(Value::Array(events)) = details.pointer_mut("/instanceAction/events") {
+        events.retain(|event| event.get("event").and_then(Value::as_str) == Some(name));
+    }
+    Ok(records::compute_events(&details)?)
 }
 
 fn is_after(time: UtcTime, departure: Option<UtcTime>) -> bool {

@@ -48,6 +48,21 @@ fn finished(mut action: Json) -> Json {
     action
 }
 
+/// A resize or cold migration whose first `steps` of three have been executed.
+fn moved(name: &str, source: &str, destination: &str, steps: usize) -> Json {
+    let all = [
+        ("compute_prep_resize", destination),
+        ("compute_resize_instance", source),
+        ("compute_finish_resize", destination),
+    ];
+    let events = all.iter().take(steps).rev().map(|(event, host)| {
+        json!({"event": event, "host": host, "start_time": time(21), "finish_time": time(22)})
+    });
+    let mut action = sent(name, 20);
+    action["events"] = events.collect();
+    action
+}
+
 fn request(name: &str) -> Queued {
     Queued::Request(name.to_owned())
 }
@@ -58,7 +73,9 @@ struct Records {
     /// The actions, oldest first.
     history: Vec<Json>,
     is_stopped: bool,
+    /// Nova still lists the actions of a deleted instance, until its rows are archived.
     is_deleted: bool,
+    is_archived: bool,
     hides_details: bool,
     hides_history: bool,
 }
@@ -76,19 +93,21 @@ impl Records {
 
     fn respond(&self, path: &str) -> Response {
         let ok = |body: Json| Response::json(200, "", &body);
+        let not_found = || Response::json(404, "", &json!({"itemNotFound": {}}));
         let named = self
             .history
             .iter()
             .find(|it| path.ends_with(it["request_id"].as_str().unwrap()));
         let is_history = path.ends_with("os-instance-actions");
         match named {
-            _ if self.is_deleted => Response::json(404, "", &json!({"itemNotFound": {}})),
+            _ if self.is_archived => not_found(),
             Some(_) if self.hides_details => status(403),
             Some(action) => ok(json!({"instanceAction": action})),
             None if is_history && self.hides_history => status(403),
             None if is_history => {
                 ok(json!({"instanceActions": Vec::from_iter(self.history.iter().rev())}))
             }
+            None if self.is_deleted => not_found(),
             None => ok(json!({"server": {
                 "id": UNUSED_ID,
                 "metadata": {},
@@ -197,6 +216,57 @@ async fn a_request_counts_until_its_host_has_executed_it_or_a_later_one() {
     ];
     for (case, history, expected) in cases {
         assert_eq!(Records::of(&history).queued().await, Ok(expected), "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_resize_counts_while_it_waits_for_this_host_to_finish_it() {
+    for name in ["resize", "migrate"] {
+        let waiting = || moved(name, "source", "old", 2);
+        let mut copying = waiting();
+        copying["events"][0]["finish_time"] = Json::Null;
+        let mut hidden = waiting();
+        hidden["events"][0]["host"] = Json::Null;
+        hidden["events"][1]["host"] = Json::Null;
+        let mut finishing = moved(name, "source", "old", 3);
+        finishing["events"][0]["start_time"] = json!(time(50));
+        finishing["events"][0]["finish_time"] = Json::Null;
+        let cases = [
+            ("waiting", vec![waiting()], true),
+            ("with hidden hosts", vec![hidden], true),
+            ("executing since the return", vec![finishing], true),
+            ("before another one", vec![waiting(), sent(name, 25)], true),
+            ("prepared", vec![moved(name, "source", "old", 1)], false),
+            ("still on its source", vec![copying], false),
+            ("finished", vec![moved(name, "source", "old", 3)], false),
+            ("to another host", vec![moved(name, "old", "b", 2)], false),
+            (
+                "lost earlier",
+                vec![waiting(), executed("reboot", 25, "old")],
+                false,
+            ),
+        ];
+        for (case, history, is_harmful) in cases {
+            let expected = if is_harmful {
+                request(name)
+            } else {
+                Queued::Nothing
+            };
+            let found = Records::of(&history).queued().await;
+            assert_eq!(found, Ok(expected), "{name}: {case}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_request_counts_for_a_deleted_instance() {
+    let resize = moved("resize", "source", "old", 2);
+    for action in [sent("start", 20), sent("stop", 20), resize] {
+        let mut records = Records::of(&[action]);
+        records.is_deleted = true;
+        assert_eq!(records.clone().queued().await, Ok(Queued::Nothing));
+        records.is_archived = true;
+        assert_eq!(records.queued().await, Ok(Queued::Nothing));
     }
 }
 
