@@ -19,7 +19,7 @@ pub const ANY_STORAGE: &str = "*";
 
 /// The name prefixes of disks on shared storage, which other hosts can attach.
 #[doc(hidden)]
-pub const SHARED_DISKS: [&str; 3] = ["rbd:", "nfs:", "iscsi:"];
+pub const SHARED_DISKS: [&str; 4] = ["rbd:", "nfs:", "iscsi:", "glusterfs:"];
 
 /// The name prefix of a disk on the host's local storage.
 #[doc(hidden)]
@@ -28,6 +28,15 @@ pub const LOCAL_DISK: &str = "local:";
 /// The prefix of a disk whose storage the agent cannot identify.
 #[doc(hidden)]
 pub const UNKNOWN_DISK: &str = "unknown:";
+
+/// The entry of a host's `nova_storage` that replaces a shared directory which the host may be unable to use.
+#[doc(hidden)]
+pub const UNAVAILABLE_STORE: &str = "unknown:unavailable";
+
+/// The name under which `pollster.failed` reports that a host has lost the mount of Nova's instances directory. The
+/// failure follows each `instance.round` reading while it lasts.
+#[doc(hidden)]
+pub const INSTANCES_PATH: &str = "instances_path";
 
 /// The standard port of a Ceph monitor for msgr1.
 #[doc(hidden)]
@@ -132,6 +141,13 @@ pub fn address(name: &str) -> Option<IpAddr> {
 #[doc(hidden)]
 pub fn is_shared(disk: &str) -> bool {
     SHARED_DISKS.iter().any(|kind| disk.starts_with(kind))
+}
+
+/// Whether an entry of `nova_storage` is a directory on a shared file system.
+#[doc(hidden)]
+pub fn is_shared_directory(store: &str) -> bool {
+    let kinds = ["nfs:", "cephfs:", "glusterfs:"];
+    kinds.iter().any(|kind| store.starts_with(kind))
 }
 
 /// Whether `disk`, an entry of an instance's `disks`, is on the storage `lost`, an entry of [`LOST_STORAGE`].

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use ha_model::storage_probe::INSTANCES_PATH;
 use ha_model::storage_probe::is_ping;
 use ha_model::{
     FailReason, INTERVAL, Meter, ReadingStatus as RowVerdict, StateRow, UnknownReason,
@@ -272,6 +273,7 @@ impl<'a> HostRows<'a> {
         let failure = self.get_part(&meters::POLLSTER_FAILED, pollster)?;
         let reading = match pollster.strip_prefix(GATEWAY_POLLSTER) {
             Some(address) => self.get_part(&meters::GATEWAY_STATUS, address),
+            None if pollster == INSTANCES_PATH => self.get(&meters::INSTANCE_ROUND, self.host),
             None => self.states.get(&(pollster, self.host)).copied(),
         };
         let is_superseded = reading.is_some_and(|reading| order(reading) > order(failure));

@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_model::storage_probe::is_ping;
+use ha_model::storage_probe::{INSTANCES_PATH, is_ping};
 use ha_model::{FailReason, UnknownReason, closed_list, meters};
 
 use super::host::GATEWAY_POLLSTER;
@@ -83,6 +83,7 @@ impl FailureView {
                     detail.clone()
                 }
             }
+            Some(detail) if self.pollster == INSTANCES_PATH => detail.clone(),
             Some(detail) => format!("{reason} ({detail})"),
             None => reason,
         }

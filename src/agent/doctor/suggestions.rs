@@ -35,11 +35,12 @@ pub(super) fn suggest(
 fn advice(disk: &str, servers: &BTreeSet<String>, configured: &[String]) -> Option<String> {
     let (scheme, source) = disk.split_once(':')?;
     let export_host = source.split_once(":/").map(|(host, _)| host);
+    let is_unknown_kind = disk.starts_with(UNKNOWN_DISK) && !UNTRACED.contains(&disk);
     let (kind, fallback) = match scheme {
         "rbd" => (ProbeKind::Ceph, "MON_HOST (from ceph.conf)"),
         "iscsi" => (ProbeKind::Iscsi, "PORTAL (from `iscsiadm -m session`)"),
         "nfs" => (ProbeKind::Nfs, export_host?),
-        _ if disk.starts_with(UNKNOWN_DISK) && !UNTRACED.contains(&disk) => {
+        _ if scheme == "glusterfs" || is_unknown_kind => {
             return Some("add a device or file on it to `[compute] storage_paths`".to_owned());
         }
         _ => return None,

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use ha_model::storage_probe::INSTANCES_PATH;
 use ha_model::{Sample, Volume, meters};
 
 /// The IDs of the running instances. `None` until a poll completes, and after a poll fails.
@@ -18,7 +19,10 @@ impl RunningInstances {
             if sample.meter == meters::INSTANCE_STATE {
                 states.push(sample);
             } else if sample.meter == meters::POLLSTER_FAILED {
-                self.0 = None;
+                // A lost mount does not affect the list of instances.
+                if !sample.resource_id.ends_with(INSTANCES_PATH) {
+                    self.0 = None;
+                }
             } else if sample.meter == meters::INSTANCE_ROUND
                 && let Volume::Int(count) = sample.volume
             {
@@ -58,6 +62,7 @@ mod tests {
         let state = |uuid, code| Sample::of_host(meters::INSTANCE_STATE, code, uuid, at);
         let round = |count| Sample::of_host(meters::INSTANCE_ROUND, count, "n", at);
         let failed = Sample::of_host(meters::POLLSTER_FAILED, 13, "n", at);
+        let unmounted = Sample::of_host(meters::POLLSTER_FAILED, 12, "n/instances_path", at);
         let mut running = RunningInstances::default();
         for (samples, expected) in [
             (vec![state("a", 1)], None),
@@ -67,6 +72,7 @@ mod tests {
             ),
             (vec![state("a", 5)], Some(1)),
             (vec![state("d", 1), state("c", 5), round(1)], Some(0)),
+            (vec![state("a", 1), round(1), unmounted], Some(1)),
             (vec![failed], None),
         ] {
             running.update(&samples);

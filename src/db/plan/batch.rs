@@ -360,6 +360,7 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
                 _ if role == Role::Backlog => {}
                 (Ordering::Greater, before) if role == Role::New => {
                     let was = before.as_ref().map(|before| before.run);
+                    let old_tags = before.as_ref().map(|before| before.tags);
                     let mut moved = KnownState::moved(before.take(), row, reading);
                     let is_unseen = was.is_none_or(|was| was.is_overdue(reading));
                     let is_before = |it: NewestSample| it.at > reading.observed_at.unix_micros();
@@ -367,7 +368,12 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
                         // The instance reappeared, or its host's clock was set back, so restart its downsampling.
                         moved.in_history = None;
                     }
-                    if moved.run.began == reading.order && (is_unseen || meters::is_state(meter)) {
+                    let begins_run = moved.run.began == reading.order;
+                    let is_event = begins_run && (is_unseen || meters::is_state(meter));
+                    // This metadata says where Nova keeps disks, and the decider must learn of a lost mount at once.
+                    let has_new_storage = meter == meters::INSTANCE_ROUND.name
+                        && old_tags.is_some_and(|tags| tags != moved.tags);
+                    if is_event || has_new_storage {
                         changes.push((*reading, was));
                     }
                     state = Some(moved);

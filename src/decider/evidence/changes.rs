@@ -23,7 +23,8 @@ const CHANGES: &str = "SELECT changed.id, CASE WHEN changed.meter = 'host.connec
      OR changed.meter = 'storage_connectivity' AND changed.volume = 0 THEN 1 ELSE 0 END \
      FROM ha_change AS changed LEFT JOIN ha_host_alias AS alias ON alias.alias = changed.resource_id \
      WHERE changed.id > ? AND changed.meter IN ('compute.heartbeat', 'compute.host', 'compute.shutdown', \
-     'storage_connectivity', 'storage_gateway.status', 'host.connectivity', 'pollster.failed') LIMIT ?";
+     'storage_connectivity', 'storage_gateway.status', 'host.connectivity', 'instance.round', 'pollster.failed') \
+     LIMIT ?";
 
 /// A host whose evidence may have changed, and whether it must be read at once.
 pub(super) type Hint = (String, bool);

@@ -8,7 +8,7 @@ use ha_config::{DeciderSettings, Subnet};
 use ha_db::overdue::LATE_MICROS;
 use ha_db::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
 use ha_decider_core::{Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Storage};
-use ha_model::storage_probe;
+use ha_model::storage_probe::{self, UNAVAILABLE_STORE, is_shared_directory};
 use ha_model::{Meter, UtcTime, meters};
 
 use super::rows::{HostRows, Metadata, Reading};
@@ -83,7 +83,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         probes: rows.probes(topology),
         hosting: Hosting {
             cell: tag(&CELL_TAG.to_owned()).cloned(),
-            nova_storage: poll.map_or(Vec::new(), |it| it.nova_storage.clone()),
+            nova_storage: rows.nova_storage(),
             ceph_fsid: poll.and_then(|it| it.ceph_fsid.clone()),
         },
         libvirt_host: poll.and_then(|it| it.libvirt_host.clone()),
@@ -176,6 +176,25 @@ impl HostRows {
         let is_same_boot = boot_id.is_some() && boot_id == self.boot_id();
         let is_current = info.epoch == self.agent.epoch || is_same_boot;
         is_current.then_some(&info.metadata)
+    }
+
+    /// Returns where Nova keeps disks. If a live agent has not polled its instances since it started, or can no longer
+    /// do so, a shared directory may have been unmounted unnoticed.
+    fn nova_storage(&self) -> Vec<String> {
+        let Some(poll) = self.own(&meters::INSTANCE_ROUND) else {
+            return Vec::new();
+        };
+        let is_outdated = matches!(
+            poll.reason.as_deref(),
+            Some("earlier_life" | "probe_failed")
+        );
+        let mut stores = poll.metadata.nova_storage.clone();
+        if is_outdated && self.heartbeat() == Heartbeat::Alive {
+            for store in stores.iter_mut().filter(|store| is_shared_directory(store)) {
+                UNAVAILABLE_STORE.clone_into(store);
+            }
+        }
+        stores
     }
 
     fn storage(&self) -> Storage {

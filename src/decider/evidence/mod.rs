@@ -34,6 +34,7 @@ use ha_db::overdue::OverdueSearch;
 use ha_db::queries::name_lists::NAMES_MAX;
 use ha_db::session::DbSession;
 use ha_decider_core::{Heartbeat, Host, Storage};
+use ha_model::storage_probe::UNAVAILABLE_STORE;
 use ha_model::{HostNames, UtcTime};
 
 use self::backlog::Backlog;
@@ -155,6 +156,9 @@ impl Evidence {
             hints.extend(changes::overdue_or_excused(session, search, began_at, is_resting).await?);
             let unhealthy = hosts.iter().filter(|(_, host)| !is_unremarkable(host));
             hints.extend(unhealthy.map(|(name, host)| (name.clone(), !lacks_readings(host))));
+            // A poll that succeeds again leaves no row in `ha_change`.
+            let unavailable = hosts.iter().filter(|(_, host)| lacks_its_store(host));
+            hints.extend(unavailable.map(|(name, _)| (name.clone(), false)));
             for (name, is_urgent) in hints {
                 if is_urgent {
                     wanted.insert(name);
@@ -273,6 +277,11 @@ fn is_unremarkable(host: &Host) -> bool {
         && has_storage
         && host.excuse.is_none()
         && !host.is_agent_stopped
+}
+
+fn lacks_its_store(host: &Host) -> bool {
+    let stores = &host.hosting.nova_storage;
+    stores.iter().any(|store| store == UNAVAILABLE_STORE)
 }
 
 /// Whether nothing can be decided about the host, because its readings are not current and it is not known to be silent.

@@ -3,5 +3,6 @@
 mod check;
 mod check_probes;
 mod discovery;
+mod instances_mount;
 mod ipmi;
 mod plugins;

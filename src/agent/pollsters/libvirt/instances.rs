@@ -4,6 +4,7 @@
 //! therefore always reflects the state after the last event.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TrySendError, sync_channel};
@@ -11,12 +12,13 @@ use std::time::{Duration, Instant};
 
 use ha_app::files::host_name;
 use ha_config::ContainerMount;
+use ha_model::storage_probe::INSTANCES_PATH;
 use ha_model::{FailReason, Sample, is_same_host, meters};
 use ha_support::clock;
 use uuid::Uuid;
 
 use super::super::{Context, Pollster, failed};
-use super::disks::{NovaConfig, Resolver};
+use super::disks::{DirectoryWatch, NovaConfig, Resolver};
 use super::inventory::Inventory;
 use super::link::LibvirtLink;
 use super::read_definition;
@@ -44,6 +46,7 @@ pub struct Instances {
     timeout: Duration,
     inventory: Inventory,
     container: Vec<ContainerMount>,
+    directories: DirectoryWatch,
     link: LibvirtLink,
     /// Whether libvirt is reached over the network, and has not told its host name yet.
     may_be_foreign: bool,
@@ -85,6 +88,7 @@ impl Instances {
             timeout,
             inventory: Inventory::new(&context.settings.host, context.interval),
             container: container.to_vec(),
+            directories: DirectoryWatch::new(container, context.bell.clone()),
             link,
             may_be_foreign: names_a_host(settings.uri()),
             events,
@@ -107,10 +111,30 @@ impl Instances {
         self.inventory.replace(&states);
         self.identify_libvirt();
         self.read_definitions(now);
-        let storage = Resolver::for_nova(&self.container)
-            .host_storage(self.inventory.stores(), NovaConfig::read());
+        self.update_host_storage();
+        let at = clock::utc();
+        let mut samples = self.inventory.round(now, at);
+        if let Some(fault) = self.directories.fault() {
+            let mut failure = failed(&self.host, INSTANCES_PATH, FailReason::SystemError, at);
+            failure.metadata.insert("error".to_owned(), fault.into());
+            samples.push(failure);
+        }
+        Ok(samples)
+    }
+
+    /// Determines where Nova keeps disks on this host, and watches its directories.
+    fn update_host_storage(&mut self) {
+        let config = NovaConfig::read();
+        let mut stores: Vec<String> = self.inventory.stores().cloned().collect();
+        let mut directories = self.inventory.directories();
+        if stores.is_empty() && directories.is_empty() {
+            let configured = config.as_ref().and_then(NovaConfig::directory);
+            directories.extend(configured.map(Path::to_owned));
+        }
+        self.directories.watch(&directories);
+        stores.extend(self.directories.stores());
+        let storage = Resolver::for_nova(&self.container).host_storage(stores.iter(), config);
         self.inventory.set_storage(storage);
-        Ok(self.inventory.round(now, clock::utc()))
     }
 
     /// Detects a configuration that was copied from another node together with the address of that node's libvirt.
@@ -241,6 +265,10 @@ impl Pollster for Instances {
     }
 
     fn news(&mut self) -> Vec<Sample> {
+        if self.directories.take_change() {
+            self.inventory.expire_definitions();
+            self.want_round();
+        }
         let mut samples = self.take_events();
         if self.round_at.is_some_and(|at| at <= clock::now()) {
             match self.round() {

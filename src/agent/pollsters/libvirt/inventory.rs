@@ -6,7 +6,8 @@
 //! metadata, so they are emitted on change and at least every ten minutes. A complete round ends with `instance.round`,
 //! the number of preceding `instance.state` samples, which lets a consumer verify that it has them all.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use ha_model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters};
@@ -49,6 +50,8 @@ struct Instance {
     disks: Option<DiskReport>,
     /// Whether `disks` changed since it was last reported.
     has_new_disks: bool,
+    /// Whether the guest has started, and so has opened its disks anew, since `disks` was set.
+    has_restarted: bool,
     /// Time of the last disk I/O error, cleared when the guest starts, resumes or stops. Nova's guests keep running
     /// after such errors.
     io_error_at: Option<UtcTime>,
@@ -130,15 +133,37 @@ impl Inventory {
         }
     }
 
+    /// Makes all definitions due, so that their disks are resolved again.
+    pub(super) fn expire_definitions(&mut self) {
+        for instance in self.instances.values_mut() {
+            instance.read_at = None;
+        }
+    }
+
     /// Records the backing storage of an instance's disks.
     pub(super) fn set_disks(&mut self, uuid: Uuid, disks: DiskReport) {
-        if let Some(instance) = self.instances.get_mut(&uuid) {
+        let Some(instance) = self.instances.get_mut(&uuid) else {
+            return;
+        };
+        // The disks stay on a share that is unmounted, and a running guest even keeps using them.
+        let known = instance.disks.as_ref();
+        let is_unmounted = known.is_some_and(DiskReport::is_in_shared_directory)
+            && !disks.is_in_shared_directory();
+        let has_restarted = std::mem::take(&mut instance.has_restarted);
+        if has_restarted || !is_unmounted {
             instance.has_new_disks |= instance.disks.as_ref() != Some(&disks);
             instance.disks = Some(disks);
         }
     }
 
-    /// Returns the locations of the disks that Nova created for the instances.
+    /// Returns the directories in which Nova created files as the instances' disks.
+    pub(super) fn directories(&self) -> BTreeSet<PathBuf> {
+        let reports = self.instances.values().flat_map(|instance| &instance.disks);
+        let directories = reports.flat_map(|report| &report.directories);
+        directories.cloned().collect()
+    }
+
+    /// Returns the locations of the other disks that Nova created for the instances.
     pub(super) fn stores(&self) -> impl Iterator<Item = &String> {
         let reports = self.instances.values().flat_map(|instance| &instance.disks);
         reports.flat_map(|report| &report.host_storage)
@@ -172,6 +197,7 @@ impl Inventory {
                 if matches!(name, "defined" | "started") {
                     instance.read_at = None;
                 }
+                instance.has_restarted |= name == "started";
                 instance.state = state.or(instance.state);
                 (name, detail)
             }
@@ -613,6 +639,29 @@ mod tests {
         inventory.happened(A, "instance-a", defined, at());
         assert_eq!(inventory.to_read(now, 9), [A]);
         assert_eq!(inventory.to_read(now + REREAD, 9), [A, B]);
+    }
+
+    #[test]
+    fn disks_stay_on_an_unmounted_share_until_the_guest_starts_again() {
+        let mut inventory = inventory();
+        inventory.replace(&[seen(A, RUNNING)]);
+        let started = lifecycle_of(sys::VIR_DOMAIN_EVENT_STARTED, 0);
+        let steps = [
+            (started, "nfs:filer:/nova", "nfs:filer:/nova"),
+            (REBOOT, "unknown:file", "nfs:filer:/nova"),
+            (REBOOT, "local:sda", "nfs:filer:/nova"),
+            (started, "local:sda", "local:sda"),
+        ];
+        for (event, resolved, expected) in steps {
+            inventory.happened(A, "instance-a", event, at());
+            let disks = DiskReport {
+                nova_storage: vec![resolved.to_owned()],
+                ..DiskReport::default()
+            };
+            inventory.set_disks(A, disks);
+            let reported = inventory.instances[&A].disks.as_ref().unwrap();
+            assert_eq!(reported.nova_storage, [expected]);
+        }
     }
 
     /// Records the last reported state of each instance.

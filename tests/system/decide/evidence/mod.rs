@@ -46,6 +46,8 @@ on_both_engines!(
     guest_query_includes_reports_of_the_same_instances_from_other_hosts,
     only_guests_running_before_a_reboot_are_listed_as_interrupted,
     probes_record_whether_a_host_answers_on_the_storage_network,
+    the_next_pass_reads_a_change_of_novas_storage,
+    a_shared_directory_is_unavailable_while_a_live_agent_cannot_confirm_it,
 );
 
 fn unusable(reason: &str) -> Heartbeat {
@@ -369,6 +371,57 @@ async fn pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute(scratch
     }
     assert_eq!(fleet.hosts["node-2"].domains, ["rack=r2"]);
     assert_eq!(fleet.hosts["node-2"].roles, ["storage"]);
+}
+
+const SHARE: &str = "nfs:filer:/nova";
+const UNAVAILABLE: &str = "unknown:unavailable";
+
+fn report_store(fleet: &mut Fleet, host: &str, store: &str) {
+    let metadata = json!({"nova_storage": [store]});
+    fleet.node(host).set("instance.round", host, 0.0, metadata);
+}
+
+async fn the_next_pass_reads_a_change_of_novas_storage(scratch: Scratch) {
+    let mut fleet = Fleet::new(scratch, "").await;
+    for store in [SHARE, UNAVAILABLE, SHARE, "local:sda", SHARE] {
+        report_store(&mut fleet, "target", store);
+        fleet.run(1).await;
+        assert_eq!(fleet.hosts["target"].hosting.nova_storage, [store]);
+        // The following polls are stored as repeats.
+        fleet.run(4).await;
+    }
+}
+
+async fn a_shared_directory_is_unavailable_while_a_live_agent_cannot_confirm_it(scratch: Scratch) {
+    let mut fleet = Fleet::new(scratch, "").await;
+    let hosts = ["rebooted", "no-libvirt", "on-rbd", "dead"];
+    let before = [SHARE, SHARE, "rbd:vms", SHARE];
+    let stores = |fleet: &Fleet| hosts.map(|host| fleet.hosts[host].hosting.nova_storage.concat());
+    for (host, store) in hosts.into_iter().zip(before) {
+        report_store(&mut fleet, host, store);
+    }
+    fleet.run(2).await;
+
+    fleet.agents.remove("dead");
+    let booting = fleet.agents.remove("rebooted").unwrap();
+    fleet.run(5).await;
+    fleet.agents.insert("rebooted".to_owned(), booting);
+    for host in ["rebooted", "no-libvirt", "on-rbd"] {
+        fleet.agent(host).unset("instance.round");
+    }
+    fleet.agent("rebooted").epoch += 1;
+    fleet.agent("on-rbd").epoch += 1;
+    let agent = fleet.agent("no-libvirt");
+    let pollster = "no-libvirt/instance.round";
+    agent.set("pollster.failed", pollster, 16.0, json!({}));
+    fleet.run(1).await;
+    assert_eq!(stores(&fleet), [UNAVAILABLE, UNAVAILABLE, "rbd:vms", SHARE]);
+
+    fleet.agent("no-libvirt").unset("pollster.failed");
+    report_store(&mut fleet, "no-libvirt", SHARE);
+    report_store(&mut fleet, "rebooted", SHARE);
+    fleet.run(1).await;
+    assert_eq!(stores(&fleet), before);
 }
 
 async fn guest_query_includes_reports_of_the_same_instances_from_other_hosts(scratch: Scratch) {

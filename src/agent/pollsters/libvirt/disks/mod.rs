@@ -7,6 +7,7 @@ mod block;
 mod ceph_cluster;
 mod ceph_conf;
 mod config_files;
+mod directory_watch;
 mod nova_config;
 mod nova_storage;
 mod rbd;
@@ -20,8 +21,10 @@ use std::path::{Component, Path, PathBuf};
 
 use ha_config::ContainerMount;
 use ha_model::FailReason;
+use ha_model::storage_probe::is_shared_directory;
 
 use self::block::BlockDevices;
+pub(super) use self::directory_watch::DirectoryWatch;
 pub(super) use self::nova_config::NovaConfig;
 pub(super) use self::nova_storage::HostStorage;
 use self::services::Disks;
@@ -45,6 +48,7 @@ const NOVA_MOUNTS: &str = "/var/lib/nova/mnt";
 enum Backing {
     Rbd(String),
     Nfs(String),
+    Gluster(String),
     Iscsi(String),
     Local(String),
     Unknown(String),
@@ -63,6 +67,7 @@ impl Backing {
         match self {
             Backing::Rbd(pool) => format!("rbd:{pool}"),
             Backing::Nfs(export) => format!("nfs:{export}"),
+            Backing::Gluster(volume) => format!("glusterfs:{volume}"),
             Backing::Iscsi(target) => format!("iscsi:{target}"),
             Backing::Local(disk) => format!("local:{disk}"),
             Backing::Unknown(what) => format!("unknown:{what}"),
@@ -135,8 +140,18 @@ pub(super) struct DiskReport {
     pub(super) rbd_monitors: Vec<String>,
     /// Locations of the disks that an evacuation rebuilds unless the new host can access them.
     pub(super) nova_storage: Vec<String>,
-    /// Locations of the disks that Nova itself created. They show where Nova stores disks on this host.
+    /// Locations of the disks that Nova itself created, other than files. They show where Nova stores disks on this
+    /// host.
     pub(super) host_storage: Vec<String>,
+    /// The instances directories that hold the files among those disks, as Nova names them.
+    pub(super) directories: BTreeSet<PathBuf>,
+}
+
+impl DiskReport {
+    pub(super) fn is_in_shared_directory(&self) -> bool {
+        let mut stores = self.nova_storage.iter();
+        stores.any(|store| is_shared_directory(store))
+    }
 }
 
 /// The distinct entries, sorted and limited to [`LIST_BYTES_MAX`].
@@ -186,11 +201,23 @@ impl Resolver {
             bounded(disks.flat_map(|disk| self.nova_storage(disk, &domain.uuid)))
         };
         let is_named_by_nova = |disk: &&DiskSource| disk.location().contains(&domain.uuid);
+        let mut directories = BTreeSet::new();
+        let mut others = Vec::new();
+        for disk in domain.nova_disks.iter().filter(is_named_by_nova) {
+            if let DiskSource::File(path) = disk {
+                let path = Path::new(path);
+                let levels = nova_storage::depth(path, &domain.uuid);
+                directories.extend(path.ancestors().nth(levels).map(Path::to_owned));
+            } else {
+                others.push(disk);
+            }
+        }
         DiskReport {
             disks: self.describe(&domain.disk_sources),
             rbd_monitors: self.rbd_monitors(&domain.disk_sources),
             nova_storage: stores(&mut domain.nova_disks.iter()),
-            host_storage: stores(&mut domain.nova_disks.iter().filter(is_named_by_nova)),
+            host_storage: stores(&mut others.into_iter()),
+            directories,
         }
     }
 
@@ -288,6 +315,14 @@ impl Resolver {
         };
         match mount.kind.as_str() {
             "nfs" | "nfs4" => vec![Backing::Nfs(mount.source.clone())],
+            // SERVER:VOLUME and SERVER:/VOLUME are the same.
+            "fuse.glusterfs" => match mount.source.rsplit_once(':') {
+                Some((server, volume)) => {
+                    let volume = volume.trim_start_matches('/');
+                    vec![Backing::Gluster(format!("{server}:/{volume}"))]
+                }
+                None => Backing::unknown(&mount.kind),
+            },
             "ext2" | "ext3" | "ext4" | "xfs" => self.devices.by_number(&mount.device),
             // Btrfs mounts have anonymous device numbers.
             "btrfs" => self.devices.by_path(&mount.source),

@@ -33,6 +33,14 @@ impl NovaConfig {
         Self::read_from(Path::new("/etc/nova"), Some(&excerpt("nova.conf")))
     }
 
+    /// Returns the instances directory, if Nova keeps disks in it.
+    pub(in crate::pollsters::libvirt) fn directory(&self) -> Option<&Path> {
+        match &self.backend {
+            ImageBackend::Files(directory) => Some(directory),
+            ImageBackend::Rbd { .. } | ImageBackend::Lvm => None,
+        }
+    }
+
     pub(super) fn read_from(directory: &Path, excerpt: Option<&Path>) -> Option<Self> {
         let own = read_all(directory).ok().filter(|text| !text.is_empty());
         let text = own.or_else(|| read_file(excerpt?).ok());

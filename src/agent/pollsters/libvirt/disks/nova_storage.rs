@@ -46,8 +46,7 @@ impl Resolver {
         match disk {
             DiskSource::File(path) => {
                 let path = Path::new(path);
-                let is_in_own_directory = path.parent().is_some_and(|it| it.ends_with(uuid));
-                self.directory(path, 1 + usize::from(is_in_own_directory))
+                self.directory(path, depth(path, uuid))
             }
             DiskSource::Block(_) => self.resolve(disk).iter().map(unshared).collect(),
             DiskSource::Network { .. } | DiskSource::Other(_) => {
@@ -57,7 +56,7 @@ impl Resolver {
     }
 
     /// Returns the storage locations of the directory `levels` above `path`.
-    fn directory(&self, path: &Path, levels: usize) -> Vec<String> {
+    pub(super) fn directory(&self, path: &Path, levels: usize) -> Vec<String> {
         let Some(path) = self.locate(path) else {
             return Backing::unknown("file").iter().map(Backing::text).collect();
         };
@@ -70,6 +69,12 @@ impl Resolver {
             None => self.file_system(&path).iter().map(unshared).collect(),
         }
     }
+}
+
+/// Returns how many levels a disk of the instance with this UUID is below the instances directory.
+pub(super) fn depth(disk: &Path, uuid: &str) -> usize {
+    let is_in_own_directory = disk.parent().is_some_and(|parent| parent.ends_with(uuid));
+    1 + usize::from(is_in_own_directory)
 }
 
 /// Formats the backing storage as local. A file system or logical volume belongs to a single host, even if it is on a

@@ -146,6 +146,7 @@ fn files_are_local_only_if_found_on_a_local_disk() {
         ("nfs/instances/disk", "nfs:10.0.0.1:/nova"),
         ("to-nfs/disk", "nfs:10.0.0.1:/nova"),
         ("cephfs/disk", "unknown:ceph"),
+        ("gluster/disk", "glusterfs:store:/nova"),
         ("san/disk", "iscsi:iqn.2010-10.org:v1"),
         ("only-in-a-container/disk", "unknown:file"),
         ("loop/disk", "unknown:file"),

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use ha_support::clock;
 use nix::errno::Errno;
-use nix::sys::{prctl, stat};
+use nix::sys::{prctl, stat, statvfs};
 use parking_lot::Mutex;
 
-use super::messages::{ReadResult, Request, Response};
+use super::messages::{Access, ReadResult, Request, Response};
 use crate::pollsters::libvirt::disks;
 use crate::pollsters::mounts::Mount;
 use crate::pollsters::storage_memory::PathLocation;
@@ -67,12 +67,18 @@ pub(crate) fn run() {
     if let Ok(name) = std::ffi::CString::new(NAME) {
         let _ = prctl::set_name(&name);
     }
-    let mut paths: BTreeMap<PathBuf, Arc<Mutex<PathState>>> = BTreeMap::new();
+    let mut paths: BTreeMap<(Access, PathBuf), Arc<Mutex<PathState>>> = BTreeMap::new();
     let lines = io::stdin().lines();
     let requests = lines.map_while(|line| serde_json::from_str(&line.ok()?).ok());
-    for Request { id, path, timeout } in requests {
-        let state = Arc::clone(paths.entry(path.clone()).or_default());
-        let serve = move || respond(id, state.lock().probe(&path, timeout));
+    for request in requests {
+        let Request {
+            id,
+            access,
+            path,
+            timeout,
+        } = request;
+        let state = Arc::clone(paths.entry((access, path.clone())).or_default());
+        let serve = move || respond(id, state.lock().probe(access, &path, timeout));
         if let Err(error) = thread::Builder::new().spawn(serve) {
             respond(id, ReadResult::Inconclusive(error.to_string()));
         }
@@ -86,7 +92,7 @@ fn respond(id: u64, result: ReadResult) {
 }
 
 impl PathState {
-    fn probe(&mut self, path: &Path, timeout: Duration) -> ReadResult {
+    fn probe(&mut self, access: Access, path: &Path, timeout: Duration) -> ReadResult {
         let mount = mount_of(self.known.as_ref().map_or(path, |(file, _)| &file.path));
         if let Some(stuck) = self.stuck.take()
             && matches!(stuck.result.try_recv(), Err(TryRecvError::Empty))
@@ -103,14 +109,21 @@ impl PathState {
         }
         let (sender, result) = mpsc::channel();
         let (path, started) = (path.to_owned(), clock::now());
-        let thread = match thread::Builder::new().spawn(move || drop(sender.send(read(&path)))) {
+        let operation = match access {
+            Access::Read => read,
+            Access::Stat => stat_mount,
+        };
+        let attempt = move || drop(sender.send(operation(&path)));
+        let thread = match thread::Builder::new().spawn(attempt) {
             Ok(thread) => thread,
             Err(error) => return ReadResult::Inconclusive(error.to_string()),
         };
         let step = timeout / TIMEOUT_STEPS;
         match (0..TIMEOUT_STEPS).find_map(|_| result.recv_timeout(step).ok()) {
             Some(Ok(file)) => self.done(file, clock::now() - started),
-            Some(Err(error)) if is_io_error(&error) => ReadResult::IoError(error.to_string()),
+            Some(Err(error)) if self.is_failure(access, &error) => {
+                ReadResult::IoError(error.to_string())
+            }
             Some(Err(error)) => ReadResult::Inconclusive(error.to_string()),
             None => {
                 self.stuck = Some(StuckRead {
@@ -121,6 +134,13 @@ impl PathState {
                 ReadResult::TimedOut
             }
         }
+    }
+
+    fn is_failure(&self, access: Access, error: &io::Error) -> bool {
+        // An evicted CephFS client is denied access, but so is an agent that has never had the permission.
+        let is_evicted = error.kind() == io::ErrorKind::PermissionDenied && self.known.is_some();
+        let is_stale = error.kind() == io::ErrorKind::StaleNetworkFileHandle;
+        is_io_error(error) || (access == Access::Stat && (is_stale || is_evicted))
     }
 
     fn done(&mut self, file: Opened, took: Duration) -> ReadResult {
@@ -159,6 +179,16 @@ fn read(path: &Path) -> io::Result<Opened> {
         path: fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?,
         file_system: metadata.dev(),
         device: kind.is_block_device().then(|| metadata.rdev()),
+    })
+}
+
+fn stat_mount(mount_point: &Path) -> io::Result<Opened> {
+    // A client may answer stat(2) from its cache, but always asks the server for statfs(2).
+    statvfs::statvfs(mount_point)?;
+    Ok(Opened {
+        path: mount_point.to_owned(),
+        file_system: fs::metadata(mount_point)?.dev(),
+        device: None,
     })
 }
 

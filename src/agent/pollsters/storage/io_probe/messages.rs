@@ -12,8 +12,18 @@ use crate::pollsters::storage_memory::PathLocation;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) id: u64,
+    pub(super) access: Access,
     pub(super) path: PathBuf,
     pub(super) timeout: Duration,
+}
+
+/// What a request does with its path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Access {
+    /// Reads the first block of a file or device.
+    Read,
+    /// Queries the file system that is mounted there.
+    Stat,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 pub(crate) use self::messages::ReadResult;
-use self::messages::{Request, Response};
+use self::messages::{Access, Request, Response};
 
 /// The only argument of the helper process.
 pub(crate) const HELPER_FLAG: &str = "--io-probe-helper";
@@ -41,8 +41,17 @@ struct Helper {
 
 /// Reads the first block of a file or device, bypassing the page cache.
 pub(crate) fn read(path: &Path, timeout: Duration) -> ReadResult {
+    request(Access::Read, path, timeout)
+}
+
+/// Checks that the server of a mounted file system responds. This needs no permission on the mount point itself.
+pub(crate) fn stat(mount_point: &Path, timeout: Duration) -> ReadResult {
+    request(Access::Stat, mount_point, timeout)
+}
+
+fn request(access: Access, path: &Path, timeout: Duration) -> ReadResult {
     let failed = |why: &str| ReadResult::Inconclusive(format!("the I/O probe process {why}"));
-    let (pid, result) = match send(path, timeout) {
+    let (pid, result) = match send(access, path, timeout) {
         Ok(sent) => sent,
         Err(error) => return failed(&format!("is unavailable: {error}")),
     };
@@ -58,14 +67,16 @@ pub(crate) fn read(path: &Path, timeout: Duration) -> ReadResult {
 }
 
 /// Sends a request, starting the helper if needed. Returns the helper's PID and the channel that receives the result.
-fn send(path: &Path, timeout: Duration) -> io::Result<(u32, Receiver<ReadResult>)> {
+fn send(access: Access, path: &Path, timeout: Duration) -> io::Result<(u32, Receiver<ReadResult>)> {
     let mut slot = HELPER.lock();
     slot.take_if(|helper| matches!(helper.child.try_wait(), Ok(Some(_))));
     let helper = match &mut *slot {
         Some(helper) => helper,
         None => slot.insert(Helper::start()?),
     };
-    let sent = helper.send(path, timeout).inspect_err(|_| helper.kill());
+    let sent = helper
+        .send(access, path, timeout)
+        .inspect_err(|_| helper.kill());
     Ok((helper.child.id(), sent?))
 }
 
@@ -102,11 +113,22 @@ impl Helper {
         Ok(helper)
     }
 
-    fn send(&mut self, path: &Path, timeout: Duration) -> io::Result<Receiver<ReadResult>> {
+    fn send(
+        &mut self,
+        access: Access,
+        path: &Path,
+        timeout: Duration,
+    ) -> io::Result<Receiver<ReadResult>> {
         let (sender, receiver) = mpsc::channel();
         let (id, path) = (self.next_id, path.to_owned());
         self.next_id += 1;
-        let line = serde_json::to_string(&Request { id, path, timeout })? + "\n";
+        let request = Request {
+            id,
+            access,
+            path,
+            timeout,
+        };
+        let line = serde_json::to_string(&request)? + "\n";
         let waiting = self
             .waiting
             .lock()

@@ -1,0 +1,182 @@
+//! Watches Nova's instances directory for a mount that appears, disappears or fails.
+//!
+//! After an evacuation, the old host's nova-compute asks the new host whether it sees the instance's directory, and
+//! deletes that directory if not. The decider must therefore learn within seconds that a host has lost its mount.
+//!
+//! The checks have a thread of their own, and only the I/O probe process touches the mount, so a hang delays no poll.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread;
+use std::time::Duration;
+
+use ha_config::ContainerMount;
+use ha_model::storage_probe::{UNAVAILABLE_STORE, is_shared_directory};
+use parking_lot::Mutex;
+
+use super::Resolver;
+use crate::pollsters::Bell;
+use crate::pollsters::storage::io_probe::{self, ReadResult};
+
+/// The pause between two checks. Each costs the file server one or two requests.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How long a mount may hang before it counts as unavailable. A soft mount fails after such a hang.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Watches a set of directories until it is dropped.
+pub(in crate::pollsters::libvirt) struct DirectoryWatch {
+    watched: Arc<Watched>,
+    /// The thread ends when this is dropped. It starts with the first directory.
+    thread: Option<Sender<()>>,
+}
+
+/// The state that the watch shares with its thread.
+struct Watched {
+    container: Vec<ContainerMount>,
+    /// By the path that Nova names.
+    directories: Mutex<BTreeMap<PathBuf, Directory>>,
+    has_changed: AtomicBool,
+    bell: Bell,
+}
+
+/// The result of a directory's latest check.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Directory {
+    /// Its storage locations, according to the mount table.
+    stores: Vec<String>,
+    /// The shared storage that it was last seen on.
+    share: Option<String>,
+    /// Why that storage is unavailable.
+    fault: Option<String>,
+}
+
+impl DirectoryWatch {
+    /// Creates a watch that rings `bell` after each change.
+    pub(in crate::pollsters::libvirt) fn new(container: &[ContainerMount], bell: Bell) -> Self {
+        let watched = Watched {
+            container: container.to_vec(),
+            directories: Mutex::default(),
+            has_changed: AtomicBool::new(false),
+            bell,
+        };
+        DirectoryWatch {
+            watched: Arc::new(watched),
+            thread: None,
+        }
+    }
+
+    /// Replaces the set of directories. New ones are looked up in the mount table at once.
+    pub(in crate::pollsters::libvirt) fn watch(&mut self, paths: &BTreeSet<PathBuf>) {
+        let resolver = Resolver::for_nova(&self.watched.container);
+        let mut directories = self.watched.directories.lock();
+        directories.retain(|path, _| paths.contains(path));
+        for path in paths {
+            directories
+                .entry(path.clone())
+                .or_insert_with(|| Directory::default().moved_to(resolver.directory(path, 0)));
+        }
+        drop(directories);
+        if self.thread.is_none() && !paths.is_empty() {
+            self.start();
+        }
+    }
+
+    /// Returns whether a directory has changed since the last call.
+    pub(in crate::pollsters::libvirt) fn take_change(&self) -> bool {
+        self.watched.has_changed.swap(false, Ordering::SeqCst)
+    }
+
+    /// Returns the directories' storage locations, with [`UNAVAILABLE_STORE`] for a lost mount.
+    pub(in crate::pollsters::libvirt) fn stores(&self) -> Vec<String> {
+        let mut stores = Vec::new();
+        for directory in self.watched.directories.lock().values() {
+            if directory.fault.is_some() {
+                stores.push(UNAVAILABLE_STORE.to_owned());
+            } else {
+                stores.extend_from_slice(&directory.stores);
+            }
+        }
+        stores
+    }
+
+    /// Describes a lost mount, if there is one.
+    pub(in crate::pollsters::libvirt) fn fault(&self) -> Option<String> {
+        let directories = self.watched.directories.lock();
+        directories.iter().find_map(|(path, directory)| {
+            let fault = directory.fault.as_ref()?;
+            Some(format!("{}: {fault}", path.display()))
+        })
+    }
+
+    fn start(&mut self) {
+        let (sender, receiver) = mpsc::channel();
+        let watched = Arc::clone(&self.watched);
+        let run = move || {
+            while receiver.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                watched.check();
+            }
+        };
+        match thread::Builder::new().name("mount watch".into()).spawn(run) {
+            Ok(_) => self.thread = Some(sender),
+            Err(error) => tracing::warn!(%error, "failed to watch Nova's instances directory"),
+        }
+    }
+}
+
+impl Watched {
+    fn check(&self) {
+        let directories = self.directories.lock().clone();
+        for (path, before) in directories {
+            let after = before.checked(&path, &Resolver::for_nova(&self.container));
+            if after != before {
+                let mut directories = self.directories.lock();
+                directories.entry(path).and_modify(|known| *known = after);
+                drop(directories);
+                self.has_changed.store(true, Ordering::SeqCst);
+                (self.bell)();
+            }
+        }
+    }
+}
+
+impl Directory {
+    /// Returns the next state. This may block for [`TIMEOUT`].
+    fn checked(&self, path: &Path, resolver: &Resolver) -> Self {
+        let mut next = self.moved_to(resolver.directory(path, 0));
+        let is_mounted_share = next.share.is_some() && next.fault.is_none();
+        if is_mounted_share
+            && let Some(located) = resolver.locate(path)
+            && let Some(mount) = resolver.mount(&located)
+        {
+            next.fault = match io_probe::stat(&mount.point, TIMEOUT) {
+                ReadResult::Done(..) => None,
+                ReadResult::TimedOut => Some("the mount does not respond".to_owned()),
+                ReadResult::IoError(error) => Some(error),
+                // An agent that may not search the path has only the mount table.
+                ReadResult::Inconclusive(_) if next.stores != self.stores => None,
+                ReadResult::Inconclusive(_) => self.fault.clone(),
+            };
+        }
+        next
+    }
+
+    /// Returns the state that follows from the mount table alone.
+    fn moved_to(&self, stores: Vec<String>) -> Self {
+        if let Some(share) = stores.iter().find(|store| is_shared_directory(store)) {
+            return Directory {
+                share: Some(share.clone()),
+                fault: None,
+                stores,
+            };
+        }
+        let lost = self.share.as_ref();
+        Directory {
+            share: self.share.clone(),
+            fault: lost.map(|share| format!("{share} is no longer mounted")),
+            stores,
+        }
+    }
+}
