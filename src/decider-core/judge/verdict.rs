@@ -182,6 +182,7 @@ fn silence(case: &Case) -> String {
     parts.push(match all {
         _ if case.host.answers_pings() => "answers pings".to_owned(),
         0 => "no observer probes it".to_owned(),
+        _ if down == 0 => "no observer has confirmed it yet".to_owned(),
         _ => format!("unreachable from {down} of {all} observers"),
     });
     parts.extend(
