@@ -129,7 +129,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// to the dead host, and will deliver again.
 pub(crate) fn deletion(turn: &Turn<'_>) -> String {
     let host = turn.service().map_or(&turn.case.name, |it| &it.host);
-    format!("run `rabbitmqctl delete_queue compute.{host}` on Nova's broker")
+    format!(
+        "run `rabbitmqctl delete_queue compute.{host}` in Nova's virtual host on its broker, and the same for `compute-alt.{host}` since Nova 2026.1"
+    )
 }
 
 pub(crate) fn remedy(turn: &Turn<'_>, incident: &Incident) -> String {
