@@ -84,8 +84,10 @@ pub(crate) fn has_failed(turn: &Turn<'_>, level: &str) -> bool {
 }
 
 fn pause(turn: &mut Turn<'_>, incident: &Incident) {
-    // The guests of a host that runs under its blocklist are down only because of the fence.
-    let length = if incident.is_storage_fenced() && turn.case.host.is_alive() {
+    // A host that was fenced and has power may be booting with an evacuated guest. If it runs under its blocklist, its
+    // guests are down only because of the fence.
+    let has_power = turn.case.host.is_alive() || turn.case.power == Some(Power::On);
+    let length = if incident.fenced_at.is_some() && has_power {
         ROUND_PAUSE / 2
     } else {
         ROUND_PAUSE
