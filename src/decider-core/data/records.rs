@@ -513,6 +513,9 @@ pub struct Instance {
     /// Evacuations with a migration ID up to this value count as abandoned, even if Nova still lists them as open.
     #[serde(default)]
     pub given_up: u64,
+    /// An earlier migration that was still `accepted` at the latest request. Nova records that request's progress in it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reused_migration: Option<u64>,
     /// When a target began the latest evacuation, or last finished another one meanwhile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progressed_at: Option<UtcTime>,

@@ -99,11 +99,13 @@ pub(crate) fn obstacle(turn: &Turn<'_>, server: &Server) -> Option<String> {
 /// Checks an instance that is about to be started, and binds its ports to its host again.
 ///
 /// A guest must never start on volumes that were prepared for another host. Nova would use that host's LUN numbers,
-/// which may be another guest's disks here, and a reboot drops a volume whose attachment is gone.
+/// which may be another guest's disks here, and a reboot drops a volume whose attachment is gone. If the decider cannot
+/// rule that out, an operator has to.
 pub(crate) fn prepare_start(
     turn: &mut Turn<'_>,
     server: &Server,
     host_instances: HostInstances<'_>,
+    is_approved: bool,
 ) -> Check {
     // A host that boots marks an open evacuation as completed, so the records may not show the interruption.
     let may_have_moved =
@@ -114,23 +116,20 @@ pub(crate) fn prepare_start(
     let Some(reading) = read(turn, server) else {
         return Check::Pending;
     };
+    let needs_approval = !is_approved && are_volumes_in_doubt(turn, server, host_instances);
     match judge(turn, server, &reading, host_instances) {
+        Check::Unchecked(why) if needs_approval => {
+            let incident = turn.case.incident.as_ref();
+            let approval = incident.map_or(String::new(), |incident| {
+                format!(", then run `compute-ha approve {}`", incident.id)
+            });
+            Check::Disconnected(format!(
+                "its evacuation has failed, and {why}; check that they belong to its host{approval}"
+            ))
+        }
         Check::Connected | Check::Unchecked(_) if !reading.is_current => Check::Pending,
         verdict => verdict,
     }
-}
-
-/// Whether an evacuation has failed on a target, and the decider cannot see where that has left the volumes.
-pub(crate) fn are_volumes_in_doubt(
-    turn: &Turn<'_>,
-    server: &Server,
-    host_instances: HostInstances<'_>,
-) -> bool {
-    let is_hidden = latest(turn, &server.id)
-        .is_some_and(|connections| matches!(connections.attachments, Lookup::Hidden(_)));
-    let mut moves = host_instances.unfinished_moves(&server.id);
-    let has_failed_on_a_target = moves.any(|row| row.is_evacuation() && !row.is_unclaimed());
-    is_hidden && has_failed_on_a_target && server.vm_state == "error"
 }
 
 /// Whether the instance could be started on its fenced host, as far as its volumes go.
@@ -272,6 +271,19 @@ fn judge(
             .unchecked()
             .map_or(Check::Connected, Check::Unchecked),
     }
+}
+
+/// Whether an evacuation has failed on a target, and the decider cannot see where that has left the volumes.
+fn are_volumes_in_doubt(
+    turn: &Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let is_hidden = latest(turn, &server.id)
+        .is_some_and(|connections| matches!(connections.attachments, Lookup::Hidden(_)));
+    let mut moves = host_instances.unfinished_moves(&server.id);
+    let has_failed_on_a_target = moves.any(|row| row.is_evacuation() && !row.is_unclaimed());
+    is_hidden && has_failed_on_a_target && server.vm_state == "error"
 }
 
 fn latest<'a>(turn: &'a Turn<'_>, id: &str) -> Option<&'a Connections> {

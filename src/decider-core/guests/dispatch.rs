@@ -166,6 +166,10 @@ fn evacuate(
     instance.requested_at.get_or_insert(now);
     instance.server_error_at = None;
     instance.progressed_at = None;
+    let unclaimed = host_instances
+        .evacuations_of(id)
+        .filter(|row| row.is_unclaimed());
+    instance.reused_migration = unclaimed.map(|row| row.id).min();
     turn.memory
         .room
         .take_if(|_| incident.goal(id) == Some(Goal::Start));

@@ -89,7 +89,9 @@ fn code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<NeedCode>
         State::Planned if instance.hold == Some(Hold::Withheld) => NeedCode::FenceFailed,
         State::Planned if instance.hold == Some(Hold::Repeated) => NeedCode::Approval,
         State::Planned if is_blocked || is_stalled => NeedCode::InstanceBlocked,
-        State::Planned if instance.has_lost_request() => NeedCode::InstanceBlocked,
+        State::Planned if instance.has_lost_request() && !instance.is_retried_slowly() => {
+            NeedCode::InstanceBlocked
+        }
         State::Moving if instance.is_stuck(now) => NeedCode::InstanceBlocked,
         State::Moved if held >= DISKS_WAIT_MAX && are_disks_open => NeedCode::NotRunning,
         State::NoCapacity => NeedCode::NoCapacity,

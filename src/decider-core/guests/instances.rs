@@ -288,11 +288,25 @@ impl Instance {
             let host = server.host.as_deref().unwrap_or_default();
             return Some((State::Moved, format!("on {host}")));
         }
+        let newest = newest.map(|row| self.record_in_use(row, host_instances));
         use State::{Ineligible, OptedOut, Planned, Refused};
         let is_attempted = !matches!(self.state, Planned | Ineligible | OptedOut | Refused);
         match newest.filter(|row| is_attempted || row.status != "error") {
             Some(row) => Some(self.follow_migration(row, server, host_instances)),
             None => self.follow_without_migration(turn, server, host_instances),
+        }
+    }
+
+    /// Returns the record that shows the progress of the request that created `newest`.
+    fn record_in_use<'a>(
+        &self,
+        newest: &'a Migration,
+        host_instances: HostInstances<'a>,
+    ) -> &'a Migration {
+        let mut rows = host_instances.evacuations_of(&newest.instance);
+        match rows.find(|row| Some(row.id) == self.reused_migration) {
+            Some(reused) if newest.is_unclaimed() && !reused.is_unclaimed() => reused,
+            _ => newest,
         }
     }
 

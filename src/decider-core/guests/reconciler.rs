@@ -238,7 +238,8 @@ fn leave_stopped(
     host_instances: HostInstances<'_>,
     entry: &mut Entry,
 ) -> Progress {
-    match connections::prepare_start(turn, server, host_instances) {
+    // Nothing is started here, so no approval is needed.
+    match connections::prepare_start(turn, server, host_instances, true) {
         Check::Pending => return Progress::Waiting(NOT_READ),
         Check::Disconnected(why) if server.vm_state == "error" => {
             return Progress::Disconnected(why);
@@ -373,20 +374,9 @@ fn start(
     if incident.is_some_and(|it| awaits_earlier_start(turn, it, server, host_instances)) {
         return Progress::Waiting("an instance with a higher priority is not running yet");
     }
-    match connections::prepare_start(turn, server, host_instances) {
+    match connections::prepare_start(turn, server, host_instances, entry.is_approved) {
         Check::Pending => return Progress::Waiting(NOT_READ),
         Check::Disconnected(why) => return Progress::Disconnected(why),
-        Check::Unchecked(why)
-            if connections::are_volumes_in_doubt(turn, server, host_instances)
-                && !entry.is_approved =>
-        {
-            let approval = incident.map_or(String::new(), |incident| {
-                format!(", then run `compute-ha approve {}`", incident.id)
-            });
-            return Progress::Disconnected(format!(
-                "its evacuation has failed, and {why}; check that its volumes are attached to its host{approval}"
-            ));
-        }
         Check::Connected | Check::Unchecked(_) => {}
     }
     let start_retry = service_retry(timer.age(down_since));
