@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_decider_core::{InstanceState, Migration, Queued};
 
 use super::truth;
+use crate::world::cloud::Cloud;
 use crate::world::faults::{CloudFault, HostFault};
 use crate::world::machine::{Machine, Run};
 use crate::world::nova::Instance;
@@ -23,7 +24,8 @@ pub(super) enum Excuse {
     SecondWriter,
     /// The host runs on under its blocklist, which only a reboot may end, and no device can reboot it.
     Blocklisted,
-    /// The host would delete the original of a disk that its new host has not confirmed.
+    /// The host would delete the original of a disk that its new host has not confirmed, or would clean up after an
+    /// instance that is still there because Nova has lost its evacuation.
     UnconfirmedDisk,
     /// The evidence would be the same if the host or some of its guests were working.
     MayBeHealthy,
@@ -324,7 +326,7 @@ impl History {
             Some(Excuse::SecondWriter)
         } else if is_stuck_in_blocklist(world, instance) {
             Some(Excuse::Blocklisted)
-        } else if self.holds_an_unconfirmed_disk(world, host)
+        } else if (self.holds_an_unconfirmed_disk(world, host) || has_lost_evacuation(cloud, host))
             && !truth::can_run_elsewhere(cloud, instance)
         {
             Some(Excuse::UnconfirmedDisk)
@@ -425,6 +427,12 @@ fn risks_second_writer(world: &World, instance: &Instance) -> bool {
         || world.auditor.duplicated.contains(id)
         || requests.any(|it| it.state == InstanceState::Unanswered)
         || !truth::can_run_elsewhere(cloud, instance) && cloud.nova.instances.iter().any(is_queued)
+}
+
+/// Whether Nova keeps a record open for an instance that has not left the host. A boot would destroy its domain.
+fn has_lost_evacuation(cloud: &Cloud, host: &str) -> bool {
+    let mut instances = cloud.nova.instances.values();
+    instances.any(|instance| instance.lost_at.is_some() && instance.host() == host)
 }
 
 fn is_seen_off(machine: &Machine) -> bool {

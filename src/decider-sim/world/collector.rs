@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use ha_decider_core::{
     Duplicates, Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host,
-    Hosting, INTERRUPTION_AGE_MAX, Probe, ProbeResult, SHUTDOWN_SLACK, Storage,
+    INTERRUPTION_AGE_MAX, Probe, ProbeResult, SHUTDOWN_SLACK, Storage,
 };
 use ha_model::UtcTime;
 
@@ -225,11 +225,7 @@ impl Record {
                 lost_storage: Vec::new(),
                 gateways: Vec::from_iter(gateway),
                 probes,
-                hosting: if machine.faults.has(HostFault::StorageUnreported) {
-                    Hosting::default()
-                } else {
-                    machine.reported_hosting()
-                },
+                hosting: machine.reported_hosting(),
                 libvirt_host: None,
                 late_since: None,
             },
@@ -334,6 +330,7 @@ impl Record {
         let has_expired = moment.now - self.listed_at > GUEST_VALIDITY && !self.are_guests_current;
         let was_current = std::mem::replace(&mut self.are_guests_current, is_current);
         self.evidence.libvirt_host.clone_from(&machine.libvirt_host);
+        self.evidence.hosting = machine.reported_hosting();
         let is_polling = !was_current || moment.now.rem_euclid(POLL_INTERVAL) == 0;
         if is_current && (is_polling || !machine.faults.has(HostFault::LosesEvents)) {
             self.list_guests(hypervisor, moment, has_expired);

@@ -93,6 +93,9 @@ pub struct Machine {
 impl Machine {
     /// Without its mount, the instances directory is on a local disk.
     pub(super) fn reported_hosting(&self) -> Hosting {
+        if self.faults.has(StorageUnreported) {
+            return Hosting::default();
+        }
         let mut hosting = self.hosting.clone();
         if self.faults.has(MountLost) {
             hosting.nova_storage = vec!["local:sda".to_owned()];

@@ -7,6 +7,7 @@
     clippy::indexing_slicing
 )]
 
+mod contract;
 mod crashes;
 mod model;
 mod scenarios;

@@ -19,7 +19,7 @@ macro_rules! groups {
     };
 }
 
-groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve queue duplicate witness);
+groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve queue duplicate witness repair lost);
 
 /// The paths of all scenarios whose file name starts with this text.
 fn named(prefix: &str) -> Vec<PathBuf> {

@@ -42,6 +42,11 @@ fn open_incidents_of_release_0_5_resume() {
     assert_eq!(resume_all("c1d358ea"), Phase::ALL);
 }
 
+#[test]
+fn open_incidents_of_release_0_6_resume() {
+    assert_eq!(resume_all("dc5a8411"), Phase::ALL);
+}
+
 /// Returns the phases that were resumed.
 fn resume_all(release: &str) -> Vec<Phase> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/releases");
