@@ -159,6 +159,7 @@ impl Situation {
             events: Vec::new(),
             needs: Vec::new(),
             waits: BTreeSet::new(),
+            connection_queries: Vec::new(),
             listing_interval: seconds(10),
         };
         check(&mut turn, &mut self.incident)
