@@ -2,6 +2,8 @@
 
 mod access;
 mod busy_volumes;
+mod contract;
+mod contract_steps;
 mod converged;
 mod credentials;
 mod dead_bmc;
@@ -12,6 +14,8 @@ mod duplicates;
 mod guests;
 mod kolla;
 mod lost_evacuations;
+mod moved_volumes;
+mod old_credential;
 mod operations;
 mod outlets;
 mod power;

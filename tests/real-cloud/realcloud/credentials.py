@@ -1,12 +1,16 @@
 """Gives the deciders each kind of credential that docs/guide/credentials.md describes."""
 import json
+from pathlib import Path
 
 from . import services
 from .api import Client, Json, url
 from .layout import CONTROL_PLANE, PROJECT, Lab, write
 
 # The roles of the decider's user.
-KINDS = {"restricted": ["admin"], "admin": ["admin"], "evacuator": ["evacuator"]}
+KINDS = {"restricted": ["admin"], "restricted-0.6": ["admin"], "admin": ["admin"], "evacuator": ["evacuator"]}
+# The kinds that are an application credential with these rules.
+ACCESS_RULES = {"restricted": PROJECT / "packaging/access-rules.json",
+                "restricted-0.6": PROJECT / "tests/fixtures/releases/dc5a8411/access-rules.json"}
 POLICIES = ["nova", "placement", "cinder", "neutron", "glance"]
 
 
@@ -26,11 +30,11 @@ def set_roles(client: Client, user: str, names: list[str]) -> None:
         client.request("DELETE" if name in held else "PUT", "identity", f"{path}/{roles[name]}")
 
 
-def restricted_login(user: str) -> Json:
+def restricted_login(user: str, rules: Path) -> Json:
     client, path = Client("decider", "ha"), f"/users/{user}/application_credentials"
     for old in client.get("identity", path)["application_credentials"]:
         client.request("DELETE", "identity", f"{path}/{old['id']}")
-    fields = {"name": "compute-ha", "access_rules": json.loads((PROJECT / "packaging/access-rules.json").read_text())}
+    fields = {"name": "compute-ha", "access_rules": json.loads(rules.read_text())}
     created = client.request("POST", "identity", path, {"application_credential": fields})["application_credential"]
     return {"application_credential_id": created["id"], "application_credential_secret": created["secret"]}
 
@@ -44,8 +48,8 @@ def use(lab: Lab, kind: str, further_roles: list[str]) -> None:
     login: Json = {"username": "decider", "password": "decider", "project_name": "ha",
                    "user_domain_name": "Default", "project_domain_name": "Default"}
     cloud: Json = {"region_name": "RegionOne", "interface": "internal"}
-    if kind == "restricted":
-        login, cloud["auth_type"] = restricted_login(user), "v3applicationcredential"
+    if kind in ACCESS_RULES:
+        login, cloud["auth_type"] = restricted_login(user, ACCESS_RULES[kind]), "v3applicationcredential"
     clouds = {"clouds": {"lab": cloud | {"auth": login | {"auth_url": url("identity")}}}}
     for machine in CONTROL_PLANE, *lab.controllers:
         write(lab.root(machine) / "etc/ceilometer/decider/clouds.yaml", json.dumps(clouds), 0o600)
