@@ -522,6 +522,9 @@ pub struct Instance {
     /// Whether the decider may have reset the instance's state to end an evacuation, which may still be running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_reset: bool,
+    /// Whether the latest request was sent although an earlier one may still be running.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_repeat: bool,
     /// The target of a request that got no answer, and may still arrive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unanswered_target: Option<String>,

@@ -102,9 +102,6 @@ fn prepare_and_evacuate(
         Repeat::Anywhere => None,
         Repeat::OnlyTo(host) => Some(host),
         Repeat::NotYet | Repeat::Blocked(_) => {
-            if server.is_rebuilding() {
-                lost::reset(turn, server, instance);
-            }
             turn.wait("Nova has not shown what has become of a lost evacuation");
             return false;
         }
@@ -166,6 +163,7 @@ fn evacuate(
     instance.requested_at.get_or_insert(now);
     instance.server_error_at = None;
     instance.progressed_at = None;
+    instance.is_repeat = instance.has_lost_request();
     let unclaimed = host_instances
         .evacuations_of(id)
         .filter(|row| row.is_unclaimed());

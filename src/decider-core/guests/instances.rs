@@ -198,7 +198,7 @@ impl Instance {
             State::NoCapacity => {
                 age >= SLOW_RETRY && placement::has_room(turn, server, host_instances) == Some(true)
             }
-            State::Unanswered => self.target.is_some(),
+            State::Unanswered => self.target.is_some() && !self.was_reset,
             State::Refused => age >= retry_pause(self.refusals),
             State::Failed => {
                 self.awaits_retry
@@ -362,7 +362,10 @@ impl Instance {
         match self.state {
             // Nova's API has failed between setting the task and creating the migration.
             State::Moving
-                if self.was_reset && self.is_stuck(timer.now) && server.is_idle_in_error() =>
+                if self.was_reset
+                    && !self.is_repeat
+                    && self.is_stuck(timer.now)
+                    && server.is_idle_in_error() =>
             {
                 self.failures += 1;
                 self.awaits_retry = true;

@@ -7,6 +7,7 @@
 //!   has begun can then only compete with the new one.
 //! - One that a host has begun may be past that point. The new request then names the same host, where libvirt runs one
 //!   domain for each instance.
+//! - A request that loses sets the task again, which would admit a third. So only one request is ever given up.
 //!
 //! `docs/development/evacuations.md` shows this from Nova's source.
 
@@ -61,18 +62,24 @@ pub(crate) fn end_stuck(
 ) {
     note_progress(turn, incident, host_instances);
     for (id, instance) in &mut incident.instances {
-        let is_lost = instance.state == State::Moving
-            && turn.timer.held(instance.last_progress()) >= LOST_AFTER;
-        if !is_lost {
-            continue;
-        }
         let Some(server) = host_instances.resident(id) else {
             continue;
         };
-        if let Some(why) = reason_to_wait(turn, server, host_instances) {
-            instances::apply(turn, id, instance, Some((State::Moving, why)));
-        } else if server.is_rebuilding() {
-            reset(turn, server, instance);
+        let is_overdue = turn.timer.held(instance.last_progress()) >= LOST_AFTER;
+        if instance.state == State::Moving && is_overdue {
+            if let Some(why) = reason_to_wait(turn, server, instance, host_instances) {
+                instances::apply(turn, id, instance, Some((State::Moving, why)));
+            } else if server.is_rebuilding() {
+                reset(turn, server, instance);
+            }
+        } else if instance.state == State::Planned && instance.was_reset && server.is_rebuilding() {
+            // A request that has lost has set the task again, unless the old one is still at work.
+            let open_rebuilds = server.open_rebuilds.as_ref();
+            let has_ended = open_rebuilds.is_some_and(|open| open.is_empty());
+            let has_domain = leftover_domain(server, host_instances, None).is_some();
+            if (has_ended || is_overdue) && !has_domain {
+                reset(turn, server, instance);
+            }
         }
     }
 }
@@ -125,7 +132,7 @@ pub(crate) fn repeat(
 }
 
 /// Clears the task of an instance whose evacuation is given up.
-pub(crate) fn reset(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
+fn reset(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
     let action = Action::ResetState {
         instance: server.id.clone(),
     };
@@ -162,10 +169,11 @@ fn note_progress(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostI
     }
 }
 
-/// Returns why a reset could spoil an evacuation that is only slow, or would be of no use.
+/// Returns why a reset could spoil an evacuation that is only slow, or could not be followed by a safe repeat.
 fn reason_to_wait(
     turn: &Turn<'_>,
     server: &Server,
+    instance: &Instance,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
     let id = &server.id;
@@ -178,6 +186,8 @@ fn reason_to_wait(
         Some(format!("migration {} is {}", row.id, row.status))
     } else if let Some(why) = leftover_domain(server, host_instances, None) {
         Some(why)
+    } else if instance.is_repeat {
+        Some("two requests may be waiting in Nova, and a third needs an approval".to_owned())
     } else if is_rebuilt_from_image && is_claimed(id, host_instances) {
         Some("its target may still be downloading its image".to_owned())
     } else if turn.case.nova.targets == 0 {

@@ -425,7 +425,10 @@ fn risks_second_writer(world: &World, instance: &Instance) -> bool {
         || has_foreign_volumes
         || world.auditor.strays.contains(id)
         || world.auditor.duplicated.contains(id)
-        || requests.any(|it| it.state == InstanceState::Unanswered)
+        || requests.any(|request| {
+            request.state == InstanceState::Unanswered
+                || request.is_repeat && request.state == InstanceState::Moving
+        })
         || !truth::can_run_elsewhere(cloud, instance) && cloud.nova.instances.iter().any(is_queued)
 }
 

@@ -54,6 +54,8 @@ enum Progress {
     Ended,
     /// The target has raised an exception.
     Failed,
+    /// The instance did not have the expected task. The target saves its error state together with this rejected task.
+    Outrun(&'static str),
     /// The service that worked on the request was killed.
     Lost,
 }
@@ -115,11 +117,13 @@ impl Nova {
             .instances
             .get(id)
             .is_some_and(|instance| instance.server.task_state.is_some());
+        let is_alone = self.evacuations_of(id).count() == 1;
         self.evacuations_of(id).any(|job| {
             let has_same_host =
                 target.is_some_and(|host| *host == job.host || Some(host) == job.named.as_ref());
-            // Without a task, no request gets past `PortsBound`. A new task admits only one.
-            let is_held_back = !has_task && job.stage <= Stage::PortsBound;
+            // Without a task, no request gets past `PortsBound`. A new task admits only one, but the loser sets the
+            // task again for a third.
+            let is_held_back = is_alone && !has_task && job.stage <= Stage::PortsBound;
             !has_same_host && !is_held_back
         })
     }
@@ -156,6 +160,10 @@ impl Nova {
                 }
                 Progress::Ended => {}
                 Progress::Failed => self.fail(&job),
+                Progress::Outrun(task) => {
+                    self.fail(&job);
+                    self.instance_mut(&job).server.task_state = Some(task.to_owned());
+                }
                 Progress::Lost => self.instance_mut(&job).lost_at = Some(self.now),
             }
             self.evacuations.remove(index);
@@ -240,12 +248,11 @@ impl Nova {
         let violates_group = self.is_group_member_building(&job.instance);
         let instance = self.instance_mut(job);
         let has_domain = machine.guests.contains_key(&job.instance);
-        if violates_group
-            || has_domain
-            || instance.faults.has(InstanceFault::FailsEarly)
-            || !instance.has_task(REBUILDING)
-        {
+        if violates_group || has_domain || instance.faults.has(InstanceFault::FailsEarly) {
             return Progress::Failed;
+        }
+        if !instance.has_task(REBUILDING) {
+            return Progress::Outrun(REBUILDING);
         }
         if machine.faults.has(HostFault::FailsEvacuations) {
             instance.records.bound_to = None;
@@ -273,7 +280,7 @@ impl Nova {
         }
         instance.records.attachment = AttachmentState::Disconnected;
         if !instance.change_task(REBUILDING, MAPPING) {
-            return Progress::Failed;
+            return Progress::Outrun(MAPPING);
         }
         instance.records.attachment = AttachmentState::Attaching;
         job.stage = Stage::Attaching;
@@ -287,7 +294,7 @@ impl Nova {
         }
         instance.records.attachment = attached_to(&job.host);
         if !instance.change_task(MAPPING, SPAWNING) {
-            return Progress::Failed;
+            return Progress::Outrun(SPAWNING);
         }
         job.stage = Stage::Attached;
         Progress::Continues

@@ -50,7 +50,7 @@ pub(super) fn run(cloud: &mut impl Cloud) {
     };
     cloud.expect(&records);
     a_busy_volume_fails_after_the_port_has_moved(cloud, &mut records);
-    a_late_request_changes_nothing_after_a_reset(cloud, &mut records);
+    a_late_request_fails_but_sets_the_task_again(cloud, &mut records);
     a_volume_stays_attaching_until_it_is_completed(cloud, &mut records);
     a_repeat_takes_over_the_record_of_a_lost_request(cloud, &mut records);
 
@@ -73,7 +73,7 @@ fn a_busy_volume_fails_after_the_port_has_moved(cloud: &mut impl Cloud, records:
     "in-use".clone_into(&mut records.volume_status);
 }
 
-fn a_late_request_changes_nothing_after_a_reset(cloud: &mut impl Cloud, records: &mut Records) {
+fn a_late_request_fails_but_sets_the_task_again(cloud: &mut impl Cloud, records: &mut Records) {
     cloud.set_paused("node-3", true);
     cloud.evacuate("node-3");
     records.task = Some("rebuilding".to_owned());
@@ -83,7 +83,6 @@ fn a_late_request_changes_nothing_after_a_reset(cloud: &mut impl Cloud, records:
 
     cloud.reset_state();
     cloud.set_paused("node-3", false);
-    records.task = None;
     set_last_migration(records, "failed");
     records.allocations = list(&["node-1"]);
     cloud.expect(records);
