@@ -191,7 +191,6 @@ fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
         .is_some_and(|wait| incident.is_switched_off || off_for >= wait)
         && !is_still_placing(turn, incident);
     let is_routine = incident.is_switched_off
-        && incident.returns == 0
         && policy.auto_recover_after.is_none()
         && !has_failed_repeatedly(turn);
     // An instance whose volumes have left gains nothing from its host, and can only be evacuated.
