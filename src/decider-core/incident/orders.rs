@@ -252,7 +252,7 @@ fn recover(
     // The next phase checks again with a fresh survey.
     if let Some(blocker) = turn
         .host_instances()
-        .and_then(|it| power::power_on_blocker(turn, &assured, it))
+        .and_then(|surveyed| power::power_on_blocker(turn, &assured, surveyed))
     {
         return Err(format!("{host} must stay off: {blocker}"));
     }

@@ -50,7 +50,7 @@ struct Instance {
     disks: Option<DiskReport>,
     /// Whether `disks` changed since it was last reported.
     has_new_disks: bool,
-    /// Whether the guest has started, and so has opened its disks anew, since `disks` was set.
+    /// Whether the guest has started, and so has reopened its disks, since `disks` was set.
     has_restarted: bool,
     /// Time of the last disk I/O error, cleared when the guest starts, resumes or stops. Nova's guests keep running
     /// after such errors.
