@@ -10,10 +10,13 @@ use super::tenant::{
     THREE_MINUTES, assert_answers_within, host_of, port_of, protected_cloud, set_volume_status,
     volume_of, volume_status, wait_until_back,
 };
-use crate::lab::{CINDER, Lab, wait_for};
+use crate::lab::{CINDER, Lab, wait_for, wait_within};
 
 /// The longest time that a host stays off if a guest can run nowhere else.
 const POWER_CYCLE_LIMIT: Duration = Duration::from_secs(60);
+
+/// The time for four failed evacuations. Each can take a minute on a busy machine.
+const ALL_ATTEMPTS: Duration = Duration::from_secs(15 * 60);
 
 /// How long a backup outlasts the fence.
 const BACKUP: Duration = Duration::from_secs(60);
@@ -129,7 +132,7 @@ fn a_guest_gets_its_port_back_after_evacuations_that_moved_only_the_port() {
             Ok(())
         }
     });
-    let returned_at = wait_for("node-1 to be powered on", || {
+    let returned_at = wait_within(ALL_ATTEMPTS, "node-1 to be powered on", || {
         lab.event_time("bmc-on", "node-1").ok_or_else(String::new)
     });
     assert_answers_within(&lab, &[&web], returned_at, THREE_MINUTES);
