@@ -602,7 +602,7 @@ options! {
         /// Percentage of a cluster's hosts; see mass_failure_hosts.
         mass_failure_percent: u16 = "20", range: 0.0..=50.0;
         /// Most hosts that this decider powers off or blocklists within an hour. A dead host counts too, unless its
-        /// fence device reports that it is off. No approval lifts the limit.
+        /// fence device reports that it is off, or it has been evacuated already. No approval lifts the limit.
         power_offs_per_hour: u16 = "10", range: 1.0..=10_000.0;
         /// Seconds to wait for approval when fencing would stop guests that do not need the lost storage. The fence
         /// then proceeds only if it recovers more guests than it stops, and none of those has ha_never_stop. Otherwise

@@ -170,7 +170,8 @@ impl<'a> Turn<'a> {
         if !self.may_act() || self.is_pending(&action) {
             return false;
         }
-        if matches!(action, Action::PowerOff { .. } | Action::Blocklist { .. }) {
+        let is_fence = matches!(action, Action::PowerOff { .. } | Action::Blocklist { .. });
+        if is_fence && !self.is_fenced_again() {
             if self.case.exceeds_power_off_limit() {
                 self.report_power_off_limit();
                 return false;
@@ -183,6 +184,12 @@ impl<'a> Turn<'a> {
             .insert(action.clone(), Attempt::Pending);
         self.send(action);
         true
+    }
+
+    /// Whether a fence would repeat one on which evacuations rely. The hourly limit must not hold that back. Only Nova's
+    /// word counts here, because the limit guards against a forged database.
+    fn is_fenced_again(&self) -> bool {
+        self.memory.is_evacuated && self.services.is_forced_down(&self.case.name)
     }
 
     pub(super) fn report_power_off_limit(&mut self) {

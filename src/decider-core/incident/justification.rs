@@ -75,7 +75,7 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     };
     turn.poll_services(pace);
     ledger::survey(turn, Some(incident), pace);
-    if turn.case.misplaced > 0 {
+    if turn.case.misplaced > 0 || power::runs_stray_guest(turn, incident) {
         return true;
     }
     let has_request = incident.queued_requests().is_some();
@@ -137,8 +137,7 @@ fn may_run_evacuated_guest(
     !host_instances.is_cleaned_up() || service.is_forced_down && may_run
 }
 
-/// Decides whether to repeat the fence when Nova's data is unavailable. The fence is then justified only if the agent
-/// reports an evacuated guest as active.
+/// Decides whether to repeat the fence when Nova's data is unavailable, and only the agent's list is left.
 fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     turn.wait("Nova has not shown whether the host has evacuated guests");
     if turn.case.nova.error.is_none() && turn.service().is_some() {
@@ -146,10 +145,20 @@ fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     }
     turn.poll_guests();
     let list = turn.guests_since(incident.phase_since);
-    if list
-        .is_some_and(|it| it.is_complete && it.guests.iter().any(|it| is_evacuated(incident, it)))
-    {
-        return true;
+    if let Some(list) = list.filter(|list| list.is_complete) {
+        let mut guests = list.guests.iter();
+        // A host that has received instances since the incident is back in service, and has emptied its queue.
+        let is_in_service = guests
+            .any(|guest| guest.is_active() && !incident.instances.contains_key(&guest.instance));
+        let may_start_one = !incident.is_queue_harmless() && !is_in_service;
+        if may_start_one
+            || list
+                .guests
+                .iter()
+                .any(|guest| is_evacuated(incident, guest))
+        {
+            return true;
+        }
     }
     if turn.timer.age(incident.phase_since) >= NOVA_WAIT {
         let message = "the fenced host is running, and Nova does not show whether someone has returned it to service; unless they have, power it off";

@@ -156,6 +156,9 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
             _ => {}
         }
     }
+    if phase == Phase::Recovering && power::runs_stray_guest(turn, incident) {
+        return fencing::repeat(turn, incident, "the host runs a guest of another host");
+    }
     let is_as_wanted = wanted::reconcile(turn, incident);
     match incident.phase {
         Phase::Failed => match incident.drill.clone() {

@@ -17,7 +17,8 @@ use crate::guests::connections;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
-    Entry, Goal, Hold, Incident, Instance, InstanceState, Migration, Phase, Power, between, seconds,
+    Entry, Goal, Guest, Hold, Incident, Instance, InstanceState, Migration, Phase, Power, between,
+    seconds,
 };
 
 /// How long a reserved host may take to make room before the failed host is powered on instead.
@@ -61,8 +62,11 @@ pub(crate) fn assess_boot(turn: &Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Records when the host was found off.
+/// Records when the host was found off, and whether Nova has evacuated it.
 pub(crate) fn track(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if let Some(host_instances) = turn.host_instances() {
+        turn.memory.is_evacuated = !host_instances.is_cleaned_up();
+    }
     // A new leader has not seen the BMC fail, but that is why the host was blocklisted.
     let is_new_leader = turn.memory.since == turn.timer.now;
     turn.memory.was_unpowered |=
@@ -108,6 +112,7 @@ pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         && incident.is_boot_safe
         && is_wanted
         && !runs_old_boot(turn, incident)
+        && !runs_stray_guest(turn, incident)
         && turn.case.misplaced == 0;
     if may_stay_on {
         (incident.fence, incident.is_switched_off) = (None, false);
@@ -149,7 +154,9 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     };
     if starts_copies(incident, host_instances) {
-        turn.wait("the host stays off, since libvirt may start evacuated guests when it boots");
+        turn.wait(
+            "the host stays off, since libvirt may start guests of other hosts when it boots",
+        );
     }
     match demand {
         _ if !is_boot_safe(turn, incident, host_instances) => {}
@@ -265,17 +272,37 @@ fn is_boot_safe(turn: &Turn<'_>, incident: &Incident, host_instances: HostInstan
         && !incident.any_instance(may_arrive)
 }
 
-/// Whether libvirt may start a guest on boot that has been evacuated. A blocklist keeps the guests that it has released
-/// from writing.
+/// Whether libvirt may start a guest on boot whose instance has left.
 pub(crate) fn starts_copies(incident: &Incident, host_instances: HostInstances<'_>) -> bool {
-    host_instances.own_guests().any(|guest| {
+    stray_domains(incident, host_instances).any(|guest| guest.starts_on_boot)
+}
+
+/// Whether the host has booted since its fence, is still out of service, and runs a guest whose instance has left. That
+/// guest need not run anywhere else yet: its next start would add the second writer.
+pub(crate) fn runs_stray_guest(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let Some((host_instances, fenced_at)) = turn.fresh_host_instances().zip(incident.fenced_at)
+    else {
+        return false;
+    };
+    let has_started =
+        |guest: &Guest| guest.is_current && guest.is_active() && guest.since > fenced_at;
+    turn.has_booted_since_fence(incident)
+        && turn.services.is_forced_down(&turn.case.name)
+        && stray_domains(incident, host_instances).any(has_started)
+}
+
+/// The host's domains whose instance has left. A blocklist keeps the guests that it has released from writing.
+fn stray_domains<'a>(
+    incident: &Incident,
+    host_instances: HostInstances<'a>,
+) -> impl Iterator<Item = &'a Guest> {
+    host_instances.own_guests().filter(move |guest| {
+        let server = host_instances.server(&guest.instance);
         let has_left = incident.has_moved(&guest.instance)
-            || incident.departures.contains_key(&guest.instance);
-        let is_blocked = incident
-            .blocklist
-            .as_ref()
-            .is_some_and(|it| it.covers(host_instances.server(&guest.instance), Some(guest)));
-        guest.starts_on_boot && has_left && !is_blocked
+            || incident.departures.contains_key(&guest.instance)
+            || server.is_some_and(|server| !host_instances.is_here(server));
+        let blocklist = incident.blocklist.as_ref();
+        has_left && !blocklist.is_some_and(|blocklist| blocklist.covers(server, Some(guest)))
     })
 }
 

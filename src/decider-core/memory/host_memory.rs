@@ -41,6 +41,8 @@ pub(crate) struct HostMemory {
     pub(crate) booted_at: Option<UtcTime>,
     /// When a device, Ceph or an operator last confirmed to this leader that the host is fenced.
     pub(crate) confirmed_at: Option<UtcTime>,
+    /// Whether Nova last showed an evacuation from the host that its nova-compute has not cleaned up.
+    pub(crate) is_evacuated: bool,
     /// When the host was last in the state that `releasing` wants.
     pub(crate) restored_at: Option<UtcTime>,
     pub(crate) waits: Waits,

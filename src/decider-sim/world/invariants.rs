@@ -374,11 +374,13 @@ impl Auditor {
                     && is_pending
             })
         };
-        let is_second_copy = |id: &String| {
-            let home = cloud.nova.instances.get(id).map(|it| it.host());
-            machine.may_run(id)
-                && home.is_some_and(|it| it != host)
-                && cloud.hosts_running(id).len() > 1
+        // A fenced host can execute a queued start after nova-compute has completed the evacuation's record.
+        let service = cloud.nova.services.get(host);
+        let is_forced_down = service.is_some_and(|service| service.is_forced_down);
+        let is_stray = |id: &String| {
+            let home = cloud.nova.instances.get(id).map(|instance| instance.host());
+            let is_harmful = is_forced_down || cloud.hosts_running(id).len() > 1;
+            machine.may_run(id) && home.is_some_and(|home| home != host) && is_harmful
         };
         let is_approved = |it: &Incident| it.approval.is_some() && it.fenced_at.is_none();
         let worked_for = cloud.now - machine.troubled_at;
@@ -386,7 +388,7 @@ impl Auditor {
             || machine.power_at(level).is_none()
             || cloud.is_blocklisted(host)
             || machine.guests.keys().any(is_evacuated)
-            || machine.guests.keys().any(is_second_copy)
+            || machine.guests.keys().any(is_stray)
             || incident.is_some_and(|it| it.drill.is_some() || is_approved(it));
         self.require(is_allowed, Rule::Healthy, || {
             format!("{host} is powered off after it has worked for {worked_for} s")
