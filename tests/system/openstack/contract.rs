@@ -145,7 +145,7 @@ fn the_role_has_no_other_rights(lab: &OpenStack, id: &str) {
     let actions = [
         json!({"reboot": {"type": "HARD"}}),
         json!({"forceDelete": null}),
-        json!({"os-resetState": {"state": "error"}}),
+        json!({"injectNetworkInfo": null}),
         json!({"resize": {"flavorRef": "small"}}),
         json!({"lock": null}),
         json!({"rebuild": {"imageRef": image}}),
