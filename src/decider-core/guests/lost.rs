@@ -211,7 +211,7 @@ fn leftover_domain(
     });
     let guest = host_instances.copies(id).next().or(on_target)?;
     Some(format!(
-        "{} has a {} domain of it; unless nova-compute there is still working on it, run `virsh destroy {id}; virsh undefine --nvram {id}` there",
+        "{} has a {} domain of it; unless nova-compute there is still working on it, delete its Open vSwitch ports and run `virsh destroy {id}; virsh undefine --nvram {id}` there",
         guest.host, guest.state
     ))
 }

@@ -143,6 +143,10 @@ fn a_rebuild_that_dies_after_it_has_created_the_domain_asks_for_its_removal() {
     println!("after {:.0?}: {need}", clock::wall() - killed_at);
     assert!(need.contains(&target), "{need}");
     let removed_at = clock::wall();
+    let interfaces = lab.run(&["on", &target, "virsh", "domiflist", &web]);
+    let mut words = interfaces.split_whitespace();
+    let tap = words.find(|word| word.starts_with("tap")).unwrap();
+    lab.run(&["on", &target, "ovs-vsctl", "--if-exists", "del-port", tap]);
     for start in ["virsh destroy", "virsh undefine"] {
         let command = find_command(&need, start, [&web, domain.as_str().unwrap()]);
         lab.run(&[
