@@ -56,7 +56,9 @@ pub use self::data::queue::{Departure, Queued};
 pub use self::data::records::*;
 use self::data::sorted::seek;
 pub use self::data::states::*;
-use self::data::timer::{POWER_AGE_MAX, Timer, backoff, between, seconds, service_retry};
+use self::data::timer::{
+    POWER_AGE_MAX, RETRY_PAUSE_MAX, Timer, backoff, between, retry_pause, seconds,
+};
 pub use self::judge::case::{Case, IncidentView, KdumpWait, NovaView};
 pub use self::judge::census::{Peers, Witness};
 pub use self::judge::ceph_witness::CephClients;

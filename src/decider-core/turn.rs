@@ -16,7 +16,7 @@ use super::data::policy::Mode;
 use super::data::preflight::Access;
 use super::data::records::{Closure, FleetRecord, Incident, Need};
 use super::data::states::{Ending, NeedCode, Phase};
-use super::data::timer::{POWER_AGE_MAX, Timer, seconds, service_retry};
+use super::data::timer::{POWER_AGE_MAX, Timer, retry_pause, seconds};
 use super::judge::case::{Case, IncidentView};
 use super::judge::verdict::Finding;
 use super::memory::host_memory::{Attempt, FenceRound, HostMemory};
@@ -145,6 +145,7 @@ impl<'a> Turn<'a> {
         self.memory.attempts.retain(|action, attempt| {
             *attempt == Attempt::Pending || action.moved_instance().is_some()
         });
+        self.memory.attempt_counts.clear();
         self.log(EventKind::Phase, format!("{phase}: {why}"));
     }
 
@@ -179,9 +180,7 @@ impl<'a> Turn<'a> {
             self.has_powered_off |= self.case.power != Some(Power::Off);
         }
         self.log(EventKind::Action, what);
-        self.memory
-            .attempts
-            .insert(action.clone(), Attempt::Pending);
+        self.memory.begin_attempt(&action);
         self.send(action);
         true
     }
@@ -199,17 +198,11 @@ impl<'a> Turn<'a> {
         self.need_for(NeedCode::Suspended, Some(cause), message);
     }
 
-    /// Like [`Turn::act`], but for an idempotent effect. The effect is sent again once `retry` has elapsed since the
-    /// last attempt ended.
-    pub(super) fn ensure(&mut self, action: Action, retry: Duration, what: &str) -> bool {
-        let ended_at = self.ended(&action).map(|it| it.at);
-        self.timer.is_due(ended_at, retry) && self.act(action, what)
-    }
-
-    /// Calls [`Turn::ensure`] for a change in Nova. The retry interval grows with the time spent in the current phase.
-    pub(super) fn change(&mut self, incident: &Incident, action: Action, what: &str) -> bool {
-        let retry = service_retry(self.timer.held(incident.phase_since));
-        self.ensure(action, retry, what)
+    /// Like [`Turn::act`], but for an idempotent effect, which is repeated on the retry schedule.
+    pub(super) fn ensure(&mut self, action: Action, what: &str) -> bool {
+        let ended_at = self.ended(&action).map(|ended| ended.at);
+        let pause = retry_pause(self.memory.attempt_count(&action));
+        self.timer.is_due(ended_at, pause) && self.act(action, what)
     }
 
     pub(super) fn is_pending(&self, action: &Action) -> bool {

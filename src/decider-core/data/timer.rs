@@ -75,7 +75,28 @@ pub(crate) fn backoff(age: Duration) -> Duration {
     }
 }
 
-/// The retry interval for a Nova change that has been pending for `age`: 15 s, growing to five minutes.
-pub(crate) fn service_retry(age: Duration) -> Duration {
-    (age / 10).clamp(seconds(15), seconds(300))
+/// The pause after the first failed attempt at anything.
+const RETRY_PAUSE_MIN: Duration = seconds(10);
+
+/// The longest pause between attempts. It bounds how long a guest stays down after the cause has ended.
+pub(crate) const RETRY_PAUSE_MAX: Duration = seconds(120);
+
+/// The one retry schedule: the pause after this many attempts. It doubles with each.
+pub(crate) fn retry_pause(attempts: u32) -> Duration {
+    let Some(doublings) = attempts.checked_sub(1) else {
+        return Duration::ZERO;
+    };
+    let factor = 2_u32.saturating_pow(doublings);
+    RETRY_PAUSE_MIN.saturating_mul(factor).min(RETRY_PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_pause_doubles_from_ten_seconds_to_two_minutes() {
+        let pauses = [0, 1, 2, 3, 4, 5, 6, u32::MAX].map(|count| retry_pause(count).as_secs());
+        assert_eq!(pauses, [0, 10, 20, 40, 80, 120, 120, 120]);
+    }
 }

@@ -18,15 +18,14 @@ use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Guest, Hold, Incident, Instance, InstanceState as State, Migration, NeedCode, Phase,
-    Server, Timer, backoff, name_list, seconds,
+    Server, Timer, backoff, name_list, retry_pause, seconds,
 };
 
 /// How long Nova's records may show no trace of a request before it is repeated.
 const TRACE_TIMEOUT: Duration = seconds(60);
 
-/// Maximum number of retries of a failed migration, and the increment of their linear backoff.
+/// Maximum number of retries of a failed migration.
 const RETRIES_MAX: u32 = 3;
-const RETRY_PAUSE: Duration = seconds(30);
 
 /// An operator is notified if nothing has changed for this long.
 const STALLED_AFTER: Duration = seconds(120);
@@ -175,7 +174,7 @@ fn follow_requests(
     }
     for instance in unconfirmed {
         let what = format!("confirming the migration of {instance}");
-        turn.change(incident, Action::ConfirmMigration { instance }, &what);
+        turn.ensure(Action::ConfirmMigration { instance }, &what);
     }
 }
 
@@ -183,7 +182,7 @@ impl Instance {
     /// Whether no failed attempt delays the next.
     fn may_migrate(&self, timer: Timer) -> bool {
         !matches!(self.state, State::Failed | State::NoCapacity)
-            || self.failures <= RETRIES_MAX && timer.age(self.since) >= RETRY_PAUSE * self.failures
+            || self.failures <= RETRIES_MAX && timer.age(self.since) >= retry_pause(self.failures)
     }
 
     fn follow_elsewhere(&mut self, server: &Server) -> Option<Change> {
@@ -264,7 +263,7 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostIns
         let timer = turn.timer;
         let instance = incident.instances.get_mut(&server.id);
         let is_due = |it: &&mut Instance| {
-            it.state == State::Planned && timer.age(it.since) >= RETRY_PAUSE * it.refusals
+            it.state == State::Planned && timer.age(it.since) >= retry_pause(it.refusals)
         };
         if let Some(instance) = instance.filter(is_due)
             && migrate(turn, server, instance, host_instances, target)

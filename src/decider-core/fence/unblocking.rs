@@ -1,13 +1,8 @@
 //! Removes the entries of a storage fence while its host is recovering.
 
-use std::time::Duration;
-
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{EventKind, Guest, Incident, InstanceState, name_list, seconds};
-
-/// The pause before a failed removal is repeated.
-const UNBLOCK_RETRY: Duration = seconds(60);
+use crate::{EventKind, Guest, Incident, InstanceState, name_list};
 
 /// The host has booted while it was listed, and cephadm's units give up after five failed starts.
 const AFTERMATH: &str = "Ceph serves the host again; if it has gateways or CephFS mounts, check `ceph orch ps`, run \
@@ -59,10 +54,9 @@ pub(crate) fn lift(
     }
     if incident.fence.is_none() && is_safe && !turn.is_pending(&blocklist.adding()) {
         let what = format!("removing {entries} from the blocklist");
-        turn.ensure(action, UNBLOCK_RETRY, &what);
+        turn.ensure(action, &what);
     }
-    is_failing
-        .then(|| format!("failed to remove {entries} from the blocklist; retrying every minute"))
+    is_failing.then(|| format!("failed to remove {entries} from the blocklist; retrying"))
 }
 
 /// Returns the libvirt domains that remain on the host although their instances have moved away. Stopped domains are

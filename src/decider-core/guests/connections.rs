@@ -14,7 +14,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Attachment, AttachmentState, ConnectionQuery, Connections, Goal, Incident, Lookup,
-    Port, Server, backoff, seconds, service_retry,
+    Port, Server, backoff, seconds,
 };
 
 /// Maximum age of a reading on which a request may be based.
@@ -77,7 +77,7 @@ pub(crate) fn prepare_evacuation(
     // The survey lists only the migrations from and to this host, but their leftovers outlast a later one.
     let has_unused = attachments.iter().any(|volume| volume.has_unused_siblings);
     let needs_clean_up = is_attaching || (has_unused && !is_cleaned_up);
-    if needs_clean_up && turn.ensure(clean_up, service_retry(Duration::ZERO), &what) {
+    if needs_clean_up && turn.ensure(clean_up, &what) {
         return Preparation::InProgress;
     }
     if is_attaching || connections.volume_statuses.is_err() || connections.busy_volume().is_some() {
@@ -259,7 +259,7 @@ fn judge(
         let is_first_attempt = turn.ended(&action).is_none();
         if reading.is_current && is_at_rest {
             let what = format!("binding the ports of {} to {host}", server.label());
-            turn.ensure(action, service_retry(Duration::ZERO), &what);
+            turn.ensure(action, &what);
         }
         if is_first_attempt {
             return Check::Pending;

@@ -25,14 +25,11 @@ use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
     EventKind, Failure, FailureKind, Goal, Hold, Incident, Instance, InstanceState as State,
-    Migration, Phase, Server, between, seconds,
+    Migration, Phase, Server, between, retry_pause,
 };
 
 /// The number of quick retries of a refused, unsent or failed request. An operator is notified after them.
 const RETRIES_MAX: u32 = 3;
-
-/// The longest interval between retries, for evacuations and starts.
-pub(crate) const SLOW_RETRY: Duration = seconds(300);
 
 /// After the scheduler has found no host this often, retries pause while Placement shows no room.
 const ERRORS_MAX: u32 = 12;
@@ -193,10 +190,11 @@ impl Instance {
         match self.state {
             State::NoCapacity if has_new_target => true,
             State::NoCapacity if self.errors < ERRORS_MAX => {
-                age >= SLOW_RETRY || self.has_untried_target(id, host_instances)
+                age >= retry_pause(self.errors) || self.has_untried_target(id, host_instances)
             }
             State::NoCapacity => {
-                age >= SLOW_RETRY && placement::has_room(turn, server, host_instances) == Some(true)
+                age >= retry_pause(self.errors)
+                    && placement::has_room(turn, server, host_instances) == Some(true)
             }
             State::Unanswered => self.target.is_some() && !self.was_reset,
             State::Refused => age >= retry_pause(self.refusals),
@@ -399,15 +397,6 @@ impl Instance {
             }
             _ => None,
         }
-    }
-}
-
-/// The pause after this many refused or failed requests. Most outages of a control plane end within ten minutes.
-fn retry_pause(count: u32) -> Duration {
-    match count {
-        ..=RETRIES_MAX => seconds(10) * count,
-        4..=8 => seconds(120),
-        _ => SLOW_RETRY,
     }
 }
 

@@ -20,9 +20,7 @@ use super::instances;
 use crate::survey::disks;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{
-    Action, Incident, Instance, InstanceState as State, Server, between, seconds, service_retry,
-};
+use crate::{Action, Incident, Instance, InstanceState as State, Server, between, seconds};
 
 /// A request counts as lost after this long without progress. The value is twice Nova's scheduler timeout.
 pub(crate) const LOST_AFTER: Duration = seconds(120);
@@ -136,12 +134,11 @@ fn reset(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
     let action = Action::ResetState {
         instance: server.id.clone(),
     };
-    let retry = service_retry(turn.timer.age(instance.since));
     let what = format!(
         "resetting {}, whose evacuation makes no progress",
         server.label()
     );
-    instance.was_reset |= turn.ensure(action, retry, &what);
+    instance.was_reset |= turn.ensure(action, &what);
 }
 
 /// Records when a target has begun an evacuation, or has finished another. One that works through a backlog has lost

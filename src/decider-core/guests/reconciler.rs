@@ -2,7 +2,7 @@
 //!
 //! A guest is started once. If it dies again, or has crashed, a further start counts against
 //! `crash_restarts_per_hour`. Beyond that limit, a guest that has not run since its host's failure is still tried every
-//! five minutes. An entry ends when its guest has run for 30 s with its ports and volumes, or its owner has stopped or
+//! two minutes. An entry ends when its guest has run for 30 s with its ports and volumes, or its owner has stopped or
 //! deleted it. Anything else becomes a need.
 
 use std::time::Duration;
@@ -10,14 +10,14 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::connections::Check;
-use super::instances::{Change, SLOW_RETRY};
+use super::instances::Change;
 use super::{connections, guard, instances};
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::Turn;
 use crate::{
     Action, Entry, EventKind, Goal, Guest, GuestState, Host, Incident, Instance,
-    InstanceState as State, Mode, NeedCode, Phase, Right, Server, Storage, Timer, between,
-    name_list, seconds, service_retry,
+    InstanceState as State, Mode, NeedCode, Phase, RETRY_PAUSE_MAX, Right, Server, Storage, Timer,
+    between, name_list, seconds,
 };
 
 /// How long an agent must have seen a guest running.
@@ -176,7 +176,7 @@ pub(crate) fn reconcile(
         }
         Goal::Stop if server.vm_state == "stopped" => Goal::Off,
         Goal::Stop if was_started_again(turn, server) => Goal::Start,
-        Goal::Stop => return stop(turn, server, entry),
+        Goal::Stop => return stop(turn, server),
         Goal::Running | Goal::Start => match guest {
             Some(guest) if guest.is_active() => {
                 return confirm(turn, server, guest, host_instances, entry);
@@ -310,11 +310,10 @@ fn was_started_again(turn: &Turn<'_>, server: &Server) -> bool {
             .is_some_and(|(stop, survey)| survey.sent_at > stop.at)
 }
 
-fn stop(turn: &mut Turn<'_>, server: &Server, entry: &Entry) -> Progress {
+fn stop(turn: &mut Turn<'_>, server: &Server) -> Progress {
     if server.task_state.is_none() {
         let (instance, what) = (server.id.clone(), format!("stopping {}", server.label()));
-        let retry = service_retry(turn.timer.age(entry.since));
-        turn.ensure(Action::Stop { instance }, retry, &what);
+        turn.ensure(Action::Stop { instance }, &what);
     }
     Progress::Blocked("its owner wants it stopped, but Nova has not stopped it".to_owned())
 }
@@ -360,7 +359,7 @@ fn start(
         return Progress::Stuck("it has stopped on its new host and is in error; a failed migration may have left it running elsewhere".to_owned());
     }
     let is_slow_retry =
-        !entry.is_crash && !has_crashed && timer.is_due(entry.started_at, SLOW_RETRY);
+        !entry.is_crash && !has_crashed && timer.is_due(entry.started_at, RETRY_PAUSE_MAX);
     if is_restart
         && !entry.is_approved
         && !is_slow_retry
@@ -379,19 +378,14 @@ fn start(
         Check::Disconnected(why) => return Progress::Disconnected(why),
         Check::Connected | Check::Unchecked(_) => {}
     }
-    let start_retry = service_retry(timer.age(down_since));
-    let (action, verb, retry) = match server.vm_state.as_str() {
-        "stopped" => (Action::Start { instance }, "starting", start_retry),
+    let (action, verb) = match server.vm_state.as_str() {
+        "stopped" => (Action::Start { instance }, "starting"),
         // Nova starts an instance that is active or in error only with a hard reboot.
-        state if state == "error" || state == "active" && has_crashed => {
+        state if state == "error" || (state == "active" && has_crashed) => {
             if let Some(progress) = reboot_rights(turn, server, host_instances) {
                 return progress;
             }
-            (
-                Action::Reboot { instance },
-                "rebooting",
-                start_retry.max(REBOOT_RETRY),
-            )
+            (Action::Reboot { instance }, "rebooting")
         }
         "active"
             if entry.started_at.is_none()
@@ -399,17 +393,12 @@ fn start(
                 && guest.is_some_and(|it| is_power_sync_overdue(turn, it, down_since))
                 && reboot_rights(turn, server, host_instances).is_none() =>
         {
-            (
-                Action::Reboot { instance },
-                "rebooting",
-                start_retry.max(REBOOT_RETRY),
-            )
+            (Action::Reboot { instance }, "rebooting")
         }
         _ => return Progress::Waiting("Nova has not noticed yet that guests are down"),
     };
     let failure = turn.ended(&action).and_then(|it| it.result.clone().err());
     let is_new = entry.started_at.is_none() || died_at.is_some() || entry.is_approved;
-    let retry = if is_new { Duration::ZERO } else { retry };
     let verb = if has_crashed {
         "restarting the crashed guest"
     } else {
@@ -417,10 +406,15 @@ fn start(
     };
     // The agent may not have reported yet that an earlier start has worked, least of all after an outage.
     let reporting_since = guest.and_then(|it| reachable_since(turn, &it.host));
-    let is_early = matches!(action, Action::Reboot { .. })
-        && entry.started_at.is_some()
-        && !timer.is_due(entry.started_at.max(reporting_since), retry);
-    if !is_early && turn.ensure(action, retry, &format!("{verb} {}", server.label())) {
+    let may_have_worked = matches!(action, Action::Reboot { .. })
+        && !timer.is_due(entry.started_at.max(reporting_since), REBOOT_RETRY);
+    let what = format!("{verb} {}", server.label());
+    let is_sent = if is_new {
+        turn.act(action, what)
+    } else {
+        !may_have_worked && turn.ensure(action, &what)
+    };
+    if is_sent {
         (entry.started_at, entry.is_approved) = (Some(timer.now), false);
         connections::forget(turn, server);
         if is_restart {

@@ -55,12 +55,12 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         && lacking().next().is_some()
         && !reserves.iter().any(is_awaited)
     {
-        reserves.extend(enable_next(turn, incident, &reserves));
+        reserves.extend(enable_next(turn, &reserves));
     }
     incident.reserves = reserves;
 }
 
-fn enable_next(turn: &mut Turn<'_>, incident: &Incident, tried: &[Reserve]) -> Option<Reserve> {
+fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
     let found = targets::matching_reserves(
         turn.services.reserves(),
         &turn.facts.hosts,
@@ -79,13 +79,13 @@ fn enable_next(turn: &mut Turn<'_>, incident: &Incident, tried: &[Reserve]) -> O
         enabled_at: None,
         is_released: false,
     };
-    enable(turn, incident, &reserve, service).then_some(reserve)
+    enable(turn, &reserve, service).then_some(reserve)
 }
 
-fn enable(turn: &mut Turn<'_>, incident: &Incident, reserve: &Reserve, service: &Service) -> bool {
+fn enable(turn: &mut Turn<'_>, reserve: &Reserve, service: &Service) -> bool {
     let service = service.id.clone();
     let what = format!("enabling the reserved host {}", reserve.host);
-    turn.change(incident, Action::Enable { service }, &what)
+    turn.ensure(Action::Enable { service }, &what)
 }
 
 /// Waits until the host is enabled, and later until it has received an instance or is reserved again.
@@ -116,14 +116,14 @@ fn follow(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
         (false, None)
             if service.is_reserved() && turn.timer.held(reserve.requested_at) < ENABLE_TIMEOUT =>
         {
-            enable(turn, incident, reserve, service);
+            enable(turn, reserve, service);
         }
         (false, _) => reserve.is_released = true,
         (true, Some(_)) => {
             let (service, reason) = (service.id.clone(), reserve.reason.clone());
             let host = &reserve.host;
             let what = format!("reserving {host} again, since nothing landed there");
-            turn.change(incident, Action::Disable { service, reason }, &what);
+            turn.ensure(Action::Disable { service, reason }, &what);
         }
     }
 }

@@ -21,9 +21,6 @@ use crate::{Action, Guest, Incident, NeedCode, Phase, Service, Storage, between,
 /// How long Nova may take to force the service down before an operator is notified.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
 
-const POWER_ON_RETRY: Duration = seconds(60);
-const MAINTENANCE_RETRY: Duration = seconds(15);
-
 /// An earlier leader's drain is outdated if its host is enabled and nothing has happened for this long.
 const OUTDATED_AFTER: Duration = seconds(300);
 
@@ -94,7 +91,7 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
         // A crashed guest in the host's ledger is about to be restarted.
         if !is_set && turn.case.record.ledger.is_empty() && is_seen_empty(turn) {
             let what = "starting the host's maintenance";
-            turn.case.record.has_maintenance |= turn.ensure(start, MAINTENANCE_RETRY, what);
+            turn.case.record.has_maintenance |= turn.ensure(start, what);
         }
         return is_set;
     }
@@ -103,7 +100,7 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
         turn.case.record.has_maintenance = false;
     }
     if turn.case.record.has_maintenance && !turn.is_pending(&start) {
-        turn.ensure(end, MAINTENANCE_RETRY, "ending the host's maintenance");
+        turn.ensure(end, "ending the host's maintenance");
         turn.wait("the host's maintenance has not ended");
     }
     !turn.case.record.has_maintenance
@@ -134,7 +131,7 @@ fn disable(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     if service.is_open() && turn.fresh_service().is_some() {
         let (service, reason) = (service.id.clone(), disabled_reason(incident.id));
         let what = "disabling the Nova service";
-        incident.has_disabled |= turn.change(incident, Action::Disable { service, reason }, what);
+        incident.has_disabled |= turn.ensure(Action::Disable { service, reason }, what);
     }
     !service.is_open()
 }
@@ -155,7 +152,7 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     turn.wait("the Nova service is not forced down yet");
     if let Some(service) = service {
         let (action, what) = (forcing(service, true), "forcing the Nova service down");
-        incident.has_forced_down |= turn.change(incident, action, what);
+        incident.has_forced_down |= turn.ensure(action, what);
     }
     if turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT
         && turn.services.attempt.is_some()
@@ -191,7 +188,7 @@ fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
         return true;
     };
     if turn.case.host.is_healthy() {
-        turn.change(incident, action, what);
+        turn.ensure(action, what);
     }
     false
 }
@@ -224,7 +221,7 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
             continue;
         }
         let what = format!("powering on through {level}");
-        turn.ensure(action, POWER_ON_RETRY, &what);
+        turn.ensure(action, &what);
         if is_done.is_none() {
             return;
         }

@@ -81,6 +81,8 @@ pub(crate) struct HostMemory {
     pub(crate) connections: BTreeMap<String, Finished<Connections>>,
     /// The latest attempt at each effect.
     pub(crate) attempts: BTreeMap<Action, Attempt>,
+    /// How often each of those effects has been attempted in the current phase.
+    pub(crate) attempt_counts: BTreeMap<Action, u32>,
     /// Reads with a request ID up to this value were sent before the incident's current phase began.
     pub(crate) phase_mark: u64,
     /// Like `phase_mark`, except that reads since the fence was confirmed remain valid for the evacuation.
@@ -198,6 +200,22 @@ impl HostMemory {
                     *attempt = Attempt::Ended(finished.narrow(|_| Some(())), mark);
                 }
             }
+        }
+    }
+
+    /// Records that an effect is being sent.
+    pub(crate) fn begin_attempt(&mut self, action: &Action) {
+        let count = self.attempt_count(action) + 1;
+        self.attempt_counts.insert(action.clone(), count);
+        self.attempts.insert(action.clone(), Attempt::Pending);
+    }
+
+    /// How often an effect has been attempted since it was last removed from `attempts`.
+    pub(crate) fn attempt_count(&self, action: &Action) -> u32 {
+        if self.attempts.contains_key(action) {
+            self.attempt_counts.get(action).copied().unwrap_or(1)
+        } else {
+            0
         }
     }
 
