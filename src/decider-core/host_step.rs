@@ -102,8 +102,8 @@ pub(super) fn run(
         incident =
             phases::open(&mut turn, next_id).or_else(|| degradation::open(&mut turn, next_id));
     }
-    if let Some(stopped) = boots::stopped_guests(&mut turn) {
-        phases::resume(&mut turn, &mut incident, next_id, stopped);
+    if let Some(reboot) = boots::stopped_guests(&mut turn) {
+        phases::resume(&mut turn, &mut incident, next_id, reboot);
     }
     for command in commands.iter().filter(|command| !is_explain(command)) {
         let response = apply_command(&mut turn, &mut incident, next_id, command);
@@ -116,14 +116,11 @@ pub(super) fn run(
     let has_closed = incident.as_ref().is_some_and(|it| it.closed.is_some());
     // After a reboot, libvirt may report the guests of the old boot as crashed.
     if !has_closed && !turn.has_new_boot() {
-        // Nobody has taken over a guest that its owner has started on a drained host.
-        let is_drained = incident
-            .as_ref()
-            .is_some_and(|it| it.phase == Phase::Drained);
-        if turn.finding.verdict != Verdict::NotEvaluated || is_drained {
+        let is_in_maintenance = turn.case.host.is_in_maintenance();
+        if turn.finding.verdict != Verdict::NotEvaluated || is_in_maintenance {
             crashes::enter(&mut turn, incident.as_ref(), &crashes);
         }
-        if turn.finding.verdict == Verdict::Healthy || turn.case.host.is_in_maintenance() {
+        if turn.finding.verdict == Verdict::Healthy || is_in_maintenance {
             crashes::advance(&mut turn, incident.as_ref());
         }
     }

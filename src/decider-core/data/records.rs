@@ -121,7 +121,7 @@ pub struct HostRecord {
     /// Whether the decider may have started a maintenance that it has not ended.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_maintenance: bool,
-    /// The crashed guests that are being restarted.
+    /// The crashed guests that have yet to run again.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ledger: Ledger,
 }
@@ -160,6 +160,9 @@ pub struct Entry {
     /// Whether the guest has reached [`Goal::Done`] although its ports or volumes were not checked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unchecked: bool,
+    /// Whether an operator has been told that the crashed guest stays down for now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_reported: bool,
 }
 
 impl Entry {

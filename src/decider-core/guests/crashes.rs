@@ -1,6 +1,7 @@
 //! Enters the crashed guests of a host in that host's own ledger, and journals what becomes of each.
 //!
-//! A crash opens no incident, because a tenant could then keep one open.
+//! A crash opens no incident, because a tenant could then keep one open. A guest leaves that ledger only when it
+//! runs, or its owner or an operator has ruled a restart out. Anything else only delays the restart, and is notified once.
 
 use std::time::Duration;
 
@@ -9,16 +10,12 @@ use ha_model::UtcTime;
 use super::reconciler::Progress;
 use super::{ledger, reconciler};
 use crate::turn::{Pace, Turn};
-use crate::{Crash, Entry, EventKind, Goal, HostRecord, Incident, PastCrash, Timer, seconds};
+use crate::{
+    Crash, Entry, EventKind, Goal, HostRecord, Incident, PastCrash, Server, Timer, backoff, seconds,
+};
 
 /// The period of the rate limit.
 const RATE_PERIOD: Duration = seconds(3600);
-
-/// How long a restart may be blocked. The agents list their guests every 30 s.
-const BLOCKED_MAX: Duration = seconds(45);
-
-/// How long a crashed guest may take to run again.
-const WAIT_MAX: Duration = seconds(300);
 
 impl HostRecord {
     pub(crate) fn has_handled(&self, crash: &Crash) -> bool {
@@ -79,7 +76,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     if turn.case.record.ledger.is_empty() {
         return;
     }
-    ledger::survey(turn, incident, Pace::URGENT);
+    let entries = turn.case.record.ledger.values();
+    let changes = entries.map(|entry| entry.started_at.unwrap_or(entry.since));
+    let quiet_for = changes.map(|at| timer.age(at)).min().unwrap_or_default();
+    ledger::survey(turn, incident, Pace::Urgent(backoff(quiet_for)));
     let host_instances = turn.fresh_host_instances();
     for (id, mut entry) in std::mem::take(&mut turn.case.record.ledger) {
         let is_read = turn.memory.surveyed.contains(&id)
@@ -94,7 +94,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
             (Some(server), Some(host_instances)) => {
                 reconciler::reconcile(turn, None, server, host_instances, &mut entry)
             }
-            (None, Some(_)) => Progress::Stuck("Nova does not have it".to_owned()),
+            (None, Some(_)) => Progress::Declined("Nova does not have it".to_owned()),
             (_, None) => Progress::Waiting("Nova has not listed it"),
         };
         let age = timer.held(
@@ -102,21 +102,27 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
                 .healthy_since
                 .map_or(entry.since, |at| at.max(entry.since)),
         );
-        let outcome = match progress {
-            Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
-            Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),
-            Progress::Stuck(why) => format!("is not restarted: {why}"),
-            Progress::Blocked(why) if age >= BLOCKED_MAX => format!("is not restarted: {why}"),
-            Progress::Waiting(why) if age >= WAIT_MAX => format!("does not run again: {why}"),
-            Progress::Disconnected(why) if age >= WAIT_MAX => {
-                format!("does not run again as it should: {why}")
-            }
-            Progress::Blocked(_) | Progress::Waiting(_) | Progress::Disconnected(_) => {
-                turn.case.record.ledger.insert(id, entry);
-                continue;
-            }
-        };
-        let label = server.map_or(id.clone(), |it| it.label());
-        turn.log(EventKind::Crash, format!("{label} crashed and {outcome}"));
+        let is_overdue = age >= progress.patience();
+        let is_over = matches!(progress, Progress::Reached | Progress::Declined(_));
+        if is_over || (is_overdue && !entry.is_reported) {
+            let label = server.map_or(id.clone(), Server::label);
+            let outcome = describe(progress, &entry);
+            turn.log(EventKind::Crash, format!("{label} crashed and {outcome}"));
+            entry.is_reported = true;
+        }
+        if !is_over {
+            turn.case.record.ledger.insert(id, entry);
+        }
+    }
+}
+
+fn describe(progress: Progress, entry: &Entry) -> String {
+    match progress {
+        Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
+        Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),
+        Progress::Declined(why) => format!("is not restarted: {why}"),
+        Progress::Stuck(why) | Progress::Blocked(why) => format!("is not restarted yet: {why}"),
+        Progress::Waiting(why) => format!("does not run again yet: {why}"),
+        Progress::Disconnected(why) => format!("does not run again as it should: {why}"),
     }
 }

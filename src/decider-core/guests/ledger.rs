@@ -15,6 +15,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::reconciler::RUNNING_PERIOD;
+use crate::host::boots::Reboot;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
@@ -53,7 +54,7 @@ impl Incident {
     }
 }
 
-/// Enters the host's instances and guests in the ledger, until the host begins to return to service.
+/// Enters the host's instances and guests in the ledger, until the host is released.
 pub(crate) fn enter_guests(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -126,14 +127,19 @@ fn runs_elsewhere(turn: &Turn<'_>, server: &Server, host_instances: HostInstance
 }
 
 /// Enters the guests that a reboot has stopped. That includes a fence, after which some have been moved.
-pub(crate) fn take_reboot(incident: &mut Incident, stopped: BTreeSet<String>, now: UtcTime) {
+pub(crate) fn take_reboot(incident: &mut Incident, reboot: Reboot, now: UtcTime) {
     let is_fenced = incident.fenced_at.is_some();
-    for id in stopped {
-        let is_decided = matches!(
-            incident.goal(&id),
-            Some(Goal::Done | Goal::Off | Goal::Stop)
-        ) && incident.phase != Phase::Releasing;
-        if !(is_fenced && (is_decided || incident.has_moved(&id))) {
+    // The ledger's goals are newer than the boot in which the host failed, but older than any later one.
+    let is_failed_boot =
+        incident.phase != Phase::Releasing && reboot.ended_boot == incident.boot_id;
+    for id in reboot.stopped {
+        let is_decided = is_failed_boot
+            && matches!(
+                incident.goal(&id),
+                Some(Goal::Done | Goal::Off | Goal::Stop)
+            );
+        let keeps_its_goal = is_fenced && (is_decided || incident.has_moved(&id));
+        if !keeps_its_goal {
             incident.ledger.insert(id, Entry::new(Goal::Start, now));
         }
     }

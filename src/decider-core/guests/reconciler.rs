@@ -62,8 +62,21 @@ pub(crate) enum Progress {
     Blocked(String),
     /// Its ports or volumes are not known to belong to its host. The text has the remedy, since a start is none.
     Disconnected(String),
-    /// The decider does nothing more.
+    /// Nothing is attempted until a person acts, or a limit or maintenance has ended.
     Stuck(String),
+    /// Its owner or an operator has ruled a restart out.
+    Declined(String),
+}
+
+impl Progress {
+    /// How long a guest may stay in this state before an operator is notified.
+    pub(super) fn patience(&self) -> Duration {
+        match self {
+            Progress::Reached | Progress::Stuck(_) | Progress::Declined(_) => Duration::ZERO,
+            Progress::Blocked(_) | Progress::Disconnected(_) => BLOCKED_MAX,
+            Progress::Waiting(_) => WAIT_MAX,
+        }
+    }
 }
 
 /// Advances the guests that have left the host and, in `releasing`, those that have stayed.
@@ -100,28 +113,30 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             instance.map_or(entry.since, |it| it.since)
         };
         let progress = reconcile(turn, Some(incident), server, host_instances, &mut entry);
+        let is_overdue = between(since, turn.timer.now) >= progress.patience();
         let problem = match progress {
             Progress::Reached => None,
-            Progress::Stuck(why) => Some((why, Duration::ZERO)),
+            Progress::Stuck(why) | Progress::Declined(why) => Some(why),
             Progress::Blocked(why) => {
                 turn.wait(format!("{} is blocked: {why}", server.label()));
-                Some((why, BLOCKED_MAX))
+                Some(why)
             }
             Progress::Disconnected(why) => {
                 turn.wait(format!("{} is not usable: {why}", server.label()));
-                if between(since, turn.timer.now) >= BLOCKED_MAX {
+                if is_overdue {
                     disconnected.push((server.name.as_str(), why));
                 }
                 None
             }
             Progress::Waiting(why) if is_here => {
                 turn.wait(why);
-                Some((NOT_RETURNED.to_owned(), WAIT_MAX))
+                Some(NOT_RETURNED.to_owned())
             }
-            Progress::Waiting(_) => Some((NOT_SEEN.to_owned(), WAIT_MAX)),
+            Progress::Waiting(_) => Some(NOT_SEEN.to_owned()),
         };
-        let overdue = problem.filter(|(_, limit)| between(since, turn.timer.now) >= *limit);
-        problems.extend(overdue.map(|(why, _)| (server.name.as_str(), why)));
+        if is_overdue && let Some(why) = problem {
+            problems.push((server.name.as_str(), why));
+        }
         if let Some(instance) = incident.instances.get_mut(&id).filter(|_| !is_here) {
             let change = instance.follow_guest(&entry, server, host_instances);
             instances::apply(turn, &id, instance, change);
@@ -363,9 +378,12 @@ fn start(
     if is_restart
         && !entry.is_approved
         && !is_slow_retry
-        && let Some(why) = restart_refusal(turn, server, host_instances)
+        && let Some(refusal) = restart_refusal(turn, server)
     {
-        return Progress::Stuck(why);
+        return refusal;
+    }
+    if !entry.is_approved && awaits_end_of_maintenance(turn, server, host_instances) {
+        return Progress::Blocked("its host is in maintenance".to_owned());
     }
     if entry.is_in_doubt(server) {
         return Progress::Waiting("Nova has not shown who has stopped an instance");
@@ -525,24 +543,34 @@ fn readiness(
     (!is_ready).then_some(Progress::Waiting(why))
 }
 
-fn restart_refusal(
+/// Whether an operator may be working on the guest's host. A drain's maintenance is meant for an empty host, and
+/// delays nothing.
+fn awaits_end_of_maintenance(
     turn: &Turn<'_>,
     server: &Server,
     host_instances: HostInstances<'_>,
-) -> Option<String> {
+) -> bool {
+    host_instances.is_here(server)
+        && turn.case.host.is_in_maintenance()
+        && !turn.case.record.has_maintenance
+}
+
+fn restart_refusal(turn: &Turn<'_>, server: &Server) -> Option<Progress> {
     let policy = &turn.case.policy;
     let restarts = turn.case.record.restarts(&server.id, turn.timer);
     if let Some(why) = server.opt_out(policy) {
-        Some(why.to_string())
+        Some(Progress::Declined(why.to_string()))
     } else if turn.case.mode() == Mode::Observe {
-        Some("the cluster is in observe mode".to_owned())
-    } else if host_instances.is_here(server) && turn.case.host.is_in_maintenance() {
-        Some("its host is in maintenance".to_owned())
+        let why = "the cluster is in observe mode";
+        Some(Progress::Declined(why.to_owned()))
     } else if policy.crash_restarts_per_hour == 0 {
-        Some("its guest has died, and crash_restarts_per_hour is 0".to_owned())
+        let why = "its guest has died, and crash_restarts_per_hour is 0";
+        Some(Progress::Declined(why.to_owned()))
+    } else if restarts >= policy.crash_restarts_per_hour as usize {
+        let why = format!("it was already restarted {restarts} times within an hour");
+        Some(Progress::Stuck(why))
     } else {
-        (restarts >= policy.crash_restarts_per_hour as usize)
-            .then(|| format!("it was already restarted {restarts} times within an hour"))
+        None
     }
 }
 

@@ -44,15 +44,7 @@ pub(crate) fn track_boots(
         if !is_new || !host.is_compute || !host.is_alive() {
             continue;
         }
-        // A drain's maintenance is meant for an empty host.
-        let is_drained = || {
-            stored
-                .incidents
-                .get(name)
-                .is_some_and(|it| it.drain.is_some())
-        };
-        let is_left_to_operator = host.is_in_maintenance() && !is_drained()
-            || record.is_some_and(|it| it.is_abandoned)
+        let is_left_to_operator = record.is_some_and(|it| it.is_abandoned)
             || policy.mode_of(&host.cluster) == Mode::Observe
             || !facts.decider.has_nova;
         match known {
@@ -77,8 +69,15 @@ impl Turn<'_> {
     }
 }
 
+/// A reboot that has stopped guests.
+pub(crate) struct Reboot {
+    /// The ID of the boot in which they ran.
+    pub(crate) ended_boot: Option<String>,
+    pub(crate) stopped: BTreeSet<String>,
+}
+
 /// Returns the guests that a reboot has stopped, if any. Each reboot is reported once.
-pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<BTreeSet<String>> {
+pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<Reboot> {
     if !turn.has_new_boot() || !turn.case.host.is_alive() {
         turn.memory.booted_at = None;
         return None;
@@ -98,7 +97,11 @@ pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<BTreeSet<String>> {
     let stopped = BTreeSet::from_iter(guests.map(|guest| guest.instance.clone()));
     let inactive = list.guests.iter().filter(|it| !it.is_active());
     turn.case.record.relisted_at = inactive.map(|it| it.since).max();
+    let ended_boot = turn.case.record.boot_id.take();
     turn.case.record.boot_id = turn.case.host.boot_id.clone();
     turn.memory.booted_at = None;
-    (!stopped.is_empty()).then_some(stopped)
+    (!stopped.is_empty()).then_some(Reboot {
+        ended_boot,
+        stopped,
+    })
 }

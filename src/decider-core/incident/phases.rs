@@ -34,6 +34,7 @@ use super::{
 use crate::drain::draining;
 use crate::fence::{fencing, storage_fence};
 use crate::guests::{connections, evacuating, ledger, reserves};
+use crate::host::boots::Reboot;
 use crate::host::wanted;
 use crate::judge::grace;
 use crate::turn::{Pace, Turn};
@@ -69,10 +70,11 @@ pub(crate) fn resume(
     turn: &mut Turn<'_>,
     incident: &mut Option<Incident>,
     id: u64,
-    stopped: BTreeSet<String>,
+    reboot: Reboot,
 ) {
     let incident = incident.get_or_insert_with(|| {
-        let message = format!("rebooted: guests that were running: {}", stopped.len());
+        let count = reboot.stopped.len();
+        let message = format!("rebooted: guests that were running: {count}");
         turn.log(EventKind::Opened, message);
         Incident {
             phase: Phase::Releasing,
@@ -80,7 +82,7 @@ pub(crate) fn resume(
             ..turn.new_incident(id, Verdict::Rebooted)
         }
     });
-    ledger::take_reboot(incident, stopped, turn.timer.now);
+    ledger::take_reboot(incident, reboot, turn.timer.now);
     // An earlier survey may still show these guests as running.
     turn.memory.survey = None;
 }

@@ -60,8 +60,12 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 
     let pace = Pace::Urgent(backoff(waited).min(seconds(10)));
     ledger::survey(turn, Some(incident), pace);
-    reconciler::advance(turn, incident);
     let host_instances = turn.fresh_host_instances();
+    if let Some(host_instances) = host_instances {
+        // An owner can start an instance before the probation has ended.
+        ledger::enter_guests(turn, incident, host_instances);
+    }
+    reconciler::advance(turn, incident);
     let blocker =
         host_instances.map(|host_instances| power_on_blocker(turn, incident, host_instances));
     let is_cleaned = host_instances.map(HostInstances::is_cleaned_up);
