@@ -439,7 +439,11 @@ const GAPS: &[(Protection, &str, Inject)] = &[
         for name in ["a", "b"] { site.host(name).roles = vec!["storage".into()]; }
         site.silence("b");
     }),
-    (NeedsApproval, "flapping:", |site| site.record().fences = vec![PastFence { at: now(), was_gone: false, was_off: false }; 2]),
+    (Protected, ":", |site| site.record().fences = vec![PastFence { at: now(), was_off: false }; 2]),
+    (NeedsApproval, ":flapping", |site| {
+        let id = site.server().id.clone();
+        site.stored.fleet.evacuations.insert(id, [(1, now()), (2, now())].into());
+    }),
     (Protected, "agent_silent:", |site| site.silence("a")),
     (Protected, "no_storage_reading:", |site| site.host("a").storage = Storage::Unknown),
     (Protected, "ping_only:", |site| site.probe_storage(&["192.0.2.1", "filer"])),

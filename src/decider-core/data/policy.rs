@@ -53,7 +53,7 @@ pub struct Policy {
     /// Delay before a host that was found off is powered on for guests that can run nowhere else. If None, no host is
     /// powered on for them.
     pub return_stranded_after: Option<Duration>,
-    /// How long an evacuated host stays off if the decider has switched it off, and only once within a day.
+    /// How long an evacuated host stays off if the decider has switched it off.
     pub return_fenced_after: Option<Duration>,
     /// How long to wait for approval before a fence that would also stop guests unaffected by the storage failure.
     pub benefit_wait: Duration,
@@ -74,7 +74,7 @@ pub struct Policy {
     pub priority_wait: Option<Duration>,
     /// How long an evacuated host stays off before it is recovered automatically.
     pub auto_recover_after: Option<Duration>,
-    /// How long a recovering host's storage must be reachable before it is enabled.
+    /// How long a recovering host's storage must be reachable before it is enabled, after its first fence in a day.
     pub recovery_probation: Duration,
     /// Maximum number of restarts of a crashed guest per hour; 0 disables restarts.
     pub crash_restarts_per_hour: u32,

@@ -6,8 +6,8 @@
 //! | was switched off by the decider | the same, and a guest needs it or `return_fenced_after` has passed |
 //! | was found off | the same, and a guest needs it and `return_stranded_after` has passed |
 //!
-//! The reasons are an open evacuation, a copy that could start, a disk that the boot could delete, a repeated
-//! failure, and an operator's word. `booting` watches the host from there.
+//! The reasons are an open evacuation, a copy that could start, a disk that the boot could delete, and an
+//! operator's word. `booting` watches the host from there.
 
 use std::time::Duration;
 
@@ -99,18 +99,14 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Lets a fenced host that is starting recover, unless it must be off. Returns whether it does.
 pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    let host = &turn.case.host;
     // A host that someone has returned to service has nothing to recover from.
     let is_out_of_service = incident.phase == Phase::Fenced
         || turn.service().is_none()
         || turn.services.is_forced_down(&turn.case.name);
     assess_boot(turn, incident);
-    let is_wanted =
-        !has_failed_repeatedly(turn) || incident.has_waiting_guests() || host.is_in_maintenance();
     let may_stay_on = incident.drill.is_none()
         && is_out_of_service
         && incident.is_boot_safe
-        && is_wanted
         && !runs_old_boot(turn, incident)
         && !runs_stray_guest(turn, incident)
         && turn.case.misplaced == 0;
@@ -197,9 +193,7 @@ fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
         .return_stranded_after
         .is_some_and(|wait| incident.is_switched_off || off_for >= wait)
         && !is_still_placing(turn, incident);
-    let is_routine = incident.is_switched_off
-        && policy.auto_recover_after.is_none()
-        && !has_failed_repeatedly(turn);
+    let is_routine = incident.is_switched_off && policy.auto_recover_after.is_none();
     // An instance whose volumes have left gains nothing from its host, and can only be evacuated.
     let needs_its_host = |(id, instance): (&String, &Instance)| {
         instance.is_stranded() && connections::can_start_at_home(turn, id)
@@ -247,17 +241,6 @@ fn is_room_needed(turn: &Turn<'_>) -> bool {
             && turn.case.nova.reserves == 0
             && (has_no_target || other.waiting_instances().any(|(_, it)| it.lacks_room()))
     })
-}
-
-/// Whether the host was fenced twice within a day while it may have been running.
-fn has_failed_repeatedly(turn: &Turn<'_>) -> bool {
-    turn.case
-        .record
-        .fences
-        .iter()
-        .filter(|it| !it.was_off)
-        .count()
-        > 1
 }
 
 /// Whether the host can boot without an operator's judgement.

@@ -97,7 +97,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     let is_stable = turn.has_passed_probation();
     let is_new_boot = incident.boot_id.is_none() || turn.has_rebooted(incident.boot_id.as_ref());
-    let is_overdue = waited >= BOOT_TIMEOUT;
+    let extension = turn.probation() - turn.case.policy.recovery_probation;
+    let is_overdue = waited >= BOOT_TIMEOUT + extension;
     if let Some(stall) = unblocking::lift(turn, incident, is_stable || is_overdue, is_safe) {
         return turn.need(NeedCode::RecoveryStalled, stall);
     }

@@ -23,7 +23,7 @@ const RESUMED_WITHIN: Duration = seconds(120);
 pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     report_missing_fence(turn, incident);
     let is_moving = incident.any_instance(Instance::is_in_flight);
-    let boot_time = recovering::BOOT_TIMEOUT + turn.case.policy.recovery_probation;
+    let boot_time = recovering::BOOT_TIMEOUT + turn.probation();
     let (code, limit) = match incident.phase {
         _ if turn.case.mode() == Mode::Observe || incident.closed.is_some() => return,
         Phase::Evacuated | Phase::Drained => return,

@@ -24,7 +24,7 @@ const GATES: [(Gate, Check); 9] = [
     (Gate::Operator, operator),
 ];
 
-/// Fencing needs approval once a host was fenced this many times within `FLAPPING_PERIOD`.
+/// Fencing a host that still runs needs approval once it was fenced this many times within `FLAPPING_PERIOD`.
 const FENCES_MAX: usize = 2;
 pub(crate) const FLAPPING_PERIOD: Duration = seconds(24 * 3600);
 
@@ -179,7 +179,7 @@ fn mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if 2 * failed >= size {
         return closed_with(Cause::MassFailure, detail);
     }
-    let is_dead = matches!(verdict, Verdict::FailedDead | Verdict::FailedPoweredOff);
+    let is_dead = is_dead(verdict);
     let detail = detail + case.ceph_clients.remark();
     match case.ceph_clients {
         CephClients::Gone if is_dead => Ok(detail),
@@ -222,16 +222,32 @@ fn converged_role(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
 }
 
-fn flapping(case: &Case, _: Verdict) -> Result<String, Closed> {
-    let fences = case.record.fences.iter();
-    let count = fences
-        .filter(|fence| case.timer().is_within(fence.at, FLAPPING_PERIOD))
-        .count();
+impl Case {
+    /// How often the host was fenced within the last day.
+    pub(crate) fn recent_fences(&self) -> usize {
+        let fences = self.record.fences.iter();
+        fences
+            .filter(|fence| self.timer().is_within(fence.at, FLAPPING_PERIOD))
+            .count()
+    }
+}
+
+/// Whether the verdict rules out that a fence stops a working guest.
+fn is_dead(verdict: Verdict) -> bool {
+    matches!(verdict, Verdict::FailedDead | Verdict::FailedPoweredOff)
+}
+
+fn flapping(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+    let count = case.recent_fences();
     let detail = format!("{count} of {FENCES_MAX} automatic fences used in 24 h");
-    if count >= FENCES_MAX {
-        closed_with(Cause::Flapping, detail)
-    } else {
+    if count < FENCES_MAX {
         Ok(detail)
+    } else if is_dead(verdict) {
+        Ok(format!(
+            "fenced {count} times in 24 h, but the host is dead"
+        ))
+    } else {
+        closed_with(Cause::Flapping, detail)
     }
 }
 
