@@ -413,7 +413,7 @@ fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
         Verdict::FailedStorage if case.host.may_have_filtered_pings() => {
             closed(Cause::PingsFiltered)
         }
-        Verdict::FailedStorage => Ok(()),
+        Verdict::FailedStorage | Verdict::FailedPoweredOff => Ok(()),
         _ if !verdict.is_failure() && case.has_duplicates() && !case.has_second_copy() => {
             closed(Cause::CopyUnseen)
         }
