@@ -177,7 +177,7 @@ impl<'a> Turn<'a> {
                 self.report_power_off_limit();
                 return false;
             }
-            self.has_powered_off |= self.case.power != Some(Power::Off);
+            self.has_powered_off |= self.case.may_be_working();
         }
         self.log(EventKind::Action, what);
         self.memory.begin_attempt(&action);

@@ -757,8 +757,19 @@ fn the_loss_of_a_rack_is_judged_by_ceph_the_limits_and_the_room() {
         site.input.facts.hosts.insert(name.into(), controller);
     };
     check(&[], &|_| {});
+    check(&[], &|site| site.input.policy.power_offs_per_hour = 1);
     check(&[(Reason::PowerOffLimit, 2)], &|site| {
         site.input.policy.power_offs_per_hour = 1;
+        site.input.policy.mass_failure_hosts = 2;
+        // With outlets instead of Ceph, nothing shows that the hosts are gone.
+        for name in ["a", "b"] {
+            let devices = site.input.facts.devices.get_mut(name).unwrap();
+            devices.storage = None;
+            devices.levels.push("pdu".into());
+            devices.external.push("pdu".into());
+            let verified = &mut site.stored.hosts.get_mut(name).unwrap().verified;
+            verified.insert("pdu".into(), verified["bmc"].clone());
+        }
     });
     check(&[(Reason::NoCapacityEstimated, 1)], &|site| {
         site.input

@@ -60,7 +60,9 @@ impl Domains<'_> {
             for instance in row.instances.iter().filter(|it| !it.is_opted_out()) {
                 let own = HostFailure::PowerLoss.obstacle(instance.findings.iter());
                 let obstacle = of_host.into_iter().chain(own).min().or_else(|| {
-                    powered_off.insert(row.host.clone());
+                    if case.may_be_working() {
+                        powered_off.insert(row.host.clone());
+                    }
                     let size = *sizes.get(instance.id.as_str())?;
                     let fits = free.as_mut()?.iter_mut().any(|it| it.take(size));
                     (!fits).then_some(Reason::NoCapacityEstimated)
@@ -83,20 +85,15 @@ impl Domains<'_> {
             Some((*row, self.rehearsal.death(name, host, *impact)))
         }));
         let is_new = |row: &HostRow| usize::from(!self.rehearsal.counts_as_failed(&row.host));
-        let mut by_cluster: HashMap<&str, (usize, usize)> = HashMap::new();
-        for (row, case) in &mut deaths {
-            case.ceph_clients = self.ceph_clients(case);
-            let (failed, gone) = by_cluster.entry(&row.cluster).or_default();
-            *failed += is_new(row);
-            *gone += usize::from(case.ceph_clients == CephClients::Gone);
+        let mut new_failures: HashMap<&str, usize> = HashMap::new();
+        for (row, _) in &deaths {
+            *new_failures.entry(&row.cluster).or_default() += is_new(row);
         }
         for (row, case) in &mut deaths {
-            let (failed, gone) = by_cluster
-                .get(row.cluster.as_str())
-                .copied()
-                .unwrap_or_default();
-            case.peers.failed += failed - is_new(row);
-            case.peers.gone += gone;
+            case.ceph_clients = self.ceph_clients(case);
+            case.is_gone = case.ceph_clients.has_no_session();
+            let failed = new_failures.get(row.cluster.as_str()).copied();
+            case.peers.failed += failed.unwrap_or_default() - is_new(row);
             for probe in case
                 .host
                 .probes

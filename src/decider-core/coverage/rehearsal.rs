@@ -90,6 +90,7 @@ impl<'a> Rehearsal<'a> {
             impact: Some(impact),
             misplaced: 0,
             ceph_clients: CephClients::Unknown,
+            is_gone: false,
             kdump: KdumpWait::Over,
             auto_since: None,
             incident: None,

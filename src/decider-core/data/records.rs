@@ -232,9 +232,6 @@ pub struct PastFence {
     pub at: UtcTime,
     /// Whether the host was already powered off.
     pub was_off: bool,
-    /// Whether Ceph had shown that its guests were gone.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub was_gone: bool,
 }
 
 /// One failure or drain of one host.

@@ -301,11 +301,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         let was_off = incident.verdict == Verdict::FailedPoweredOff;
         let fences = &mut turn.case.record.fences;
         fences.retain(|fence| timer.is_within(fence.at, FLAPPING_PERIOD));
-        fences.push(PastFence {
-            at,
-            was_off,
-            was_gone: turn.memory.is_gone,
-        });
+        fences.push(PastFence { at, was_off });
     }
     if incident.fenced_at.is_none() && !matches!(by, FencedBy::Storage(_)) {
         ceph_clients::evict(turn);

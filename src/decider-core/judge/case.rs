@@ -43,6 +43,10 @@ pub struct Case {
     pub misplaced: usize,
     #[serde(default)]
     pub ceph_clients: CephClients,
+    /// Whether both Ceph and Nova show that the host is gone: it has no session, and its service has stopped reporting.
+    /// Neither answer comes from the database.
+    #[serde(default)]
+    pub is_gone: bool,
     pub kdump: KdumpWait,
     /// When the host's cluster entered `auto` mode.
     pub auto_since: Option<UtcTime>,
@@ -171,10 +175,15 @@ impl Case {
         self.misplaced > 0 || self.impact.is_some_and(|it| it.second_copies > 0)
     }
 
-    /// Whether the host may be running and this decider has reached its hourly limit of power-offs.
+    /// Whether a fence of the host counts against the hourly limit.
+    pub(crate) fn may_be_working(&self) -> bool {
+        self.power != Some(Power::Off) && !self.is_gone
+    }
+
+    /// Whether the host may be working and this decider has reached its hourly limit of power-offs.
     pub(crate) fn exceeds_power_off_limit(&self) -> bool {
         let hosts = &self.decider.powered_off;
-        self.power != Some(Power::Off)
+        self.may_be_working()
             && !hosts.contains(&self.name)
             && hosts.len() >= self.policy.power_offs_per_hour as usize
     }

@@ -48,8 +48,6 @@ pub struct Peers {
     pub failed: usize,
     /// How many of them are unfenced, and failed over 30 min before this host.
     pub failed_earlier: usize,
-    /// How many of the rest are gone from Ceph.
-    pub gone: usize,
     /// The host's failure domain with the most failed hosts, and their number.
     pub worst_domain: Option<(String, usize)>,
     /// Whether another host's outage began at about the same time as this host's.
@@ -112,8 +110,6 @@ struct Attendance {
 struct Cluster<'a> {
     size: usize,
     failed: Failures,
-    gone: Failures,
-
     gateways: BTreeMap<Target<'a>, Users<'a>>,
 }
 
@@ -216,14 +212,6 @@ impl<'a> Census<'a> {
             if is_failing || fence.is_some() {
                 let since = began.filter(|_| fence.is_none()).unwrap_or(timer.now);
                 cluster.failed.add(since);
-                let is_gone = if is_failing {
-                    memory.is_some_and(|it| it.is_gone)
-                } else {
-                    fence.is_some_and(|it| it.was_gone)
-                };
-                if is_gone {
-                    cluster.gone.add(since);
-                }
                 for domain in &host.domains {
                     census.domains.entry(domain).or_default().add(since);
                 }
@@ -314,7 +302,6 @@ impl<'a> Census<'a> {
         };
         (peers.cluster_size, peers.failed) = (cluster.size, cluster.failed.count());
         peers.failed_earlier = peers.failed - cluster.failed.count_for(began);
-        peers.gone = cluster.gone.count_for(began);
         let failures = |domain: &String| {
             Some((
                 domain.clone(),

@@ -41,6 +41,10 @@ pub enum CephClients {
 }
 
 impl CephClients {
+    pub(crate) fn has_no_session(self) -> bool {
+        matches!(self, CephClients::Absent | CephClients::Gone)
+    }
+
     /// Describes the finding as an addition to a gate's detail.
     pub(crate) fn remark(self) -> &'static str {
         match self {
@@ -109,10 +113,13 @@ pub(crate) fn consult(
             && it.own_guests().any(Guest::is_active)
             && it.own_guests().all(|guest| case.record.is_witnessed(guest))
     });
+    // For a host that answers nowhere, the end of its sessions is an answer even if some guests never had one.
+    let may_answer =
+        is_witnessed || (!case.host.responds() && case.record.has_had_sessions(&case.host));
     match (is_absent, is_witnessed) {
         (true, true) => CephClients::Gone,
         (true, false) => CephClients::Absent,
-        (false, true) if case.timer().age(since) < ANSWER_WAIT => CephClients::Awaited,
+        (false, _) if may_answer && case.timer().age(since) < ANSWER_WAIT => CephClients::Awaited,
         (false, _) if is_connected => CephClients::Connected,
         (false, _) => CephClients::Unknown,
     }

@@ -133,6 +133,7 @@ impl Context<'_> {
             impact,
             misplaced: 0,
             ceph_clients: CephClients::Unknown,
+            is_gone: false,
             kdump: memory.kdump_wait(&devices, incident),
             auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
             incident: None,
@@ -142,7 +143,9 @@ impl Context<'_> {
         };
         memory.keep_doubt(&mut case.host, timer);
         case.ceph_clients = ceph_witness::consult(&mut case, state, host_instances);
-        memory.is_gone = case.ceph_clients == CephClients::Gone && !case.host.responds();
+        case.is_gone = case.ceph_clients.has_no_session()
+            && !case.host.responds()
+            && case.is_service_stale(case.stale_period());
         (memory, case)
     }
 

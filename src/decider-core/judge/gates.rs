@@ -162,10 +162,11 @@ fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
 }
 
 fn mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+    let remark = case.ceph_clients.remark();
     if case.exceeds_power_off_limit() {
         let count = case.decider.powered_off.len();
-        let detail = format!("this decider has powered off {count} hosts within an hour");
-        return closed_with(Cause::PowerOffLimit, detail);
+        let detail = format!("this decider has powered off {count} hosts within an hour{remark}");
+        return closed_until_ceph_answers(case, Cause::PowerOffLimit, detail);
     }
     let peers = &case.peers;
     let failed = peers.failed.saturating_sub(peers.failed_earlier);
@@ -173,22 +174,22 @@ fn mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let allowed = case.policy.failures_allowed(size);
     let detail =
         format!("{failed} of {size} hosts failed or were fenced recently, {allowed} allowed");
-    if failed <= allowed {
+    // A dead rack must not use up the hourly limit in the minute before Ceph exempts it.
+    let would_exhaust_limit = failed > 1
+        && failed >= case.policy.power_offs_per_hour as usize
+        && verdict == Verdict::FailedDead
+        && case.ceph_clients == CephClients::Awaited;
+    if failed <= allowed && !would_exhaust_limit {
         return Ok(detail);
     }
-    if 2 * failed >= size {
+    let is_minority = 2 * failed < size;
+    if !is_minority || !is_dead(verdict) {
         return closed_with(Cause::MassFailure, detail);
     }
-    let is_dead = is_dead(verdict);
-    let detail = detail + case.ceph_clients.remark();
-    match case.ceph_clients {
-        CephClients::Gone if is_dead => Ok(detail),
-        CephClients::Gone | CephClients::Absent if failed <= allowed + peers.gone => Ok(format!(
-            "{detail}; {} are gone from Ceph, and do not count",
-            peers.gone
-        )),
-        _ if is_dead => closed_until_ceph_answers(case, Cause::MassFailure, detail),
-        _ => closed_with(Cause::MassFailure, detail),
+    if case.ceph_clients.has_no_session() {
+        Ok(detail + remark)
+    } else {
+        closed_until_ceph_answers(case, Cause::MassFailure, detail + remark)
     }
 }
 

@@ -35,8 +35,6 @@ pub(crate) struct HostMemory {
     pub(crate) needed_at: Option<UtcTime>,
     /// Whether a survey has shown that the host has no instances.
     pub(crate) is_empty: bool,
-    /// Whether the host answers nowhere, and Ceph has shown that its guests are gone.
-    pub(crate) is_gone: bool,
     /// When a new boot was first seen. It is set only until the guests to restart are known.
     pub(crate) booted_at: Option<UtcTime>,
     /// When a device, Ceph or an operator last confirmed to this leader that the host is fenced.

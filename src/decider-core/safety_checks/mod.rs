@@ -223,6 +223,7 @@ fn powered_off_host() -> Case {
         }),
         misplaced: 0,
         ceph_clients: CephClients::Unknown,
+        is_gone: false,
         kdump: KdumpWait::Over,
         auto_since: None,
         incident: None,

@@ -46,11 +46,7 @@ fn set_task(it: &mut Situation, task: &str) {
 fn record_a_past_fence_of_n2(it: &mut Situation) {
     let (at, was_off) = (NOW.before(600.0), false);
     let record = it.stored.hosts.entry("n2".to_owned()).or_default();
-    record.fences.push(PastFence {
-        at,
-        was_off,
-        was_gone: false,
-    });
+    record.fences.push(PastFence { at, was_off });
 }
 
 #[test]
