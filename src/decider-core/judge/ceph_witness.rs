@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::memory::requests::Finished;
 use crate::survey::host_instances::HostInstances;
-use crate::{Action, Case, Facts, Guest, Host, HostRecord, Sessions, State, Timer, seconds};
+use crate::{Action, Case, Facts, Guest, Host, HostRecord, Phase, Sessions, State, Timer, seconds};
 
 /// How long a host is down before the sessions are read. Most are fenced by then, and their own sessions still exist.
 const READ_AFTER: Duration = seconds(60);
@@ -114,8 +114,8 @@ pub(crate) fn consult(
             && it.own_guests().all(|guest| case.record.is_witnessed(guest))
     });
     // For a host that answers nowhere, the end of its sessions is an answer even if some guests never had one.
-    let may_answer =
-        is_witnessed || (!case.host.responds() && case.record.has_had_sessions(&case.host));
+    let is_dead_client = !case.host.responds() && case.record.has_had_sessions(&case.host);
+    let may_answer = is_witnessed || is_dead_client || host_instances.is_none();
     match (is_absent, is_witnessed) {
         (true, true) => CephClients::Gone,
         (true, false) => CephClients::Absent,
@@ -125,7 +125,7 @@ pub(crate) fn consult(
     }
 }
 
-/// Reads the sessions of each cluster on which a host with instances is down and not fenced.
+/// Reads the sessions of each cluster on which a host with instances is down, and is not fenced or has returned since.
 pub(crate) fn poll(state: &mut State, facts: &Facts, timer: Timer) {
     let mut intervals: BTreeMap<&String, Duration> = BTreeMap::new();
     for (name, memory) in &state.host_memories {
@@ -133,11 +133,9 @@ pub(crate) fn poll(state: &mut State, facts: &Facts, timer: Timer) {
             .down_since
             .filter(|at| !memory.is_empty && timer.age(*at) >= READ_AFTER)
             && let Some(level) = facts.devices.get(name).and_then(|it| it.storage.as_ref())
-            && state
-                .stored
-                .incidents
-                .get(name)
-                .is_none_or(|it| it.fenced_at.is_none())
+            && state.stored.incidents.get(name).is_none_or(|incident| {
+                incident.fenced_at.is_none() || incident.phase == Phase::Releasing
+            })
             && state
                 .stored
                 .hosts
