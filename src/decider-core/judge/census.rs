@@ -43,8 +43,8 @@ pub struct Peers {
     /// The number of compute hosts in the cluster. A host counts if Nova knows it and it is either in service or
     /// failed.
     pub cluster_size: usize,
-    /// The number of those hosts that have failed, may be failing, or were fenced recently. Hosts found powered off do
-    /// not count.
+    /// The number of those hosts that have failed, may be failing, or are still down after a recent fence. Hosts found
+    /// powered off do not count.
     pub failed: usize,
     /// How many of them are unfenced, and failed over 30 min before this host.
     pub failed_earlier: usize,
@@ -207,8 +207,17 @@ impl<'a> Census<'a> {
             let is_retired = memory.is_some_and(|it| it.is_empty)
                 && began.is_some_and(|at| !timer.is_within(at, RECENT_FENCE));
             let is_present = !is_absent && !is_retired;
-            let is_failing = is_present && is_failing(host, incident, verdict);
-            let fence = recent_fence(record, timer);
+            let healthy_since = memory.and_then(|memory| memory.healthy_since);
+            let is_back = match healthy_since {
+                Some(at) => host.is_healthy() && timer.age(at) >= WITNESS_AFTER,
+                None => host.is_healthy() && incident.is_none(),
+            };
+            let is_failing = is_present && !is_back && is_failing(host, incident, verdict);
+            let fence = if is_back {
+                None
+            } else {
+                recent_fence(record, timer)
+            };
             if is_failing || fence.is_some() {
                 let since = began.filter(|_| fence.is_none()).unwrap_or(timer.now);
                 cluster.failed.add(since);
@@ -469,7 +478,7 @@ fn recent_fence(record: Option<&HostRecord>, timer: Timer) -> Option<&PastFence>
 ///
 /// In a shared outage, hosts fail and recover seconds apart. Neither the first host to fail nor the last to recover may
 /// be mistaken for a single failure. A silent host therefore counts before it has a verdict, and a recovered host
-/// counts until its incident ends.
+/// counts for `WITNESS_AFTER`.
 fn is_failing(host: &Host, incident: Option<&Incident>, verdict: Option<Verdict>) -> bool {
     let incident = incident.filter(|one| matches!(one.phase, Phase::Failed | Phase::Fencing));
     match incident {
