@@ -4,6 +4,7 @@
 //! period, are assumed to have ended.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ha_model::{UtcTime, is_same_host};
 
@@ -87,6 +88,7 @@ impl<'a> Rehearsal<'a> {
             powered_at: None,
             crash: None,
             answered_at: None,
+            unreachable_for: Duration::ZERO,
             impact: Some(impact),
             misplaced: 0,
             ceph_clients: CephClients::Unknown,

@@ -67,6 +67,9 @@ pub struct Outages {
     pub ended: Vec<(UtcTime, String)>,
     /// When the last of them ended.
     pub returned_at: Option<UtcTime>,
+    /// The start and end of the recent ones, except those that lie within another.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub returns: Vec<(UtcTime, UtcTime)>,
     /// When most hosts were last down or newly booted at once.
     pub widespread_at: Option<UtcTime>,
 }

@@ -35,6 +35,10 @@ pub struct Case {
     pub crash: Option<HostCrash>,
     /// When the host last answered a ping, if that was during the current failure.
     pub answered_at: Option<UtcTime>,
+    /// How long this leader has seen no sign of the host since its long grace period last started. A gap in the evidence
+    /// does not count, but does not restart it.
+    #[serde(default)]
+    pub unreachable_for: Duration,
     /// The instances that fencing would recover or stop; None until a survey has succeeded.
     #[serde(rename = "stakes")]
     pub impact: Option<FenceImpact>,

@@ -54,7 +54,7 @@ pub struct Peers {
     pub has_companion: bool,
     /// Whether most hosts of the fleet were down during this host's outage.
     pub is_widespread: bool,
-    /// When any host last recovered from an outage, if that was recent.
+    /// When another host last returned from the same outage, if that was recent.
     pub returned_at: Option<UtcTime>,
     /// One of the host's roles, and another host with that role that is down.
     pub role_down: Option<(String, String)>,

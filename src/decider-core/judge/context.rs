@@ -65,7 +65,6 @@ impl Context<'_> {
             .census
             .peers(name, &host, memory.down_since.unwrap_or(timer.now));
         let outages = &state.stored.fleet.outages;
-        peers.returned_at = outages.returned_at;
         if let Some(began) = memory.down_since {
             peers.has_companion = self.census.has_companion(name, began)
                 || has_companion(&outages.ended, name, began)
@@ -73,6 +72,7 @@ impl Context<'_> {
             if peers.has_companion && !timer.is_within(began, policy.grace) {
                 memory.shared_outage = Some(began);
             }
+            peers.returned_at = outages.last_return_from(began);
             peers.is_widespread = outages.is_widespread(began);
         }
         self.census.add_witnesses(&mut peers, &host, &memory.losses);
@@ -106,6 +106,19 @@ impl Context<'_> {
         let power = power.filter(|it| host.silent_since().is_some_and(|at| it.sent_at >= at));
         let power = power.map(|reading| reading.result.clone());
         memory.follow_power(&host, power.as_ref(), timer.now);
+        let restarts = [
+            memory.down_since,
+            memory.answered_at,
+            memory.powered_at,
+            incident.and_then(|incident| incident.found_off_at),
+            peers.returned_at,
+        ];
+        let restarted_at = restarts.into_iter().flatten().max();
+        let unreachable_for = if host.responds() {
+            memory.unreachable.read(None, timer)
+        } else {
+            memory.unreachable.read(restarted_at, timer)
+        };
         let mark = record.valid_log_mark(&host, &devices);
         let crash = mark
             .zip(memory.bmc_log.as_ref())
@@ -130,6 +143,7 @@ impl Context<'_> {
             powered_at: memory.powered_at,
             crash,
             answered_at: memory.answered_at,
+            unreachable_for,
             impact,
             misplaced: 0,
             ceph_clients: CephClients::Unknown,

@@ -2,30 +2,21 @@
 
 use std::time::Duration;
 
-use ha_model::UtcTime;
-
 use super::case::{Case, KdumpWait};
 use crate::{Grace, KDUMP_WAIT, Verdict, between, seconds};
 
-/// The grace period for hosts that are the last to recover from a shared outage of a storage service or path. NFS and
-/// iSCSI clients can wait a minute or more between retries.
+/// The shortest long grace period of a host that is the last to recover from a shared outage of a storage service or
+/// path. NFS and iSCSI clients can wait a minute or more between retries.
 const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
 
-/// How much the returns of other hosts add to the grace period of a host that is off. Fencing it stops no guest.
-const OFF_EXTENSION_MAX: Duration = seconds(90);
-
-/// The grace period of a failed host.
+/// The grace period of a failed host: none, the usual one, or the long one.
 pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     let may_be_switched_on = case.peers.is_widespread && case.approver().is_none();
-    if verdict == Verdict::FailedPoweredOff && !may_be_switched_on || case.has_duplicates() {
+    let is_off = verdict == Verdict::FailedPoweredOff;
+    if (is_off && !may_be_switched_on) || case.has_duplicates() {
         return Some(report(Duration::ZERO, Duration::ZERO, &[]));
     }
-    let found_off_at = case
-        .incident
-        .as_ref()
-        .and_then(|it| it.found_off_at)
-        .filter(|_| verdict == Verdict::FailedPoweredOff);
-    let (mut starts, is_single) = match verdict {
+    let (signs, single) = match verdict {
         Verdict::FailedStorage => {
             let witnesses = &case.peers.witnesses;
             let single = (witnesses.len() == 1).then_some("doubled for a single witness");
@@ -36,52 +27,40 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
                 (case.unreachable_since().len() == 1).then_some("doubled for a single observer");
             (case.last_signs(), single)
         }
-        Verdict::FailedPoweredOff => (Vec::from_iter(found_off_at), None),
+        Verdict::FailedPoweredOff => {
+            let incident = case.incident.as_ref();
+            let found_off_at = incident.and_then(|incident| incident.found_off_at);
+            (found_off_at.into_iter().collect(), None)
+        }
         Verdict::Hung => (Vec::new(), None),
         _ => return None,
     };
-    starts.extend(case.trouble_since());
-    let mut period = case.policy.grace * if is_single.is_some() { 2 } else { 1 };
-    let mut notes = Vec::from_iter(is_single.map(str::to_owned));
-    if let Some(why) = shared_cause(case, verdict).filter(|_| case.approver().is_none()) {
-        period = period.max(case.policy.domain_grace);
-        notes = vec![format!("extended because {why}")];
-        starts.extend(case.powered_at);
-        if let Some(at) = case
-            .peers
-            .returned_at
-            .filter(|at| Some(*at) > case.trouble_since())
-        {
-            starts.push(at);
-            notes.push("restarted when another host returned".to_owned());
-        }
-    }
-    if let Some(at) = boots_for_its_guests(case)
-        .filter(|_| verdict == Verdict::FailedDead && period < case.policy.domain_grace)
-    {
-        period = case.policy.domain_grace;
-        starts.push(at);
-        notes = vec![
-            "extended because its power has returned, and guests can run nowhere else".to_owned(),
-        ];
-    }
-    let is_late = verdict == Verdict::FailedStorage && case.is_recovering_late();
-    if is_late && case.approver().is_none() && period < LATE_RECOVERY_GRACE {
-        period = LATE_RECOVERY_GRACE;
-        notes =
-            vec!["extended because the storage has only just returned for other hosts".to_owned()];
-    }
     // Compare elapsed durations instead of timestamps. If the clock was set back, the highest timestamp may not belong
     // to the most recent event.
-    let held = starts.into_iter().map(|start| case.timer().held(start));
-    let held = held.min().unwrap_or_default();
-    if verdict == Verdict::FailedDead && case.proven_crash().is_some() && !may_be_switched_on {
-        (period, notes) = (Duration::ZERO, Vec::new());
-    }
+    let starts = signs.into_iter().chain(case.trouble_since());
+    let held = starts.map(|start| case.timer().held(start)).min();
+    let held = held.unwrap_or_default();
+
+    let mut period = case.policy.grace * if single.is_some() { 2 } else { 1 };
     let mut remaining = period.saturating_sub(held);
-    if let Some(at) = found_off_at {
-        remaining =
-            remaining.min((period + OFF_EXTENSION_MAX).saturating_sub(case.timer().held(at)));
+    let mut notes: Vec<String> = single.map(str::to_owned).into_iter().collect();
+    if verdict == Verdict::FailedDead && case.proven_crash().is_some() && !may_be_switched_on {
+        period = Duration::ZERO;
+        remaining = Duration::ZERO;
+        notes.clear();
+    } else if let Some(why) = reason_for_long_period(case, verdict) {
+        notes = vec![format!("extended because {why}")];
+        // Fencing a host that is off stops no guest, so it need not wait for the others.
+        let returned_at = if is_off { None } else { case.peers.returned_at };
+        if returned_at.is_some() {
+            notes.push("restarted when another host returned".to_owned());
+        }
+        let restarts = case.powered_at.into_iter().chain(returned_at);
+        let unbroken = restarts
+            .map(|at| case.timer().held(at))
+            .fold(held, Ord::min);
+        period = period.max(long_period(case));
+        remaining = remaining.max(period.saturating_sub(unbroken.max(case.unreachable_for)));
     }
     if let Some((wait, note)) = kdump(case, verdict, held) {
         remaining = remaining.max(wait);
@@ -91,27 +70,46 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     Some(report(period, remaining, &notes))
 }
 
-/// Returns when the power of a host returned that could not be fenced without it, if some of its guests cannot move.
-fn boots_for_its_guests(case: &Case) -> Option<UtcTime> {
-    let (at, impact) = case.powered_at.zip(case.impact)?;
-    let is_needed = impact.wanted + impact.stopped > impact.recoverable;
-    (is_needed
-        && case.approver().is_none()
-        && between(case.trouble_since()?, at) > case.policy.grace)
-        .then_some(at)
+fn long_period(case: &Case) -> Duration {
+    if case.is_recovering_late() {
+        case.policy.domain_grace.max(LATE_RECOVERY_GRACE)
+    } else {
+        case.policy.domain_grace
+    }
 }
 
-/// Returns the evidence that the host's failure is part of a larger outage.
-fn shared_cause(case: &Case, verdict: Verdict) -> Option<String> {
-    match &case.peers.worst_domain {
-        Some((domain, count @ 2..)) => Some(format!("{count} hosts in {domain} have failed")),
-        _ if case.peers.has_companion => Some("another host failed at the same time".to_owned()),
-        _ if case.peers.is_widespread => Some("most hosts were down at once".to_owned()),
-        _ if verdict == Verdict::FailedDead && case.has_lost_an_observer() => {
-            Some("an observer is silent too".to_owned())
-        }
-        _ => None,
+/// Returns the evidence that the host has not failed alone, or is about to come back.
+fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
+    if case.approver().is_some() {
+        return None;
     }
+    if let Some((domain, count @ 2..)) = &case.peers.worst_domain {
+        return Some(format!("{count} hosts in {domain} have failed"));
+    }
+    let is_dead = verdict == Verdict::FailedDead;
+    let why = if case.peers.has_companion {
+        "another host failed at the same time"
+    } else if case.peers.is_widespread {
+        "most hosts were down at once"
+    } else if is_dead && case.has_lost_an_observer() {
+        "an observer is silent too"
+    } else if is_dead && boots_for_its_guests(case) {
+        "its power has returned, and guests can run nowhere else"
+    } else if verdict == Verdict::FailedStorage && case.is_recovering_late() {
+        "the storage has only just returned for other hosts"
+    } else {
+        return None;
+    };
+    Some(why.to_owned())
+}
+
+/// Whether the power of a host has returned that could not be fenced without it, and some of its guests cannot move.
+fn boots_for_its_guests(case: &Case) -> bool {
+    let is_needed = case
+        .impact
+        .is_some_and(|impact| impact.wanted + impact.stopped > impact.recoverable);
+    let outage = case.trouble_since().zip(case.powered_at);
+    is_needed && outage.is_some_and(|(lost_at, at)| between(lost_at, at) > case.policy.grace)
 }
 
 /// Returns how much longer the fence may wait for kdump. `held` is how long the host has been down.

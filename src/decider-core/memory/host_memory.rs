@@ -9,6 +9,7 @@ use ha_model::UtcTime;
 use super::duplicates::Sightings;
 use super::faulty_paths::FaultyPaths;
 use super::requests::Finished;
+use super::stopwatch::Stopwatch;
 use super::storage_loss::Losses;
 use super::waits::Waits;
 use crate::{
@@ -53,6 +54,7 @@ pub(crate) struct HostMemory {
     pub(crate) healthy_since: Option<UtcTime>,
     /// When a ping was last answered.
     pub(crate) answered_at: Option<UtcTime>,
+    pub(crate) unreachable: Stopwatch,
     /// When its loss of storage was last taken for filtered pings.
     pub(crate) filtered_at: Option<UtcTime>,
     /// Whether the silent host's BMC has reported off, or has not answered.

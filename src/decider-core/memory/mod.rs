@@ -11,6 +11,7 @@ pub(super) mod requests;
 pub(super) mod services;
 pub(super) mod sessions;
 pub(super) mod state;
+pub(super) mod stopwatch;
 pub(super) mod storage_loss;
 pub(super) mod targets;
 pub(super) mod waits;

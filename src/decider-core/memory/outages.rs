@@ -38,7 +38,19 @@ impl Outages {
             self.ended
                 .drain(..self.ended.len().saturating_sub(ENDED_MAX));
             self.returned_at = Some(now);
+            self.returns.retain(|(earlier, _)| *earlier < began);
+            self.returns.push((began, now));
         }
+    }
+
+    /// When a host last returned that was down when, or just after, an outage `began`. An outage that began later does
+    /// not count, so each host can delay another's failover only once.
+    pub(crate) fn last_return_from(&self, began: UtcTime) -> Option<UtcTime> {
+        let shared = self
+            .returns
+            .iter()
+            .filter(|(start, end)| between(began, *start) <= TOGETHER && *end > began);
+        shared.map(|(_, end)| *end).max()
     }
 
     /// Forgets the ended outages once no host has returned for `period`.
@@ -50,6 +62,7 @@ impl Outages {
         {
             self.ended.clear();
         }
+        self.returns.retain(|(_, end)| timer.held(*end) < period);
         // The clock may have been set back.
         self.widespread_at = self.widespread_at.min(Some(timer.now));
     }

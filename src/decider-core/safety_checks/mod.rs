@@ -216,6 +216,7 @@ fn powered_off_host() -> Case {
         powered_at: None,
         crash: None,
         answered_at: None,
+        unreachable_for: seconds(100),
         impact: Some(FenceImpact {
             instances: 1,
             recoverable: 1,

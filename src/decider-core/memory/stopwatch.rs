@@ -1,0 +1,32 @@
+//! Measures a wait that a gap in the evidence pauses. [`Timer::held`] restarts instead, so a database that fails every
+//! few minutes would never let a long wait end.
+
+use std::time::Duration;
+
+use ha_model::UtcTime;
+
+use crate::Timer;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Stopwatch {
+    start: Option<UtcTime>,
+    read_at: Option<UtcTime>,
+    elapsed: Duration,
+}
+
+impl Stopwatch {
+    /// Returns the time with continuous evidence since this `start` was first passed in. None stops the watch.
+    pub(crate) fn read(&mut self, start: Option<UtcTime>, timer: Timer) -> Duration {
+        if start.is_none() || start != self.start {
+            *self = Stopwatch {
+                start,
+                ..Stopwatch::default()
+            };
+        }
+        if let Some(read_at) = self.read_at {
+            self.elapsed += timer.held(read_at);
+        }
+        self.read_at = start.and(Some(timer.now));
+        self.elapsed
+    }
+}
