@@ -265,7 +265,7 @@ pub struct Incident {
     pub needs_starts: bool,
     /// When the host began to return without a command. The next fence clears it.
     pub tried_return_at: Option<UtcTime>,
-    /// How often the decider has powered the host on without a command.
+    /// How often the host has begun to return without a command.
     #[serde(default)]
     pub returns: u32,
     /// Whether the decider has switched the host off while it may have had power.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::power;
 use crate::fence::{fencing, storage_fence};
 use crate::guests::ledger;
 use crate::host::observing;
@@ -54,6 +55,7 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: &mut Incident) {
         let lost = turn.case.host.lost_disks();
         turn.case.impact = Some(host_instances.impact(&lost, Some(incident)));
     }
+    turn.case.peers.is_room_needed = power::is_room_needed(turn, incident);
     if let Some(pace) = observing::gather(turn, Some(incident)) {
         ledger::survey(turn, Some(incident), pace);
     }

@@ -21,10 +21,9 @@ use crate::{
     seconds,
 };
 
-/// How long a reserved host may take to make room before the failed host is powered on instead.
-const RESERVE_WAIT: Duration = seconds(75);
-/// How long after a fence a migration's destination may take to list its guests, which the start guard waits for.
-const LIST_WAIT: Duration = seconds(40);
+/// How long a power-on waits for a guest that may be about to leave: for a reserved host to make room, or for a
+/// migration's destination to list its guests. Nothing is evacuated during the boot.
+const PLACING_WAIT: Duration = seconds(75);
 
 impl Incident {
     /// Whether the host is returning without a command, so that the decider may also end that return.
@@ -156,15 +155,13 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     match demand {
         _ if !is_boot_safe(turn, incident, host_instances) => {}
-        Some(why) => {
-            incident.returns += 1;
-            begin_return(turn, incident, why);
-        }
+        Some(why) => begin_return(turn, incident, why),
         None => turn.enter(incident, Phase::Recovering, "automatic recovery is due"),
     }
 }
 
 fn begin_return(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
+    incident.returns += 1;
     incident.tried_return_at = Some(turn.timer.now);
     turn.enter(incident, Phase::Recovering, why);
 }
@@ -200,7 +197,7 @@ fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
     };
     if is_available && incident.waiting_instances().any(needs_its_host) {
         Some("the remaining instances can run nowhere else")
-    } else if is_available && incident.phase == Phase::Evacuated && is_room_needed(turn) {
+    } else if is_available && incident.phase == Phase::Evacuated && is_room_needed(turn, incident) {
         Some("the guests of another host need room")
     } else {
         (is_routine && has_rested(turn, incident, policy.return_fenced_after))
@@ -211,23 +208,30 @@ fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
 /// Whether a guest that should run may be about to leave.
 fn is_still_placing(turn: &Turn<'_>, incident: &Incident) -> bool {
     let has_reserve = turn.case.nova.reserves > 0 || !incident.reserves.is_empty();
-    let awaits_reserve = has_reserve && turn.timer.age(incident.changed_at()) < RESERVE_WAIT;
-    let awaits_list = incident
+    let awaits_reserve = has_reserve && turn.timer.age(incident.changed_at()) < PLACING_WAIT;
+    let is_just_fenced = incident
         .fence
         .as_ref()
-        .is_some_and(|it| turn.timer.age(it.at) < LIST_WAIT);
+        .is_some_and(|fence| turn.timer.age(fence.at) < PLACING_WAIT);
     let is_outdated = incident.phase == Phase::Evacuating && turn.fresh_host_instances().is_none();
     is_outdated
-        || incident.waiting_instances().any(|(_, it)| {
-            it.is_held_by(None)
-                || it.will_be_retried()
-                || awaits_reserve && it.lacks_room()
-                || awaits_list && it.is_held_by(Some(Hold::Busy))
+        || incident.waiting_instances().any(|(_, instance)| {
+            instance.is_held_by(None)
+                || instance.will_be_retried()
+                || (awaits_reserve && instance.lacks_room())
+                || (is_just_fenced && instance.is_held_by(Some(Hold::Busy)))
         })
 }
 
-/// Whether another failed host of this cluster and cell has guests for which there is no room.
-fn is_room_needed(turn: &Turn<'_>) -> bool {
+/// Whether another failed host of this cluster and cell has guests for which there is no room, and this host
+/// would take instances after its return.
+pub(crate) fn is_room_needed(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let would_be_enabled = turn
+        .service()
+        .is_some_and(|service| service.is_enabled || service.is_disabled_for(incident.id));
+    if !would_be_enabled {
+        return false;
+    }
     let own = &turn.case.host;
     turn.other_incidents.values().any(|other| {
         let host = turn.facts.hosts.get(&other.host);

@@ -56,6 +56,8 @@ pub struct Peers {
     pub is_widespread: bool,
     /// When another host last returned from the same outage, if that was recent.
     pub returned_at: Option<UtcTime>,
+    /// Whether the guests of another failed host need the room on this one.
+    pub is_room_needed: bool,
     /// One of the host's roles, and another host with that role that is down.
     pub role_down: Option<(String, String)>,
     pub witnesses: Vec<Witness>,

@@ -312,7 +312,7 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
             && is_power_cycle_due(case, verdict, impact) =>
         {
             Ok(format!(
-                "{detail}; the host is powered on again for its guests"
+                "{detail}; the host is powered on again for waiting guests"
             ))
         }
         0 if impact.without_rights > 0 => closed_with(Cause::MissingRights, detail),
@@ -330,13 +330,12 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
 
 /// Whether guests wait for a host that has had the time to come back by itself, and that its BMC can restart.
 fn is_power_cycle_due(case: &Case, verdict: Verdict, impact: FenceImpact) -> bool {
-    let Some(return_after) = case
-        .policy
-        .return_stranded_after
-        .filter(|_| impact.wanted > 0)
-    else {
+    let Some(return_after) = case.policy.return_stranded_after else {
         return false;
     };
+    if impact.wanted == 0 && !case.peers.is_room_needed {
+        return false;
+    }
     let wait = match (verdict, case.power) {
         (Verdict::FailedPoweredOff, _) => return_after,
         (Verdict::FailedDead | Verdict::Hung, Some(Power::On)) if impact.never_stop == 0 => {
