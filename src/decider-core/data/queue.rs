@@ -21,8 +21,9 @@ pub enum Queued {
     /// The instance's action history has not been read.
     Unknown,
     Nothing,
-    /// A stop, which does no harm unless the instance is started again.
-    IdleStop,
+    /// A stop, which harms no disk. If the instance runs again by then, it has to be started once more.
+    #[serde(rename = "idle_stop")]
+    Stop,
     /// A harmful request, with its name in the action history.
     Request(String),
 }

@@ -193,7 +193,8 @@ pub(crate) fn reconcile(
         Goal::Stop if was_started_again(turn, server) => Goal::Start,
         Goal::Stop => return stop(turn, server),
         Goal::Running | Goal::Start => match guest {
-            Some(guest) if guest.is_active() => {
+            // Nova stops a running guest whose instance a late request has marked as stopped.
+            Some(guest) if guest.is_active() && !is_marked_stopped(turn, server, guest) => {
                 return confirm(turn, server, guest, host_instances, entry);
             }
             Some(guest)
@@ -209,6 +210,12 @@ pub(crate) fn reconcile(
     };
     entry.set(goal, timer.now);
     Progress::Reached
+}
+
+/// Whether Nova has the instance as stopped, although its guest has been running for too long for a start to be in
+/// progress.
+fn is_marked_stopped(turn: &Turn<'_>, server: &Server, guest: &Guest) -> bool {
+    server.vm_state == "stopped" && turn.timer.age(guest.since) >= RUNNING_PERIOD
 }
 
 /// Ends the entry of a guest that is active, once it has run for long enough and is usable.
@@ -636,7 +643,7 @@ impl Instance {
             (Goal::Start, _) if guest?.state == GuestState::IoError => {
                 Some((State::Moved, format!("on {host}, with I/O errors")))
             }
-            (Goal::Start, State::Recovered) => {
+            (Goal::Start, State::Recovered) if entry.is_crash => {
                 Some((State::Moved, format!("on {host}, where it has crashed")))
             }
             _ => None,

@@ -3,6 +3,9 @@
 //! nova-compute executes such a request when it returns, and some launch the guest before any check. The decider cannot
 //! see the queue, but the instance's action history shows a request that no host has taken. That doubt ends when the
 //! host has taken the request, an operator has deleted the queue, or someone has returned the host to service.
+//!
+//! A queued stop keeps no host off. Once the host has executed it, the instance gets the goal `start`, which its owner's
+//! latest order then confirms or overrules.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +14,8 @@ use crate::fence::storage_fence;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Departure, Incident, Instance, NeedCode, Phase, Queued, backoff, between, name_list,
-    seconds,
+    Action, Departure, Goal, Incident, Instance, NeedCode, Phase, Queued, backoff, between,
+    name_list, seconds,
 };
 
 /// Maximum number of instances in one search, which must end within `api_timeout`. The others follow in later ones.
@@ -38,6 +41,14 @@ impl Incident {
         (!requests.is_empty()).then(|| format!("its queue may still hold the {list}"))
     }
 
+    /// The instances that have left, and that the host will mark as stopped when it returns.
+    fn queued_stops(&self) -> impl Iterator<Item = &String> {
+        let departures = self.departures.iter();
+        departures
+            .filter(|(_, departure)| departure.queued == Queued::Stop)
+            .map(|(id, _)| id)
+    }
+
     /// Whether the history of an instance that has left remains to be read.
     pub(crate) fn is_queue_unknown(&self) -> bool {
         let mut departures = self.departures.values();
@@ -61,6 +72,18 @@ pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
     if incident.fenced_at.is_none() {
         return;
     }
+    let stops: Vec<String> = incident.queued_stops().cloned().collect();
+    update_departures(turn, incident);
+    for id in stops {
+        let departure = incident.departures.get(&id);
+        if departure.is_some_and(|departure| departure.queued == Queued::Nothing) {
+            let entry = incident.ledger.entry(id).or_default();
+            entry.set(Goal::Start, turn.timer.now);
+        }
+    }
+}
+
+fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
     let search = turn.memory.queued.as_ref();
     for (id, found) in search.iter().flat_map(|it| &it.result).flatten() {
         if let Some(departure) = incident.departures.get_mut(id)
@@ -76,7 +99,13 @@ pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
     note_departures(incident, host_instances);
     // A nova-compute that has restarted and is in service has emptied its queue. An incident from a backup ends here.
     if host_instances.is_cleaned_up() && turn.fresh_service().is_some_and(|it| it.is_up) {
-        incident.clear_queue();
+        // It may still be executing a stop, whose end only the next search shows.
+        let is_idle = turn.has_passed_probation();
+        for departure in incident.departures.values_mut() {
+            if is_idle || departure.queued != Queued::Stop {
+                departure.queued = Queued::Nothing;
+            }
+        }
     }
 }
 
@@ -100,7 +129,13 @@ fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
 
 /// Searches for queued requests. If there is one, blocklists the host and notifies an operator.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if incident.fenced_at.is_none() || incident.phase == Phase::Releasing {
+    if incident.fenced_at.is_none() || incident.closed.is_some() {
+        return;
+    }
+    if incident.phase == Phase::Releasing {
+        if incident.queued_stops().next().is_some() {
+            search(turn, incident);
+        }
         return;
     }
     search(turn, incident);
@@ -154,7 +189,8 @@ fn search(turn: &mut Turn<'_>, incident: &Incident) {
     let is_unknown = incident.is_queue_unknown();
     let is_wanted = |queued: &Queued| match queued {
         Queued::Unknown => true,
-        Queued::IdleStop | Queued::Request(_) => !is_unknown,
+        Queued::Request(_) => !is_unknown,
+        Queued::Stop => !is_unknown && turn.case.host.responds(),
         Queued::Nothing => false,
     };
     let wanted = incident

@@ -1,8 +1,9 @@
-//! Converts the records of releases 0.3 and 0.4. Both lack a ledger, and 0.3 kept some facts only in a message.
+//! Converts the records of earlier releases. 0.3 and 0.4 lack a ledger, 0.3 kept some facts only in a message, and 0.6
+//! counted a queued stop as harmful.
 //!
 //! These texts are part of that release's storage format. Do not update them when the current messages change.
 
-use crate::{Entry, Goal, Hold, Incident, InstanceState, Phase, Stored};
+use crate::{Entry, Goal, Hold, Incident, InstanceState, Phase, Queued, Stored};
 
 const OFF_MESSAGES: [&str; 2] = [
     "reported power off while the host was running; checking again",
@@ -19,6 +20,11 @@ pub(crate) fn upgrade(stored: &mut Stored) {
     }
     for incident in stored.incidents.values_mut() {
         upgrade_ledger(incident);
+        for departure in incident.departures.values_mut() {
+            if matches!(&departure.queued, Queued::Request(action) if action == "stop") {
+                departure.queued = Queued::Stop;
+            }
+        }
         if let Some(drain) = &mut incident.drain {
             drain.was_disabled |= drain.drained_at.is_some() || !incident.instances.is_empty();
             drain.is_empty |= incident.phase == Phase::Drained;

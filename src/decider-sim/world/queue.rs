@@ -69,19 +69,14 @@ impl Nova {
             .filter(|it| it.host == host && it.instance == id);
         let mut actions = casts.map(|it| it.action.as_str());
         let is_harmful = |action: &&str| LAUNCHES.contains(action) || DAMAGES.contains(action);
-        let Some(instance) = self.instances.get(id) else {
-            return Queued::Nothing;
-        };
-        if let Some(action) = actions.clone().rfind(is_harmful) {
-            Queued::Request(action.to_owned())
-        } else if !actions.any(|it| it == "stop") {
+        if !self.instances.contains_key(id) {
             Queued::Nothing
-        } else if instance.server.vm_state == "stopped"
-            || instance.server.task_state.as_deref() == Some(task_of("stop"))
-        {
-            Queued::IdleStop
+        } else if let Some(action) = actions.clone().rfind(is_harmful) {
+            Queued::Request(action.to_owned())
+        } else if actions.any(|action| action == "stop") {
+            Queued::Stop
         } else {
-            Queued::Request("stop".to_owned())
+            Queued::Nothing
         }
     }
 

@@ -108,7 +108,7 @@ impl Nova {
         // Nova still lists the actions of a deleted instance.
         Ok(match self.server(instance, deadline).await? {
             None => Queued::Nothing,
-            Some(server) if name == STOP && server.is_stopped_or_stopping() => Queued::IdleStop,
+            Some(_) if name == STOP => Queued::Stop,
             Some(_) => Queued::Request(name.to_owned()),
         })
     }

@@ -271,11 +271,11 @@ async fn no_request_counts_for_a_deleted_instance() {
 }
 
 #[tokio::test]
-async fn a_stop_counts_only_while_the_instance_is_not_stopped() {
+async fn a_stop_is_harmless_even_if_the_instance_runs_again() {
     let mut records = Records::of(&[sent("stop", 20)]);
-    assert_eq!(records.clone().queued().await, Ok(request("stop")));
+    assert_eq!(records.clone().queued().await, Ok(Queued::Stop));
     records.is_stopped = true;
-    assert_eq!(records.queued().await, Ok(Queued::IdleStop));
+    assert_eq!(records.queued().await, Ok(Queued::Stop));
 }
 
 #[tokio::test]
