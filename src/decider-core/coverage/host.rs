@@ -83,6 +83,7 @@ fn no_incident(case: &Case) -> Option<Finding> {
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
     let sole = case.devices.sole_storage().map(|it| &it.id);
     let mut levels = case.devices.levels.iter().chain(sole);
@@ -113,8 +114,33 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
             Reason::TooFewObservers.because(message)
         }
         Cause::NoStorageObserver => Reason::NoStorageObserver.because(detail),
-        // The other causes are temporary, are reported by a separate finding, or do not apply to a dead host.
-        _ => return None,
+        // These end by themselves, or are reported for the whole cloud.
+        Cause::StartupPeriod
+        | Cause::NoLease
+        | Cause::Unsettled
+        | Cause::StaleEvidence
+        | Cause::NoCredentials
+        | Cause::OpenStackUnavailable
+        | Cause::AwaitingNova
+        | Cause::AwaitingCeph
+        | Cause::StopFile => return None,
+        // A separate finding reports these.
+        Cause::NoNovaService
+        | Cause::MissingRights
+        | Cause::NothingEvacuable
+        | Cause::NoTarget
+        | Cause::ApproveMode => return None,
+        // These do not apply to a host that dies now.
+        Cause::FailedBeforeAuto
+        | Cause::RoleDown
+        | Cause::Disabled
+        | Cause::NothingAffected
+        | Cause::UnaffectedGuests
+        | Cause::PingsFiltered
+        | Cause::Hung
+        | Cause::CephClientAlive
+        | Cause::CopyUnseen
+        | Cause::NoPowerLevel => return None,
     })
 }
 

@@ -115,6 +115,7 @@ impl Cause {
 
     /// Returns what opens the gate, and a description of the remedy. None if an approval opens the gate.
     #[rustfmt::skip]
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn remedy(self) -> Option<(Opener, &'static str)> {
         use Opener::{Configuration, Operator, Waiting};
         Some(match self {
@@ -132,17 +133,71 @@ impl Cause {
             Cause::NoNovaService => (Operator, "the same host name in the agent and in Nova, and a working database in its cell"),
             Cause::PowerOffLimit => (Operator, "a higher power_offs_per_hour"),
             Cause::StopFile => (Operator, "removing the stop file"),
-            _ => return None,
+            Cause::FailedBeforeAuto
+            | Cause::MassFailure
+            | Cause::RoleDown
+            | Cause::Flapping
+            | Cause::ForcedDown
+            | Cause::Disabled
+            | Cause::MissingRights
+            | Cause::NothingEvacuable
+            | Cause::NoTarget
+            | Cause::NothingRunning
+            | Cause::NothingAffected
+            | Cause::UnaffectedGuests
+            | Cause::ApproveMode
+            | Cause::PingsFiltered
+            | Cause::AgentStopped
+            | Cause::Hung
+            | Cause::TooFewObservers
+            | Cause::NoStorageObserver
+            | Cause::CephClientAlive
+            | Cause::CopyUnseen
+            | Cause::NoPowerLevel => return None,
         })
     }
 
     /// Whether this cause blocks a drill. Ordering a drill counts as approval, and a drill has its own checks for
     /// devices, instances and other failures.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn stops_a_drill(self) -> bool {
         match self {
-            Cause::RoleDown | Cause::ForcedDown | Cause::Disabled => true,
-            Cause::NoFenceDevice | Cause::WrongFenceDevice | Cause::IdentityUnverified => false,
-            _ => self.remedy().is_some(),
+            Cause::StartupPeriod
+            | Cause::NoLease
+            | Cause::Unsettled
+            | Cause::StaleEvidence
+            | Cause::OwnHost
+            | Cause::NoCredentials
+            | Cause::OpenStackUnavailable
+            | Cause::AwaitingNova
+            | Cause::AwaitingCeph
+            | Cause::NoNovaService
+            | Cause::PowerOffLimit
+            | Cause::RoleDown
+            | Cause::ForcedDown
+            | Cause::Disabled
+            | Cause::StopFile => true,
+            Cause::FailedBeforeAuto
+            | Cause::NoFenceDevice
+            | Cause::WrongFenceDevice
+            | Cause::IdentityUnverified
+            | Cause::MassFailure
+            | Cause::Flapping
+            | Cause::MissingRights
+            | Cause::NothingEvacuable
+            | Cause::NoTarget
+            | Cause::NothingRunning
+            | Cause::NothingAffected
+            | Cause::UnaffectedGuests
+            | Cause::ApproveMode
+            | Cause::PingsFiltered
+            | Cause::AgentStopped
+            | Cause::Hung
+            | Cause::TooFewObservers
+            | Cause::NoStorageObserver
+            | Cause::CephClientAlive
+            | Cause::CopyUnseen
+            | Cause::NoPowerLevel => false,
         }
     }
 }
