@@ -59,6 +59,7 @@ pub use self::data::states::*;
 use self::data::timer::{
     POWER_AGE_MAX, RETRY_PAUSE_MAX, Timer, backoff, between, retry_pause, seconds,
 };
+pub use self::incident::next_command::NextCommand;
 pub use self::judge::case::{Case, IncidentView, KdumpWait, NovaView};
 pub use self::judge::census::{Peers, Witness};
 pub use self::judge::ceph_witness::CephClients;

@@ -4,6 +4,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::{fs, io};
 
+use ha_decider_core::{Mode, NextCommand};
+
 use crate::world::faults::HostFault;
 use crate::world::machine::Run;
 use crate::world::script::{panic_message, time, with_line};
@@ -106,7 +108,9 @@ impl Scenario {
                 world.schedule(*at, change);
             }
             world.run_until(self.end, &mut trace);
-            self.problems(&world, &trace)
+            let mut problems = self.problems(&world, &trace);
+            problems.extend(refused_suggestions(&world));
+            problems
         }));
         Outcome {
             problems: result.unwrap_or_else(|panic| vec![panic_message(&*panic).to_owned()]),
@@ -135,6 +139,31 @@ impl Scenario {
         }
         problems
     }
+}
+
+/// Tries each `recover` that an incident suggests in a copy of the world, and describes those that are refused.
+fn refused_suggestions(world: &World) -> Vec<String> {
+    let mut refusals = Vec::new();
+    for incident in world.database.stored.incidents.values() {
+        if world.policy.mode_of(&incident.cluster) == Mode::Observe {
+            continue;
+        }
+        let mut commands = incident.next_commands().into_iter();
+        let recover = commands.find(|command| matches!(command, NextCommand::Recover { .. }));
+        let Some(recover) = recover else {
+            continue;
+        };
+        let line = recover.line(incident.id, &incident.host);
+        let mut copy = world.clone();
+        let mut trace = Trace::default();
+        copy.timeline.clear();
+        copy.run_line(&line.replace("compute-ha", "operator").replace("--", ""));
+        copy.tick(&mut trace);
+        if !trace.times("command refused").is_empty() {
+            refusals.push(format!("the suggested `{line}` is refused"));
+        }
+    }
+    refusals
 }
 
 /// Returns whether a line looks like the heading of a section. A longer line can end with a colon too, in an address.

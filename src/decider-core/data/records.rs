@@ -274,6 +274,9 @@ pub struct Incident {
     /// Whether the latest survey showed that the host could boot safely. It may boot while Nova does not answer.
     #[serde(default)]
     pub is_boot_safe: bool,
+    /// Whether that survey showed a reason to keep the host off that no operator's assurance lifts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub must_stay_off: bool,
     /// When the host was found off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub found_off_at: Option<UtcTime>,

@@ -89,6 +89,7 @@ impl Turn<'_> {
         (incident.kdump_at, incident.migration_floor) = (None, None);
         (incident.tried_return_at, incident.returns) = (None, 0);
         incident.is_boot_safe = false;
+        incident.must_stay_off = false;
         self.memory.survey = None;
         self.case.impact = None;
         self.enter(incident, Phase::Failed, why);

@@ -4,6 +4,7 @@ pub(super) mod booting;
 pub(super) mod drill;
 pub(super) mod failed;
 pub(super) mod justification;
+pub(super) mod next_command;
 pub(super) mod orders;
 pub(super) mod phases;
 pub(super) mod power;

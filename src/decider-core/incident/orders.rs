@@ -8,8 +8,8 @@ use crate::fence::fencing;
 use crate::guests::instances;
 use crate::turn::Turn;
 use crate::{
-    Approval, Cause, Command, Ending, Facts, FencedBy, Goal, Incident, Instance, Mode, NeedCode,
-    Order, Phase, Policy, Stored,
+    Approval, Command, Ending, Facts, FencedBy, Goal, Incident, Instance, Mode, NeedCode, Order,
+    Phase, Policy, Stored,
 };
 
 /// Returns the hosts to which a command applies, or the reason why the command is refused.
@@ -74,21 +74,11 @@ fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
     }
 }
 
-/// Whether an approval would allow a fence or a drain, or the power-off of a blocklisted host.
-fn awaits_consent(incident: &Incident) -> bool {
-    let keeps_role = incident
-        .needs
-        .iter()
-        .any(|it| it.cause == Some(Cause::RoleDown));
-    matches!(incident.phase, Phase::Failed | Phase::Degraded)
-        || incident.is_storage_fenced() && keeps_role
-}
-
 fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
     let can_retry = incident.any_instance(|one| one.is_retryable(now))
         && (incident.is_evacuating() || incident.is_returning_by_itself());
     let (id, phase) = (incident.id, incident.phase);
-    if awaits_consent(incident) || can_retry || incident.has_need(NeedCode::NotRunning) {
+    if incident.awaits_consent() || can_retry || incident.has_need(NeedCode::NotRunning) {
         Ok(incident.host.clone())
     } else {
         Err(format!(
@@ -142,7 +132,7 @@ fn approve(
     until: UtcTime,
 ) -> Result<String, String> {
     let (id, host, now) = (incident.id, &incident.host, turn.timer.now);
-    if awaits_consent(incident) {
+    if incident.awaits_consent() {
         let verb = if incident.is_draining() {
             "draining"
         } else {
@@ -206,8 +196,7 @@ fn approve(
 
 fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
     let (id, host) = (incident.id, incident.host.clone());
-    let is_only_blocklisted = incident.is_storage_fenced() && incident.phase != Phase::Recovering;
-    if !matches!(incident.phase, Phase::Failed | Phase::Fencing) && !is_only_blocklisted {
+    if !incident.accepts_confirmation() {
         let why = format!(
             "incident {id} is {} and needs no confirmation",
             incident.phase

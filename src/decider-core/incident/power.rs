@@ -54,10 +54,12 @@ impl Instance {
     }
 }
 
-/// Updates [`Incident::is_boot_safe`], if Nova has answered.
+/// Updates [`Incident::is_boot_safe`] and [`Incident::must_stay_off`], if Nova has answered.
 pub(crate) fn assess_boot(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
         incident.is_boot_safe = is_boot_safe(turn, incident, host_instances);
+        incident.must_stay_off =
+            !incident.is_boot_safe && firm_blocker(turn, incident, host_instances).is_some();
     }
 }
 
@@ -300,6 +302,26 @@ pub(crate) fn power_on_blocker(
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
+    firm_blocker(turn, incident, host_instances).or_else(|| missing_assurance(incident))
+}
+
+/// Returns a reason to keep the host off that an option of `recover` lifts.
+fn missing_assurance(incident: &Incident) -> Option<String> {
+    let mut instances = incident.instances.values();
+    match instances.find(|instance| instance.may_have_left_a_disk()) {
+        Some(Instance { name, .. }) => Some(format!(
+            "{name} is not known to have kept its disks, and the host would delete the originals; see --accept-disks"
+        )),
+        None => incident.queued_requests(),
+    }
+}
+
+/// Returns a reason to keep the host off that no command lifts.
+fn firm_blocker(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
     let instances = || incident.instances.values();
     let describe = |row: &Migration| format!("migration {} of {}", row.id, row.instance);
     if let Some(row) = host_instances.open_evacuation() {
@@ -308,16 +330,8 @@ pub(crate) fn power_on_blocker(
     if let Some(Instance { name, .. }) = instances().find(|one| one.is_in_flight()) {
         return Some(format!("the evacuation of {name} is in progress"));
     }
-    if let Some(Instance { name, .. }) = instances().find(|one| one.may_have_left_a_disk()) {
-        return Some(format!(
-            "{name} is not known to have kept its disks, and the host would delete the originals; see --accept-disks"
-        ));
-    }
     if let Some(hazard) = shared_directory::hazard(turn, incident, host_instances) {
         return Some(hazard.description);
-    }
-    if let Some(requests) = incident.queued_requests() {
-        return Some(requests);
     }
     let floor = incident.migration_floor.unwrap_or(0);
     let may_have_copy = |row: &&Migration| {

@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_decider_core::{Incident, InstanceState, Mode, NeedCode, Phase, Policy};
+use ha_decider_core::{Incident, Mode, NeedCode, NextCommand, Phase, Policy};
 
 use super::cursor::code_of;
 use crate::journal::Entry;
@@ -34,45 +34,50 @@ pub(super) fn describe(
     }
 }
 
-/// Builds the command that the operator should run. The command is derived from codes only, because the entry's message
-/// can contain text supplied by a tenant.
+/// Returns the command that the operator should run, and when.
 fn remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
-    let mut needs = incident.needs.iter().map(|need| need.code);
-    let need = needs.find(|code| code.as_str() == code_of(entry));
-    let mut states = incident.instances.values().map(|instance| instance.state);
-    let is_refused = states.any(|state| state == InstanceState::Refused);
-    let id = incident.id;
-    let (approve, recover) = (format!("approve {id}"), format!("recover {id}"));
-    let (condition, arguments) = match (kind, need) {
-        (Kind::Evacuated, _) if incident.phase == Phase::Evacuated => {
-            ("once the host is repaired", recover)
+    let mut needs = incident.needs.iter();
+    let need = needs.find(|need| need.code.as_str() == code_of(entry));
+    let command = match (kind, incident.phase) {
+        (Kind::Evacuated, Phase::Evacuated) | (Kind::Drained, Phase::Drained) => {
+            incident.return_command()?
         }
-        (Kind::Drained, _) if incident.phase == Phase::Drained => {
-            ("once the host is ready for service", recover)
-        }
-        (Kind::NeedsOperator, Some(code)) => match code {
-            NeedCode::Approval if incident.phase == Phase::Evacuating => {
-                ("to evacuate them once more", approve)
-            }
-            NeedCode::Approval if incident.is_draining() => ("to drain the host", approve),
-            NeedCode::Approval => ("to power the host off and evacuate it", approve),
-            NeedCode::Identity | NeedCode::FenceFailed => (
-                "only after you have seen that the host is off",
-                format!("confirm-off {id} --reason 'powered off by hand'"),
-            ),
-            NeedCode::NoCapacity => ("once there is capacity", approve),
-            NeedCode::NovaRefuses if is_refused => ("once the cause is fixed", approve),
-            NeedCode::EvacuationFailed => ("once the cause is fixed and no copy runs", approve),
-            NeedCode::EvacuationUnanswered => ("once Nova has no backlog", approve),
-            NeedCode::InstancesLeft => ("once the host is repaired", recover),
-            NeedCode::QueuedRequest => (
-                "once the host is repaired and you have deleted its queue",
-                format!("{recover} --queue-purged"),
-            ),
-            _ => return None,
-        },
+        (Kind::NeedsOperator, _) => incident.command_for(need?)?,
         _ => return None,
     };
-    let command = format!("compute-ha {arguments}");
-    Some(Remedy { condition, command })
+    let condition = match command {
+        NextCommand::ApproveFence => "to power the host off and evacuate it",
+        NextCommand::ApproveDrain => "to drain the host",
+        NextCommand::ConfirmOff => "only after you have seen that the host is off",
+        NextCommand::RetryEvacuations => match need?.code {
+            NeedCode::Approval => "to evacuate them once more",
+            NeedCode::NoCapacity => "once there is capacity",
+            NeedCode::EvacuationFailed => "once the cause is fixed and no copy runs",
+            NeedCode::EvacuationUnanswered => "once Nova has no backlog",
+            _ => "once the cause is fixed",
+        },
+        NextCommand::Recover { .. } if incident.is_draining() => {
+            "once the host is ready for service"
+        }
+        NextCommand::Recover {
+            accepts_disks,
+            is_queue_purged,
+        } => match (accepts_disks, is_queue_purged) {
+            (false, false) => "once the host is repaired",
+            (false, true) => "once the host is repaired and you have deleted its queue",
+            (true, false) => "only after you have saved the original disks",
+            (true, true) => {
+                "only after you have saved the original disks and deleted the host's queue"
+            }
+        },
+        // A notification has no command with a name that an agent has chosen, and never advises giving up.
+        NextCommand::ConfirmIdentity
+        | NextCommand::RetryDrain
+        | NextCommand::EndDrain
+        | NextCommand::Abandon => return None,
+    };
+    Some(Remedy {
+        condition,
+        command: command.line(incident.id, "HOST"),
+    })
 }

@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_decider_core::{Cause, Incident, InstanceState, NeedCode, Phase};
+use ha_decider_core::{Incident, InstanceState, NextCommand};
 use ha_support::text::is_unprintable;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -24,80 +24,58 @@ pub(super) struct OperatorCommand {
 
 /// Returns the commands that currently apply to an incident. They are alternatives, not a sequence of steps.
 pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
-    use InstanceState::{Failed, NoCapacity, Refused, Unanswered};
-    if incident.closed.is_some() {
-        return Vec::new();
-    }
-    let needs = |code| incident.needs.iter().any(|need| need.code == code);
-    let instances = |states: [InstanceState; 2]| {
-        let all = incident.instances.iter();
-        all.filter(move |(_, instance)| states.contains(&instance.state))
-    };
-    let is_evacuating = incident.phase == Phase::Evacuating;
-    let (id, host) = (incident.id, operand(&incident.host));
+    let host = operand(&incident.host);
     let mut commands = Vec::new();
-    let mut add = |purpose, key, command| {
+    for command in incident.next_commands() {
+        let (purpose, key) = labels(command);
         commands.push(OperatorCommand {
             purpose,
-            command,
+            command: command.line(incident.id, &host),
             key,
         });
-    };
-    if needs(NeedCode::Approval) {
-        let command = format!("compute-ha approve {id}");
-        let key = if incident.is_draining() {
-            "command-approve-drain"
-        } else {
-            "command-approve"
-        };
-        add("approve", key, command);
-    }
-    // Offer `confirm-identity` only for an unverified identity. The decider refuses the command if the identity problem
-    // has another cause, such as a missing device.
-    if incident
-        .needs
-        .iter()
-        .any(|need| need.cause == Some(Cause::IdentityUnverified))
-    {
-        let command = format!("compute-ha confirm-identity {host}");
-        add("confirm_identity", "command-confirm-identity", command);
-    }
-    if needs(NeedCode::Identity) || needs(NeedCode::FenceFailed) {
-        let command = format!("compute-ha confirm-off {id} --reason 'powered off by hand'");
-        add("confirm_off", "command-confirm-off", command);
-    }
-    let mut retryable = instances([NoCapacity, Refused]).chain(instances([Unanswered, Failed]));
-    if is_evacuating && retryable.next().is_some() {
-        add("retry", "command-retry", format!("compute-ha approve {id}"));
-    }
-    let doubtful = instances([Unanswered, Failed]).filter(|_| is_evacuating);
-    for (uuid, _) in doubtful.take(INSPECTED_MAX) {
-        let command = format!("openstack server migration list --server {}", quote(uuid));
-        add("inspect", "command-inspect", command);
-    }
-    if incident.phase == Phase::Evacuated || needs(NeedCode::InstancesLeft) {
-        let command = format!("compute-ha recover {id}");
-        add("recover", "command-recover", command);
-    }
-    if needs(NeedCode::DrainStalled) {
-        add(
-            "retry",
-            "command-retry-drain",
-            format!("compute-ha drain {host}"),
-        );
-    }
-    if incident.is_draining() {
-        add(
-            "recover",
-            "command-end-drain",
-            format!("compute-ha drain --end {host}"),
-        );
-    }
-    if !incident.needs.is_empty() {
-        let command = format!("compute-ha abandon {id} --reason 'handled by hand'");
-        add("abandon", "command-abandon", command);
+        if command == NextCommand::RetryEvacuations {
+            commands.extend(inspections(incident));
+        }
     }
     commands
+}
+
+/// Returns a command's purpose and the translation key of its explanation.
+fn labels(command: NextCommand) -> (&'static str, &'static str) {
+    match command {
+        NextCommand::ApproveFence => ("approve", "command-approve"),
+        NextCommand::ApproveDrain => ("approve", "command-approve-drain"),
+        NextCommand::ConfirmIdentity => ("confirm_identity", "command-confirm-identity"),
+        NextCommand::ConfirmOff => ("confirm_off", "command-confirm-off"),
+        NextCommand::RetryEvacuations => ("retry", "command-retry"),
+        NextCommand::Recover {
+            accepts_disks,
+            is_queue_purged,
+        } => match (accepts_disks, is_queue_purged) {
+            (false, false) => ("recover", "command-recover"),
+            (false, true) => ("recover", "command-recover-queue"),
+            (true, false) => ("recover", "command-recover-disks"),
+            (true, true) => ("recover", "command-recover-disks-queue"),
+        },
+        NextCommand::RetryDrain => ("retry", "command-retry-drain"),
+        NextCommand::EndDrain => ("recover", "command-end-drain"),
+        NextCommand::Abandon => ("abandon", "command-abandon"),
+    }
+}
+
+/// Returns the commands that show what Nova did with the instances whose evacuation is in doubt.
+fn inspections(incident: &Incident) -> impl Iterator<Item = OperatorCommand> {
+    let in_doubt = incident.instances.iter().filter(|(_, instance)| {
+        matches!(
+            instance.state,
+            InstanceState::Unanswered | InstanceState::Failed
+        )
+    });
+    in_doubt.take(INSPECTED_MAX).map(|(id, _)| OperatorCommand {
+        purpose: "inspect",
+        command: format!("openstack server migration list --server {}", quote(id)),
+        key: "command-inspect",
+    })
 }
 
 /// Quotes a final positional argument, with `--` before it if it looks like an option.
@@ -124,6 +102,7 @@ fn quote(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ha_decider_core::Cause;
     use serde_json::json;
 
     use super::*;
@@ -173,6 +152,19 @@ mod tests {
                 "ineligible",
                 "compute-ha recover 7",
             ),
+            (
+                "evacuated",
+                "queued_request",
+                "recovered",
+                "compute-ha recover 7 --queue-purged",
+            ),
+            (
+                "evacuating",
+                "disk_replaced",
+                "disk_replaced",
+                "compute-ha recover 7 --accept-disks",
+            ),
+            ("recovering", "instances_left", "ineligible", ""),
         ] {
             assert_eq!(commands(phase, &[(need, None)], state).join("\n"), expected);
         }
