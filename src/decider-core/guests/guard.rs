@@ -2,9 +2,10 @@
 
 use ha_model::{UtcTime, is_same_host};
 
+use crate::survey::copies::CLOCK_SKEW_MAX;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Guest, GuestState, Incident, Migration, Server};
+use crate::{Excuse, Guest, GuestState, Incident, Migration, Server, between};
 
 /// Returns why a guest of this instance may run or may be about to start somewhere, if that cannot be ruled out.
 /// `down_since` is a time by which the guest was down on the turn's host, or cut off from its storage.
@@ -36,20 +37,30 @@ pub(crate) fn objection(
         (!is_blocklisted || has_begun) && host_instances.is_cut_short(row, server, down_since)
     };
     unfinished_work(server, host_instances, given_up, is_cut_short).or_else(|| {
-        // A host without an agent never lists its guests. A rollback that Nova and the source agree on has to do.
-        let is_rolled_back =
-            server.vm_state == "active" && home.is_some_and(|it| it.state == GuestState::Running);
         let (_, host) = host_instances
             .strays(server, given_up)
             .find(|(row, host)| {
                 !host_instances.is_destination_clear(row, down_since)
                     && may_run_guests(turn, host, host_instances)
-                    && (!is_rolled_back || has_agent(turn, host))
+                    && (has_agent(turn, host) || !is_rolled_back(server, home, row))
             })?;
         Some(format!(
             "{host}, to which its migration failed, has not listed its guests"
         ))
     })
+}
+
+/// Whether Nova and the source agree that the guest has stayed after a failed migration. That has to do if the
+/// destination has no agent, and so never lists its guests.
+fn is_rolled_back(server: &Server, home: Option<&Guest>, row: &Migration) -> bool {
+    let Some(guest) = home else {
+        return false;
+    };
+    let runs = server.vm_state == "active" && guest.state == GuestState::Running;
+    let run_since = row.updated_at.zip(guest.ran_until);
+    let has_run_since =
+        run_since.is_some_and(|(ended_at, until)| between(ended_at, until) > CLOCK_SKEW_MAX);
+    runs || (has_run_since && server.vm_state != "error")
 }
 
 /// Like [`objection`] for an instance of a fenced host.
@@ -107,8 +118,8 @@ fn unfinished_work(
     Some(format!("its task state is {task}"))
 }
 
-/// Whether a host may run guests. It does not if Nova no longer lists it. A service that is forced
-/// down counts only if the host has no agent, or was fenced and has stayed silent.
+/// Whether a host may run guests. It does not if Nova no longer lists it, or it has shut down without any. A service
+/// that is forced down counts only if the host has no agent, or was fenced and has stayed silent.
 fn may_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInstances<'_>) -> bool {
     let mut services = turn.services.by_host.iter();
     let Some((name, history)) = services.find(|(_, it)| is_same_host(&it.service.host, nova_host))
@@ -116,13 +127,13 @@ fn may_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInstance
         // The services of a cell that is down are missing too.
         return has_agent(turn, nova_host);
     };
+    let host = turn.facts.hosts.get(name);
+    if host.is_some_and(|host| host.excuse == Some(Excuse::Poweroff) && !host.responds()) {
+        return false;
+    }
     let record = host_instances.fences.records.get(name);
     let was_fenced = record.is_some_and(|it| !it.fences.is_empty());
-    let is_gone = turn
-        .facts
-        .hosts
-        .get(name)
-        .is_none_or(|it| was_fenced && it.is_silent());
+    let is_gone = host.is_none_or(|host| was_fenced && host.is_silent());
     !(history.service.is_forced_down && is_gone)
 }
 

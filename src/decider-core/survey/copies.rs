@@ -11,7 +11,7 @@ use super::host_instances::{Fences, HostInstances};
 use crate::{FencedBy, Guest, Migration, Phase, Server, Verdict, between, seconds};
 
 /// How far Nova's clock may be behind the database's.
-pub(super) const CLOCK_SKEW_MAX: Duration = seconds(30);
+pub(crate) const CLOCK_SKEW_MAX: Duration = seconds(30);
 /// The same margin for a migration that has left its instance in error, which is the likely cause of a copy.
 const SUSPECT_FOR: Duration = seconds(24 * 3600);
 
