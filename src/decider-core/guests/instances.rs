@@ -42,7 +42,8 @@ pub(crate) type Change = (State, String);
 
 impl Incident {
     /// The instances whose evacuation the incident waits for. One that should not run is tried, but if it cannot move,
-    /// it neither delays the incident nor notifies anyone.
+    /// it neither delays the incident nor notifies anyone. That does not hold after a lost request, which keeps the host
+    /// off until the instance has left.
     pub(crate) fn owed_instances(&self) -> impl Iterator<Item = (&String, &Instance)> {
         self.instances.iter().filter(|(id, one)| {
             let is_idle = matches!(self.goal(id), Some(Goal::Off | Goal::Stop));
@@ -58,7 +59,8 @@ impl Incident {
                 State::Failed => one.awaits_retry && one.is_retried_slowly(),
                 _ => false,
             };
-            !(one.is_settled() || is_idle && stays)
+            let may_stay = is_idle && stays && !one.has_lost_request();
+            !(one.is_settled() || may_stay)
         })
     }
 
