@@ -1,6 +1,6 @@
 //! Times the decider's `step` over 10,000 hosts, and simulates 10,000 host-years of outages and failures.
 //!
-//! `cargo bench --bench decider -- PART` runs only `step`, `ordinary` or `hostile`.
+//! `cargo bench --bench decider -- PART` runs only `step`, `lone`, `ordinary` or `hostile`.
 //! `SEED` and `HOST_YEARS` change the simulation, whose years are divided among seven kinds of cloud. `SITE` selects one:
 //! `outlets`, `bmc-only`, `converged`, `bmc-less`, `racks`, `two-hosts` or `three-hosts`.
 
@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use ha_decider_core::{HostRecord, Outcome, step};
-use ha_decider_sim::fleet::{Mix, Site, simulate};
+use ha_decider_sim::fleet::{Mix, Site, simulate, simulate_each_kind};
 use ha_decider_sim::world::trace::Trace;
 use ha_decider_sim::world::{World, utc};
 use nix::time::{ClockId, clock_gettime};
@@ -194,6 +194,14 @@ fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
     let weight = |site: &Site| site.hosts.max(5) as f64;
     let weights: f64 = sites.iter().map(weight).sum();
     let mut is_sound = true;
+    if is_wanted("lone") {
+        for site in &sites {
+            let start = Instant::now();
+            let tally = simulate_each_kind(seed, *site);
+            println!("{tally}took {:.0?}\n", start.elapsed());
+            is_sound &= tally.problems.is_empty();
+        }
+    }
     for (mix, years) in [(Mix::ORDINARY, years), (Mix::HOSTILE, years / 10.0)] {
         if !is_wanted(mix.name) {
             continue;

@@ -3,18 +3,20 @@
 //! - **Worse:** a guest is down at most 2 min longer than without the decider, plus one boot if its running host had to
 //!   be powered off.
 //! - **Late:** once there is a safe way to run a guest, it runs within 10 min.
+//! - **Slow:** after a lone fault, a guest that could be evacuated or restarted runs within the limit of that kind.
 //!
-//! A second that has an [`Excuse`] counts for neither rule, and starts the ten minutes again.
+//! A second that has an [`Excuse`] counts for no rule, and starts the last two limits again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::{Action, Migration};
 
 use super::excuses::{Excuse, History};
+use super::mix::Fault;
 use super::tally::Tally;
 use super::truth;
-use crate::world::faults::InstanceFault;
-use crate::world::machine::{BOOT_TIME, Run};
+use crate::world::faults::{HostFault, InstanceFault};
+use crate::world::machine::{BOOT_TIME, Machine, Run};
 use crate::world::nova::Instance;
 use crate::world::tenant::Intent;
 use crate::world::trace::Trace;
@@ -24,6 +26,10 @@ use crate::world::{Seconds, World};
 const EXTRA_MAX: Seconds = 120;
 /// How long a guest may wait once there is a safe way to run it.
 const WAIT_MAX: Seconds = 600;
+/// How much longer a failover may take with a slow BMC, which answers five requests in turn.
+const SLOW_BMC_DELAY: Seconds = 75;
+/// A guest may be late after more faults than this. No rule is added for such a coincidence.
+const FAULTS_MAX: usize = 2;
 /// How long a lost evacuation may take to be repeated.
 const LOST_MAX: Seconds = 150;
 /// A guest that dies within this time has not recovered from its crash.
@@ -38,6 +44,10 @@ pub(super) struct Downtime {
     guests: BTreeMap<String, Account>,
     /// How many of the trace's facts have been read.
     facts_read: usize,
+    /// The number of faults and acts in the episode.
+    fault_count: usize,
+    /// The limit of the episode's fault, if that is alone.
+    lone_limit: Option<Seconds>,
 }
 
 /// The downtime of one guest in one episode.
@@ -54,6 +64,10 @@ struct Account {
     /// When the guest last died by a fault of its own, or was still down from that.
     died_at: Option<Seconds>,
     has_failed_to_launch: bool,
+    /// When it was launched again after it had died.
+    restarts: BTreeSet<Seconds>,
+    /// For how long it could have been evacuated or restarted, without an excuse.
+    could_move_for: Seconds,
     /// The hosts on which it has been down.
     homes: BTreeSet<String>,
     /// The boot time that a power-off of its running host allows.
@@ -73,8 +87,15 @@ struct Account {
 }
 
 impl Downtime {
-    pub(super) fn new(world: &World) -> Self {
+    pub(super) fn new(world: &World, faults: &[(Seconds, Fault)]) -> Self {
+        let fault_count = faults.iter().map(|(_, fault)| 1 + fault.acts).sum();
         Downtime {
+            fault_count,
+            lone_limit: if fault_count == 1 {
+                faults[0].1.kind.limit
+            } else {
+                None
+            },
             baseline: world.without_decider(),
             history: History::new(world),
             guests: BTreeMap::new(),
@@ -110,9 +131,15 @@ impl Downtime {
                 continue;
             };
             account.without_decider += Seconds::from(is_twin_down);
+            if account.died_at.is_some() {
+                let launched_at = instance.owner.launched_at;
+                let restart = launched_at.filter(|at| Some(*at) >= account.died_at);
+                account.restarts.extend(restart);
+            }
             account.separate_outages(is_down || is_twin_down);
             if !is_down {
                 (account.waited, account.waited_unexcused, account.cause) = (0, 0, None);
+                account.could_move_for = 0;
                 continue;
             }
             let has_died = world.cloud.machines[instance.host()]
@@ -130,15 +157,25 @@ impl Downtime {
             let is_struck = self.history.is_struck(instance.host())
                 || has_arrived && !world.cloud.machines[instance.host()].is_working();
             let is_struck_again = account.waited > 0 && is_struck;
+            let has_used_its_restarts =
+                has_died && account.restarts.len() >= world.policy.crash_restarts_per_hour as usize;
+            let has_failed_again = has_used_its_restarts || is_struck_again;
             let excuse = self
                 .history
                 .excuse(world, instance, &account.homes)
-                .or((has_died || is_struck_again).then_some(Excuse::SecondFailure));
+                .or(has_failed_again.then_some(Excuse::SecondFailure));
+            if let Some(limit) = self.lone_limit {
+                let can_move = truth::has_api(&world.cloud, instance)
+                    && (has_died || truth::can_run_elsewhere(&world.cloud, instance));
+                let limit = limit + delay_of(&world.cloud.machines[instance.host()]);
+                account.await_move(can_move && excuse.is_none(), limit, world.now());
+            }
             account.has_failed_to_launch |= instance.faults.has(InstanceFault::LaunchFails);
             account.with_decider += 1;
             account.wait(
                 truth::has_safe_way(&world.cloud, instance),
                 excuse,
+                WAIT_MAX + world.cloud.machines[instance.host()].boot_time - BOOT_TIME,
                 world.now(),
             );
             if !is_twin_down {
@@ -153,7 +190,9 @@ impl Downtime {
                 let doubt = doubt.or(is_lost.then_some(Excuse::SecondWriter));
                 let has_moved = twin.is_some_and(|it| it.host() != instance.host())
                     || self.baseline.auditor.strays.contains(id);
-                let has_failed_again = has_moved && self.history.was_troubled(instance.host())
+                // A guest that has died only in this cloud cannot be compared with its twin.
+                let has_failed_again = (has_moved && self.history.was_troubled(instance.host()))
+                    || has_died
                     || account.has_failed_to_launch;
                 account.fall_behind(
                     excuse
@@ -172,13 +211,14 @@ impl Downtime {
             if matches!(request.action, Action::PowerOff { .. }) {
                 let machine = &world.cloud.machines[&request.host];
                 for id in machine.guests.keys().filter(|_| machine.run != Run::Off) {
-                    self.guests.entry(id.clone()).or_default().boot = BOOT_TIME;
+                    self.guests.entry(id.clone()).or_default().boot = machine.boot_time;
                 }
             } else if matches!(request.action, Action::PowerOn { .. }) {
-                for id in world.cloud.machines[&request.host].guests.keys() {
+                let machine = &world.cloud.machines[&request.host];
+                for id in machine.guests.keys() {
                     if let Some(account) = self.guests.get_mut(id).filter(|it| it.extra_excused > 0)
                     {
-                        account.boot = BOOT_TIME;
+                        account.boot = machine.boot_time;
                     }
                 }
             }
@@ -222,10 +262,12 @@ impl Downtime {
             .iter()
             .filter_map(|(id, it)| Some((id, it.problem.as_ref()?)));
         if let Some((id, problem)) = problems.next() {
-            tally.problem(
-                format!("{problem}: {id}{}", migrations_of(world, id)),
-                trace,
-            );
+            let text = format!("{problem}: {id}{}", migrations_of(world, id));
+            if self.fault_count > FAULTS_MAX {
+                tally.late_guest(format!("after {} faults, {text}", self.fault_count), trace);
+            } else {
+                tally.problem(text, trace);
+            }
         }
         let guests = &mut tally.guests;
         for (id, account) in &self.guests {
@@ -270,6 +312,12 @@ impl Downtime {
     }
 }
 
+/// How much longer than usual a host's hardware can make a failover.
+fn delay_of(machine: &Machine) -> Seconds {
+    let bmc_delay = SLOW_BMC_DELAY * Seconds::from(machine.faults.has(HostFault::BmcSlow));
+    bmc_delay + machine.boot_time - BOOT_TIME
+}
+
 /// Describes the instance's latest migrations, which may predate the episode's log.
 fn migrations_of(world: &World, id: &str) -> String {
     let rows = world
@@ -310,8 +358,18 @@ impl Account {
         }
     }
 
+    /// Counts a second in which the guest is down after a lone fault.
+    fn await_move(&mut self, can_move: bool, limit: Seconds, now: Seconds) {
+        self.could_move_for = if can_move { self.could_move_for + 1 } else { 0 };
+        if self.could_move_for > limit {
+            self.problem.get_or_insert_with(|| {
+                format!("Slow: at {now}, a guest has waited for {limit} s after a lone fault")
+            });
+        }
+    }
+
     /// Counts a second in which the guest is down.
-    fn wait(&mut self, has_safe_way: bool, excuse: Option<Excuse>, now: Seconds) {
+    fn wait(&mut self, has_safe_way: bool, excuse: Option<Excuse>, limit: Seconds, now: Seconds) {
         if !has_safe_way {
             (self.waited, self.waited_unexcused) = (0, 0);
             self.cause = Some("no host could safely run the guest");
@@ -325,10 +383,10 @@ impl Account {
             self.waited_unexcused = 0;
             *self.excuses.entry(excuse).or_default() += 1;
         }
-        self.is_over_a_limit |= self.waited > WAIT_MAX;
-        if self.waited_unexcused > WAIT_MAX {
+        self.is_over_a_limit |= self.waited > limit;
+        if self.waited_unexcused > limit {
             self.problem.get_or_insert_with(|| {
-                format!("Late: at {now}, a guest could have run for {WAIT_MAX} s")
+                format!("Late: at {now}, a guest could have run for {limit} s")
             });
         }
     }

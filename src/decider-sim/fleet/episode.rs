@@ -10,9 +10,10 @@ use super::downtime::Downtime;
 use super::mix::Fault;
 use super::operator::{self, Operator};
 use super::oracle::Oracle;
+use super::power_offs::PowerOffs;
 use super::tally::Tally;
 use crate::world::faults::HostFault;
-use crate::world::machine::Machine;
+use crate::world::machine::{Machine, Run};
 use crate::world::trace::Trace;
 use crate::world::{Seconds, World, seconds};
 
@@ -32,6 +33,7 @@ pub(super) struct Episode<'a> {
     faults: Vec<(Seconds, Fault)>,
     operator: Operator,
     oracle: Oracle,
+    power_offs: PowerOffs,
     /// The start and end of each host's latest outage. An outage is a period in which the host's guests could not work.
     outages: BTreeMap<String, (Seconds, Seconds)>,
     /// The instances of each host that really failed. An entry is removed once all its instances run again.
@@ -62,6 +64,7 @@ impl<'a> Episode<'a> {
             faults,
             operator: Operator::default(),
             oracle: Oracle::default(),
+            power_offs: PowerOffs::default(),
             outages: BTreeMap::new(),
             victims,
             fenced: BTreeSet::new(),
@@ -98,6 +101,7 @@ impl<'a> Episode<'a> {
         self.oracle.observe(self.world);
         self.observe_outages();
         self.judge_fences(tally);
+        self.power_offs.observe(self.world, &self.trace, tally);
         self.count_recoveries(tally);
         self.operator.answer(self.world, &self.trace)
     }
@@ -105,7 +109,7 @@ impl<'a> Episode<'a> {
     /// Runs until the faults have ended and every guest runs. A guest that stays down must have caused an operator
     /// alert.
     fn await_recovery(&mut self, tally: &mut Tally) {
-        let mut downtime = Downtime::new(self.world);
+        let mut downtime = Downtime::new(self.world, &self.faults);
         let mut deadline = Seconds::MAX;
         while self.world.now() < deadline {
             for host in self.tick(tally) {
@@ -120,12 +124,32 @@ impl<'a> Episode<'a> {
             if !self.is_disturbed()
                 && self.are_guests_as_wanted()
                 && !incidents.values().any(is_busy)
+                && self.awaited_host().is_none()
             {
                 return downtime.finish(self.world, deadline, &self.trace, tally);
             }
         }
         downtime.finish(self.world, deadline, &self.trace, tally);
         self.judge_guests(tally);
+        if let Some(host) = self.awaited_host() {
+            let problem = format!("Unreturned: {host} is still off, and no operator is called");
+            tally.problem(problem, &self.trace);
+        }
+    }
+
+    /// Returns a host that the decider has switched off after a lone fault, and must switch on again by itself.
+    fn awaited_host(&self) -> Option<&String> {
+        let [(_, fault)] = &self.faults[..] else {
+            return None;
+        };
+        if !fault.kind.ends_with_return || fault.acts > 0 {
+            return None;
+        }
+        fault.failed.iter().find(|host| {
+            let incident = self.world.database.stored.incidents.get(*host);
+            self.world.cloud.machines[*host].run == Run::Off
+                && incident.is_some_and(|incident| incident.needs.is_empty())
+        })
     }
 
     fn judge_guests(&self, tally: &mut Tally) {

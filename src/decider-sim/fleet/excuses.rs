@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_decider_core::{InstanceState, Migration, Queued};
+use ha_decider_core::{Migration, Queued};
 
 use super::truth;
 use crate::world::cloud::Cloud;
@@ -14,11 +14,14 @@ use crate::world::{Seconds, World, seconds, utc};
 
 /// How long a fenced host counts towards a mass failure.
 const RECENT_FENCE: Seconds = 1800;
+/// Outages that begin within this time count as one, and a host counts as failed for this long after its return. Both
+/// include the time that the evidence takes.
+const SAME_OUTAGE: Seconds = 20;
 const DAY: Seconds = 86_400;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Excuse {
-    /// An operator has put the host into maintenance, has switched it off, or has abandoned its incident.
+    /// An operator's maintenance lasts, or an operator has switched the host off or abandoned its incident.
     Operator,
     /// A start could give a disk two writers.
     SecondWriter,
@@ -35,7 +38,7 @@ pub(super) enum Excuse {
     ControlPlane,
     /// The host runs, but reports nothing or lacks its storage.
     HostNotReady,
-    /// The guest's new host has failed, its host has failed again, or it has died by a fault of its own.
+    /// The guest's new host has failed, its host has failed again, or it has died more often than it may be restarted.
     SecondFailure,
 }
 
@@ -60,7 +63,11 @@ impl Excuse {
 pub(super) struct History {
     /// The last second in which each compute host was failing or out of contact.
     troubled_at: BTreeMap<String, Seconds>,
-    /// The hosts that an operator has taken over.
+    /// The first second of that trouble.
+    troubled_since: BTreeMap<String, Seconds>,
+    /// When Nova has lost a request to evacuate each instance.
+    lost_requests: BTreeMap<String, BTreeSet<Seconds>>,
+    /// The hosts that an operator has switched off, or whose incident was abandoned.
     pub taken_over: BTreeSet<String>,
     /// The hosts that have gone on running since their agent's last report.
     without_agent: BTreeSet<String>,
@@ -124,11 +131,22 @@ impl History {
         doubtful.map(|(_, host)| host)
     }
 
-    /// Whether the host is not known to be off, and another has just returned from an outage.
+    /// Whether the host is not known to be off, and another has just returned from the same outage.
     fn may_return_too(&self, world: &World, host: &str) -> bool {
-        let has_returned =
-            |(other, at): (&String, &Seconds)| other != host && world.now() - at == 1;
+        let Some(own_start) = self.troubled_since.get(host) else {
+            return false;
+        };
+        let has_returned = |(other, at): (&String, &Seconds)| {
+            other != host
+                && world.now() - at == 1
+                && self.troubled_since[other] <= own_start + SAME_OUTAGE
+        };
         !is_seen_off(&world.cloud.machines[host]) && self.troubled_at.iter().any(has_returned)
+    }
+
+    /// Whether an operator is responsible for the host now. The maintenance of a drain does not count.
+    fn is_taken_over(&self, world: &World, host: &str) -> bool {
+        self.taken_over.contains(host) || world.cloud.machines[host].is_being_serviced()
     }
 
     /// Whether an instance was evacuated from the host to one whose agent has not reported it.
@@ -163,12 +181,12 @@ impl History {
         let machine = &world.cloud.machines[host];
         machine.is_working()
             || !truth::has_power_control(machine)
-            || self.taken_over.contains(host)
+            || self.is_taken_over(world, host)
             || self.may_be_healthy(world, host)
             || self.is_over_a_limit(world, host)
     }
 
-    fn is_witnessed_by_ceph(&self, world: &World, host: &str) -> bool {
+    fn has_visible_sessions(&self, world: &World, host: &str) -> bool {
         let (record, machine) = (
             &world.database.stored.hosts[host],
             &world.cloud.machines[host],
@@ -178,7 +196,7 @@ impl History {
             && Some(self.decider_ready_at) > machine.client_heard_at;
         !was_missed
             && !self.without_agent.contains(host)
-            && truth::is_witnessed_by_ceph(&world.cloud, machine)
+            && truth::has_visible_sessions(&world.cloud, machine)
     }
 
     /// Whether nothing could show that powering the host off stops no working guest.
@@ -214,24 +232,25 @@ impl History {
                 || !machine.sends_readings()
                 || holds_a_quorum(world, host)
                 || !has_witness
-                || machine.devices.levels.is_empty();
+                || lacks_power_level(machine);
         }
         let is_observed = others()
             .filter(|it| it.is_observer)
             .all(|it| it.is_working() && it.is_connected());
         let has_announced = cloud.collector.hosts[host].evidence.excuse.is_some();
-        let may_have_working_guests =
-            !self.is_witnessed_by_ceph(world, host) || holds_a_quorum(world, host);
+        let is_witnessed_by_ceph =
+            self.has_visible_sessions(world, host) && truth::needs_sessions(cloud, machine);
+        let may_have_working_guests = !is_witnessed_by_ceph || holds_a_quorum(world, host);
         // Only a power level can fence a host whose disks may have changed since its agent's last report.
         let has_died_without_agent = self.without_agent.contains(host)
             && (cloud.collector.hosts[host].evidence.is_agent_stopped
                 || !truth::has_power_control(machine));
-        has_announced
-            || machine.faults.has(HostFault::AgentStopped)
+        let has_peer_in_nova = others().any(|other| other.is_compute && other.reaches_nova());
+        let is_in_doubt = machine.faults.has(HostFault::AgentStopped)
             || has_died_without_agent
-            || machine.faults.has(HostFault::Hung) && may_have_working_guests
-            || !(is_seen_off(machine)
-                || is_observed && others().any(|it| it.is_compute && it.reaches_nova()))
+            || (machine.faults.has(HostFault::Hung) && may_have_working_guests)
+            || !(is_observed && has_peer_in_nova);
+        has_announced || (is_in_doubt && !is_seen_off(machine))
     }
 
     pub(super) fn observe(&mut self, world: &World) {
@@ -256,7 +275,10 @@ impl History {
                 || !(machine.sends_readings() || machine.reaches_nova())
                 || machine.storage_probes.loses_pings()
             {
-                self.troubled_at.insert(host.clone(), cloud.now);
+                let previous = self.troubled_at.insert(host.clone(), cloud.now);
+                if previous != Some(cloud.now - 1) {
+                    self.troubled_since.insert(host.clone(), cloud.now);
+                }
             }
             if is_seen_off(machine) {
                 self.seen_off_since.entry(host.clone()).or_insert(cloud.now);
@@ -268,11 +290,17 @@ impl History {
             } else if machine.reaches_nova() {
                 self.without_agent.insert(host.clone());
             }
-            if machine.faults.has(HostFault::Maintenance) {
-                self.taken_over.insert(host.clone());
+        }
+        for (id, instance) in &cloud.nova.instances {
+            if let Some(at) = instance.lost_at {
+                self.lost_requests.entry(id.clone()).or_default().insert(at);
             }
         }
-        let outages = [CloudFault::CollectorDown, CloudFault::CommitsFail];
+        let outages = [
+            CloudFault::CollectorDown,
+            CloudFault::CommitsFail,
+            CloudFault::EvidenceLags,
+        ];
         let has_leader = world
             .leader()
             .is_some_and(|it| world.daemons[it].is_working(cloud));
@@ -317,11 +345,19 @@ impl History {
         // Someone may be working on a host whose cord is plugged in again, and which stays off.
         let is_found_off = self.seen_off_since.get(host) == Some(&cloud.now)
             && self.powered_at.get(host) < Some(&(cloud.now - 1));
-        if !self.taken_over.is_disjoint(homes) || is_found_off {
+        let is_taken_over = homes.iter().any(|home| self.is_taken_over(world, home));
+        let losses = self.lost_requests.get(&instance.server.id);
+        let is_lost_again = instance.lost_at.is_some() && losses.is_some_and(|at| at.len() > 1);
+        if is_taken_over || is_found_off {
             Some(Excuse::Operator)
-        } else if cloud.now < self.decider_ready_at || !truth::has_api(cloud, instance) {
+        } else if cloud.now < self.decider_ready_at
+            || !truth::has_api(cloud, instance)
+            || cloud.faults.has(CloudFault::NovaRefusesForceDown)
+        {
             Some(Excuse::ControlPlane)
-        } else if risks_second_writer(world, instance) || self.awaits_a_destination(world, instance)
+        } else if is_lost_again
+            || risks_second_writer(world, instance)
+            || self.awaits_a_destination(world, instance)
         {
             Some(Excuse::SecondWriter)
         } else if is_stuck_in_blocklist(world, instance) {
@@ -362,12 +398,10 @@ impl History {
                 .filter(move |it| it.at > oldest)
         };
         let is_failed = |host: &&String| {
-            let machine = &cloud.machines[*host];
-            let is_troubled = self
-                .troubled_at
-                .get(*host)
-                .is_some_and(|at| cloud.now - at <= seconds(policy.cancel_after));
-            is_troubled && !is_seen_off(machine) || fences(host, RECENT_FENCE).any(|it| !it.was_off)
+            let troubled_at = self.troubled_at.get(*host);
+            let is_down = troubled_at.is_some_and(|at| cloud.now - at <= SAME_OUTAGE);
+            let was_fenced = fences(host, RECENT_FENCE).any(|fence| !fence.was_off);
+            is_down && (was_fenced || !is_seen_off(&cloud.machines[*host]))
         };
         let size = cloud.nova.services.len();
         let share = size * policy.mass_failure_percent as usize / 100;
@@ -380,11 +414,13 @@ impl History {
             .map_or(0, |it| world.daemons[it].powered_off.len());
         let failed = cloud.nova.services.keys().filter(is_failed).count();
         let machine = &cloud.machines[host];
-        let is_gone =
-            !machine.networks(cloud.now).contains(&true) && self.is_witnessed_by_ceph(world, host);
-        failed > allowed && !(is_gone && 2 * failed < size)
-            || powered_off >= policy.power_offs_per_hour as usize
-            || fences(host, DAY).count() >= 2
+        let responds = machine.networks(cloud.now).contains(&true);
+        let is_gone = !responds && self.has_visible_sessions(world, host);
+        let is_mass_failure = failed > allowed && !(is_gone && 2 * failed < size);
+        let is_over_hourly_limit =
+            powered_off >= policy.power_offs_per_hour as usize && !is_gone && !is_seen_off(machine);
+        let is_flapping = responds && fences(host, DAY).count() >= 2;
+        is_mass_failure || is_over_hourly_limit || is_flapping
     }
 }
 
@@ -397,16 +433,12 @@ fn risks_second_writer(world: &World, instance: &Instance) -> bool {
         let machine = &cloud.machines[host];
         let has_started =
             machine.may_run(id) && cloud.is_blocklisted(host) && !truth::has_power_control(machine);
+        let starts_on_boot = machine.starts_on_boot(id);
         it.host() != host
-            && (has_started || matches!(cloud.nova.queued(host, id), Queued::Request(_)))
+            && (has_started
+                || starts_on_boot
+                || matches!(cloud.nova.queued(host, id), Queued::Request(_)))
     };
-    let mut requests = world
-        .database
-        .stored
-        .incidents
-        .get(host)
-        .into_iter()
-        .flat_map(|it| it.instances.values());
     let is_hung = cloud.machines[host].faults.has(HostFault::Hung);
     let is_leaving = |row: &Migration| {
         row.instance == *id
@@ -425,17 +457,30 @@ fn risks_second_writer(world: &World, instance: &Instance) -> bool {
         || has_foreign_volumes
         || world.auditor.strays.contains(id)
         || world.auditor.duplicated.contains(id)
-        || requests.any(|request| {
-            request.state == InstanceState::Unanswered
-                || request.is_repeat && request.state == InstanceState::Moving
-        })
+        || instance.is_unanswered
         || !truth::can_run_elsewhere(cloud, instance) && cloud.nova.instances.iter().any(is_queued)
 }
 
 /// Whether Nova keeps a record open for an instance that has not left the host. A boot would destroy its domain.
 fn has_lost_evacuation(cloud: &Cloud, host: &str) -> bool {
-    let mut instances = cloud.nova.instances.values();
-    instances.any(|instance| instance.lost_at.is_some() && instance.host() == host)
+    let nova = &cloud.nova;
+    let is_left_open = |row: &Migration| {
+        row.is_open() && row.source.as_deref() == Some(host) && row.kind == "evacuation"
+    };
+    let mut residents = nova
+        .instances
+        .iter()
+        .filter(|(_, instance)| instance.host() == host);
+    residents.any(|(id, instance)| {
+        let mut rows = nova.migrations.iter().filter(|row| row.instance == *id);
+        instance.lost_at.is_some() || (!nova.is_moving(id) && rows.any(is_left_open))
+    })
+}
+
+/// Whether the host has no power level, or only a BMC that lies.
+fn lacks_power_level(machine: &Machine) -> bool {
+    let mut levels = machine.devices.levels.iter();
+    levels.all(|level| level == "bmc" && machine.faults.has(HostFault::BmcLies))
 }
 
 fn is_seen_off(machine: &Machine) -> bool {

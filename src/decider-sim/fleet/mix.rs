@@ -58,8 +58,8 @@ pub(super) enum Rate {
 
 /// A kind of fault. A script line may begin with `+SECONDS` to run later. In the lines:
 ///
-/// - `HOST`, `PAIR`, `RACK`, `HALF` and `ALL` stand for a random host and the groups that it is in, and `OTHER` for a
-///   host of the next rack;
+/// - `HOST`, `PAIR`, `RACK`, `HALF` and `ALL` stand for a random host and the groups that it is in, `OTHER` for a
+///   host of the next rack, and `REST` for all but `HOST`;
 /// - `GUEST` stands for one of its instances;
 /// - `SHORT` and `LONG` stand for the duration of a host's or a shared outage, and `EXTENDED` for more than `LONG`;
 /// - `BOOT` stands for a boot time, and `JUMP` for a clock step;
@@ -69,11 +69,51 @@ pub(super) struct Kind {
     pub name: &'static str,
     pub rate: Rate,
     pub lines: &'static [&'static str],
+    /// If this fault is alone, how long a guest may wait once it could be evacuated or restarted.
+    pub limit: Option<Seconds>,
+    /// Whether the decider must then switch the host on again.
+    pub ends_with_return: bool,
+    /// Whether no other fault coincides with it, because `decider.md` lists such a coincidence under "What it cannot
+    /// know".
+    pub is_alone: bool,
 }
 
 const fn kind(name: &'static str, rate: Rate, lines: &'static [&'static str]) -> Kind {
-    Kind { name, rate, lines }
+    Kind {
+        name,
+        rate,
+        lines,
+        limit: None,
+        ends_with_return: false,
+        is_alone: false,
+    }
 }
+
+impl Kind {
+    const fn within(mut self, limit: Seconds) -> Kind {
+        self.limit = Some(limit);
+        self
+    }
+
+    const fn with_return(mut self) -> Kind {
+        self.ends_with_return = true;
+        self
+    }
+
+    const fn alone(mut self) -> Kind {
+        self.is_alone = true;
+        self
+    }
+}
+
+/// The limit for a host that is off, or a guest that has crashed. Neither has a grace period.
+const AT_ONCE: Seconds = 45;
+/// The limit after the usual grace period, even if that is doubled.
+const AFTER_GRACE: Seconds = 100;
+/// The limit after the long grace period and the end of the hosts' Ceph sessions.
+const AFTER_LONG_GRACE: Seconds = 450;
+/// The limit once the cause of failed attempts has ended.
+const AFTER_RETRY: Seconds = 180;
 
 #[rustfmt::skip]
 pub(super) const KINDS: &[Kind] = &[
@@ -98,7 +138,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind("site power cut that ends host by host", Rate::Cloud(1), &["ALL,c1,c2 feed-dead for STAGGERED"]),
     kind("power cut of all compute hosts", Rate::Cloud(1), &["ALL power-loss", "+STAGGERED ALL power-on"]),
     kind("rack power cut", Rate::Cloud(2), &["RACK feed-dead for STAGGERED"]),
-    kind("power cord plugged in again", Rate::Cloud(4), &["HOST feed-dead for MINUTES"]),
+    kind("power cord plugged in again", Rate::Cloud(4), &["HOST feed-dead for MINUTES"]).within(AFTER_GRACE),
     kind("upgrade of all agents", Rate::Cloud(12), &["ALL agent-stopped for 40"]),
     kind("full cloud", Rate::Cloud(4), &["ALL full for 1200"]),
     kind("controller isolated", Rate::Cloud(2), &["c1 isolated for LONG"]),
@@ -123,14 +163,14 @@ pub(super) const KINDS: &[Kind] = &[
     kind("degraded cloud", Rate::Cloud(2), &["ALL loses:iscsi://a:3260 for 500"]),
     kind("power loss during a drain", Rate::Failure(2), &["+8 HOST power-loss", "operator drain HOST"]),
     kind("power loss while another host is drained", Rate::Failure(2), &["+8 HOST power-loss", "operator drain OTHER"]),
-    kind("recorded crash", Rate::Failure(3), &["HOST crashes panic BOOT"]),
-    kind("power loss", Rate::Failure(5), &["HOST power-loss"]),
-    kind("pulled power cord", Rate::Failure(5), &["HOST feed-dead"]),
-    kind("power loss while Nova is down", Rate::Failure(1), &["HOST power-loss", "+8 cloud nova-down for MINUTES"]),
-    kind("power loss while Nova refuses evacuations", Rate::Failure(1), &["HOST power-loss", "cloud nova-refuses-evacuations for MINUTES"]),
-    kind("power loss while Neutron is down", Rate::Failure(1), &["HOST power-loss", "+8 cloud neutron-down for MINUTES"]),
-    kind("pulled cord while port bindings fail", Rate::Failure(1), &["HOST feed-dead", "ALL fails-evacuations for MINUTES"]),
-    kind("dead host during a backup", Rate::Failure(1), &["HOST frozen", "GUEST backing-up for MINUTES"]),
+    kind("recorded crash", Rate::Failure(3), &["HOST crashes panic BOOT"]).within(AFTER_GRACE),
+    kind("power loss", Rate::Failure(5), &["HOST power-loss"]).within(AT_ONCE),
+    kind("pulled power cord", Rate::Failure(5), &["HOST feed-dead"]).within(AFTER_GRACE),
+    kind("power loss while Nova is down", Rate::Failure(1), &["HOST power-loss", "+8 cloud nova-down for MINUTES"]).within(AFTER_RETRY),
+    kind("power loss while Nova refuses evacuations", Rate::Failure(1), &["HOST power-loss", "cloud nova-refuses-evacuations for MINUTES"]).within(AFTER_RETRY),
+    kind("power loss while Neutron is down", Rate::Failure(1), &["HOST power-loss", "+8 cloud neutron-down for MINUTES"]).within(AFTER_RETRY),
+    kind("pulled cord while port bindings fail", Rate::Failure(1), &["HOST feed-dead", "ALL fails-evacuations for MINUTES"]).within(AFTER_RETRY),
+    kind("dead host during a backup", Rate::Failure(1), &["HOST frozen", "GUEST backing-up for MINUTES"]).within(AFTER_RETRY),
     kind("dead host, then a detach", Rate::Failure(1), &["HOST frozen", "+20 GUEST owner-detaches"]),
     kind("dead host whose evacuation fails after the ports", Rate::Failure(1), &["HOST frozen", "GUEST fails-after-ports for MINUTES"]),
     kind("dead host while cinder-volume is down", Rate::Failure(1), &["HOST frozen", "GUEST fails-after-reserving for MINUTES"]),
@@ -139,15 +179,15 @@ pub(super) const KINDS: &[Kind] = &[
     kind("the same, after the scheduler's claim", Rate::Failure(1), &["HOST power-loss", "GUEST lost-after-scheduling for 60"]),
     kind("power loss, then a restart of the target's nova-compute", Rate::Failure(1), &["HOST power-loss", "GUEST lost-after-ports for 60"]),
     kind("the same, while the volumes are attached", Rate::Failure(1), &["HOST power-loss", "GUEST lost-while-attaching for 60"]),
-    kind("power loss while Cinder is down", Rate::Failure(1), &["+70 HOST power-loss", "cloud cinder-down for MINUTES"]),
+    kind("power loss while Cinder is down", Rate::Failure(1), &["+70 HOST power-loss", "cloud cinder-down for MINUTES"]).within(AFTER_RETRY),
     kind("power loss while Ceph is down", Rate::Failure(1), &["HOST power-loss", "cloud storage-down for MINUTES"]),
     kind("crash in a full cloud", Rate::Failure(2), &["HOST resets BOOT", "ALL full for 1200"]),
     kind("power loss beside a pulled cord", Rate::Failure(1), &["HOST power-loss", "OTHER feed-dead for MINUTES"]),
-    kind("dead host", Rate::Failure(5), &["HOST frozen"]),
-    kind("storage failure", Rate::Failure(5), &["HOST storage-cut"]),
+    kind("dead host", Rate::Failure(5), &["HOST frozen"]).within(AFTER_GRACE).with_return(),
+    kind("storage failure", Rate::Failure(5), &["HOST storage-cut"]).within(AFTER_GRACE),
     kind("crash and reboot", Rate::Failure(5), &["HOST resets BOOT"]),
-    kind("dead power feed", Rate::Failure(1), &["PAIR feed-dead"]),
-    kind("rack without power", Rate::Failure(1), &["RACK feed-dead"]),
+    kind("dead power feed", Rate::Failure(1), &["PAIR feed-dead"]).within(AFTER_LONG_GRACE),
+    kind("rack without power", Rate::Failure(1), &["RACK feed-dead"]).within(AFTER_LONG_GRACE),
     kind("dead power feed and PDU", Rate::Failure(1), &["HOST feed-dead", "HOST pdu-dead"]),
     kind("power loss, then a start by the owner", Rate::Failure(2),
         &["+20 HOST power-loss", "GUEST owner-stops", "+21 GUEST owner-starts"]),
@@ -167,7 +207,43 @@ pub(super) const KINDS: &[Kind] = &[
     kind("drain with stopped instances", Rate::Cloud(4), &["operator drain HOST stopped", "+BOOT operator end-drain HOST"]),
     kind("live migration with lost events", Rate::Cloud(4), &["ALL loses-events for 60", "+1 GUEST admin-migrates"]),
     kind("second copy", Rate::Cloud(2), &["HOST bmc-log fan", "GUEST starts-again-on OTHER"]),
-    kind("crashed guest", Rate::Cloud(12), &["HOST bmc-log fan", "GUEST is-killed"]),
+    kind("crashed guest", Rate::Cloud(12), &["HOST bmc-log fan", "GUEST is-killed"]).within(AT_ONCE),
+    kind("reboot in a maintenance", Rate::Cloud(4), &["HOST maintenance for 400", "+20 HOST reboots BOOT"]),
+    kind("power loss in a maintenance", Rate::Failure(1), &["+20 HOST power-loss", "HOST maintenance for 200"]).within(AT_ONCE),
+    kind("slow boot after a power cut", Rate::Cloud(2), &["HOST feed-dead for 300", "+300 HOST fails-to-boot for 430"]),
+    kind("dead host and fence devices", Rate::Failure(1),
+        &["HOST frozen", "HOST bmc-dead for MINUTES", "HOST pdu-dead for MINUTES"]).within(AFTER_LONG_GRACE),
+    kind("dead host whose BMC hangs", Rate::Failure(1), &["HOST frozen", "HOST bmc-hangs for MINUTES"]),
+    kind("dead host whose BMC ignores off", Rate::Failure(1), &["HOST frozen", "HOST bmc-ignores-off for MINUTES"]),
+    kind("dead host whose BMC reports off for a second", Rate::Failure(1), &["HOST frozen", "HOST bmc-glitches for MINUTES"]),
+    kind("storage failure with a lying BMC", Rate::Failure(1), &["HOST storage-cut", "HOST bmc-lies"]).alone(),
+    kind("pulled cord while Ceph is unreachable", Rate::Failure(1), &["HOST feed-dead", "cloud ceph-unreachable for MINUTES"]),
+    kind("pulled cord while Ceph ignores changes", Rate::Failure(1), &["HOST feed-dead", "cloud ceph-ignores-changes for MINUTES"]),
+    kind("power loss, then a lost reply", Rate::Failure(1), &["HOST power-loss", "GUEST reply-lost for 120"]).within(AT_ONCE),
+    kind("power loss, then a request that never arrives", Rate::Failure(1), &["HOST power-loss", "GUEST request-lost for 60"]),
+    kind("pulled cord, then refused requests", Rate::Failure(1), &["HOST feed-dead", "GUEST request-refused for MINUTES"]).within(AFTER_RETRY),
+    kind("pulled cord, then unsent requests", Rate::Failure(1), &["HOST feed-dead", "GUEST request-not-sent for MINUTES"]).within(AFTER_RETRY),
+    kind("dead host whose evacuation fails at once", Rate::Failure(1), &["HOST frozen", "GUEST migration-fails-early for MINUTES"]),
+    kind("power loss, then an error in the conductor", Rate::Failure(1), &["HOST power-loss", "GUEST conductor-fails for 60"]),
+    kind("power loss, then a slow launch", Rate::Failure(1), &["HOST power-loss", "GUEST spawn-stalls for 90"]),
+    kind("power loss while Nova refuses to force down", Rate::Failure(1), &["HOST power-loss", "cloud nova-refuses-force-down for MINUTES"]),
+    kind("dead host with guests that start on boot, switched on by hand", Rate::Failure(1),
+        &["HOST stopped-guests-lack-autostart", "HOST frozen", "HOST guests-start-on-boot for 900", "+MINUTES HOST power-on"]).alone(),
+    kind("cord plugged in again, with guests that start on boot", Rate::Cloud(2),
+        &["HOST stopped-guests-lack-autostart", "HOST feed-dead for MINUTES", "HOST guests-start-on-boot for 900"]).alone(),
+    kind("gateway that filters pings", Rate::Cloud(4), &["HOST gateway-filters-pings for 200"]).alone(),
+    kind("shared storage outage that one agent reports", Rate::Cloud(2),
+        &["REST agent-crashed for 300", "+60 cloud storage-down for 200"]).alone(),
+    kind("unmeasured storage", Rate::Cloud(2), &["HOST storage-unmeasured for LONG"]).alone(),
+    kind("agent crash behind a firewall", Rate::Cloud(2), &["HOST probes-blocked for 200", "HOST agent-crashed for 200"]).alone(),
+    kind("wrong clock on a host", Rate::Cloud(1), &["HOST clock-off for LONG"]).alone(),
+    kind("two hosts with one name", Rate::Cloud(1), &["HOST identity-conflict for LONG"]).alone(),
+    kind("long partition of half the hosts", Rate::Cloud(1), &["HALF isolated for 500"]),
+    kind("long outage of a host and its fence devices", Rate::Cloud(2),
+        &["HOST isolated for 120", "HOST bmc-dead for 300", "HOST pdu-dead for 300", "cloud ceph-unreachable for 300"]),
+    kind("slow reads of the evidence", Rate::Cloud(2), &["cloud evidence-lags for LONG"]),
+    kind("stalled decider", Rate::Cloud(2), &["decider stalls LONG"]),
+    kind("Placement outage", Rate::Cloud(2), &["cloud placement-down for LONG"]),
 ];
 
 /// What tenants and administrators do around a fault, and what else goes wrong with the host's guests.
@@ -199,6 +275,8 @@ pub(super) struct Fault {
     pub kind: &'static Kind,
     /// The fault's script lines, each with its delay.
     pub lines: Vec<(Seconds, String)>,
+    /// The number of acts among those lines.
+    pub acts: usize,
     /// The hosts that really fail.
     pub failed: Vec<String>,
 }
@@ -224,6 +302,17 @@ impl Mix {
             left <= 0.0
         };
         let kind = KINDS.iter().find(reached).unwrap_or(&KINDS[0]);
+        self.fault_of(kind, rng, hosts, cloud)
+    }
+
+    /// Chooses the hosts, times and acts of one fault.
+    pub(super) fn fault_of(
+        &self,
+        kind: &'static Kind,
+        rng: &mut Rng,
+        hosts: &[String],
+        cloud: &Cloud,
+    ) -> Fault {
         let host = rng.usize(..hosts.len());
         let group = |size: usize| hosts.chunks(size).nth(host / size).unwrap().join(",");
         let sign = if rng.bool() { 1 } else { -1 };
@@ -234,7 +323,10 @@ impl Mix {
         let long = duration(rng, self.mean_outage * 30.0);
         let minutes = rng.i64(60..=600);
         let other = host + RACK.min(hosts.len() - 1);
+        let mut rest = hosts.to_vec();
+        rest.remove(host);
         let values = [
+            ("REST", rest.join(",")),
             ("MINUTES", minutes.to_string()),
             ("HOST", group(1)),
             ("PAIR", group(2)),
@@ -250,7 +342,7 @@ impl Mix {
             ("JUMP", (sign * duration(rng, 100.0)).to_string()),
         ];
         let mut acts = Vec::new();
-        while rng.f64() < self.activity {
+        while !kind.is_alone && rng.f64() < self.activity {
             let act = if rng.f64() < DELETION.1 {
                 DELETION.0
             } else {
@@ -281,6 +373,7 @@ impl Mix {
         Fault {
             kind,
             lines,
+            acts: acts.len(),
             failed,
         }
     }

@@ -10,6 +10,7 @@ mod excuses;
 mod mix;
 mod operator;
 mod oracle;
+mod power_offs;
 mod tally;
 mod truth;
 
@@ -19,7 +20,7 @@ use fastrand::Rng;
 
 use self::episode::Episode;
 pub use self::mix::Mix;
-use self::mix::whole_seconds;
+use self::mix::{Fault, KINDS, whole_seconds};
 pub use self::tally::Tally;
 use crate::world::trace::Trace;
 use crate::world::{Seconds, World};
@@ -71,6 +72,11 @@ impl Site {
         },
     ];
 
+    fn host_names(self) -> Vec<String> {
+        let numbers = 1..=self.hosts;
+        numbers.map(|number| format!("n{number:02}")).collect()
+    }
+
     const fn new(name: &'static str, words: &'static [&'static str]) -> Site {
         Site {
             name,
@@ -87,7 +93,7 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
         site.name, mix.name
     );
     let (mut rng, mut tally) = (Rng::with_seed(seed), Tally::default());
-    let hosts = Vec::from_iter((1..=site.hosts).map(|number| format!("n{number:02}")));
+    let hosts = site.host_names();
     let bursts_per_year = mix.total_per_year(site.hosts) * (1.0 - mix.coincidence);
     let new = new_cloud(site, &hosts);
     let (mut world, mut age) = (new.clone(), 0.0);
@@ -107,10 +113,10 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
             at += rng.i64(0..=span);
             faults.push((at, mix.draw(&mut rng, &hosts, &world.cloud)));
         }
-        for (_, fault) in &faults {
-            *tally.faults.entry(fault.kind.name).or_default() += 1;
+        if let Some(index) = faults.iter().position(|(_, fault)| fault.kind.is_alone) {
+            faults = vec![faults.swap_remove(index)];
         }
-        let is_repaired = Episode::new(&mut world, faults).run(&mut rng, &mut tally);
+        let is_repaired = run_burst(&mut world, faults, &mut rng, &mut tally);
         if !is_repaired || age >= CLOUD_LIFETIME_YEARS {
             (world, age) = (new.clone(), 0.0);
         }
@@ -118,7 +124,42 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
     tally
 }
 
-/// Builds a cloud. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
+/// Runs each kind of fault once, alone and in a new cloud. A short simulation would miss the rare kinds.
+pub fn simulate_each_kind(seed: u64, site: Site) -> Tally {
+    println!("seed {seed}, {} cloud, each kind alone", site.name);
+    let mix = Mix {
+        activity: 0.0,
+        ..Mix::HOSTILE
+    };
+    let mut rng = Rng::with_seed(seed);
+    let mut tally = Tally::default();
+    let hosts = site.host_names();
+    let new = new_cloud(site, &hosts);
+    for kind in KINDS {
+        let mut rng = rng.fork();
+        let mut world = new.clone();
+        let at = world.now() + rng.i64(LEAD_IN);
+        let fault = mix.fault_of(kind, &mut rng, &hosts, &world.cloud);
+        run_burst(&mut world, vec![(at, fault)], &mut rng, &mut tally);
+    }
+    tally
+}
+
+/// Returns whether the cloud was fully repaired and no problem was found.
+fn run_burst(
+    world: &mut World,
+    faults: Vec<(Seconds, Fault)>,
+    rng: &mut Rng,
+    tally: &mut Tally,
+) -> bool {
+    for (_, fault) in &faults {
+        *tally.faults.entry(fault.kind.name).or_default() += 1;
+    }
+    Episode::new(world, faults).run(rng, tally)
+}
+
+/// Builds a cloud. Every fifth host has a guest with a local disk, every seventh a slow BMC, and every
+/// ninth a slow boot.
 /// Every fourth, and all of a small cloud, probe two storage paths.
 /// The BMCs have each restore policy in turn. Each instance has a port. Some are stopped,
 /// suspended or in error, and some have a volume, a vTPM or a server group.
@@ -171,6 +212,7 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
             lines.extend(words.map(|it| format!("{guest} {it}")));
         }
         lines.extend((index % 7 == 0).then(|| format!("{host} bmc-slow")));
+        lines.extend((index % 9 == 2).then(|| format!("{host} boot-time 270")));
     }
     let mut trace = Trace::default();
     let mut world = World::new(lines.iter().map(String::as_str), &mut trace);

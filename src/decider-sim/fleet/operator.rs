@@ -18,7 +18,8 @@ use crate::world::{Seconds, World};
 pub(super) const DELAY: Seconds = 600;
 
 /// The hardware faults that persist until the operator repairs them.
-const DEFECTS: [(HostFault, &str); 3] = [
+const DEFECTS: [(HostFault, &str); 4] = [
+    (HostFault::BmcLies, "bmc-lies"),
     (HostFault::StorageCut, "storage-cut"),
     (HostFault::PduDead, "pdu-dead"),
     (HostFault::FeedDead, "feed-dead"),
@@ -271,10 +272,14 @@ fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, 
         NeedCode::FenceFailed if incident.is_storage_fenced() => {
             vec![(1, format!("{host} power-loss"))]
         }
-        NeedCode::FenceFailed | NeedCode::NotFenced if !machine.is_working() => vec![
-            (1, format!("{host} power-loss")),
-            (10, format!("operator confirm-off {id}")),
-        ],
+        NeedCode::FenceFailed | NeedCode::NotFenced | NeedCode::Identity
+            if !machine.is_working() =>
+        {
+            vec![
+                (1, format!("{host} power-loss")),
+                (10, format!("operator confirm-off {id}")),
+            ]
+        }
         NeedCode::InstanceBlocked if !strays(world, Some(host)).is_empty() => {
             at_once(strays(world, Some(host)))
         }

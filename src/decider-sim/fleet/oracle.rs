@@ -17,9 +17,8 @@ const LISTED_WITHIN: u32 = 10;
 pub(super) struct Oracle {
     /// The hosts that each instance has been on during the episode.
     homes: BTreeMap<String, BTreeSet<String>>,
-    /// The hosts that an administrator has taken over, by `abandon` or a maintenance window.
-    taken_over: BTreeSet<String>,
-    drained: BTreeSet<String>,
+    /// The hosts that have been in maintenance during the episode.
+    maintained: BTreeSet<String>,
     /// The host of each guest that has crashed, and for how many seconds a decider could work since.
     crashes: BTreeMap<String, (String, u32)>,
     /// The instances whose crash no decider could see before it was too old, someone moved them or their host failed.
@@ -40,17 +39,11 @@ impl Oracle {
                 homes.insert(instance.host().to_owned());
             }
         }
-        let machines = world.cloud.machines.iter();
-        let excused =
-            machines.filter(|(_, it)| it.faults.has(HostFault::Maintenance) && !it.is_drained);
-        self.taken_over
-            .extend(excused.map(|(host, _)| host.clone()));
-        let machines = world.cloud.machines.iter();
-        self.drained.extend(
-            machines
-                .filter(|(_, it)| it.is_drained)
-                .map(|(host, _)| host.clone()),
-        );
+        for (host, machine) in &world.cloud.machines {
+            if machine.faults.has(HostFault::Maintenance) {
+                self.maintained.insert(host.clone());
+            }
+        }
         self.observe_crashes(world);
         for id in &world.auditor.strays {
             let hosts = world.cloud.hosts_running(id);
@@ -67,7 +60,7 @@ impl Oracle {
     }
 
     pub(super) fn was_in_maintenance(&self, host: &str) -> bool {
-        self.taken_over.contains(host) || self.drained.contains(host)
+        self.maintained.contains(host)
     }
 
     fn observe_crashes(&mut self, world: &World) {
@@ -76,6 +69,7 @@ impl Oracle {
             CloudFault::CollectorDown,
             CloudFault::DatabaseDown,
             CloudFault::CommitsFail,
+            CloudFault::EvidenceLags,
         ];
         let can_work = !cloud.faults.has_any(&outages) && world.leader().is_some();
         let can_see = |host: &String| {
@@ -182,7 +176,7 @@ impl Oracle {
             subject.trim_end_matches(')').ends_with(id) && is_final.contains(&true)
         };
         let is_taken_over = |host: &String| {
-            self.taken_over.contains(host)
+            world.cloud.machines[host].is_being_serviced()
                 || !trace.times(&format!("{host} closed abandoned")).is_empty()
         };
         // This verdict opens no incident, and has an alert of its own.

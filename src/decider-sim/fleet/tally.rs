@@ -36,7 +36,11 @@ pub struct Tally {
     pub outages_referred: u64,
     /// The number of fault bursts that ended with an alert that the simulated operator could not resolve.
     pub left_with_operator: u64,
+    /// The power-offs of hosts that were booting or working again after their fence.
+    pub offs_of_returning_hosts: u64,
     pub guests: GuestTally,
+    /// The guests that passed a limit on downtime after more than two faults. They are listed, but are no problem.
+    pub late_guests: Vec<String>,
     pub problems: Vec<String>,
 }
 
@@ -85,6 +89,13 @@ impl Tally {
             text = format!("{text}\n{}", trace.text());
         }
         self.problems.push(text);
+    }
+
+    pub(super) fn late_guest(&mut self, mut text: String, trace: &Trace) {
+        if self.late_guests.len() < LOGS_MAX {
+            text = format!("{text}\n{}", trace.text());
+        }
+        self.late_guests.push(text);
     }
 }
 
@@ -163,9 +174,14 @@ impl fmt::Display for Tally {
             "{:>9} bursts of faults ended with manual repair pending",
             self.left_with_operator
         )?;
+        let offs = self.offs_of_returning_hosts;
+        writeln!(f, "{offs:>9} booting or repaired hosts were switched off")?;
+        let late = self.late_guests.len();
+        writeln!(f, "{late:>9} guests were late after more than two faults")?;
         writeln!(f, "{:>9} problems", self.problems.len())?;
         self.problems
             .iter()
+            .chain(&self.late_guests)
             .try_for_each(|problem| writeln!(f, "{problem}"))
     }
 }

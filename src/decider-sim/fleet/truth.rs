@@ -59,9 +59,7 @@ fn can_run_at_home(cloud: &Cloud, instance: &Instance) -> bool {
         HostFault::ManagementCut,
         HostFault::NovaComputeStopped,
     ];
-    let has_bmc = !machine.devices.levels.is_empty()
-        && !machine.faults.has(HostFault::BmcDead)
-        && has_power_control(machine);
+    let has_bmc = !machine.devices.levels.is_empty() && machine.obeys("bmc");
     // A guest that has run on under a blocklist has lost its disks until its host reboots.
     let needs_boot = !machine.runs_daemons()
         || cloud.is_blocklisted(instance.host())
@@ -87,8 +85,19 @@ pub(super) fn can_run_elsewhere(cloud: &Cloud, instance: &Instance) -> bool {
         && !is_volume_taken
         && instance.server.has_vtpm != Some(true)
         && instance.group.as_ref().is_none_or(|it| !it.is_affine);
-    let can_fence =
-        !source.is_working() && (has_power_control(source) || source.devices.storage.is_some());
+    let ceph_outages = [CloudFault::CephUnreachable, CloudFault::CephIgnoresChanges];
+    let can_blocklist = source.devices.storage.is_some() && !cloud.faults.has_any(&ceph_outages);
+    let can_fence = !source.is_working() && (has_power_control(source) || can_blocklist);
+    let request_faults = [
+        InstanceFault::Refused,
+        InstanceFault::NotSent,
+        InstanceFault::FailsEarly,
+    ];
+    let refusals = [
+        CloudFault::NovaRefusesEvacuations,
+        CloudFault::NovaRefusesForceDown,
+    ];
+    let is_refused = cloud.faults.has_any(&refusals) || instance.faults.has_any(&request_faults);
     let is_target = |host: &String| {
         let machine = &cloud.machines[host];
         cloud.is_in_service(host)
@@ -99,10 +108,7 @@ pub(super) fn can_run_elsewhere(cloud: &Cloud, instance: &Instance) -> bool {
                 .faults
                 .has_any(&[HostFault::Full, HostFault::FailsEvacuations])
     };
-    is_movable
-        && can_fence
-        && !cloud.faults.has(CloudFault::NovaRefusesEvacuations)
-        && cloud.nova.services.keys().any(is_target)
+    is_movable && can_fence && !is_refused && cloud.nova.services.keys().any(is_target)
 }
 
 pub(super) fn has_power_control(machine: &Machine) -> bool {
@@ -110,21 +116,20 @@ pub(super) fn has_power_control(machine: &Machine) -> bool {
         .devices
         .levels
         .iter()
-        .any(|level| machine.power_at(level).is_some())
+        .any(|level| machine.obeys(level))
 }
 
-/// Whether the end of a host's monitor sessions can show that none of its guests works.
-pub(super) fn is_witnessed_by_ceph(cloud: &Cloud, machine: &Machine) -> bool {
-    let is_on_ceph = |id| {
-        cloud
-            .nova
-            .instances
-            .get(id)
-            .is_some_and(Instance::is_on_ceph)
-    };
+/// Whether the host has had monitor sessions whose end can be seen.
+pub(super) fn has_visible_sessions(cloud: &Cloud, machine: &Machine) -> bool {
+    let outages = [CloudFault::StorageDown, CloudFault::CephUnreachable];
     machine.devices.storage.is_some()
         && machine.client_heard_at.is_some()
-        && machine.guests.keys().all(is_on_ceph)
-        && !cloud.faults.has(CloudFault::StorageDown)
+        && !cloud.faults.has_any(&outages)
         && cloud.elected_at != Some(cloud.now)
+}
+
+/// Whether none of the host's guests can work without a monitor session.
+pub(super) fn needs_sessions(cloud: &Cloud, machine: &Machine) -> bool {
+    let mut instances = machine.guests.keys().map(|id| cloud.nova.instances.get(id));
+    instances.all(|instance| instance.is_some_and(Instance::is_on_ceph))
 }

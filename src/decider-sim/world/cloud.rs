@@ -392,6 +392,7 @@ impl Cloud {
         let faults = self.nova.instances.get(id).map(|it| it.faults.clone());
         let has = |fault| faults.as_ref().is_some_and(|faults| faults.has(fault));
         let result = if has(InstanceFault::Lost) {
+            self.nova.leave_unanswered(id);
             return timed_out(policy);
         } else if has(InstanceFault::NotSent) {
             Err(failure(FailureKind::NotSent, "Nova: connection refused"))
@@ -425,9 +426,7 @@ impl Cloud {
         for guest in &mut guests {
             let instance = self.nova.instances.get(&guest.instance);
             guest.disks = instance.and_then(|it| it.disks.clone());
-            guest.starts_on_boot = self.machines[&guest.host]
-                .faults
-                .has(HostFault::GuestsStartOnBoot);
+            guest.starts_on_boot = self.machines[&guest.host].starts_on_boot(&guest.instance);
             if instance.is_some_and(|it| it.rebuilt_on.as_ref() == Some(&guest.host)) {
                 guest.disks = Some(self.machines[&guest.host].hosting.nova_storage.clone());
             }

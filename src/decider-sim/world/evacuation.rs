@@ -361,6 +361,7 @@ impl Nova {
         }
         instance.open_rebuilds.clear();
         instance.lost_at = None;
+        instance.is_unanswered = false;
         Progress::Ended
     }
 

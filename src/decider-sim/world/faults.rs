@@ -114,6 +114,8 @@ NovaIgnoresHostFilter = "nova-ignores-host-filter",
         BmcLies = "bmc-lies",
         /// The BMC accepts `off` but keeps reporting on.
         BmcIgnoresOff = "bmc-ignores-off",
+        /// The same, except that it reports off for one second first.
+        BmcGlitches = "bmc-glitches",
         BmcAlwaysReportsOff = "bmc-always-reports-off",
         /// The BMC belongs to another machine.
         BmcMiswired = "bmc-miswired",

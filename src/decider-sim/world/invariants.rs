@@ -486,7 +486,7 @@ impl Auditor {
         // A stopped domain that awaits no clean-up after an evacuation is as harmless as it was before the fence.
         let may_run = |id: &&String| {
             machine.may_run(id)
-                || machine.faults.has(HostFault::GuestsStartOnBoot)
+                || machine.starts_on_boot(id)
                 || cloud.nova.migrations.iter().any(|it| {
                     it.instance == **id
                         && it.kind == "evacuation"
@@ -543,7 +543,8 @@ impl Auditor {
                 .instances
                 .get(id)
                 .is_some_and(|it| it.host() == host);
-            let has_copy = cloud.hosts_running(id).iter().any(|it| *it != host);
+            let destination = row.destination.as_deref();
+            let has_copy = destination.is_some_and(|name| cloud.hosts_running(id).contains(&name));
             // A later move from another host has a record of its own, which this host leaves alone.
             let is_at_risk = cloud.nova.is_moving(id) && (is_here || is_open(row))
                 || is_here && (is_open(row) || row.status == "failed" && has_copy);

@@ -11,7 +11,7 @@ use super::faults::HostFault::*;
 use super::faults::{Faults, HostFault};
 use super::storage_probes::StorageProbes;
 
-/// The time from power-on until the host answers pings and its agent reports.
+/// The usual time from power-on until the host answers pings and its agent reports.
 pub(crate) const BOOT_TIME: Seconds = 90;
 /// The time from a kernel panic until the crash kernel sends its first kdump notice.
 const KDUMP_DELAY: Seconds = 20;
@@ -65,6 +65,7 @@ pub struct Machine {
     pub event_log: EventLog,
     pub run: Run,
     pub restore_policy: RestorePolicy,
+    pub boot_time: Seconds,
     pub boots: u32,
     /// The last second in which the host had no power.
     pub was_off_at: Option<Seconds>,
@@ -76,6 +77,8 @@ pub struct Machine {
     pub announced: Option<(Excuse, Seconds)>,
     /// The libvirt domains by instance.
     pub guests: BTreeMap<String, GuestState>,
+    /// The domains that the fault `guests-start-on-boot` spares.
+    pub without_autostart: BTreeSet<String>,
     /// The guests that are being migrated to this host. They cannot write, and do not outlive a reboot.
     pub incoming: BTreeSet<String>,
     /// When each guest that is down because of a crash went down.
@@ -86,6 +89,8 @@ pub struct Machine {
     pub is_nova_compute_starting: bool,
     is_outlet_off: bool,
     was_switched_off: bool,
+    /// For how many more seconds a glitching BMC reports off.
+    glitch_left: Seconds,
     /// Whether the host was on when it last lost its mains.
     was_on: bool,
 }
@@ -134,18 +139,21 @@ impl Machine {
             event_log: EventLog::default(),
             run: Run::Up { since: now },
             restore_policy: RestorePolicy::AlwaysOn,
+            boot_time: BOOT_TIME,
             boots: 1,
             was_off_at: None,
             troubled_at: now,
             slots: usize::MAX,
             announced: None,
             guests: BTreeMap::new(),
+            without_autostart: BTreeSet::new(),
             incoming: BTreeSet::new(),
             crashed: BTreeMap::new(),
             is_drained: false,
             is_nova_compute_starting: false,
             is_outlet_off: false,
             was_switched_off: false,
+            glitch_left: 0,
             was_on: true,
         }
     }
@@ -172,6 +180,11 @@ impl Machine {
         } else {
             Some(self.system_uuid())
         }
+    }
+
+    /// Whether the host is in an operator's maintenance, and not in that of a drain.
+    pub fn is_being_serviced(&self) -> bool {
+        self.faults.has(Maintenance) && !self.is_drained
     }
 
     pub fn runs_daemons(&self) -> bool {
@@ -219,6 +232,12 @@ impl Machine {
             && !self.incoming.contains(instance)
     }
 
+    pub fn starts_on_boot(&self, instance: &str) -> bool {
+        self.faults.has(GuestsStartOnBoot)
+            && self.guests.contains_key(instance)
+            && !self.without_autostart.contains(instance)
+    }
+
     pub fn sends_kdump_notice(&self, now: Seconds) -> bool {
         let Run::Dumping { since, .. } = self.run else {
             return false;
@@ -242,13 +261,14 @@ impl Machine {
 
     pub fn power_on(&mut self, now: Seconds) {
         if self.run == Run::Off && self.has_mains() {
-            let until = now + BOOT_TIME;
+            let until = now + self.boot_time;
             self.run = Run::Booting { until };
         }
     }
 
     /// Advances one second, and returns whether the host has just booted.
     pub fn tick(&mut self, now: Seconds) -> bool {
+        self.glitch_left = (self.glitch_left - 1).max(0);
         if !self.is_working() || self.storage_probes.loses_a_service() {
             self.troubled_at = now;
         }
@@ -268,7 +288,7 @@ impl Machine {
         match self.run {
             Run::Off => self.was_off_at = Some(now),
             Run::Dumping { until, .. } if now >= until => {
-                let until = now + BOOT_TIME;
+                let until = now + self.boot_time;
                 self.run = Run::Booting { until };
             }
             Run::Booting { until } if now >= until && !self.faults.has(FailsToBoot) => {
@@ -278,8 +298,10 @@ impl Machine {
                 self.is_nova_compute_starting = true;
                 self.faults.clear(&[AgentStopped]);
                 if self.faults.has(GuestsStartOnBoot) {
-                    for state in self.guests.values_mut() {
-                        *state = GuestState::Running;
+                    for (id, state) in &mut self.guests {
+                        if !self.without_autostart.contains(id) {
+                            *state = GuestState::Running;
+                        }
                     }
                 }
                 return true;
@@ -298,9 +320,22 @@ impl Machine {
         } else if self.faults.has_any(&[BmcLies, BmcMiswired]) {
             self.was_switched_off
         } else {
-            self.run == Run::Off || self.faults.has(BmcAlwaysReportsOff)
+            self.run == Run::Off || self.faults.has(BmcAlwaysReportsOff) || self.glitch_left > 0
         };
         Some(if is_off { Power::Off } else { Power::On })
+    }
+
+    /// Whether a fence level is reachable, and does what it is told.
+    pub fn obeys(&self, level: &str) -> bool {
+        let defects = [
+            BmcLies,
+            BmcIgnoresOff,
+            BmcGlitches,
+            BmcAlwaysReportsOff,
+            BmcMiswired,
+        ];
+        let is_defective = level == "bmc" && self.faults.has_any(&defects);
+        self.power_at(level).is_some() && !is_defective
     }
 
     /// Powers the host on or off through a reachable fence level.
@@ -310,9 +345,11 @@ impl Machine {
             return self.change_mains(now, |machine| machine.is_outlet_off = is_off);
         }
         self.was_switched_off = is_off;
-        let useless = [BmcLies, BmcIgnoresOff, BmcAlwaysReportsOff, BmcMiswired];
+        if is_off && self.faults.has(BmcGlitches) {
+            self.glitch_left = 2;
+        }
         match power {
-            _ if self.faults.has_any(&useless) => {}
+            _ if !self.obeys(level) => {}
             Power::Off => self.halt(Run::Off),
             Power::On => self.power_on(now),
         }

@@ -220,6 +220,7 @@ impl World {
         self.advance_calls();
         self.cloud.collect();
         let may_overlap = std::mem::take(&mut self.cloud.nova.has_launched_late)
+            || self.cloud.nova.has_just_launched()
             || !self.cloud.nova.is_idle()
             || !self.cloud.nova.damaged.is_empty()
             || self.cloud.has_blocklisted;
@@ -390,6 +391,10 @@ impl World {
             {
                 let id = call.request.id;
                 self.daemons[index].facts.replies.push(Reply { id, result });
+            } else if let (Action::Evacuate { instance, .. }, Err(_)) =
+                (&call.request.action, result)
+            {
+                self.cloud.nova.leave_unanswered(instance);
             }
         }
     }

@@ -74,8 +74,10 @@ pub struct Instance {
     pub records: Records,
     /// The hosts that have begun a rebuild and not finished it, each with the time. The action history shows them.
     pub open_rebuilds: Vec<(String, Seconds)>,
-    /// When Nova lost a request to evacuate it, unless a later one has succeeded.
+    /// When Nova lost a request to evacuate it, unless its guest has been launched since.
     pub lost_at: Option<Seconds>,
+    /// Whether such a request has left neither an answer nor a trace in Nova.
+    pub is_unanswered: bool,
 }
 
 impl ComputeService {
@@ -108,6 +110,8 @@ impl Instance {
         machine.crashed.remove(&self.server.id);
         (self.server.vm_state, self.server.is_stopped_by_user) = ("active".to_owned(), None);
         self.owner.launched_at = Some(now);
+        self.lost_at = None;
+        self.is_unanswered = false;
     }
 
     pub fn is_on_ceph(&self) -> bool {
@@ -144,6 +148,20 @@ fn is_from(migration: &Migration, host: &str) -> bool {
 impl Nova {
     pub fn is_idle(&self) -> bool {
         self.evacuations.is_empty() && self.transfers.is_empty()
+    }
+
+    /// Whether a guest was launched in this second or the last.
+    pub(super) fn has_just_launched(&self) -> bool {
+        let mut instances = self.instances.values();
+        instances.any(|instance| instance.owner.launched_at >= Some(self.now - 1))
+    }
+
+    /// Records that the sender of an evacuation will never learn that Nova has not begun it.
+    pub(super) fn leave_unanswered(&mut self, id: &str) {
+        if let Some(instance) = self.instances.get_mut(id) {
+            instance.lost_at = Some(self.now);
+            instance.is_unanswered = true;
+        }
     }
 
     /// Advances from `before` to `now`.

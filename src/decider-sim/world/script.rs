@@ -416,6 +416,11 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
             machine.devices.storage = Some(level);
         }
         ["uuid", number] => machine.index = number.parse().unwrap(),
+        ["boot-time", duration] => machine.boot_time = time(duration),
+        ["stopped-guests-lack-autostart"] => {
+            let stopped = machine.guests.keys().filter(|id| !machine.may_run(id));
+            machine.without_autostart = stopped.cloned().collect();
+        }
         ["slots", count] => machine.slots = count.parse().unwrap(),
         ["reads-libvirt-of", host] => machine.libvirt_host = Some(host.to_owned()),
         ["kdump"] => machine.devices.has_kdump = true,
@@ -484,6 +489,7 @@ fn new_instance(id: &str, host: &str) -> Instance {
         records: Records::on(host),
         open_rebuilds: Vec::new(),
         lost_at: None,
+        is_unanswered: false,
     }
 }
 

@@ -32,7 +32,7 @@ pub struct Owner {
     pending_since: Option<Seconds>,
     /// When the guest went down, until Nova has noticed that.
     pub(super) down_since: Option<Seconds>,
-    pub(super) launched_at: Option<Seconds>,
+    pub(crate) launched_at: Option<Seconds>,
     /// When the host last executed the owner's start.
     started_at: Option<Seconds>,
 }

@@ -1,0 +1,132 @@
+//! Judges the power-offs that the invariant `Healthy` allows, because their host has not worked for long.
+//!
+//! - **Needless:** a fenced host that is booting or has been repaired stays on, unless it endangers a disk or a guest
+//!   waits.
+//! - **Mass:** if half of the hosts fail at once, none is switched off without approval.
+
+use std::collections::BTreeMap;
+
+use ha_decider_core::{Action, Queued};
+
+use super::oracle::Oracle;
+use super::tally::Tally;
+use super::truth;
+use crate::world::faults::{CloudFault, HostFault};
+use crate::world::machine::Run;
+use crate::world::trace::Trace;
+use crate::world::{Seconds, World};
+
+/// How long the decider may take to learn that all guests run, and that a boot is safe.
+const SETTLE_TIME: Seconds = 120;
+
+#[derive(Debug, Default)]
+pub(super) struct PowerOffs {
+    /// The last second in which a guest was down or moving, or the decider could not learn the cloud's state.
+    unsettled_at: Option<Seconds>,
+    /// Since when each compute host has been powered but out of contact, without an announcement.
+    cut_off_since: BTreeMap<String, Seconds>,
+}
+
+impl PowerOffs {
+    /// Judges the power-offs that were sent in the second that `world` has just run.
+    pub(super) fn observe(&mut self, world: &World, trace: &Trace, tally: &mut Tally) {
+        let now = world.now();
+        if self.unsettled_at.is_none() || !is_settled(world) {
+            self.unsettled_at = Some(now);
+        }
+        self.follow_outages(world, trace);
+        for call in world.calls.iter().filter(|call| call.sent_at == now) {
+            let Action::PowerOff { level } = &call.request.action else {
+                continue;
+            };
+            let host = &call.request.host;
+            let machine = &world.cloud.machines[host];
+            let incident = &world.database.stored.incidents[host];
+            if !machine.obeys(level) {
+                continue;
+            }
+            let is_returning = matches!(machine.run, Run::Booting { .. }) || machine.is_working();
+            if incident.fenced_at.is_some() && is_returning {
+                tally.offs_of_returning_hosts += 1;
+                if self.unsettled_at < Some(now - SETTLE_TIME) && !endangers_a_disk(world, host) {
+                    let problem = format!("Needless: {host} is switched off as it returns");
+                    tally.problem(problem, trace);
+                }
+            }
+            let is_automatic = incident.fenced_at.is_none()
+                && incident.approval.is_none()
+                && !endangers_a_disk_now(world, host);
+            if is_automatic && self.is_mass_failure(world, host) {
+                let problem = format!("Mass: {host} is switched off with half of the hosts down");
+                tally.problem(problem, trace);
+            }
+        }
+    }
+
+    fn follow_outages(&mut self, world: &World, trace: &Trace) {
+        for host in world.cloud.nova.services.keys() {
+            let machine = &world.cloud.machines[host];
+            let is_cut_off = machine.runs_daemons()
+                && !machine.networks(world.now()).contains(&true)
+                && !machine.faults.has(HostFault::Maintenance)
+                && trace.times(&format!("{host} closed abandoned")).is_empty();
+            if !is_cut_off {
+                self.cut_off_since.remove(host);
+            } else if !self.cut_off_since.contains_key(host) {
+                self.cut_off_since.insert(host.clone(), world.now());
+            }
+        }
+    }
+
+    /// Whether at least half of the hosts, and at least two, were cut off together with this one and still are.
+    fn is_mass_failure(&self, world: &World, host: &str) -> bool {
+        let own_start = self.cut_off_since.get(host);
+        let starts = self.cut_off_since.values();
+        let count = starts.filter(|start| Some(*start) == own_start).count();
+        count >= 2 && 2 * count >= world.cloud.nova.services.len()
+    }
+}
+
+/// Whether every guest runs, and the decider can see that.
+fn is_settled(world: &World) -> bool {
+    let cloud = &world.cloud;
+    let outages = [
+        CloudFault::CollectorDown,
+        CloudFault::CommitsFail,
+        CloudFault::EvidenceLags,
+        CloudFault::NovaHidesActions,
+        CloudFault::StopFile,
+    ];
+    let leader = world.leader().map(|index| &world.daemons[index]);
+    let mut instances = cloud.nova.instances.values();
+    leader.is_some_and(|daemon| daemon.is_working(cloud))
+        && !cloud.faults.has_any(&outages)
+        && cloud.nova.is_idle()
+        && instances.all(|instance| truth::has_api(cloud, instance))
+        && Oracle::down(world).next().is_none()
+}
+
+/// Whether the host runs a guest that it should not.
+fn endangers_a_disk_now(world: &World, host: &str) -> bool {
+    let machine = &world.cloud.machines[host];
+    let mut guests = machine.guests.keys();
+    guests.any(|id| machine.may_run(id) && world.auditor.duplicated.contains(id))
+}
+
+/// Whether a fenced host still runs an old guest, or could start one or delete its disks.
+fn endangers_a_disk(world: &World, host: &str) -> bool {
+    let cloud = &world.cloud;
+    let machine = &cloud.machines[host];
+    cloud.nova.instances.iter().any(|(id, instance)| {
+        let has_domain = machine.guests.contains_key(id);
+        let may_start = machine.starts_on_boot(id);
+        let home = &cloud.machines[instance.host()];
+        // The disks of an instance that has left are compared only once its new host reports it.
+        let is_unconfirmed = instance.host() != host
+            && (!home.sends_readings() || home.faults.has(HostFault::LibvirtHung));
+        let is_at_risk = may_start || is_unconfirmed || instance.lost_at.is_some();
+        machine.may_run(id)
+            || (has_domain && is_at_risk)
+            || matches!(cloud.nova.queued(host, id), Queued::Request(_))
+    })
+}
