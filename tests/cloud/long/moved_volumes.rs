@@ -15,7 +15,15 @@ fn a_guest_whose_attachment_is_gone_is_started_only_after_a_refresh() {
     lab.wait_for_state("evacuation_failed");
     assert_eq!(lab.event_time("bmc-on", "node-1"), None);
 
-    lab.run_command("recover 1");
+    // It is refused until the last target has listed its guests without a copy.
+    wait_for("recover to be accepted", || {
+        let output = lab.attempt(&["on", "ctl-1", "compute-ha", "recover", "1"]);
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(&output.stderr).into_owned())
+        }
+    });
     let need = wait_for("a need that names the refresh", || {
         let incident = lab.query("incidents 1")["incident"].take();
         let mut needs = items(&incident["needs"]).map(ToString::to_string);
