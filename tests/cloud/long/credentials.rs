@@ -35,8 +35,7 @@ fn recovers_from_each_failure(credential: &str) {
         assert_eq!(incident["host"], node);
         lab.run(&["wait", "boot", "data"]);
         lab.recover();
-        // Reset the decider's history, because in a three-node cluster a second fence within 30 minutes would need
-        // approval.
+        // Each round expects to have the first incident.
         lab.run(&["reset-product"]);
     }
     lab.verify(&["boot", "data"]);

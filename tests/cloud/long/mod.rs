@@ -22,6 +22,7 @@ mod power;
 mod queued;
 mod rights;
 mod runbooks;
+mod second_failures;
 mod shared_directory;
 mod speed;
 mod tenant;

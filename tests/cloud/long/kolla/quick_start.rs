@@ -39,7 +39,7 @@ pub(super) fn protected_cloud() -> (Lab, String) {
     (lab, web)
 }
 
-/// This fence closes the gate `mass_failure` for 30 minutes, so it needs a cloud of its own.
+/// This fence closes the gate `mass_failure` while its host is down, so it needs a cloud of its own.
 #[test]
 fn a_pulled_power_cord_needs_no_operator_after_one_playbook_run() {
     let (lab, _) = protected_cloud();
