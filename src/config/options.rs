@@ -582,8 +582,8 @@ options! {
         /// observer. The default outlasts a bond failover or a firewall reload.
         grace_period: Duration = "30", range: 1.0..=3600.0;
         /// The grace period when hosts fail together, or several of one failure domain have failed. The default
-        /// outlasts a switch reboot. It is also the time that a host gets to boot before it may be powered off again,
-        /// so raise it for slow servers.
+        /// outlasts a switch reboot. It is also the time that a host gets for its first attempt to boot while a guest
+        /// waits for it, so raise it for slow servers.
         domain_grace_period: Duration = "300", range: 1.0..=86_400.0;
         /// Seconds of continuous evidence needed before fencing, after a start, a database outage or a clock jump.
         startup_period: Duration = "30", range: 1.0..=3600.0;
@@ -596,13 +596,14 @@ options! {
         fence_hung_hosts: bool = "false";
         /// Seconds that an unfenced host must be healthy again before its incident is cancelled.
         cancel_after: Duration = "60", range: 1.0..=86_400.0;
-        /// Fencing needs approval if a cluster's failed and recently fenced hosts exceed both this number and
-        /// mass_failure_percent, or reach half of the cluster.
+        /// Fencing needs approval if a cluster's failed hosts exceed both this number and mass_failure_percent, or reach
+        /// half of the cluster. A fenced host counts until it is healthy, for 30 minutes at most.
         mass_failure_hosts: u16 = "2", range: 1.0..=10_000.0;
         /// Percentage of a cluster's hosts; see mass_failure_hosts.
         mass_failure_percent: u16 = "20", range: 0.0..=50.0;
-        /// Most hosts that this decider powers off or blocklists within an hour. A dead host counts too, unless its
-        /// fence device reports that it is off, or it has been evacuated already. No approval lifts the limit.
+        /// Most hosts that this decider powers off or blocklists within an hour. One does not count if its fence
+        /// device reports that it is off, Ceph and Nova show that it is gone, or it has been evacuated already. No
+        /// approval lifts the limit.
         power_offs_per_hour: u16 = "10", range: 1.0..=10_000.0;
         /// Seconds to wait for approval when fencing would stop guests that do not need the lost storage. The fence
         /// then proceeds only if it recovers more guests than it stops, and none of those has ha_never_stop. Otherwise
@@ -630,13 +631,14 @@ options! {
         priority_wait: Option<Duration> = "0", range: 0.0..=600.0;
         /// Seconds until any evacuated host is powered on and returned to service, however it failed; 0 turns that off.
         auto_recover_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
-        /// Seconds until an evacuated host that the decider itself switched off is returned to service, once a day at
-        /// most; 0 leaves it off. `auto_recover_after` takes precedence.
+        /// Seconds until an evacuated host that the decider itself switched off is returned to service; 0 leaves it
+        /// off. `auto_recover_after` takes precedence.
         return_fenced_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
         /// Seconds until a host that was found off is powered on for instances that can run nowhere else. One that the
         /// decider switched off does not wait. With 0, both wait for `compute-ha recover`.
         return_stranded_after: Option<Duration> = "360", range: 0.0..=2_592_000.0;
-        /// Seconds that a recovering host must reach its storage before it is enabled.
+        /// Seconds that a recovering host must reach its storage before it is enabled. Each further fence within 24
+        /// hours doubles this.
         recovery_probation: Duration = "300", range: 1.0..=86_400.0;
         /// How often per hour a guest is restarted in place after libvirt reports a crash; 0 never restarts one.
         /// Needs the right to reboot instances.

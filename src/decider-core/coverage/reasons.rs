@@ -153,10 +153,10 @@ impl Reason {
             Reason::TooFewObservers => (NeedsApproval, "run ceilometer-ha-observer on two controllers, and let the host answer their pings; an observer probes at most 5,000 learned addresses, and logs the hosts that it skips"),
             Reason::NoStorageObserver => (NeedsApproval, "connect an observer to the storage network, or set [decider] storage_networks"),
             Reason::DisabledInNova => (NeedsApproval, "clear forced_down, or move the instances away"),
-            Reason::MassFailure => (NeedsApproval, "repair any failed host, and wait: a host counts for 30 min after its fence, even if it is healthy again"),
+            Reason::MassFailure => (NeedsApproval, "repair any failed host, or wait: a host that stays down counts for 30 min after its fence"),
             Reason::NothingRunning => (NeedsApproval, "nothing, unless stopped instances must move when their host fails"),
             Reason::PowerOffLimit => (Unprotected, "wait, or raise [decider] power_offs_per_hour"),
-            Reason::Flapping => (NeedsApproval, "find out why hosts keep failing; a fence counts for 24 h, and an evacuation for 1 h"),
+            Reason::Flapping => (NeedsApproval, "find out why its hosts keep failing; an evacuation counts for 1 h"),
 
             Reason::RightUnverified => (Unverified, "repair the service that fails; if it is up, it probably rejects the credential's access rules: set its [keystone_authtoken] service_type to its type in the catalog, or run `compute-ha setup ADMIN_FILE --no-access-rules` (playbook: `ceilometer_ha_access_rules: false`); an instance with a port or a volume is not evacuated meanwhile"),
             Reason::TargetsUnverified => (Unverified, "run a current agent on every compute host, and restart it after Nova is configured there"),
