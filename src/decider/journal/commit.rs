@@ -4,25 +4,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use ha_db::error::StoreError;
-use ha_db::session::{DbSession, OnConflict, SqlColumn, SqlTable, table};
-use ha_decider_core::{Event, HostRecord, Incident, Report, Stored, Write};
-use ha_model::UtcTime;
+use ha_db::session::{DbSession, OnConflict, SqlTable, table};
+use ha_decider_core::{Event, HostRecord, Report, Stored};
 
-use super::columns::{decode, encode, name, number};
+use super::amendments::Committed;
+use super::columns::{encode, name, number};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
 use super::queue::answer;
+use super::records::{self, INCIDENTS, fetch_incidents};
 
-const RECORDS: SqlTable = table(
-    "ha_decider_record",
-    "failed to store the decider's records",
-    OnConflict::Update(&["kind", "name"]),
-);
-const INCIDENTS: SqlTable = table(
-    "ha_incident",
-    "failed to store an incident",
-    OnConflict::Update(&["id"]),
-);
 const ENTRIES: SqlTable = table(
     "ha_journal",
     "failed to store journal entries",
@@ -34,18 +25,16 @@ const ASSESSMENTS: SqlTable = table(
     OnConflict::Fail,
 );
 
-/// The values of `ha_decider_record.kind`.
-const FLEET: &str = "fleet";
-const HOST: &str = "host";
-
 impl Journal {
     /// Loads the records and the open incidents. The caller must hold the lease. Verifying the lease also guarantees
     /// that this database server has every commit of the previous leader.
     pub async fn load(&self, token: u64) -> Result<Stored, JournalError> {
-        transaction!(self, |session| {
+        let stored = transaction!(self, |session| {
             self.hold(session, token).await?;
-            let mut stored = load_records(session).await?;
-            for incident in load_open_incidents(session).await? {
+            let mut stored = records::load(session).await?;
+            let text = "SELECT id, record FROM ha_incident WHERE closed_at IS NULL ORDER BY id";
+            let operation = "failed to load the open incidents";
+            for incident in fetch_incidents(session, operation, text, vec![]).await? {
                 if let Some(other) = stored.incidents.insert(incident.host.clone(), incident) {
                     let subject = format!("incident {}: its host has another open one", other.id);
                     let table = INCIDENTS.name;
@@ -53,12 +42,14 @@ impl Journal {
                 }
             }
             Ok(stored)
-        })
+        })?;
+        *self.committed.lock() = Some((token, Committed::new(&stored)));
+        Ok(stored)
     }
 
     /// Returns the most recently committed host records. Unlike [`Journal::load`], this method is read-only.
     pub async fn host_records(&self) -> Result<BTreeMap<String, HostRecord>, JournalError> {
-        query!(self.reader, |session| Ok(load_records(session)
+        query!(self.reader, |session| Ok(records::load(session)
             .await?
             .hosts))
     }
@@ -67,80 +58,23 @@ impl Journal {
     ///
     /// After [`JournalError::Store`] the outcome is unknown, so the state must be loaded again.
     pub async fn commit(&self, token: u64, report: &Report) -> Result<(), JournalError> {
+        // The copy is put back only after a success. Otherwise, the next commit writes whole records.
+        let mut committed = match self.committed.lock().take() {
+            Some((known_token, committed)) if known_token == token => committed,
+            _ => Committed::default(),
+        };
+        let changes = committed.apply(&report.writes);
         transaction!(self, |session| {
             let now = self.hold(session, token).await?.renewed_at;
             for each in &report.answers {
                 answer(session, each, now).await?;
             }
-            store_writes(session, &report.writes).await?;
+            records::store(session, &changes).await?;
             store_events(session, token, &report.events).await
-        })
+        })?;
+        *self.committed.lock() = Some((token, committed));
+        Ok(())
     }
-}
-
-async fn load_records(session: &mut DbSession) -> Result<Stored, JournalError> {
-    let text = "SELECT kind, name, record FROM ha_decider_record";
-    let operation = "failed to load the decider's records";
-    let rows: Vec<(String, String, String)> = session.fetch_all(operation, text, vec![]).await?;
-    let (mut stored, table) = (Stored::default(), RECORDS.name);
-    for (kind, name, json) in rows {
-        let subject = format!("{kind} {name:?}");
-        stored.apply(match kind.as_str() {
-            FLEET => Write::Fleet(decode(table, "the fleet", &json)?),
-            HOST => Write::Host(name, decode(table, subject, &json)?),
-            _ => return Err(StoreError::Damaged { table, subject }.into()),
-        });
-    }
-    Ok(stored)
-}
-
-async fn load_open_incidents(session: &mut DbSession) -> Result<Vec<Incident>, JournalError> {
-    let text = "SELECT id, record FROM ha_incident WHERE closed_at IS NULL ORDER BY id";
-    let operation = "failed to load the open incidents";
-    let rows: Vec<(i64, String)> = session.fetch_all(operation, text, vec![]).await?;
-    rows.iter().map(decode_incident).collect()
-}
-
-pub(super) fn decode_incident(row: &(i64, String)) -> Result<Incident, JournalError> {
-    let (id, json) = row;
-    decode(INCIDENTS.name, format!("incident {id}"), json)
-}
-
-async fn store_writes(session: &mut DbSession, writes: &[Write]) -> Result<(), JournalError> {
-    let record = |kind: &str, name: &str, json: String| -> Vec<SqlColumn> {
-        vec![
-            ("kind", kind.into()),
-            ("name", name.into()),
-            ("record", json.into()),
-        ]
-    };
-    let (mut records, mut incidents) = (Vec::new(), Vec::new());
-    for write in writes {
-        match write {
-            Write::Fleet(fleet) => records.push(record(FLEET, "", encode(fleet)?)),
-            Write::Host(host, value) => records.push(record(HOST, host, encode(value)?)),
-            Write::Incident(incident) => incidents.push(incident_row(incident)?),
-        }
-    }
-    session.put(&RECORDS, records).await?;
-    Ok(session.put(&INCIDENTS, incidents).await?)
-}
-
-fn incident_row(incident: &Incident) -> Result<Vec<SqlColumn>, JournalError> {
-    let fenced_at = incident.fenced_at.map(UtcTime::unix_micros);
-    let closed_at = incident.closed.as_ref().map(|it| it.at.unix_micros());
-    Ok(vec![
-        ("id", number(incident.id).into()),
-        ("host", name(&incident.host).into()),
-        ("cluster", name(&incident.cluster).into()),
-        ("state", incident.state().into()),
-        ("verdict", incident.verdict.as_str().into()),
-        ("failed_at", incident.failed_at.unix_micros().into()),
-        ("opened_at", incident.opened_at.unix_micros().into()),
-        ("fenced_at", fenced_at.into()),
-        ("closed_at", closed_at.into()),
-        ("record", encode(incident)?.into()),
-    ])
 }
 
 /// Appends the events to the journal. An assessment basis that several events share is stored only once.

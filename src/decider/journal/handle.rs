@@ -11,6 +11,7 @@ use ha_db::session::{Access, DbSession, DbTarget};
 use ha_model::{Secret, UtcTime};
 use tokio::sync::Mutex;
 
+use super::amendments::Committed;
 use super::error::JournalError;
 use super::takeover::Timers;
 
@@ -61,6 +62,8 @@ pub struct Journal {
     pub(super) reader: Mutex<ManagedConnection>,
     pub(super) writer: Mutex<ManagedConnection>,
     pub(super) timers: Arc<parking_lot::Mutex<Timers>>,
+    /// What this handle has loaded or committed, and the lease token under which it did so.
+    pub(super) committed: parking_lot::Mutex<Option<(u64, Committed)>>,
 }
 
 impl Journal {
@@ -72,6 +75,7 @@ impl Journal {
             reader: Mutex::new(ManagedConnection::new(target.clone(), Access::Read)),
             writer: Mutex::new(ManagedConnection::new(target, Access::Write)),
             timers: Arc::default(),
+            committed: parking_lot::Mutex::default(),
         })
     }
 

@@ -1,15 +1,15 @@
 //! Reads incidents, journal entries and assessments for operators.
 
 use ha_db::error::StoreError;
-use ha_db::session::{FromRow, SqlRow, values};
+use ha_db::session::{FromRow, SqlRow, SqlValue, values};
 use ha_decider_core::{Basis, Incident};
 use ha_model::{UtcTime, as_text};
 use serde::Serialize;
 
 use super::columns::{decode, number};
-use super::commit::decode_incident;
 use super::error::JournalError;
 use super::handle::{Journal, query};
+use super::records::fetch_incidents;
 
 const READ_OPERATION: &str = "failed to read the journal";
 
@@ -58,20 +58,15 @@ impl Journal {
         let text = "SELECT id, record FROM ha_incident WHERE host = coalesce(?, host) AND closed_at IS NULL \
              UNION ALL SELECT id, record FROM ha_incident JOIN (SELECT id FROM ha_incident \
              WHERE host = coalesce(?, host) AND closed_at >= ? ORDER BY id DESC LIMIT ?) AS newest USING (id)";
-        let rows: Vec<(i64, String)> = query!(self.reader, |session| {
-            let since = filter.closed_since.unix_micros();
-            let values = values![
-                filter.host,
-                filter.host,
-                since,
-                i64::from(filter.closed_max)
-            ];
-            Ok(session
-                .fetch_all("failed to list incidents", text, values)
-                .await?)
-        })?;
-        let incidents: Result<Vec<_>, _> = rows.iter().map(decode_incident).collect();
-        let mut incidents = incidents?;
+        let since = filter.closed_since.unix_micros();
+        let values = values![
+            filter.host,
+            filter.host,
+            since,
+            i64::from(filter.closed_max)
+        ];
+        let operation = "failed to list incidents";
+        let mut incidents = self.read_incidents(operation, text, values).await?;
         incidents.sort_by_key(|it| (it.closed.is_some(), std::cmp::Reverse(it.id)));
         Ok(incidents)
     }
@@ -79,13 +74,9 @@ impl Journal {
     /// One incident, open or closed.
     pub async fn incident(&self, id: u64) -> Result<Option<Incident>, JournalError> {
         let text = "SELECT id, record FROM ha_incident WHERE id = ?";
-        let rows: Vec<(i64, String)> = query!(self.reader, |session| {
-            let operation = "failed to read the incident";
-            Ok(session
-                .fetch_all(operation, text, values![number(id)])
-                .await?)
-        })?;
-        rows.first().map(decode_incident).transpose()
+        let operation = "failed to read the incident";
+        let found = self.read_incidents(operation, text, values![number(id)]);
+        Ok(found.await?.pop())
     }
 
     /// Returns the ID of the host's incident that was open at the given time.
@@ -151,6 +142,20 @@ impl Journal {
             Ok(session
                 .fetch_all("failed to list hosts", text, vec![])
                 .await?)
+        })
+    }
+
+    async fn read_incidents(
+        &self,
+        operation: &'static str,
+        text: &'static str,
+        values: Vec<SqlValue>,
+    ) -> Result<Vec<Incident>, JournalError> {
+        query!(self.reader, |session| {
+            session.begin_read(operation).await?;
+            let incidents = fetch_incidents(session, operation, text, values).await?;
+            session.commit(operation).await?;
+            Ok(incidents)
         })
     }
 }

@@ -11,11 +11,14 @@
 //! | `lease` | acquiring, renewing and releasing the lease |
 //! | `deciders` | the list of running deciders |
 //! | `commit` | loading the state and committing a step |
+//! | `amendments` | which records a commit writes whole, as pure functions |
+//! | `records` | the rows of records and their amendments |
 //! | `queue` | operator commands and their answers |
 //! | `published` | further data that the leader publishes |
 //! | `history` | reads of incidents, entries and assessments |
 //! | `prune` | deletion of old entries |
 
+mod amendments;
 mod columns;
 mod commit;
 mod deciders;
@@ -26,6 +29,7 @@ mod lease;
 mod prune;
 mod published;
 mod queue;
+mod records;
 mod takeover;
 
 pub use self::deciders::{DeciderStatus, RunningDecider};

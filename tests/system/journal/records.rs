@@ -5,7 +5,8 @@ use std::sync::Arc;
 use ha_db::{ForgetOptions, Forgetting, Reach, Sweep};
 use ha_decider::journal::IncidentFilter;
 use ha_decider_core::{
-    Closure, Ending, FleetRecord, HostRecord, Instance, InstanceState, Stored, Write,
+    Closure, Departure, Ending, Entry, FleetRecord, HostRecord, Instance, InstanceState, Phase,
+    Queued, Stored, Write,
 };
 use ha_support::log::Chain;
 
@@ -50,7 +51,108 @@ fn with_instances(count: usize) -> Incident {
     }
 }
 
+/// An incident in the phase `evacuating`, whose planned guests have these IDs.
+fn evacuating(id: u64, host: &str, guests: &[&str]) -> Incident {
+    let mut incident = incident(id, host);
+    incident.phase = Phase::Evacuating;
+    for guest in guests {
+        let guest = (*guest).to_owned();
+        incident.ledger.insert(guest.clone(), Entry::default());
+        incident.instances.insert(guest, Instance::default());
+    }
+    incident
+}
+
+/// Changes an incident and the fleet as a request to evacuate the guest does.
+fn request(incident: &mut Incident, fleet: &mut FleetRecord, guest: &str) -> Report {
+    incident.instances.get_mut(guest).unwrap().state = InstanceState::Requested;
+    let requests = fleet.evacuations.entry(guest.to_owned()).or_default();
+    requests.insert(incident.id, ago(0));
+    let mut report = writes([incident.clone()]);
+    report.writes.push(Write::Fleet(fleet.clone()));
+    report
+}
+
+async fn amendments(scratch: &Scratch) -> Vec<String> {
+    let query =
+        "SELECT kind, name FROM ha_decider_record WHERE kind <> 'fleet' ORDER BY kind, name";
+    scratch.query_lines(query).await
+}
+
 on_each_engine! {
+    async fn evacuation_steps_store_only_the_changed_guests(scratch: Scratch) {
+        let first = leader(&scratch.url).await;
+        first.load(1).await.unwrap();
+        let mut fleet = FleetRecord::default();
+        let mut incident = evacuating(1, "node-1", &["db", "old", "web"]);
+        first.commit(1, &writes([incident.clone()])).await.unwrap();
+        let whole_record = scratch.query_lines("SELECT record FROM ha_incident").await;
+
+        first.commit(1, &request(&mut incident, &mut fleet, "web")).await.unwrap();
+        let departure = Departure { migration: 7, requested_at: None, queued: Queued::Unknown };
+        incident.departures.insert("web".to_owned(), departure);
+        incident.instances.remove("old");
+        incident.ledger.remove("old");
+        first.commit(1, &writes([incident.clone()])).await.unwrap();
+        assert_eq!(scratch.query_lines("SELECT record FROM ha_incident").await, whole_record);
+        assert_eq!(amendments(&scratch).await, ["evacuations|web", "incident 1|old", "incident 1|web"]);
+
+        let second = journal(&scratch.url);
+        assert_eq!(second.incident(1).await.unwrap().as_ref(), Some(&incident));
+        assert_eq!(second.open_incidents().await.unwrap(), [incident.clone()]);
+        first.release(1, true).await.unwrap();
+        acquire(&second).await.unwrap();
+        let stored = second.load(2).await.unwrap();
+        assert_eq!(stored.incidents["node-1"], incident);
+        assert_eq!(stored.fleet, fleet);
+
+        fleet.evacuations.remove("web");
+        second.commit(2, &request(&mut incident, &mut fleet, "db")).await.unwrap();
+        assert_eq!(scratch.query_lines("SELECT record FROM ha_incident").await, whole_record);
+        let stored = second.load(2).await.unwrap();
+        assert_eq!(stored.incidents["node-1"], incident);
+        assert_eq!(stored.fleet, fleet);
+    }
+
+    async fn no_amendment_outlasts_the_evacuations(scratch: Scratch) {
+        let leader = leader(&scratch.url).await;
+        leader.load(1).await.unwrap();
+        let mut fleet = FleetRecord::default();
+        let mut first = evacuating(1, "node-1", &["web"]);
+        let mut second = evacuating(2, "node-2", &["db"]);
+        leader.commit(1, &writes([first.clone(), second.clone()])).await.unwrap();
+        leader.commit(1, &request(&mut first, &mut fleet, "web")).await.unwrap();
+        leader.commit(1, &request(&mut second, &mut fleet, "db")).await.unwrap();
+
+        first.phase = Phase::Evacuated;
+        leader.commit(1, &writes([first.clone()])).await.unwrap();
+        assert_eq!(amendments(&scratch).await, ["evacuations|db", "evacuations|web", "incident 2|db"]);
+        second.closed = closed(2, "node-2", ago(0)).closed;
+        leader.commit(1, &writes([second.clone()])).await.unwrap();
+        assert_eq!(amendments(&scratch).await, [""; 0]);
+        assert_eq!(leader.load(1).await.unwrap().fleet, fleet);
+        assert_eq!(leader.incident(1).await.unwrap(), Some(first));
+        assert_eq!(leader.incident(2).await.unwrap(), Some(second));
+    }
+
+    async fn changes_of_a_failed_commit_are_stored_when_it_is_repeated(scratch: Scratch) {
+        let leader = leader(&scratch.url).await;
+        leader.load(1).await.unwrap();
+        let mut fleet = FleetRecord::default();
+        let mut incident = evacuating(1, "node-1", &["web"]);
+        leader.commit(1, &writes([incident.clone()])).await.unwrap();
+        let mut report = request(&mut incident, &mut fleet, "web");
+        report.events.push(event(Some(1), "evacuating web"));
+        scratch.refuse("INSERT", "ha_journal", "NEW.id > 0").await;
+        leader.commit(1, &report).await.unwrap_err();
+
+        report.events.clear();
+        leader.commit(1, &report).await.unwrap();
+        let stored = leader.load(1).await.unwrap();
+        assert_eq!(stored.incidents["node-1"], incident);
+        assert_eq!(stored.fleet, fleet);
+    }
+
     async fn next_leader_loads_the_committed_state(scratch: Scratch) {
         let first = leader(&scratch.url).await;
         assert_eq!(first.load(1).await.unwrap(), Stored::default());

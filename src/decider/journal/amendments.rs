@@ -1,0 +1,172 @@
+//! Decides which records a commit writes whole, and which it only amends.
+//!
+//! An evacuation changes one guest at a time, but an incident holds all of its host's guests, and the fleet record holds
+//! all recent evacuations. Writing them whole at each step would cost the square of their number. So while an incident is
+//! `evacuating`, a step that changes nothing else stores only the changed guests, as amendments. Any other change writes
+//! the whole record, which replaces its amendments. None remain once the last incident has left that phase.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ha_decider_core::{
+    Departure, Entry, FleetRecord, HostRecord, Incident, Instance, Phase, Stored, Write,
+};
+use ha_model::UtcTime;
+use serde::{Deserialize, Serialize};
+
+/// All that an incident holds about one guest. A part that is None has been removed, or never existed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct GuestAmendment {
+    instance: Option<Instance>,
+    entry: Option<Entry>,
+    departure: Option<Departure>,
+}
+
+/// One guest's value in [`FleetRecord::evacuations`]; None if it has been removed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct FleetAmendment(Option<BTreeMap<u64, UtcTime>>);
+
+/// The records that can be amended, as the database holds them. A record that is missing here is written whole.
+#[derive(Debug, Default)]
+pub(super) struct Committed {
+    fleet: Option<FleetRecord>,
+    /// The incidents by ID.
+    incidents: BTreeMap<u64, Incident>,
+}
+
+/// What one commit stores. The whole records come first, and replace all earlier amendments.
+#[derive(Debug, Default)]
+pub(super) struct Changes<'a> {
+    pub(super) fleet: Option<FleetRecord>,
+    pub(super) hosts: Vec<(&'a str, &'a HostRecord)>,
+    pub(super) incidents: Vec<&'a Incident>,
+    /// The amendments by the guest's UUID.
+    pub(super) fleet_amendments: BTreeMap<String, FleetAmendment>,
+    /// The amendments by the incident's ID and the guest's UUID.
+    pub(super) guest_amendments: BTreeMap<(u64, String), GuestAmendment>,
+}
+
+/// Whether the incident's record may have amendments.
+pub(super) fn is_amendable(incident: &Incident) -> bool {
+    incident.phase == Phase::Evacuating && incident.closed.is_none()
+}
+
+impl Committed {
+    pub(super) fn new(stored: &Stored) -> Self {
+        let incidents = stored.incidents.values();
+        let amendable = incidents.filter(|incident| is_amendable(incident));
+        Committed {
+            fleet: Some(stored.fleet.clone()),
+            incidents: amendable
+                .map(|incident| (incident.id, incident.clone()))
+                .collect(),
+        }
+    }
+
+    /// Applies the writes, and returns the changes that do the same to the database.
+    pub(super) fn apply<'a>(&mut self, writes: &'a [Write]) -> Changes<'a> {
+        let mut changes = Changes::default();
+        for write in writes {
+            match write {
+                Write::Fleet(fleet) => self.apply_fleet(fleet, &mut changes),
+                Write::Host(name, record) => changes.hosts.push((name, record)),
+                Write::Incident(incident) => self.apply_incident(incident, &mut changes),
+            }
+        }
+        changes
+    }
+
+    fn apply_incident<'a>(&mut self, incident: &'a Incident, changes: &mut Changes<'a>) {
+        if let Some(known) = self.incidents.get_mut(&incident.id) {
+            let mut guests = changed_keys(&known.instances, &incident.instances);
+            guests.extend(changed_keys(&known.ledger, &incident.ledger));
+            guests.extend(changed_keys(&known.departures, &incident.departures));
+            for guest in guests {
+                let amendment = GuestAmendment::of(incident, &guest);
+                amendment.clone().apply(known, &guest);
+                let key = (incident.id, guest);
+                changes.guest_amendments.insert(key, amendment);
+            }
+            if known == incident {
+                return;
+            }
+        }
+        changes.incidents.push(incident);
+        changes
+            .guest_amendments
+            .retain(|(id, _), _| *id != incident.id);
+        if is_amendable(incident) {
+            self.incidents.insert(incident.id, incident.clone());
+            return;
+        }
+        let has_left_the_phase = self.incidents.remove(&incident.id).is_some();
+        if has_left_the_phase && self.incidents.is_empty() {
+            self.write_whole_fleet(changes);
+        }
+    }
+
+    fn apply_fleet(&mut self, fleet: &FleetRecord, changes: &mut Changes<'_>) {
+        if !self.incidents.is_empty()
+            && let Some(known) = &mut self.fleet
+        {
+            for guest in changed_keys(&known.evacuations, &fleet.evacuations) {
+                let amendment = FleetAmendment(fleet.evacuations.get(&guest).cloned());
+                amendment.clone().apply(known, &guest);
+                changes.fleet_amendments.insert(guest, amendment);
+            }
+            if known == fleet {
+                return;
+            }
+        }
+        self.fleet = Some(fleet.clone());
+        self.write_whole_fleet(changes);
+    }
+
+    fn write_whole_fleet(&self, changes: &mut Changes<'_>) {
+        changes.fleet.clone_from(&self.fleet);
+        changes.fleet_amendments.clear();
+    }
+}
+
+impl GuestAmendment {
+    fn of(incident: &Incident, guest: &str) -> Self {
+        GuestAmendment {
+            instance: incident.instances.get(guest).cloned(),
+            entry: incident.ledger.get(guest).cloned(),
+            departure: incident.departures.get(guest).cloned(),
+        }
+    }
+
+    pub(super) fn apply(self, incident: &mut Incident, guest: &str) {
+        set(&mut incident.instances, guest, self.instance);
+        set(&mut incident.ledger, guest, self.entry);
+        set(&mut incident.departures, guest, self.departure);
+    }
+}
+
+impl FleetAmendment {
+    pub(super) fn apply(self, fleet: &mut FleetRecord, guest: &str) {
+        set(&mut fleet.evacuations, guest, self.0);
+    }
+}
+
+/// The keys that were added or removed, or whose values differ.
+fn changed_keys<V: PartialEq>(
+    old: &BTreeMap<String, V>,
+    new: &BTreeMap<String, V>,
+) -> BTreeSet<String> {
+    let removed = old.keys().filter(|key| !new.contains_key(*key));
+    let written = new
+        .iter()
+        .filter(|(key, value)| old.get(*key) != Some(value))
+        .map(|(key, _)| key);
+    removed.chain(written).cloned().collect()
+}
+
+fn set<V>(map: &mut BTreeMap<String, V>, key: &str, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key.to_owned(), value),
+        None => map.remove(key),
+    };
+}

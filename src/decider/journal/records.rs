@@ -1,0 +1,150 @@
+//! Reads and writes the records of the fleet, the hosts and the incidents, with their amendments.
+
+use ha_db::error::StoreError;
+use ha_db::session::{DbSession, OnConflict, SqlColumn, SqlTable, SqlValue, table, values};
+use ha_decider_core::{Incident, Stored, Write};
+use ha_model::UtcTime;
+use serde::Serialize;
+
+use super::amendments::{Changes, FleetAmendment, GuestAmendment, is_amendable};
+use super::columns::{decode, encode, name, number};
+use super::error::JournalError;
+
+const RECORDS: SqlTable = table(
+    "ha_decider_record",
+    "failed to store the decider's records",
+    OnConflict::Update(&["kind", "name"]),
+);
+pub(super) const INCIDENTS: SqlTable = table(
+    "ha_incident",
+    "failed to store an incident",
+    OnConflict::Update(&["id"]),
+);
+
+/// The values of `ha_decider_record.kind`, besides [`guest_amendment_kind`].
+const FLEET: &str = "fleet";
+const HOST: &str = "host";
+const FLEET_AMENDMENT: &str = "evacuations";
+
+/// Loads the records of the fleet and the hosts.
+pub(super) async fn load(session: &mut DbSession) -> Result<Stored, JournalError> {
+    let text = "SELECT kind, name, record FROM ha_decider_record WHERE kind NOT LIKE 'incident %'";
+    let operation = "failed to load the decider's records";
+    let rows: Vec<(String, String, String)> = session.fetch_all(operation, text, vec![]).await?;
+    let table = RECORDS.name;
+    let mut stored = Stored::default();
+    let mut amendments: Vec<(String, FleetAmendment)> = Vec::new();
+    for (kind, name, json) in rows {
+        let subject = format!("{kind} {name:?}");
+        match kind.as_str() {
+            FLEET => stored.apply(Write::Fleet(decode(table, "the fleet", &json)?)),
+            HOST => stored.apply(Write::Host(name, decode(table, subject, &json)?)),
+            FLEET_AMENDMENT => amendments.push((name, decode(table, subject, &json)?)),
+            _ => return Err(StoreError::Damaged { table, subject }.into()),
+        }
+    }
+    for (guest, amendment) in amendments {
+        amendment.apply(&mut stored.fleet, &guest);
+    }
+    Ok(stored)
+}
+
+/// Runs a query for the `id` and `record` of incidents, and applies their amendments. The session must be in a
+/// transaction, so that both are from the same commit.
+pub(super) async fn fetch_incidents(
+    session: &mut DbSession,
+    operation: &'static str,
+    text: &'static str,
+    values: Vec<SqlValue>,
+) -> Result<Vec<Incident>, JournalError> {
+    let rows: Vec<(i64, String)> = session.fetch_all(operation, text, values).await?;
+    let mut incidents = Vec::new();
+    for (id, json) in rows {
+        let mut incident = decode(INCIDENTS.name, format!("incident {id}"), &json)?;
+        if is_amendable(&incident) {
+            amend(session, operation, &mut incident).await?;
+        }
+        incidents.push(incident);
+    }
+    Ok(incidents)
+}
+
+pub(super) async fn store(
+    session: &mut DbSession,
+    changes: &Changes<'_>,
+) -> Result<(), JournalError> {
+    let mut records = Vec::new();
+    let mut incidents = Vec::new();
+    let mut replaced_kinds = Vec::new();
+    if let Some(fleet) = &changes.fleet {
+        records.push(record_row(FLEET, "", fleet)?);
+        replaced_kinds.push(FLEET_AMENDMENT.to_owned());
+    }
+    for (host, record) in &changes.hosts {
+        records.push(record_row(HOST, host, record)?);
+    }
+    for incident in &changes.incidents {
+        incidents.push(incident_row(incident)?);
+        replaced_kinds.push(guest_amendment_kind(incident.id));
+    }
+    for (guest, amendment) in &changes.fleet_amendments {
+        records.push(record_row(FLEET_AMENDMENT, guest, amendment)?);
+    }
+    for ((incident, guest), amendment) in &changes.guest_amendments {
+        let kind = guest_amendment_kind(*incident);
+        records.push(record_row(&kind, guest, amendment)?);
+    }
+    let text = "DELETE FROM ha_decider_record WHERE kind IN (*)";
+    let kinds: Vec<&str> = replaced_kinds.iter().map(String::as_str).collect();
+    session.run_for(RECORDS.operation, text, &kinds).await?;
+    session.put(&RECORDS, records).await?;
+    Ok(session.put(&INCIDENTS, incidents).await?)
+}
+
+async fn amend(
+    session: &mut DbSession,
+    operation: &'static str,
+    incident: &mut Incident,
+) -> Result<(), JournalError> {
+    let kind = guest_amendment_kind(incident.id);
+    let text = "SELECT name, record FROM ha_decider_record WHERE kind = ?";
+    let rows: Vec<(String, String)> = session.fetch_all(operation, text, values![&kind]).await?;
+    for (guest, json) in rows {
+        let amendment: GuestAmendment = decode(RECORDS.name, format!("{kind} {guest:?}"), &json)?;
+        amendment.apply(incident, &guest);
+    }
+    Ok(())
+}
+
+fn guest_amendment_kind(incident: u64) -> String {
+    format!("incident {incident}")
+}
+
+fn record_row(
+    kind: &str,
+    name: &str,
+    record: &impl Serialize,
+) -> Result<Vec<SqlColumn>, JournalError> {
+    Ok(vec![
+        ("kind", kind.into()),
+        ("name", name.into()),
+        ("record", encode(record)?.into()),
+    ])
+}
+
+fn incident_row(incident: &Incident) -> Result<Vec<SqlColumn>, JournalError> {
+    let fenced_at = incident.fenced_at.map(UtcTime::unix_micros);
+    let closed_at = incident.closed.as_ref().map(|it| it.at.unix_micros());
+    Ok(vec![
+        ("id", number(incident.id).into()),
+        ("host", name(&incident.host).into()),
+        ("cluster", name(&incident.cluster).into()),
+        ("state", incident.state().into()),
+        ("verdict", incident.verdict.as_str().into()),
+        ("failed_at", incident.failed_at.unix_micros().into()),
+        ("opened_at", incident.opened_at.unix_micros().into()),
+        ("fenced_at", fenced_at.into()),
+        ("closed_at", closed_at.into()),
+        ("record", encode(incident)?.into()),
+    ])
+}
