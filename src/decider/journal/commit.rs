@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ha_db::error::StoreError;
 use ha_db::session::{DbSession, OnConflict, SqlTable, table};
-use ha_decider_core::{Event, HostRecord, Report, Stored};
+use ha_decider_core::{Event, EventKind, HostRecord, Report, Stored};
 
 use super::amendments::Committed;
 use super::columns::{encode, name, number};
@@ -77,7 +77,8 @@ impl Journal {
     }
 }
 
-/// Appends the events to the journal. An assessment basis that several events share is stored only once.
+/// Appends the events to the journal. An assessment basis that several events share is stored only once. It is
+/// not stored for events that only report the progress of instances, which does not follow from the host's assessment.
 ///
 /// Only the leader inserts rows, so it assigns the IDs itself. On Galera, auto-increment IDs would not match the
 /// insertion order.
@@ -96,8 +97,12 @@ async fn store_events(
     let (mut entries, mut assessments) = (Vec::new(), Vec::new());
     let mut ids_by_address = HashMap::new();
     for (id, event) in (last_entry + 1..).zip(events) {
-        let address = event.basis.as_ref().map(|it| Arc::as_ptr(it).addr());
-        if let Some(basis) = &event.basis
+        let basis = match event.kind {
+            EventKind::Instance => None,
+            _ => event.basis.as_ref(),
+        };
+        let address = basis.map(|basis| Arc::as_ptr(basis).addr());
+        if let Some(basis) = basis
             && !ids_by_address.contains_key(&address)
         {
             last_assessment += 1;
