@@ -140,7 +140,8 @@ impl HostMemory {
         match action {
             Action::Survey { instances, .. } => {
                 self.surveyed = instances;
-                self.survey = Some(finished.narrow(|it| it.try_as_survey().map(Arc::new)));
+                let survey = |outcome: Outcome| Some(Arc::new(outcome.try_as_survey()?.sorted()));
+                self.survey = Some(finished.narrow(survey));
             }
             Action::ListGuests => self.guests = Some(finished.narrow(Outcome::try_as_guests)),
             Action::FindQueued { mut departures, .. } => {

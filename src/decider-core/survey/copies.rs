@@ -39,9 +39,8 @@ impl<'a> HostInstances<'a> {
     /// Returns the reports in which other hosts list the instance as active. A stale report counts until its host is
     /// fenced or has handed the guest over.
     pub(crate) fn copies(self, id: &'a str) -> impl Iterator<Item = &'a Guest> {
-        self.guests.iter().filter(move |guest| {
-            guest.instance == id
-                && guest.host != self.host
+        self.guests_of(id).filter(move |guest| {
+            guest.host != self.host
                 && guest.is_active()
                 && (guest.is_current
                     || !(self.fences.have_ended(guest)

@@ -90,6 +90,8 @@ impl<'a> Fences<'a> {
 }
 
 /// A view of one host's survey that answers questions about the instances on that host.
+///
+/// `servers`, `migrations` and `guests` must be [sorted by instance](Survey::sorted).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HostInstances<'a> {
     /// The agent's name.
@@ -135,10 +137,6 @@ impl<'a> HostInstances<'a> {
         })
     }
 
-    pub(crate) fn server(self, id: &str) -> Option<&'a Server> {
-        self.servers.iter().find(|server| server.id == id)
-    }
-
     pub(crate) fn is_here(self, server: &Server) -> bool {
         self.is_host(server.host.as_deref())
     }
@@ -163,9 +161,7 @@ impl<'a> HostInstances<'a> {
     }
 
     pub(crate) fn own_guest(self, id: &str) -> Option<&'a Guest> {
-        self.guests
-            .iter()
-            .find(|it| it.instance == id && it.host == self.host)
+        self.guests_of(id).find(|guest| guest.host == self.host)
     }
 
     pub(crate) fn candidates(self) -> Candidates<'a> {

@@ -48,7 +48,7 @@ impl<'a> HostInstances<'a> {
 
     /// Whether Nova expects the instance to run, or a guest runs or may run although Nova has it in error.
     pub(crate) fn is_in_use(self, server: &Server) -> bool {
-        let reports = || self.guests.iter().filter(|it| it.instance == server.id);
+        let reports = || self.guests_of(&server.id);
         let may_have_strayed = |(row, _)| {
             server.vm_state == "error"
                 && (!self.has_listed_since_its_stop(row) || reports().any(Guest::is_active))
@@ -72,8 +72,8 @@ impl<'a> HostInstances<'a> {
             return self.own_guest(&server.id);
         }
         let host = server.host.as_deref()?;
-        let is_at_home = |it: &&Guest| it.instance == server.id && is_same_host(&it.host, host);
-        self.guests.iter().find(is_at_home)
+        self.guests_of(&server.id)
+            .find(|guest| is_same_host(&guest.host, host))
     }
 }
 

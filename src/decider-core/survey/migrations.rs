@@ -67,11 +67,16 @@ impl<'a> HostInstances<'a> {
     /// The evacuations away from the host.
     pub(crate) fn evacuations(self) -> impl Iterator<Item = &'a Migration> {
         let rows = self.migrations.iter();
-        rows.filter(move |row| row.is_evacuation() && self.is_host(row.source.as_deref()))
+        rows.filter(move |row| self.is_evacuation_from_here(row))
     }
 
     pub(crate) fn evacuations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
-        self.evacuations().filter(move |row| row.instance == id)
+        let rows = self.migrations_of(id);
+        rows.filter(move |row| self.is_evacuation_from_here(row))
+    }
+
+    fn is_evacuation_from_here(self, row: &Migration) -> bool {
+        row.is_evacuation() && self.is_host(row.source.as_deref())
     }
 
     /// Returns an unfinished evacuation from the host. Once its instance is on another host, a record is ignored if Nova
@@ -145,10 +150,6 @@ impl<'a> HostInstances<'a> {
                 }
             })
         })
-    }
-
-    pub(crate) fn migrations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
-        self.migrations.iter().filter(move |row| row.instance == id)
     }
 
     pub(crate) fn last_migration_of(self, id: &str) -> Option<&'a Migration> {

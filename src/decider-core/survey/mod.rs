@@ -4,6 +4,7 @@ pub(super) mod copies;
 pub(super) mod disks;
 pub(super) mod host_instances;
 pub(super) mod intent;
+mod lookup;
 pub(super) mod migrations;
 pub(super) mod obstacle;
 pub(super) mod sampling;
