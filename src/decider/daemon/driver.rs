@@ -35,6 +35,13 @@ const CRITICAL_PASS_PERIOD: Duration = Duration::from_millis(50);
 /// The minimum pause between passes. It lets several replies accumulate for one pass.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
+/// The pause for each host that is being evacuated. A pass goes through the guests of all these hosts, and together
+/// they get replies all the time.
+const PAUSE_PER_EVACUATING_HOST: Duration = Duration::from_millis(10);
+
+/// The longest such pause. An evacuation takes several passes, so a longer one would delay the guests noticeably.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
 pub(super) struct Driver {
     setups: Shared<Setup>,
     health: Arc<DeciderHealth>,
@@ -130,8 +137,18 @@ impl Driver {
         }
     }
 
+    /// The pause that no reply shortens. A fence is never delayed for the evacuations of other hosts.
+    fn shortest_pause(&self) -> Duration {
+        match &self.leadership.term {
+            Some(term) if !term.is_time_critical => PAUSE_PER_EVACUATING_HOST
+                .saturating_mul(term.evacuating_hosts())
+                .clamp(PAUSE_MIN, PAUSE_MAX),
+            _ => PAUSE_MIN,
+        }
+    }
+
     async fn pause(&mut self, until: Instant) {
-        tokio::time::sleep(PAUSE_MIN).await;
+        tokio::time::sleep(self.shortest_pause()).await;
         match &mut self.leadership.term {
             Some(term) => drop(tokio::time::timeout_at(until.into(), term.await_reply()).await),
             None => sleep_until(until.into()).await,

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ha_decider_core::{
-    Decision, EventKind, Facts, Policy, Preview, Reply, Report, Request, State, Stored, Verdict,
+    Decision, EventKind, Facts, Phase, Policy, Preview, Reply, Report, Request, State, Stored,
+    Verdict,
 };
 use ha_model::UtcTime;
 use ha_support::clock;
@@ -62,6 +63,14 @@ impl Term {
             previews: Vec::new(),
             publisher: PreviewPublisher::default(),
         }
+    }
+
+    /// The number of incidents in the phase `evacuating`.
+    pub(super) fn evacuating_hosts(&self) -> u32 {
+        let Some(state) = &self.state else { return 0 };
+        let incidents = state.stored().incidents.values();
+        let evacuating = incidents.filter(|incident| incident.phase == Phase::Evacuating);
+        u32::try_from(evacuating.count()).unwrap_or(u32::MAX)
     }
 
     /// Waits for a reply, and keeps it for the next step. Cancel-safe.
