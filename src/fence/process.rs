@@ -127,7 +127,10 @@ fn spawn(program: &Path, invocation: &Invocation<'_>, deadline: Deadline) -> io:
     let inherited = INHERITED
         .iter()
         .filter_map(|name| Some((name, env::var_os(name)?)));
-    Command::new("timeout")
+    // With a bare name and its own `PATH`, the standard library would fork the whole daemon instead of using
+    // `posix_spawn`.
+    let timeout = locate("timeout").ok_or_else(|| io::Error::other("timeout is not installed"))?;
+    Command::new(timeout)
         .args(["-s", "KILL", &format!("{seconds:.3}")])
         .arg(program)
         .args(&invocation.arguments)
