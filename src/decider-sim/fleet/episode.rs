@@ -262,7 +262,7 @@ impl<'a> Episode<'a> {
     fn observe_outages(&mut self) {
         let now = self.world.now();
         for (host, machine) in &self.world.cloud.machines {
-            if !machine.is_working() {
+            if !machine.is_working() || (machine.is_compute && machine.is_lost_and_idle()) {
                 let outage = self.outages.entry(host.clone()).or_insert((now, now));
                 *outage = (if outage.1 + 1 < now { now } else { outage.0 }, now);
             }

@@ -43,7 +43,8 @@ pub enum Rule {
     /// that runs a guest.
     Harm,
     /// No host that has been healthy for 60 s is powered off, unless it holds evacuated guests, runs the second copy
-    /// of a guest, is in a drill, or an operator has approved the fence.
+    /// of a guest, is in a drill, or an operator has approved the fence. One that reports to nobody and runs no guest
+    /// is not healthy.
     Healthy,
 }
 
@@ -385,6 +386,7 @@ impl Auditor {
         let is_approved = |it: &Incident| it.approval.is_some() && it.fenced_at.is_none();
         let worked_for = cloud.now - machine.troubled_at;
         let is_allowed = worked_for < HEALTHY_AFTER
+            || machine.is_lost_and_idle()
             || machine.power_at(level).is_none()
             || cloud.is_blocklisted(host)
             || machine.guests.keys().any(is_evacuated)
@@ -453,7 +455,7 @@ impl Auditor {
             let worked_for = cloud.now - machine.troubled_at;
             let is_duplicated = machine.guests.keys().any(|id| self.duplicated.contains(id));
             self.require(
-                worked_for < HEALTHY_AFTER || is_duplicated,
+                worked_for < HEALTHY_AFTER || is_duplicated || machine.is_lost_and_idle(),
                 Rule::Healthy,
                 || {
                     format!(

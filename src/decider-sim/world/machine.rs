@@ -209,6 +209,12 @@ impl Machine {
         self.is_connected() && !self.faults.has(NovaComputeStopped)
     }
 
+    /// Whether the host serves nobody: neither the collector nor Nova hears from it, and it runs no guest.
+    pub fn is_lost_and_idle(&self) -> bool {
+        let runs_a_guest = self.guests.keys().any(|id| self.may_run(id));
+        !self.sends_readings() && !self.reaches_nova() && !runs_a_guest
+    }
+
     /// Whether pings pass on the management network and on the storage network.
     pub fn networks(&self, now: Seconds) -> [bool; 2] {
         let has_kernel = match self.run {
