@@ -1,9 +1,11 @@
 //! Runs short seeded simulations; `benches/decider.rs` runs long ones. `SEED=N` selects another seed.
 
 use ha_decider_core::step;
-use ha_decider_sim::fleet::{Mix, Site, Tally, simulate};
+use ha_decider_sim::fleet::{Mix, Site, Tally, simulate, simulate_each_kind};
 use ha_decider_sim::world::World;
 use ha_decider_sim::world::trace::Trace;
+
+const DEFAULT_SEED: u64 = 1;
 
 #[test]
 fn no_healthy_host_is_fenced_at_ordinary_fault_rates() {
@@ -38,6 +40,16 @@ fn racks_are_recovered_or_escalated() {
 }
 
 #[test]
+fn each_kind_of_fault_is_handled_alone_in_a_small_cloud() {
+    run_each_kind(Site::SMALL[1], 980);
+}
+
+#[test]
+fn each_kind_of_fault_is_handled_alone_in_racks() {
+    run_each_kind(Site::RACKS, 1890);
+}
+
+#[test]
 fn same_seed_reproduces_the_simulation() {
     let run = || simulate(7, Site::OUTLETS, Mix::HOSTILE, 0.2).to_string();
     assert_eq!(run(), run());
@@ -62,10 +74,24 @@ fn mass_outage_keeps_all_verdicts_and_detects_a_host_failure() {
     assert_eq!(trace.times("n0000 opened failed_powered_off").len(), 1);
 }
 
+/// `budget_minutes` is the total downtime that the default seed may have. It is 5 % above the measured one, so that a
+/// new wait shows even if every guest stays within its limit.
+fn run_each_kind(site: Site, budget_minutes: i64) {
+    let tally = simulate_each_kind(seed(), site);
+    println!("{tally}");
+    assert_eq!(tally.problems.len(), 0);
+    if seed() == DEFAULT_SEED {
+        assert!(tally.guests.with_decider / 60 <= budget_minutes);
+    }
+}
+
 fn run(site: Site, mix: Mix, host_years: f64) -> Tally {
-    let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
-    let tally = simulate(seed, site, mix, host_years);
+    let tally = simulate(seed(), site, mix, host_years);
     println!("{tally}");
     assert_eq!(tally.problems.len(), 0);
     tally
+}
+
+fn seed() -> u64 {
+    std::env::var("SEED").map_or(DEFAULT_SEED, |seed| seed.parse().unwrap())
 }
