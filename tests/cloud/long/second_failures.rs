@@ -12,7 +12,10 @@ use crate::lab::Lab;
 fn a_queued_stop_keeps_neither_the_host_off_nor_its_guest_down() {
     let (lab, [web, other]) =
         protected_cloud(&[], ["web:node-1:port,boot-volume", "other:node-1:port"]);
-    lab.run(&["fault", "power-loss", "node-1"]);
+    // The owner's start must precede the host's return.
+    lab.configure_deciders("return_fenced_after = 0");
+    lab.wait_for_gates("node-1");
+    lab.run(&["fault", "freeze", "node-1"]);
     lab.act(&web, &json!({"os-stop": null}));
     lab.wait_for_state("evacuated");
     lab.wait_for_status(&web, "SHUTOFF");
