@@ -31,11 +31,7 @@ const PLAYBOOK_OPTIONS: [&str; 3] = [
 ];
 
 /// Options that shorten the waits before the first fence.
-const BENCHMARK_OPTIONS: &[&str] = &[
-    "domain_grace_period = 30",
-    // The hourly limit would otherwise stop the fences after ten hosts.
-    "power_offs_per_hour = 100",
-];
+const BENCHMARK_OPTIONS: &[&str] = &["domain_grace_period = 30"];
 
 /// The fields are dropped in order, so the server outlives its clients.
 pub(crate) struct Controller {
