@@ -41,8 +41,10 @@ fn a_guest_whose_attachment_is_gone_is_started_only_after_a_refresh() {
     let manage = ["nova-manage", "volume_attachment"];
     let connector =
         lab.run(&[&["on", "node-1"], &manage[..], &["get_connector", "--json"]].concat());
-    std::fs::write(lab.etc("ctl-1", "connector.json"), connector).unwrap();
-    let arguments = ["refresh", &web, &volume, "/etc/connector.json"];
+    let path = "/var/tmp/connector.json";
+    let copy = r#"printf %s "$1" > "$2""#;
+    lab.run(&["on", "ctl-1", "sh", "-c", copy, "sh", &connector, path]);
+    let arguments = ["refresh", &web, &volume, path];
     lab.run(&[&["on", "ctl-1"], &manage[..], &arguments].concat());
     lab.act(&web, &json!({"os-start": null}));
 
