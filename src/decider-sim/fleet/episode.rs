@@ -89,7 +89,7 @@ impl<'a> Episode<'a> {
         for (rule, problem) in &self.world.auditor.violations {
             tally.problem(format!("{rule:?}: {problem}"), &self.trace);
         }
-        self.world.auditor.duplicated.clear();
+        self.world.auditor.end_episode();
         Operator::settle(self.world);
         is_repaired && tally.problems.len() == self.known_problems
     }

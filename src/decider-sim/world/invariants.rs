@@ -75,6 +75,13 @@ impl Auditor {
         }
     }
 
+    /// Forgets what cannot outlast the repair of the cloud: the test's own copies, and the requests that never reached
+    /// Nova.
+    pub(crate) fn end_episode(&mut self) {
+        self.duplicated.clear();
+        self.requested.clear();
+    }
+
     /// Checks a step's result against its input.
     pub fn step(
         &mut self,
