@@ -102,7 +102,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
                 .healthy_since
                 .map_or(entry.since, |at| at.max(entry.since)),
         );
-        let is_overdue = age >= progress.patience();
+        let is_overdue = age >= progress.time_limit();
         let is_over = matches!(progress, Progress::Reached | Progress::Declined(_));
         if is_over || (is_overdue && !entry.is_reported) {
             let label = server.map_or(id.clone(), Server::label);

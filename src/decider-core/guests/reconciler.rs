@@ -70,7 +70,7 @@ pub(crate) enum Progress {
 
 impl Progress {
     /// How long a guest may stay in this state before an operator is notified.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         match self {
             Progress::Reached | Progress::Stuck(_) | Progress::Declined(_) => Duration::ZERO,
             Progress::Blocked(_) | Progress::Disconnected(_) => BLOCKED_MAX,
@@ -113,7 +113,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             instance.map_or(entry.since, |it| it.since)
         };
         let progress = reconcile(turn, Some(incident), server, host_instances, &mut entry);
-        let is_overdue = between(since, turn.timer.now) >= progress.patience();
+        let is_overdue = between(since, turn.timer.now) >= progress.time_limit();
         let problem = match progress {
             Progress::Reached => None,
             Progress::Stuck(why) | Progress::Declined(why) => Some(why),

@@ -44,7 +44,7 @@ pub(crate) fn track_boots(
         if !is_new || !host.is_compute || !host.is_alive() {
             continue;
         }
-        let is_left_to_operator = record.is_some_and(|it| it.is_abandoned)
+        let is_left_to_operator = record.is_some_and(|record| record.is_abandoned)
             || policy.mode_of(&host.cluster) == Mode::Observe
             || !facts.decider.has_nova;
         match known {

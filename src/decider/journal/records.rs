@@ -134,7 +134,10 @@ fn record_row(
 
 fn incident_row(incident: &Incident) -> Result<Vec<SqlColumn>, JournalError> {
     let fenced_at = incident.fenced_at.map(UtcTime::unix_micros);
-    let closed_at = incident.closed.as_ref().map(|it| it.at.unix_micros());
+    let closed_at = incident
+        .closed
+        .as_ref()
+        .map(|closure| closure.at.unix_micros());
     Ok(vec![
         ("id", number(incident.id).into()),
         ("host", name(&incident.host).into()),
