@@ -1,20 +1,25 @@
 //! Posts a notification as JSON. The URL is a secret, so errors quote no part of it.
 
 use std::path::Path;
+use std::time::Duration;
 
 use ha_config::{NotifySettings as Options, Problem};
 use ha_model::Secret;
 use ha_openstack::{TlsFiles, http, tls};
 use ha_support::log::Chain;
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, StatusCode, Url};
+use reqwest::{Client, Response, StatusCode, Url};
+use serde_json::Value;
 
 use super::error::{SendError, invalid};
 use super::message::Notification;
 use super::webhook_body::body;
 
-/// Maximum number of bytes read from an error response.
-const REFUSAL_BYTES_MAX: usize = 16 << 10;
+/// Maximum number of bytes read from a response.
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
+
+/// How long a response's body may take. After that its status decides, so that a delivered notification is not repeated.
+const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of characters quoted from an error response.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -52,28 +57,28 @@ impl Webhook {
         let request = self.client.post(self.url.clone());
         let request = request.header(CONTENT_TYPE, "application/json");
         let response = request.body(body.to_string()).send().await;
-        let mut response = response.map_err(|error| self.failure(error))?;
+        let response = response.map_err(|error| self.failure(error))?;
         let status = response.status();
-        if status.is_success() {
+        let bytes = read_body(response).await;
+        if status.is_success() && !is_refusal(&bytes) {
             return Ok(());
         }
-        let mut bytes = Vec::new();
-        while bytes.len() < REFUSAL_BYTES_MAX
-            && let Ok(Some(chunk)) = response.chunk().await
-        {
-            bytes.extend_from_slice(&chunk);
-        }
+        let summary = if status.is_success() {
+            format!("the webhook returned {status}, but refused the notification")
+        } else {
+            format!("the webhook returned {status}")
+        };
         let message = match self.reason(&bytes) {
-            Some(reason) => format!("the webhook returned {status}: {reason}"),
-            None => format!("the webhook returned {status}"),
+            Some(reason) => format!("{summary}: {reason}"),
+            None => summary,
         };
         Err(SendError::new(&message, is_permanent(status)))
     }
 
     /// Extracts the server's error message, with any parts of the URL redacted. An HTML page yields None.
     fn reason(&self, body: &[u8]) -> Option<String> {
-        let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-        let places = ["/error/message", "/message", "/error"];
+        let json: Value = serde_json::from_slice(body).unwrap_or_default();
+        let places = ["/error/message", "/message", "/error", "/errmsg", "/msg"];
         let message = places.iter().find_map(|it| json.pointer(it)?.as_str());
         let text = message.map_or(String::from_utf8_lossy(body), Into::into);
         let mut text = Vec::from_iter(text.split_whitespace()).join(" ");
@@ -98,6 +103,45 @@ impl Webhook {
         let cause = cause.replace(host, "HOST");
         SendError::new(&format!("no response from the webhook: {cause}"), false)
     }
+}
+
+async fn read_body(mut response: Response) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let reading = async {
+        while bytes.len() < RESPONSE_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            bytes.extend_from_slice(&chunk);
+        }
+    };
+    // What has arrived by then is used.
+    let _ = tokio::time::timeout(BODY_TIMEOUT, reading).await;
+    bytes
+}
+
+/// Whether a body reports a failure, as several chat services do with the status 200.
+fn is_refusal(body: &[u8]) -> bool {
+    // The connectors of Microsoft Teams answer in plain text.
+    if body.starts_with(b"Webhook message delivery failed") {
+        return true;
+    }
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    let flag = |name: &str| json.get(name).and_then(Value::as_bool);
+    let text = |name: &str| json.get(name).and_then(Value::as_str);
+    let is_error_code = |name: &str| {
+        let code = json.get(name).and_then(Value::as_i64);
+        // Some servers repeat the HTTP status instead of 0.
+        code.is_some_and(|code| code != 0 && !(200..300).contains(&code))
+    };
+    // Slack's API and Rocket.Chat
+    let denies_success = flag("ok") == Some(false) || flag("success") == Some(false);
+    let names_error = text("status") == Some("error") || text("result") == Some("error");
+    // DingTalk and WeCom have `errcode`. Feishu has `code`, which other servers use for a success too.
+    let has_failure_text = text("msg").is_some_and(|message| {
+        !message.eq_ignore_ascii_case("ok") && !message.eq_ignore_ascii_case("success")
+    });
+    let has_error_code = is_error_code("errcode") || (is_error_code("code") && has_failure_text);
+    denies_success || names_error || has_error_code
 }
 
 fn is_permanent(status: StatusCode) -> bool {

@@ -236,3 +236,43 @@ fn webhook_format_matches_the_chat_service_and_server_errors_are_reported() {
     http.reply("404");
     post("/gone/s3cret", 1, "404 Not Found: /gone/***");
 }
+
+#[test]
+fn refusal_inside_a_successful_response_is_a_failure() {
+    let site = Site::new();
+    let http = Server::http(&site, "none");
+    let lines = both_channels(&site) + "mail_to =\nsmtp_host =";
+    for (body, reason) in [
+        (
+            r#"{"errcode":300001,"errmsg":"msgtype is null"}"#,
+            "msgtype is null",
+        ),
+        (r#"{"code":19002,"msg":"params error"}"#, "params error"),
+        (r#"{"ok":false,"error":"invalid_auth"}"#, "invalid_auth"),
+        (
+            r#"{"success":false,"error":"no room s3cret"}"#,
+            "no room ***",
+        ),
+        (r#"{"status":"error","message":"no route"}"#, "no route"),
+        (
+            "Webhook message delivery failed with error",
+            "Webhook message",
+        ),
+    ] {
+        http.reply(&format!("200 {body}"));
+        let expected = format!("200 OK, but refused the notification: {reason}");
+        assert_run(&site, "test-notification", &lines, 1, &expected);
+    }
+    for body in [
+        "ok",
+        "1",
+        r#"{"errcode":0,"errmsg":"ok"}"#,
+        r#"{"code":0,"msg":"success"}"#,
+        r#"{"code":1,"msg":"Success"}"#,
+        r#"{"code":200,"msg":"queued"}"#,
+        r#"{"success":true,"error":null}"#,
+    ] {
+        http.reply(&format!("200 {body}"));
+        assert_run(&site, "test-notification", &lines, 0, "webhook: delivered");
+    }
+}

@@ -1,7 +1,7 @@
 """An SMTP or HTTP server for the notification tests: servers.py smtp|http none|starttls|implicit ADDRESS PORT
 
 It prints one line of JSON for each message. It runs in a directory with server.pem and server.key. A file there named
-smtp.reply or http.reply replaces its reply; the reply "hang" never comes.
+smtp.reply or http.reply replaces its reply; the reply "hang" never comes. An HTTP status may be followed by a body.
 """
 
 import asyncio
@@ -85,10 +85,11 @@ class Hook(http.server.BaseHTTPRequestHandler):
         report(reply=answer, path=self.path, content_type=self.headers["Content-Type"], **body)
         if answer == "hang":
             threading.Event().wait()
-        self.send_response(int(answer))
+        status, _, content = answer.partition(" ")
+        self.send_response(int(status))
         self.send_header("Location", "/elsewhere")
         self.end_headers()
-        self.wfile.write(self.path.encode())
+        self.wfile.write((content or self.path).encode())
 
     def log_message(self, *arguments):
         pass
