@@ -1,7 +1,7 @@
 //! Submits a notification to an SMTP server.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use ha_config::spec::OptionSpec;
@@ -14,6 +14,7 @@ use lettre::transport::smtp;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::AsyncSmtpConnection;
 use lettre::transport::smtp::extension::ClientId;
+use tokio::net::{UdpSocket, lookup_host};
 
 use super::error::{SendError, invalid};
 use super::mail_tls::{self, MailTls};
@@ -37,7 +38,8 @@ pub(super) struct Relay {
     port: u16,
     security: Security,
     login: Option<Credentials>,
-    hello: ClientId,
+    /// None if this host has no full name to greet with.
+    hello: Option<ClientId>,
     from: Address,
     /// The timeout for the server's greeting. It is slightly shorter than the attempt's timeout, so that the error can
     /// name the cause.
@@ -111,6 +113,31 @@ impl Relay {
         Ok(())
     }
 
+    /// The name in `EHLO`. RFC 5321 asks for a full host name or an address, and many relays refuse anything else.
+    async fn hello(&self) -> ClientId {
+        if let Some(hello) = &self.hello {
+            return hello.clone();
+        }
+        let address = self.source_address().await;
+        address.map(address_literal).unwrap_or_default()
+    }
+
+    /// This host's address on the route to the relay. Connecting a UDP socket selects it, and sends nothing.
+    async fn source_address(&self) -> Option<IpAddr> {
+        for server in lookup_host((self.host.as_str(), self.port)).await.ok()? {
+            let unspecified = match server.ip() {
+                IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+                IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+            };
+            if let Ok(socket) = UdpSocket::bind((unspecified, 0)).await
+                && socket.connect(server).await.is_ok()
+            {
+                return Some(socket.local_addr().ok()?.ip());
+            }
+        }
+        None
+    }
+
     /// Connects and logs in. A failure at this stage is never treated as permanent, because it is not specific to one
     /// notification and an operator can fix it.
     async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
@@ -139,8 +166,8 @@ impl Relay {
             }
         };
         let server = (self.host.as_str(), self.port);
-        let opening =
-            AsyncSmtpConnection::connect_tokio1(server, None, &self.hello, implicit, None);
+        let hello = self.hello().await;
+        let opening = AsyncSmtpConnection::connect_tokio1(server, None, &hello, implicit, None);
         let opened = tokio::time::timeout(self.greeting_limit, opening).await;
         let mut connection = opened
             .map_err(|_| refused(silence.to_owned()))?
@@ -150,7 +177,7 @@ impl Relay {
                 let why = "STARTTLS is not supported on this port; use the submission port, or smtp_tls = none";
                 return Err(refused(why.to_owned()));
             }
-            let upgrade = connection.starttls(tls.parameters(), &self.hello);
+            let upgrade = connection.starttls(tls.parameters(), &hello);
             upgrade.await.map_err(failed)?;
         }
         if let Security::StartTls(tls) | Security::Implicit(tls) = &self.security {
@@ -200,11 +227,17 @@ fn login(settings: &Options, password: Option<&Secret>) -> Result<Option<Credent
     }
 }
 
-fn client_id(host: &str) -> ClientId {
-    match host.parse() {
-        Ok(IpAddr::V4(address)) => ClientId::Ipv4(address),
-        Ok(IpAddr::V6(address)) => ClientId::Ipv6(address),
-        Err(_) if is_dns_name(host) => ClientId::Domain(host.to_owned()),
-        Err(_) => ClientId::default(),
+fn client_id(host: &str) -> Option<ClientId> {
+    if let Ok(address) = host.parse() {
+        return Some(address_literal(address));
+    }
+    let is_full_name = is_dns_name(host) && host.contains('.');
+    is_full_name.then(|| ClientId::Domain(host.to_owned()))
+}
+
+fn address_literal(address: IpAddr) -> ClientId {
+    match address {
+        IpAddr::V4(address) => ClientId::Ipv4(address),
+        IpAddr::V6(address) => ClientId::Ipv6(address),
     }
 }

@@ -276,3 +276,20 @@ fn refusal_inside_a_successful_response_is_a_failure() {
         assert_run(&site, "test-notification", &lines, 0, "webhook: delivered");
     }
 }
+
+#[test]
+fn host_without_a_domain_greets_the_mail_server_with_its_address() {
+    let site = Site::new();
+    let smtp = Server::smtp(&site, "none");
+    let lines = both_channels(&site) + "webhook_url_file =\n";
+    assert_run(&site, "test-notification", &lines, 0, "delivered");
+    let mail = smtp.received().pop().unwrap();
+    let client = mail["client"].as_str().unwrap();
+    assert_eq!(mail["greeting"], format!("[{client}]"));
+
+    let mut command = compute_ha(&site, "test-notification");
+    command.env("OS_DEFAULT__HOST", "ctl-1.example.org");
+    assert_output(&mut command, 0, "delivered");
+    let mail = smtp.received().pop().unwrap();
+    assert_eq!(mail["greeting"], "ctl-1.example.org");
+}

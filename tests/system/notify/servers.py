@@ -48,6 +48,8 @@ class Mailbox:
         report(
             reply=answer,
             id=mail["Message-ID"],
+            greeting=session.host_name,
+            client=session.peer[0],
             recipients=envelope.rcpt_tos,
             headers={name: str(value) for name, value in mail.items()},
             sent_at=mail["Date"].datetime.timestamp(),
