@@ -16,6 +16,15 @@ const PREAMBLE_LINES_MAX: usize = 20;
 /// Maximum size of the header and the lines before it. A spreadsheet's 16,384 empty columns fit.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
+/// The lowest likely port of a BMC's service, which is HTTP's. A lower number is rather a NIC's, an outlet's or a
+/// switch port's.
+const SERVICE_PORT_MIN: u16 = 80;
+
+/// Maximum number of columns that an error lists, and of characters in each name.
+const LISTED_MAX: usize = 40;
+
+const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+
 /// The columns that `--column` chooses, by the names that the manual gives them, with their settings.
 const CHOOSABLE: [(&str, &str); 7] = [
     ("host", "host"),
@@ -47,11 +56,26 @@ impl<'a> Choices<'a> {
             .map(Choices)
     }
 
-    fn setting(&self, title: &Title) -> Option<(&'static str, Rank)> {
-        match self.0.iter().find(|(_, chosen)| chosen.1.is(title)) {
-            Some((setting, _)) => Some((setting, Rank::Chosen)),
-            None => title.setting().filter(|it| !self.0.contains_key(it.0)),
+    fn setting(&self, title: &Title, has_power_columns: bool) -> Option<(&'static str, Rank)> {
+        if let Some((setting, _)) = self.0.iter().find(|(_, chosen)| chosen.1.is(title)) {
+            return Some((setting, Rank::Chosen));
         }
+        let (setting, rank) = match title.power_setting() {
+            Some(setting) if has_power_columns => (setting, Rank::OfBmc),
+            _ => title.setting()?,
+        };
+        (!self.0.contains_key(setting)).then_some((setting, rank))
+    }
+
+    /// Whether the addresses are in a column such as `power_address`. One that names the BMC is preferred.
+    fn has_power_columns(&self, record: &Record<'_>) -> bool {
+        let is_power_address = |title: &Title| title.power_setting() == Some("ip");
+        if let Some((_, chosen)) = self.0.get("ip") {
+            return is_power_address(chosen);
+        }
+        let titles: Vec<Title> = record.cells.iter().map(|cell| Title::new(cell)).collect();
+        let is_bmc_address = |title: &Title| title.mentions_bmc() && title.is_address();
+        titles.iter().any(is_power_address) && !titles.iter().any(is_bmc_address)
     }
 }
 
@@ -79,7 +103,7 @@ impl<'a> Header<'a> {
         let head = text.split_at(text.floor_char_boundary(HEADER_BYTES_MAX)).0;
         let (mut best, mut start) = (None::<Header<'a>>, 0);
         for (line, row) in (1..).zip(head.split('\n')).take(PREAMBLE_LINES_MAX) {
-            for delimiter in [',', ';', '\t', '|'] {
+            for delimiter in DELIMITERS {
                 let mut rows = Records {
                     rest: head.get(start..)?,
                     line,
@@ -109,13 +133,14 @@ impl<'a> Header<'a> {
     }
 
     fn new(record: &Record<'_>, rows: Records<'a>, choices: &Choices<'_>) -> Self {
+        let has_power_columns = choices.has_power_columns(record);
         let column = |cell: &str| {
             let title = Title::new(cell);
             let setting = (!cell.is_empty())
-                .then(|| choices.setting(&title))
+                .then(|| choices.setting(&title, has_power_columns))
                 .flatten();
             // Such a cell is a row with another delimiter.
-            let is_row = cell.contains([',', ';', '\t', '|']);
+            let is_row = cell.contains(DELIMITERS);
             Column {
                 name: Vec::from_iter(cell.split_whitespace()).join(" "),
                 setting: setting.filter(|it| !is_row || it.1 == Rank::Chosen),
@@ -162,8 +187,9 @@ impl<'a> Header<'a> {
         let problem = |message| Problem::at(self.line, message);
         for (setting, (name, _)) in choices.0.iter().filter(|it| !it.1.0.is_empty()) {
             if self.columns_of(setting).next().is_none() {
+                let found = listed(self.columns.iter().map(|column| column.name.as_str()));
                 return Err(problem(format!(
-                    "the header has no column {name:?} for {setting}"
+                    "the header has no column {name:?} for {setting}{found}"
                 )));
             }
         }
@@ -184,6 +210,7 @@ impl<'a> Header<'a> {
         let ignored = Vec::from_iter(ignored.filter(|it| is_ignored(&it.0)));
         self.check_address(&layout, &ignored).map_err(problem)?;
         self.check_port(&layout, &ignored).map_err(problem)?;
+        self.check_port_values(&layout).map_err(problem)?;
         for (_, column) in ignored.iter().filter(|it| it.1.title.bears_on_fencing()) {
             ledger.note(format!("ignored the column {}", column.name));
         }
@@ -197,20 +224,47 @@ impl<'a> Header<'a> {
         (column.setting?.1 < Rank::OfBmc).then_some((index, column))
     }
 
-    /// Refuses a column such as `ip` if it may hold the hosts' own addresses.
-    fn check_address(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
-        let Some((index, taken)) = self.doubtful(layout, "ip") else {
-            return Ok(());
-        };
+    /// The first rows.
+    fn sample(&self) -> Vec<Record<'a>> {
         let mut rows = self.rows.clone();
         let mut sample = Vec::new();
         while sample.len() < PREAMBLE_LINES_MAX && rows.skip_empty() {
             let Ok(record) = rows.read(self.columns.len()) else {
                 break;
             };
-            sample.push(record.cells);
+            sample.push(record);
         }
-        let cells = |index: usize| sample.iter().filter_map(move |row| row.get(index));
+        sample
+    }
+
+    /// Refuses a column of ports whose values are too low for a service, whatever its name says.
+    fn check_port_values(&self, layout: &Layout) -> Result<(), String> {
+        let mut columns = self.columns_of("ipport");
+        let taken = columns.find(|(_, index, _)| layout.get("ipport") == Some(index));
+        let Some((rank, index, column)) = taken else {
+            return Ok(());
+        };
+        let sample = self.sample();
+        let cells = sample.iter().filter_map(|row| row.cells.get(index));
+        let ports = cells.filter_map(|cell| without_decimals(cell.trim()).parse::<u16>().ok());
+        match ports.min() {
+            Some(port) if port < SERVICE_PORT_MIN && rank != Rank::Chosen => Err(format!(
+                "the column {} has the value {port}, which is unlikely for a BMC's TCP or UDP port; use it with {}, or \
+                 ignore it with --column port=",
+                column.name,
+                flag("port", column)
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a column such as `ip` if it may hold the hosts' own addresses.
+    fn check_address(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
+        let Some((index, taken)) = self.doubtful(layout, "ip") else {
+            return Ok(());
+        };
+        let sample = self.sample();
+        let cells = |index: usize| sample.iter().filter_map(move |row| row.cells.get(index));
         let is_rival = |(index, column): &&(usize, &Column)| {
             let has_addresses =
                 column.title.is_address() || cells(*index).any(|it| is_ip_address(it));
@@ -252,6 +306,46 @@ impl<'a> Header<'a> {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Lists the columns of a table that has no column of addresses, as the end of an error message.
+///
+/// A row could hold a password, so only a line with a title such as `host` is quoted.
+pub(super) fn found_columns(text: &str) -> String {
+    let head = text.split_at(text.floor_char_boundary(HEADER_BYTES_MAX)).0;
+    let Some(line) = head.lines().find(|line| line.contains(DELIMITERS)) else {
+        return String::new();
+    };
+    let cells = line.split(DELIMITERS);
+    let names: Vec<&str> = cells.map(|cell| cell.trim().trim_matches('"')).collect();
+    let is_host_title = |name: &&str| {
+        let has_digits = name.contains(|character: char| character.is_ascii_digit());
+        matches!(Title::new(name).setting(), Some(("host", _))) && !has_digits
+    };
+    if !names.iter().any(is_host_title) || names.iter().any(|name| is_ip_address(name)) {
+        return String::new();
+    }
+    listed(names.into_iter())
+}
+
+fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let names = names.filter(|name| !name.is_empty()).take(LISTED_MAX);
+    let quote = |name: &str| format!("{:?}", format!("{name:.LISTED_MAX$}"));
+    let quoted: Vec<String> = names.map(quote).collect();
+    format!("; found the columns {}", quoted.join(", "))
+}
+
+/// Removes the decimals that a spreadsheet adds to a whole number, as in `17.0` or `623,00`.
+pub(super) fn without_decimals(cell: &str) -> &str {
+    let Some((whole, decimals)) = cell.split_once(['.', ',']) else {
+        return cell;
+    };
+    // Three zeros could be a group of thousands.
+    if matches!(decimals, "0" | "00") {
+        whole
+    } else {
+        cell
     }
 }
 

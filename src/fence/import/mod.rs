@@ -32,7 +32,7 @@ use ha_support::files::decode_text;
 use ha_support::text::paste_hint;
 
 use self::bmc::Bmc;
-use self::columns::{Choices, Header};
+use self::columns::{Choices, Header, found_columns};
 use self::ledger::Ledger;
 use super::problem::Problem;
 use super::process::Deadline;
@@ -185,7 +185,8 @@ fn read(text: &str, columns: &[(String, String)], ledger: &mut Ledger) -> Result
         Some(header) if !is_yaml => return table::read(&header, &choices, ledger),
         _ if !columns.is_empty() => {
             let message = "--column needs a table whose header has the column of the addresses";
-            return Err(Problem::of_file(message));
+            let found = found_columns(text);
+            return Err(Problem::of_file(format!("{message}{found}")));
         }
         _ if is_xml => cib::read(text, ledger),
         _ if is_yaml => document::read(text, ledger),

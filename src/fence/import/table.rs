@@ -4,7 +4,7 @@
 
 use ha_support::text::counted;
 
-use super::columns::{Choices, Column, Header};
+use super::columns::{Choices, Column, Header, found_columns, without_decimals};
 use super::entry::Entry;
 use super::ledger::Ledger;
 use super::records::Record;
@@ -74,6 +74,15 @@ fn entry<'a>(
                 "a spreadsheet has turned the {name} into a number or a formula; format its column as text"
             ),
             _ => {
+                let is_number = matches!(
+                    name,
+                    "ipport" | "cipher" | "target" | "target_address" | "target_channel"
+                );
+                let value = if is_number {
+                    without_decimals(value)
+                } else {
+                    value
+                };
                 let is_opaque = matches!(name, "password" | "username");
                 if is_opaque || !NO_VALUE.iter().any(|it| it.eq_ignore_ascii_case(value)) {
                     entry.set(name, &column.name, value);
@@ -111,7 +120,8 @@ pub(super) fn read_addresses(text: &str, ledger: &mut Ledger) -> Result<(), Prob
         if is_section || address.contains([' ', '\t', ',', ';', '=', '|']) {
             let message = "expected one BMC address; a table needs a header with the column address, or \
                            --column address=TITLE, and an INI inventory must go through ansible-inventory --list";
-            return Err(Problem::at(line, message));
+            let found = found_columns(text);
+            return Err(Problem::at(line, format!("{message}{found}")));
         }
         let mut entry = Entry::new(line);
         entry.set("ip", "each line", address);

@@ -32,6 +32,15 @@ const BMC_NAMES: [(&str, &str); 3] = [
     ("lanplus", "lanplus"),
 ];
 
+/// The names that Beaker, MAAS, Cobbler and TripleO give to the settings of a host's power device. That may be a PDU,
+/// so they count only as a set, whose type tells.
+const POWER_NAMES: [(&str, &str); 4] = [
+    ("ip", "poweraddress poweraddr powerip pmaddr"),
+    ("username", "poweruser powerusername pmuser"),
+    ("password", "powerpassword powerpasswd powerpass pmpassword"),
+    ("agent", "powertype pmtype"),
+];
+
 /// Names that count only if the table has no better column for the setting.
 const FALLBACK_NAMES: &str =
     "fqdn nodename servername computername devicename addr ipv4 ipv4address url pass pwd";
@@ -89,6 +98,13 @@ impl Title {
             Some(setting) => Some((setting, Rank::OfBmc)),
             None => (rest.is_empty() || rest == "fqdn").then_some(("ip", Rank::Plain)),
         }
+    }
+
+    /// The setting that a column of this name holds, if the table's addresses are in one such as `power_address`.
+    pub(super) fn power_setting(&self) -> Option<&'static str> {
+        let mut entries = POWER_NAMES.iter();
+        let (setting, _) = entries.find(|(_, names)| has_word(names, &self.0))?;
+        Some(setting)
     }
 
     /// The rest of a name that starts or ends with a BMC word, or one with a version such as `ilo5`.

@@ -209,7 +209,7 @@ fn tables_from_windows_are_decoded() {
 
 #[test]
 fn values_that_a_spreadsheet_rewrote_are_refused() {
-    for cipher in ["1.7E+01", "17.0", "017", "18", "-1", "AES"] {
+    for cipher in ["1.7E+01", "1.7", "017", "18", "-1", "AES"] {
         let table = format!("address,cipher\n192.0.2.1,{cipher}\n");
         assert_refused(&table, "cipher must be a whole number from 0 to 17");
     }
@@ -495,4 +495,63 @@ fn limits_stop_the_import_where_they_are_exceeded() {
         &format!("host,address\n{levels}"),
         "more than 8 BMCs have this host",
     );
+}
+
+#[test]
+fn power_columns_are_imported_only_as_a_set_and_only_for_bmcs() {
+    let beaker = "fqdn,ip,power_address,power_user,power_password,power_id,power_type\n\
+                  a,198.51.100.1,192.0.2.11,fencer,s3cret,,ipmilan\n\
+                  b,198.51.100.2,192.0.2.200,apc,s3cret,4,apc_snmp\n";
+    let outcome = import(beaker);
+    let expected = "a: ipmilan ip=192.0.2.11 lanplus=true password=s3cret username=fencer";
+    assert_eq!(outcome.levels, [expected]);
+    outcome.reports(&["not an IPMI or Redfish device"]);
+
+    let beside_a_bmc =
+        "host,bmc_ip,power_address,power_user,power_type\na,192.0.2.11,192.0.2.200,apc,AC\n";
+    let expected = format!("a: ipmilan ip=192.0.2.11 {DEFAULTS}");
+    assert_eq!(import(beside_a_bmc).levels, [expected]);
+}
+
+#[test]
+fn port_column_with_implausible_values_needs_a_choice() {
+    let xcat = "#node,bmc,bmcport\na,192.0.2.11,1\n";
+    assert_refused(xcat, "ignore it with --column port=");
+    let ignored = try_import(xcat, &[("port", "")]).unwrap();
+    assert_eq!(
+        ignored.levels,
+        [format!("a: ipmilan ip=192.0.2.11 {DEFAULTS}")]
+    );
+    let chosen = try_import(xcat, &[("port", "bmcport")]).unwrap();
+    assert!(
+        chosen.levels[0].contains(" ipport=1 "),
+        "{:?}",
+        chosen.levels
+    );
+}
+
+#[test]
+fn whole_numbers_with_a_spreadsheets_decimals_are_accepted() {
+    let outcome = import("host;address;port;cipher;password\na;192.0.2.11;6230,00;17.0;12.0\n");
+    let expected = "a: ipmilan cipher=17 ip=192.0.2.11 ipport=6230 lanplus=true password=12.0 username=default";
+    let sorted = |level: &str| {
+        let mut words: Vec<String> = level.split(' ').map(str::to_owned).collect();
+        words.sort();
+        words
+    };
+    assert_eq!(sorted(&outcome.levels[0]), sorted(expected));
+    assert_refused("host,address,cipher\na,192.0.2.11,17.5\n", "cipher");
+}
+
+#[test]
+fn refusal_lists_the_columns_but_never_a_row() {
+    let table = "name,controller,secret\na,192.0.2.11,s3cret\n";
+    let found = r#"found the columns "name", "controller", "secret""#;
+    assert_refused(table, found);
+    let misspelt = try_import(table, &[("address", "controler")])
+        .err()
+        .unwrap();
+    assert!(misspelt.contains(found), "{misspelt}");
+    assert_refused("a,bmc-a,user,s3cret\n", "expected one BMC address");
+    assert_refused("node,192.0.2.11,s3cret\n", "expected one BMC address");
 }
