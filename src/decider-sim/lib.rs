@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `world` | the hosts, Nova, Ceph, the collector and the daemon, and the invariants that every run must meet |
 //! | `scenario` | one timeline with its expectations, from a file |
+//! | `vocabulary` | the facts that an expectation can name |
 //! | `fleet` | years of random faults |
 
 // A script line that the simulation cannot run ends it with a panic that names the cause, as in a test.
@@ -20,4 +21,5 @@
 
 pub mod fleet;
 pub mod scenario;
+mod vocabulary;
 pub mod world;

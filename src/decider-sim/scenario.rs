@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use ha_decider_core::{Mode, NextCommand};
 
+use crate::vocabulary::Vocabulary;
 use crate::world::faults::HostFault;
 use crate::world::machine::Run;
 use crate::world::script::{panic_message, time, with_line};
@@ -104,11 +105,14 @@ impl Scenario {
         let mut trace = Trace::default();
         let result = catch_unwind(AssertUnwindSafe(|| {
             let mut world = World::new(self.cloud.iter().map(String::as_str), &mut trace);
+            let mut vocabulary = Vocabulary::default();
+            vocabulary.learn(&world);
             for (at, change) in &self.timeline {
                 world.schedule(*at, change);
             }
             world.run_until(self.end, &mut trace);
-            let mut problems = self.problems(&world, &trace);
+            vocabulary.learn(&world);
+            let mut problems = self.problems(&world, &trace, &vocabulary);
             problems.extend(refused_suggestions(&world));
             problems
         }));
@@ -119,7 +123,7 @@ impl Scenario {
     }
 
     /// The invariants and expectations that a finished run did not meet.
-    fn problems(&self, world: &World, trace: &Trace) -> Vec<String> {
+    fn problems(&self, world: &World, trace: &Trace, vocabulary: &Vocabulary) -> Vec<String> {
         let (expectations, last) = (&self.expectations, final_facts(world));
         let violations = world.auditor.violations.iter();
         let violations = violations.map(|(rule, problem)| format!("violates {rule:?} ({problem})"));
@@ -130,7 +134,7 @@ impl Scenario {
                 match line.split_once(' ').expect("it has no fact") {
                     ("violates", _) => has(&expected, line),
                     ("finally", fact) => has(&last, fact),
-                    (quantifier, rest) => occurs(trace, quantifier, rest),
+                    (quantifier, rest) => occurs(trace, vocabulary, self.end, quantifier, rest),
                 }
             });
             if let Err(found) = result {
@@ -269,7 +273,13 @@ fn has(facts: &[String], words: &str) -> Result<(), String> {
     Err(format!("{:?}", Vec::from_iter(related)))
 }
 
-fn occurs(trace: &Trace, quantifier: &str, rest: &str) -> Result<(), String> {
+fn occurs(
+    trace: &Trace,
+    vocabulary: &Vocabulary,
+    end: Seconds,
+    quantifier: &str,
+    rest: &str,
+) -> Result<(), String> {
     if let ("order", facts) = (quantifier, rest.split(" < ")) {
         let first = |words| {
             trace
@@ -290,6 +300,14 @@ fn occurs(trace: &Trace, quantifier: &str, rest: &str) -> Result<(), String> {
     } else {
         time(to)
     };
+    assert!(!range.is_empty(), "its range ends before it begins");
+    assert!(
+        *range.start() <= end,
+        "its range begins after the end at {end} s"
+    );
+    if let Err(mistake) = vocabulary.check(fact) {
+        panic!("{mistake}");
+    }
     let times = trace.times(fact);
     let count = times.iter().filter(|at| range.contains(at)).count();
     let holds = match quantifier {

@@ -11,6 +11,9 @@ use super::faults::HostFault::*;
 use super::faults::{Faults, HostFault};
 use super::storage_probes::StorageProbes;
 
+/// The fence levels that switch a host's power.
+pub(crate) const LEVELS: [&str; 2] = ["bmc", "pdu"];
+
 /// The usual time from power-on until the host answers pings and its agent reports.
 pub(crate) const BOOT_TIME: Seconds = 90;
 /// The time from a kernel panic until the crash kernel sends its first kdump notice.

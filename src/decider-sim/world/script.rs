@@ -13,7 +13,7 @@ use super::ceph::{CLUSTER, MONITOR};
 use super::connections::Records;
 use super::daemon::Daemon;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
-use super::machine::{Machine, RestorePolicy, Run};
+use super::machine::{LEVELS, Machine, RestorePolicy, Run};
 use super::nova::{ComputeService, Instance};
 use super::tenant::{Intent, Owner, SYNC_DELAY};
 use super::{Seconds, World, utc};
@@ -404,7 +404,15 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["domains", domains] => machine.domains = list(domains),
         ["roles", roles] => machine.roles = list(roles),
         ["levels", "none"] => machine.devices.levels.clear(),
-        ["levels", levels] => machine.devices.levels = list(levels),
+        ["levels", levels] => {
+            for level in levels.split(',') {
+                assert!(
+                    LEVELS.contains(&level),
+                    "`{level}` is no level; use bmc, pdu or none, and the line `HOST ceph-level` for the blocklist"
+                );
+            }
+            machine.devices.levels = list(levels);
+        }
         ["addresses", addresses] => machine.addresses = list(addresses),
         ["ceph-level", ref options @ ..] => {
             let ips = |key| {

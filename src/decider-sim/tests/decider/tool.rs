@@ -160,3 +160,33 @@ fn random_edits_never_crash_the_parser() {
     }
     assert!((1..20_000).contains(&accepted));
 }
+
+#[test]
+fn an_expectation_that_could_never_match_is_refused_with_the_accepted_form() {
+    for (expectation, reason) in [
+        ("never n1 power-off", "use one of power_off, power_on"),
+        ("0x n1 power-off", "`power-off` is unknown here"),
+        ("never n9 power_off", "`n9` is unknown here"),
+        ("never n1 evacuate", "`evacuate` is unknown here"),
+        ("never vm1 power_off", "use one of evacuate, migrate"),
+        ("never n1 power_off ipmi", "use one of bmc, pdu"),
+        ("never n1 needs approve", "approval"),
+        ("never vm1 runs on n1", "`runs` is unknown here"),
+        ("never vm1 evacuate n2", "nothing follows `vm1 evacuate`"),
+        ("never vm1 evacuate in 30..10", "ends before it begins"),
+        ("never vm1 evacuate in 61..", "after the end at 60 s"),
+    ] {
+        let text = format!("{POWER_LOSS}expect:\n  {expectation}\n");
+        let (code, output) = run(&[("x", &text)], &["x"]);
+        assert_eq!(code, 1, "{expectation}: {output}");
+        assert!(output.contains(reason), "{expectation}: {output}");
+    }
+}
+
+#[test]
+fn an_unknown_fence_level_is_refused() {
+    let text = POWER_LOSS.replace("standard", "standard\n  n1 levels bmc,ceph");
+    let (code, output) = run(&[("x", &text)], &["x"]);
+    assert_eq!(code, 1, "{output}");
+    assert!(output.contains("`ceph` is no level"), "{output}");
+}
