@@ -90,7 +90,14 @@ fn gives_way(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
     if !is_dark && !turn.finding.verdict.is_failure() {
         return None;
     }
-    let boot_time = turn.case.policy.domain_grace * incident.returns.clamp(1, RETURNS_MAX);
+    // The time grows in case the last boot was only slow. A host that shows no power is not booting slowly.
+    let has_power = turn.case.power == Some(Power::On);
+    let attempt = if has_power {
+        incident.returns.clamp(1, RETURNS_MAX)
+    } else {
+        1
+    };
+    let boot_time = turn.case.policy.domain_grace * attempt;
     if movable > 0 && timer.held(incident.phase_since) >= boot_time {
         return Some("the host has not come back, and its instances may run elsewhere");
     }
@@ -106,7 +113,7 @@ fn gives_way(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
         .map(|at| timer.held(at))
         .min()?;
     let is_needed = !waiting.is_empty() || power::is_room_needed(turn, incident);
-    let can_be_cycled = turn.case.power == Some(Power::On) && incident.returns < RETURNS_MAX;
+    let can_be_cycled = has_power && incident.returns < RETURNS_MAX;
     (is_needed && can_be_cycled && silent_for >= boot_time).then_some("the host has not come back")
 }
 
