@@ -315,7 +315,9 @@ impl Cloud {
                 fail(FailureKind::NotSent, "Placement: connection refused")
             }
             Action::MeasureRoom => {
+                let claims = self.nova.claims();
                 let free = |(name, machine): (&String, &Machine)| {
+                    let arriving = claims.iter().filter(|claim| *claim == name).count();
                     let slots = if machine.faults.has(HostFault::Full) {
                         0
                     } else {
@@ -323,7 +325,7 @@ impl Cloud {
                     };
                     let cpus = slots
                         .min(1000)
-                        .saturating_sub(machine.guests.len() + self.nova.moving_to(name))
+                        .saturating_sub(machine.guests.len() + arriving)
                         as u64;
                     (
                         name.clone(),

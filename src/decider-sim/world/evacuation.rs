@@ -128,10 +128,21 @@ impl Nova {
         })
     }
 
-    /// The number of evacuations for which the scheduler has chosen this host.
-    pub(super) fn moving_to(&self, host: &str) -> usize {
-        let is_arriving = |job: &&Evacuation| job.host == host && job.stage < Stage::Launched;
-        self.evacuations.iter().filter(is_arriving).count()
+    /// The host of each allocation that the scheduler has made for a guest that has not been launched. That of a lost
+    /// evacuation stays until someone deletes it.
+    pub(super) fn claims(&self) -> Vec<&str> {
+        let arriving = self
+            .evacuations
+            .iter()
+            .filter(|job| job.stage < Stage::Launched);
+        let mut hosts: Vec<&str> = arriving.map(|job| job.host.as_str()).collect();
+        for (id, instance) in &self.instances {
+            if instance.lost_at.is_some() && !self.is_moving(id) {
+                let allocated = instance.records.allocations.iter().map(String::as_str);
+                hosts.extend(allocated.filter(|host| *host != instance.host()));
+            }
+        }
+        hosts
     }
 
     /// Drops the requests that a host's nova-compute had taken. Those in its queue survive.

@@ -283,9 +283,10 @@ impl Nova {
         machines: &Machines,
     ) -> Option<String> {
         let source = &machines[source];
+        let claims = self.claims();
         let usable = self.services.iter().filter(|(host, service)| {
             let machine = &machines[*host];
-            let arriving = self.moving_to(host);
+            let arriving = claims.iter().filter(|claim| *claim == host).count();
             let has_room = machine.cluster == source.cluster
                 && !machine.faults.has(HostFault::Full)
                 && machine.guests.len() + arriving < machine.slots;
