@@ -20,7 +20,7 @@ use crate::world::machine::{BOOT_TIME, Machine, Run};
 use crate::world::nova::Instance;
 use crate::world::tenant::Intent;
 use crate::world::trace::Trace;
-use crate::world::{Seconds, World};
+use crate::world::{Seconds, World, seconds};
 
 /// How much longer a guest may be down with the decider than without it.
 const EXTRA_MAX: Seconds = 120;
@@ -72,6 +72,8 @@ struct Account {
     homes: BTreeSet<String>,
     /// The boot time that a power-off of its running host allows.
     boot: Seconds,
+    /// The boot time of its host, if that was switched on for it and cannot boot.
+    futile_boot: Seconds,
     /// For how long there has been a safe way to run it.
     waited: Seconds,
     /// The same since the last excuse.
@@ -167,7 +169,8 @@ impl Downtime {
             if let Some(limit) = self.lone_limit {
                 let can_move = truth::has_api(&world.cloud, instance)
                     && (has_died || truth::can_run_elsewhere(&world.cloud, instance));
-                let limit = limit + delay_of(&world.cloud.machines[instance.host()]);
+                let delay = delay_of(&world.cloud.machines[instance.host()]);
+                let limit = limit + delay + account.futile_boot;
                 account.await_move(can_move && excuse.is_none(), limit, world.now());
             }
             account.has_failed_to_launch |= instance.faults.has(InstanceFault::LaunchFails);
@@ -216,9 +219,15 @@ impl Downtime {
             } else if matches!(request.action, Action::PowerOn { .. }) {
                 let machine = &world.cloud.machines[&request.host];
                 for id in machine.guests.keys() {
-                    if let Some(account) = self.guests.get_mut(id).filter(|it| it.extra_excused > 0)
-                    {
+                    let Some(account) = self.guests.get_mut(id) else {
+                        continue;
+                    };
+                    if account.extra_excused > 0 {
                         account.boot = machine.boot_time;
+                    }
+                    // Nothing tells a dead feed from a dead BMC, and nothing is evacuated during a boot.
+                    if machine.faults.has(HostFault::FeedDead) {
+                        account.futile_boot = seconds(world.policy.domain_grace);
                     }
                 }
             }

@@ -91,7 +91,11 @@ pub(super) fn can_run_elsewhere(cloud: &Cloud, instance: &Instance) -> bool {
     let request_faults = [
         InstanceFault::Refused,
         InstanceFault::NotSent,
+        InstanceFault::ConductorFails,
         InstanceFault::FailsEarly,
+        InstanceFault::FailsAfterPorts,
+        InstanceFault::FailsAfterReserving,
+        InstanceFault::FailsAfterVolumes,
     ];
     let refusals = [
         CloudFault::NovaRefusesEvacuations,
