@@ -43,8 +43,10 @@ impl Access {
 
     /// Returns the error response for an unauthorized request, or `None` if access is allowed.
     fn refusal(&self, headers: &HeaderMap, peer: Option<IpAddr>) -> Option<Response> {
-        let user = headers.get(USER).filter(|user| !user.is_empty());
-        if user.is_some() && peer.is_some_and(|peer| self.proxies.contains(&peer)) {
+        // Any client can set the user header, so it counts only on a connection from a trusted proxy.
+        let has_user = headers.get(USER).is_some_and(|user| !user.is_empty());
+        let is_from_proxy = peer.is_some_and(|peer| self.proxies.contains(&peer));
+        if has_user && is_from_proxy {
             return None;
         }
         match &self.token {
@@ -89,8 +91,8 @@ pub(super) async fn guard(
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    let fresh = HeaderValue::from_static("no-store");
-    headers.entry(CACHE_CONTROL).or_insert(fresh);
+    let no_store = HeaderValue::from_static("no-store");
+    headers.entry(CACHE_CONTROL).or_insert(no_store);
     response
 }
 
@@ -105,6 +107,7 @@ fn has_token(token: &Secret, headers: &HeaderMap) -> bool {
     let given = match scheme.to_ascii_lowercase().as_str() {
         "bearer" => given.as_bytes().to_vec(),
         "basic" => {
+            // The login has the form `user:password`, and the user is ignored.
             let mut login = BASE64_STANDARD.decode(given).unwrap_or_default();
             let colon = login.iter().position(|byte| *byte == b':');
             login.split_off(colon.map_or(login.len(), |colon| colon + 1))
@@ -119,6 +122,7 @@ fn has_token(token: &Secret, headers: &HeaderMap) -> bool {
 fn is_ip_or_localhost(headers: &HeaderMap) -> bool {
     let host = headers.get(HOST).and_then(|value| value.to_str().ok());
     let host = host.unwrap_or_default();
+    // Remove the port. An IPv6 address is in brackets, as in `[::1]:8780`.
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => host.split(':').next().unwrap_or_default(),

@@ -68,7 +68,8 @@ pub(super) async fn fleet(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let (snapshot, failover) = tokio::join!(cache.latest(), cache.failover.latest_or_fallback());
-    let (snapshot, open) = (snapshot?, open_incidents(&failover));
+    let snapshot = snapshot?;
+    let open = open_incidents(&failover);
     let response = async {
         let fleet = &cache.fleet(&snapshot).await?;
         let incidents = &summarize(open, &fleet.problems);
@@ -123,13 +124,18 @@ pub(super) async fn hosts(
     }
     let snapshot = cache.latest().await?;
     let response = async {
-        let hosts = filter.hosts(&snapshot.view, &snapshot.index).into_iter();
-        let mut names = Vec::from_iter(hosts.map(|host| host.host.as_str()));
+        // Select the page first, so that only its hosts are read from the database.
+        let matching = filter.hosts(&snapshot.view, &snapshot.index);
+        let mut names: Vec<_> = matching.iter().map(|host| host.host.as_str()).collect();
         names.sort_unstable();
         let names = page.of(&names, |name| name).iter().copied().collect();
         let status = cache.hosts(&snapshot, &names).await?;
-        let mut hosts = Vec::from_iter(status.hosts.iter().map(|it| DetailedHost::of(&status, it)));
-        hosts.sort_unstable_by_key(|it| &it.host.host);
+        let mut hosts: Vec<_> = status
+            .hosts
+            .iter()
+            .map(|host| DetailedHost::of(&status, host))
+            .collect();
+        hosts.sort_unstable_by_key(|detailed| &detailed.host.host);
         block_in_place(|| json(&hosts))
     };
     with_etag(snapshot.full_fingerprint, &headers, response).await
@@ -182,28 +188,34 @@ impl InstanceFilter {
         page: &Pagination,
     ) -> Result<BTreeSet<&'a str>, ApiError> {
         if let Some(name) = &self.host {
-            let host = snapshot.view.host_name(name);
-            return Ok([
-                host.map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why.to_string()))?
-            ]
-            .into());
+            let host = snapshot
+                .view
+                .host_name(name)
+                .map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why.to_string()))?;
+            return Ok(BTreeSet::from([host]));
         }
         if let Some(uuid) = &self.uuid {
             return Ok(snapshot.index.hosts_of(uuid));
         }
-        let details = snapshot.view.host_details.iter();
-        let affected =
-            details.map(|(host, it)| (host.as_str(), it.impact.affected_instances.len()));
+        let affected_counts = snapshot
+            .view
+            .host_details
+            .iter()
+            .map(|(host, details)| (host.as_str(), details.impact.affected_instances.len()));
+        // The page needs further candidates to replace the instances that the filter drops.
         let skipped = match self.affected {
-            Some(true) => return Ok(affected.filter(|it| it.1 > 0).map(|it| it.0).collect()),
-            Some(false) => affected.map(|it| it.1).sum(),
+            Some(true) => {
+                let with_affected = affected_counts.filter(|(_, count)| *count > 0);
+                return Ok(with_affected.map(|(host, _)| host).collect());
+            }
+            Some(false) => affected_counts.map(|(_, count)| count).sum(),
             None => 0,
         };
         let limit = page.limit.and_then(|limit| usize::try_from(limit).ok());
         // Select hosts for twice as many instances as requested, in case some instances were deleted after they were
         // indexed.
-        let count = limit.map_or(usize::MAX, |it| {
-            it.saturating_mul(2).saturating_add(skipped)
+        let count = limit.map_or(usize::MAX, |limit| {
+            limit.saturating_mul(2).saturating_add(skipped)
         });
         Ok(snapshot.index.hosts_of_page(&page.after, count))
     }
@@ -240,16 +252,27 @@ pub(super) async fn instances(
     let response = async {
         let hosts = filter.hosts(&snapshot, &page)?;
         let status = cache.hosts(&snapshot, &hosts).await?;
-        let InstanceFilter { uuid, affected, .. } = &filter;
-        let all = status.instances.iter();
-        let all = all.filter(|one| uuid.as_ref().is_none_or(|uuid| one.uuid == *uuid));
-        let detailed = all.map(|instance| {
-            let details = status.host_details.get(&instance.host);
-            let affected = details.is_some_and(|it| it.is_affected(&instance.uuid));
-            DetailedInstance { instance, affected }
-        });
-        let all = detailed.filter(|one| affected.is_none_or(|it| one.affected == it));
-        block_in_place(|| json(&page.of(&Vec::from_iter(all), |one| &one.instance.uuid)))
+        let matching: Vec<_> = status
+            .instances
+            .iter()
+            .filter(|instance| {
+                filter
+                    .uuid
+                    .as_ref()
+                    .is_none_or(|uuid| instance.uuid == *uuid)
+            })
+            .map(|instance| {
+                let details = status.host_details.get(&instance.host);
+                let affected = details.is_some_and(|details| details.is_affected(&instance.uuid));
+                DetailedInstance { instance, affected }
+            })
+            .filter(|detailed| {
+                filter
+                    .affected
+                    .is_none_or(|wanted| detailed.affected == wanted)
+            })
+            .collect();
+        block_in_place(|| json(&page.of(&matching, |detailed| &detailed.instance.uuid)))
     };
     with_etag(snapshot.full_fingerprint, &headers, response).await
 }
@@ -282,11 +305,10 @@ pub(super) async fn events(
     let times = parse_time_range(&since, &until, snapshot.view.now);
     let times =
         times.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error.to_string()))?;
-    json(
-        &cache
-            .events(Language::English, &snapshot, times, query.host())
-            .await?,
-    )
+    let events = cache
+        .events(Language::English, &snapshot, times, query.host())
+        .await?;
+    json(&events)
 }
 
 /// Stream new events as server-sent events, in the format of `/v1/events`.
@@ -311,9 +333,11 @@ pub(super) async fn follow_events(
         )
     };
     // An event's ID is the time at which it was sent, in Unix microseconds.
-    let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
-    let last = last.and_then(|id| id.parse().ok());
-    let last = last.map(UtcTime::from_unix_micros);
+    let last = headers
+        .get("last-event-id")
+        .and_then(|id| id.to_str().ok())
+        .and_then(|id| id.parse().ok())
+        .map(UtcTime::from_unix_micros);
     live::events(cache, last).await.map_err(busy)
 }
 
@@ -357,20 +381,21 @@ pub(super) async fn agents(
     Query(AgentPort { port }): Query<AgentPort>,
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
-    let hosts = snapshot.view.hosts.iter();
-    let hosts = hosts.filter(|host| host.heard_seconds.is_some());
-    let mut agents: Vec<AgentTargets> = hosts
-        .map(|host| {
-            let cluster = host.cluster.clone().map(|cluster| ("cluster", cluster));
-            AgentTargets {
-                targets: [format!("{}:{port}", host.host)],
-                labels: [("host", host.host.clone())]
-                    .into_iter()
-                    .chain(cluster)
-                    .collect(),
-            }
-        })
-        .collect();
+    let mut agents = Vec::new();
+    for host in &snapshot.view.hosts {
+        // A host without readings of its own has no agent to scrape.
+        if host.heard_seconds.is_none() {
+            continue;
+        }
+        let mut labels = BTreeMap::from([("host", host.host.clone())]);
+        if let Some(cluster) = &host.cluster {
+            labels.insert("cluster", cluster.clone());
+        }
+        agents.push(AgentTargets {
+            targets: [format!("{}:{port}", host.host)],
+            labels,
+        });
+    }
     agents.sort_unstable_by(|a, b| a.targets.cmp(&b.targets));
     json(&agents)
 }
@@ -388,17 +413,16 @@ async fn with_etag(
     response: impl Future<Output = Result<Response, ApiError>>,
 ) -> Result<Response, ApiError> {
     let etag = format!("W/\"{hash:016x}\"");
-    let known = headers.get(IF_NONE_MATCH).and_then(|it| it.to_str().ok());
-    let is_unchanged = known.is_some_and(|known| known.split(',').any(|one| one.trim() == etag));
+    let known = headers
+        .get(IF_NONE_MATCH)
+        .and_then(|header| header.to_str().ok());
+    let is_unchanged = known.is_some_and(|known| known.split(',').any(|tag| tag.trim() == etag));
     let response = if is_unchanged {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
         response.await?
     };
     // `no-store` would prevent browsers from sending `If-None-Match`.
-    Ok((
-        [(ETAG, etag.as_str()), (CACHE_CONTROL, "no-cache")],
-        response,
-    )
-        .into_response())
+    let cache_headers = [(ETAG, etag.as_str()), (CACHE_CONTROL, "no-cache")];
+    Ok((cache_headers, response).into_response())
 }

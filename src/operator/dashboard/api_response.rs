@@ -59,15 +59,23 @@ pub(super) struct Pagination {
 impl Pagination {
     /// Returns the requested page of a list sorted by name. Entries with the same name stay on one page.
     pub(super) fn of<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
-        let begin = all.partition_point(|one| !self.after.is_empty() && name(one) <= &*self.after);
-        let rest = all.get(begin..).unwrap_or_default();
-        let limit = self.limit.and_then(|limit| usize::try_from(limit).ok());
-        let last = limit.and_then(|limit| rest.get(limit.checked_sub(1)?));
-        let end = match (limit, last) {
-            (Some(0), _) => 0,
-            (_, Some(last)) => rest.partition_point(|one| name(one) <= name(last)),
-            _ => rest.len(),
+        let begin = if self.after.is_empty() {
+            0
+        } else {
+            all.partition_point(|row| name(row) <= self.after.as_str())
         };
+        let rest = all.get(begin..).unwrap_or_default();
+        let Some(limit) = self.limit.and_then(|limit| usize::try_from(limit).ok()) else {
+            return rest;
+        };
+        if limit == 0 {
+            return &[];
+        }
+        let Some(last) = rest.get(limit - 1) else {
+            return rest;
+        };
+        // The next page starts after the last name, so it would skip any further entries with that name.
+        let end = rest.partition_point(|row| name(row) <= name(last));
         rest.get(..end).unwrap_or_default()
     }
 }

@@ -83,7 +83,8 @@ impl TimeAxis {
     /// Draws the grid lines with labels below them. The labels are in UTC until the page's JavaScript converts them.
     pub(super) fn ticks(self) -> Markup {
         let step = self.span.tick_seconds() * 1_000_000;
-        let [first, last] = [self.start(), self.end].map(|at| at.unix_micros().div_euclid(step));
+        let first = self.start().unix_micros().div_euclid(step);
+        let last = self.end.unix_micros().div_euclid(step);
         // The label is this byte range of a time such as `2026-03-01 02:00:00`.
         let (format, part) = match self.span {
             Span::Week => ("date", 5..16),

@@ -73,8 +73,8 @@ impl GatewayCharts<'_> {
         } = self.series;
         let highest = rtt.iter().map(|(_, value)| *value).fold(0.0, f64::max);
         let down = self.series.down_periods();
-        let [loss, rtt] =
-            [loss, rtt].map(|points| segments(points, &down, self.no_data, self.axis));
+        let loss = segments(loss, &down, self.no_data, self.axis);
+        let rtt = segments(rtt, &down, self.no_data, self.axis);
         let threshold = match threshold {
             Some(ratio) => ("legend-threshold", *ratio),
             None => ("legend-default-threshold", DEFAULT_THRESHOLD),
@@ -100,6 +100,12 @@ impl GatewayCharts<'_> {
     ) -> Markup {
         let language = self.language;
         let title = tr!(language, title_key, gateway = printable(self.name));
+        let connected_runs = line.chunk_by(|earlier, later| earlier.period.1 == later.period.0);
+        let outage_key = if is_ping(self.name) {
+            "legend-outage"
+        } else {
+            "legend-failed"
+        };
         html! {
             figure {
                 figcaption { (title) }
@@ -108,14 +114,16 @@ impl GatewayCharts<'_> {
                     (scale.ticks())
                     (self.axis.ticks())
                     @if let Some((_, value)) = threshold { (scale.rule("threshold", value)) }
-                    @for adjacent in line.chunk_by(|a, b| a.period.1 == b.period.0) { (self.line(adjacent, scale)) }
+                    @for adjacent in connected_runs { (self.line(adjacent, scale)) }
                     @for segment in line { (self.markers(segment, scale)) }
                     @if line.is_empty() { text .empty x="50%" y="40%" { (language.text("chart-empty")) } }
                 }
                 ul .legend {
                     li .samples { (language.text("legend-samples")) }
-                    @if let Some((key, value)) = threshold { li .threshold { (tr!(language, key, value = (scale.label)(value))) } }
-                    li .outage { (language.text(if is_ping(self.name) { "legend-outage" } else { "legend-failed" })) }
+                    @if let Some((key, value)) = threshold {
+                        li .threshold { (tr!(language, key, value = (scale.label)(value))) }
+                    }
+                    li .outage { (language.text(outage_key)) }
                     li .nodata { (language.text("legend-no-data")) }
                 }
             }
@@ -137,29 +145,38 @@ impl GatewayCharts<'_> {
 
     /// Draws one line through adjacent segments, with a vertical step between consecutive segments.
     fn line(&self, adjacent: &[Segment], scale: &Scale) -> Markup {
-        let corners = adjacent.iter().flat_map(|Segment { period, points }| {
-            let start = points.first().map(|(_, value)| (period.0, *value));
-            let end = points.last().map(|(_, value)| (period.1, *value));
-            start.into_iter().chain(points.iter().copied()).chain(end)
-        });
-        let corners =
-            corners.map(|(at, value)| format!("{:.2},{:.2}", self.axis.x(at), scale.y(value)));
+        let corner = |at, value| format!("{:.2},{:.2}", self.axis.x(at), scale.y(value));
+        let mut corners = Vec::new();
+        for segment in adjacent {
+            // Extend the first and the last value horizontally to the ends of the period.
+            let (from, until) = segment.period;
+            if let Some(&(_, value)) = segment.points.first() {
+                corners.push(corner(from, value));
+            }
+            corners.extend(segment.points.iter().map(|&(at, value)| corner(at, value)));
+            if let Some(&(_, value)) = segment.points.last() {
+                corners.push(corner(until, value));
+            }
+        }
         // A polyline does not accept percentages, so wrap it in a nested SVG element with coordinates from 0 to 100.
-        html! { svg viewBox="0 0 100 100" preserveAspectRatio="none" { polyline points=(Vec::from_iter(corners).join(" ")) {} } }
+        html! {
+            svg viewBox="0 0 100 100" preserveAspectRatio="none" {
+                polyline points=(corners.join(" ")) {}
+            }
+        }
     }
 
     /// A dot for each sample, with a hover area that reaches halfway to its neighbours.
     fn markers(&self, segment: &Segment, scale: &Scale) -> Markup {
         let Segment { period, points } = segment;
         let x = |at| self.axis.x(at);
-        let middles = points
-            .iter()
-            .zip(points.iter().skip(1))
-            .map(|(a, b)| x(a.0).midpoint(x(b.0)));
-        let lefts = [x(period.0)].into_iter().chain(middles.clone());
-        let areas = lefts.zip(middles.chain([x(period.1)]));
+        let mut borders = vec![x(period.0)];
+        for [(earlier, _), (later, _)] in points.array_windows() {
+            borders.push(x(*earlier).midpoint(x(*later)));
+        }
+        borders.push(x(period.1));
         html! {
-            @for ((at, value), (left, right)) in points.iter().zip(areas) {
+            @for ((at, value), &[left, right]) in points.iter().zip(borders.array_windows()) {
                 g .sample {
                     (tooltip(*at, &(scale.label)(*value)))
                     rect x=(percent(left)) width=(percent(right - left)) height="100%" {}

@@ -68,17 +68,28 @@ impl<S: Sync> FromRequestParts<S> for Context {
 
 /// The supported language with the highest weight in an `Accept-Language` header; English by default.
 fn negotiate(header: &str) -> Language {
-    let supported = header.split(',').filter_map(|entry| {
-        let (tag, weight) = entry.split_once(';').unwrap_or((entry, "q=1"));
-        let weight: f64 = weight.split_once('=')?.1.trim().parse().ok()?;
-        let primary = tag.trim().split('-').next()?;
-        let language = Language::ALL
-            .into_iter()
-            .find(|it| it.tag().eq_ignore_ascii_case(primary))?;
-        (weight > 0.0).then_some((language, weight))
-    });
-    let best = supported.min_by(|a, b| b.1.total_cmp(&a.1));
-    best.map_or(Language::English, |(language, _)| language)
+    let mut best = Language::English;
+    // A weight of zero means that the client does not accept the language.
+    let mut best_weight = 0.0;
+    for (language, weight) in header.split(',').filter_map(parse_language_range) {
+        if weight > best_weight {
+            best = language;
+            best_weight = weight;
+        }
+    }
+    best
+}
+
+/// Parses one element of the header, such as `zh-CN;q=0.9`. Returns `None` if it is invalid or unsupported.
+fn parse_language_range(range: &str) -> Option<(Language, f64)> {
+    let (tag, parameter) = range.split_once(';').unwrap_or((range, "q=1"));
+    let (_, weight) = parameter.split_once('=')?;
+    let weight = weight.trim().parse().ok()?;
+    let primary = tag.trim().split('-').next()?;
+    let language = Language::ALL
+        .into_iter()
+        .find(|language| language.tag().eq_ignore_ascii_case(primary))?;
+    Some((language, weight))
 }
 
 #[cfg(test)]

@@ -35,27 +35,34 @@ impl CoverageCache {
     pub(super) async fn latest(&self, journal: &Journal) -> Result<Arc<Report>, Arc<str>> {
         let mut cached = self.0.lock().await;
         let (report, due) = &mut *cached;
-        if due.is_none_or(|due| clock::now() >= due) {
-            let latest = or_empty(journal.published_one(LATEST_KIND, LATEST_NAME).await)?;
-            let mut latest = latest.map(|(_, latest)| latest);
-            let open = or_empty(journal.open_incidents().await)?;
-            let states = Vec::from_iter(open.iter().map(|it| (it.id, it.state())));
-            let basis = (latest.clone(), states);
-            if basis != report.basis {
-                let rows = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;
-                let mut hosts = Vec::from_iter(rows.into_iter().map(|(_, _, row)| row));
-                hosts.sort_by(|a, b| a.host.cmp(&b.host));
-                if let Some(summary) = latest.as_mut().and_then(|it| it.summary.as_mut()) {
-                    add_incidents(summary, &mut hosts, &open);
-                }
-                *report = Arc::new(Report {
-                    latest,
-                    hosts,
-                    basis,
-                });
-            }
-            *due = Some(clock::now() + CHECK_PERIOD);
+        if due.is_some_and(|due| clock::now() < due) {
+            return Ok(Arc::clone(report));
         }
+        let latest = or_empty(journal.published_one(LATEST_KIND, LATEST_NAME).await)?;
+        let mut latest = latest.map(|(_, latest)| latest);
+        let open = or_empty(journal.open_incidents().await)?;
+        let states = open
+            .iter()
+            .map(|incident| (incident.id, incident.state()))
+            .collect();
+        // The key holds the attempt as published, because `add_incidents` changes its summary.
+        let basis = (latest.clone(), states);
+        if basis != report.basis {
+            let rows = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;
+            let mut hosts: Vec<_> = rows.into_iter().map(|(_, _, row)| row).collect();
+            hosts.sort_by(|a, b| a.host.cmp(&b.host));
+            if let Some(latest) = &mut latest
+                && let Some(summary) = &mut latest.summary
+            {
+                add_incidents(summary, &mut hosts, &open);
+            }
+            *report = Arc::new(Report {
+                latest,
+                hosts,
+                basis,
+            });
+        }
+        *due = Some(clock::now() + CHECK_PERIOD);
         Ok(Arc::clone(report))
     }
 }

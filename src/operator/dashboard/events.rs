@@ -44,7 +44,8 @@ impl EventQuery {
 
     /// Returns the host filter, if one is set.
     pub(super) fn host(&self) -> Option<&str> {
-        Some(self.host.trim()).filter(|host| !host.is_empty())
+        let host = self.host.trim();
+        if host.is_empty() { None } else { Some(host) }
     }
 }
 
@@ -68,8 +69,13 @@ pub(super) fn page(
             }
         }
     };
+    let heading = match query.host() {
+        Some(host) => tr!(cx.language, "events-of-host", host = host),
+        None => cx.text("page-events"),
+    };
+    let columns = ["column-time", "column-event", "column-hosts"];
     let main = html! {
-        h1 { @if let Some(host) = query.host() { (tr!(cx.language, "events-of-host", host = host)) } @else { (cx.text("page-events")) } }
+        h1 { (heading) }
         form {
             (field("events-since", "since", &query.since, "24h"))
             (field("events-until", "until", &query.until, &cx.text("events-now")))
@@ -79,8 +85,10 @@ pub(super) fn page(
         p .faint { (with_code(&cx.text("events-hint"))) }
         @match result {
             Err(error) => p .lost { (error) },
-            Ok(((from, to), events)) if events.is_empty() => p { (cx.text("events-none")) " " (timestamp(*from)) " – " (timestamp(*to)) },
-            Ok((_, events)) => (table(cx, &cx.text("events-caption"), &["column-time", "column-event", "column-hosts"], &rows(events))),
+            Ok(((from, to), events)) if events.is_empty() => p {
+                (cx.text("events-none")) " " (timestamp(*from)) " – " (timestamp(*to))
+            },
+            Ok((_, events)) => (table(cx, &cx.text("events-caption"), &columns, &rows(events))),
         }
     };
     layout::page(cx, snapshot, Some("events"), &cx.text("page-events"), &main)

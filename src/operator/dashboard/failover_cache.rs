@@ -79,6 +79,7 @@ impl FailoverCache {
     /// Polls until the runtime ends.
     pub(super) async fn read(&self) -> Infallible {
         loop {
+            // Each client holds a receiver while it waits for or follows the state.
             if self.newest.receiver_count() == 0 {
                 self.wanted.notified().await;
             }
@@ -102,14 +103,19 @@ impl FailoverCache {
     pub(super) async fn latest(&self) -> FailoverResult {
         let mut newest = self.newest.subscribe();
         let known = newest.borrow_and_update().clone();
-        if let Some(poll) = known.filter(|poll| clock::now() < poll.next_at) {
+        if let Some(poll) = known
+            && clock::now() < poll.next_at
+        {
             return poll.result;
         }
         self.wanted.notify_one();
         // `changed` cannot fail, because the sender outlives this call.
         let _ = newest.changed().await;
         let poll = newest.borrow().clone();
-        poll.map_or_else(|| Err("the server is shutting down".into()), |it| it.result)
+        match poll {
+            Some(poll) => poll.result,
+            None => Err("the server is shutting down".into()),
+        }
     }
 
     /// Like [`Self::latest`], but waits at most `WAIT_MAX`. Used by pages that are useful even without the decider's
@@ -119,11 +125,10 @@ impl FailoverCache {
             return latest;
         }
         let known = self.newest.borrow().clone();
-        let known = known.filter(|poll| clock::now() < poll.next_at + OVERDUE_MAX);
-        known.map_or_else(
-            || Err("the database has not answered yet".into()),
-            |it| it.result,
-        )
+        match known {
+            Some(poll) if clock::now() < poll.next_at + OVERDUE_MAX => poll.result,
+            _ => Err("the database has not answered yet".into()),
+        }
     }
 
     /// Subscribes to the results of all future polls. Polling continues as long as the receiver exists.
@@ -161,11 +166,15 @@ impl Failover {
         self.last_entry = journal.last_entry_id().await?;
         self.open = journal.open_incidents().await?;
         self.open.sort_by_key(|incident| incident.needs.is_empty());
-        if self.leader().is_some() && self.open.iter().any(|it| it.phase == Phase::Failed) {
-            let (now, lifetime) = (self.now, LEASE_DURATION.as_secs_f64());
+        let awaits_fence = self
+            .open
+            .iter()
+            .any(|incident| incident.phase == Phase::Failed);
+        if self.leader().is_some() && awaits_fence {
+            let lifetime = LEASE_DURATION.as_secs_f64();
             self.previews = live::read(journal).await?;
             self.previews
-                .retain(|it| now.seconds_since(it.preview.at).abs() < lifetime);
+                .retain(|live| self.now.seconds_since(live.preview.at).abs() < lifetime);
         }
         Ok(())
     }
@@ -180,19 +189,29 @@ impl Failover {
 
     /// Returns the leader's current assessment of an incident whose host has not been fenced yet.
     pub(super) fn preview(&self, incident: &Incident) -> Option<&LivePreview> {
-        let is_pending = incident.phase == Phase::Failed && incident.closed.is_none();
-        let mut previews = self.previews.iter();
-        previews.find(|it| is_pending && it.preview.incident == incident.id)
+        if incident.phase != Phase::Failed || incident.closed.is_some() {
+            return None;
+        }
+        self.previews
+            .iter()
+            .find(|live| live.preview.incident == incident.id)
     }
 
     fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        let previews = live::outline(self.previews.iter().map(|it| &it.preview));
+        let previews = live::outline(self.previews.iter().map(|live| &live.preview));
         (self.has_run, self.last_entry, &self.open, previews).hash(&mut hasher);
         for decider in &self.deciders {
             let status = decider.status.as_ref();
-            let outage = status.map(|it| it.hosts_in_shared_outage);
-            let status = status.map(|it| (it.mode, &it.cluster_modes, it.is_stopped, &it.blockers));
+            let outage = status.map(|status| status.hosts_in_shared_outage);
+            let status = status.map(|status| {
+                (
+                    status.mode,
+                    &status.cluster_modes,
+                    status.is_stopped,
+                    &status.blockers,
+                )
+            });
             (&decider.host, decider.is_leader, status, outage).hash(&mut hasher);
         }
         hasher.finish()

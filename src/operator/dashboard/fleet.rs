@@ -58,20 +58,21 @@ pub(super) fn page(
     filter: &Filter,
 ) -> Markup {
     let open = open_incidents(failover).len();
-    let (view, all) = (&snapshot.view, snapshot.problems(cx.language));
-    let grouped = match open {
-        0 => Cow::from(snapshot.problem_groups(cx.language)),
-        _ => {
-            let others = unexplained(all, hosts_with_cards(failover));
-            problem_groups_in(cx.language, view, &others, &view.host_details).into()
-        }
+    let view = &snapshot.view;
+    let problems = snapshot.problems(cx.language);
+    let grouped = if open == 0 {
+        Cow::from(snapshot.problem_groups(cx.language))
+    } else {
+        // An incident's card shows its own symptoms, so group only the other problems.
+        let others = unexplained(problems, hosts_with_cards(failover));
+        problem_groups_in(cx.language, view, &others, &view.host_details).into()
     };
-    let urgent = grouped.iter().filter(|it| it.is_urgent).count();
+    let urgent = grouped.iter().filter(|group| group.is_urgent).count();
     let shown = filter.hosts(view, &snapshot.index);
     let main = html! {
         h1 { (heading(cx, snapshot, failover, urgent)) }
         @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
-        (overview(cx, failover, all, None))
+        (overview(cx, failover, problems, None))
         (problem_groups(cx, &grouped))
         @if view.hosts.is_empty() {
             p { (cx.text("fleet-empty-advice")) }
@@ -83,20 +84,22 @@ pub(super) fn page(
         }
     };
     // Put the count in the title, because a background browser tab shows nothing else.
-    let title = match urgent {
-        0 if open > 0 => tr!(cx.language, "incident-count", count = open),
-        0 => cx.text("page-fleet"),
-        urgent => tr!(cx.language, "fleet-urgent-title", count = urgent),
+    let title = if urgent > 0 {
+        tr!(cx.language, "fleet-urgent-title", count = urgent)
+    } else if open > 0 {
+        tr!(cx.language, "incident-count", count = open)
+    } else {
+        cx.text("page-fleet")
     };
     layout::page(cx, snapshot, Some(""), &title, &main)
 }
 
-/// Returns the page heading, which summarizes the fleet's health. `count` is the number of urgent problem groups.
+/// Returns the page heading, which summarizes the fleet's health. `urgent` is the number of urgent problem groups.
 fn heading(
     cx: Context,
     snapshot: &FleetSnapshot,
     failover: &FailoverResult,
-    count: usize,
+    urgent: usize,
 ) -> String {
     let hosts = tr!(
         cx.language,
@@ -104,18 +107,23 @@ fn heading(
         count = snapshot.view.hosts.len()
     );
     let open = open_incidents(failover).len();
-    let key = match (count, snapshot.view.problems.len()) {
-        (0, _) if open > 0 => {
-            return tr!(cx.language, "fleet-incidents", hosts = hosts, count = open);
-        }
-        (0, _) if is_blocked(failover) => "fleet-blocked",
-        (0, 0) if snapshot.view.hosts.is_empty() => "fleet-empty",
-        (0, _) if snapshot.is_partial => "fleet-loading",
-        (0, 0) => "fleet-healthy",
-        (0, _) => "fleet-warnings",
-        _ => "fleet-urgent",
+    let has_problems = !snapshot.view.problems.is_empty();
+    let key = if urgent > 0 {
+        "fleet-urgent"
+    } else if open > 0 {
+        return tr!(cx.language, "fleet-incidents", hosts = hosts, count = open);
+    } else if is_blocked(failover) {
+        "fleet-blocked"
+    } else if !has_problems && snapshot.view.hosts.is_empty() {
+        "fleet-empty"
+    } else if snapshot.is_partial {
+        "fleet-loading"
+    } else if has_problems {
+        "fleet-warnings"
+    } else {
+        "fleet-healthy"
     };
-    tr!(cx.language, key, hosts = hosts, count = count)
+    tr!(cx.language, key, hosts = hosts, count = urgent)
 }
 
 fn problem_groups(cx: Context, groups: &[CodedGroup]) -> Markup {
@@ -125,7 +133,9 @@ fn problem_groups(cx: Context, groups: &[CodedGroup]) -> Markup {
                 @for group in groups {
                     li .urgent[group.is_urgent] {
                         (group_link(cx, group))
-                        details { summary { (cx.text("fleet-advice")) } p { (with_code(&group.code.remedy(cx.language))) } }
+                        details {
+                            summary { (cx.text("fleet-advice")) } p { (with_code(&group.code.remedy(cx.language))) }
+                        }
                     }
                 }
             }
@@ -149,7 +159,11 @@ fn counts(cx: Context, hosts: &[HostView]) -> Markup {
         ul .counts aria-label=(cx.text("fleet-by-state")) {
             @for state in HostState::ALL {
                 @let count = counts.get(&Some(state)).copied().unwrap_or(0);
-                li { a href=(format!("?state={state}")) .(state.as_str()) { strong { (count) } " " (state_label(cx, Some(state))) } }
+                li {
+                    a href=(format!("?state={state}")) .(state.as_str()) {
+                        strong { (count) } " " (state_label(cx, Some(state)))
+                    }
+                }
             }
         }
     }
@@ -182,7 +196,9 @@ fn cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
                 div {
                     h2 {
                         @match hosts.first().and_then(|host| host.cluster.as_deref()) {
-                            Some(cluster) => a translate="no" href=(format!("?cluster={}", url_encode(cluster))) { (cluster) },
+                            Some(cluster) => a translate="no" href=(format!("?cluster={}", url_encode(cluster))) {
+                                (cluster)
+                            },
                             None => (cx.text("fleet-no-cluster")),
                         }
                     }
@@ -272,7 +288,7 @@ fn hosts(
                 td { (live_duration(view.now, host.storage.verdict_seconds)) }
                 td { (live_duration(view.now, host.heard_seconds)) }
                 td { (gateways(cx, host)) }
-                td { (host.instances.as_ref().filter(|it| !it.stale || incident_of(failover, &host.host).is_none()).map_or("–".to_owned(), |it| it.there.to_string())) }
+                td { (instance_count(failover, host)) }
                 td translate="no" { (host.cluster.as_deref().unwrap_or("–")) }
             }
         }
@@ -288,6 +304,16 @@ fn hosts(
         ),
     };
     table(cx, &caption, &columns, &rows)
+}
+
+/// Formats the number of a host's instances. A stale count is hidden while the host has an open incident.
+fn instance_count(failover: &FailoverResult, host: &HostView) -> String {
+    match &host.instances {
+        Some(instances) if !instances.stale || incident_of(failover, &host.host).is_none() => {
+            instances.there.to_string()
+        }
+        _ => "–".to_owned(),
+    }
 }
 
 /// Describes how many of a host's gateways respond.
@@ -309,16 +335,22 @@ impl Filter {
     /// Returns an error message if the state or problem filter is invalid.
     pub(super) fn validation_error(&self) -> Option<String> {
         let Filter { state, problem, .. } = self;
-        let is_state = HostState::ALL.iter().any(|it| it.as_str() == state);
-        let is_problem = ProblemKind::ALL.iter().any(|it| code_name(*it) == *problem);
-        if !state.is_empty() && !is_state && state != "no storage" {
+        let is_state =
+            state == "no storage" || HostState::ALL.iter().any(|known| known.as_str() == state);
+        let is_problem = ProblemKind::ALL
+            .iter()
+            .any(|kind| code_name(*kind) == *problem);
+        if !state.is_empty() && !is_state {
             return Some(format!(
                 "invalid state {state:?}: expected lost, silent, unknown or reachable"
             ));
         }
-        (!problem.is_empty() && !is_problem).then(|| {
-            format!("invalid problem {problem:?}: expected a problem kind such as storage_lost")
-        })
+        if !problem.is_empty() && !is_problem {
+            return Some(format!(
+                "invalid problem {problem:?}: expected a problem kind such as storage_lost"
+            ));
+        }
+        None
     }
 
     /// Returns the matching hosts in the view's order, which is by severity.
@@ -328,21 +360,27 @@ impl Filter {
         index: &InstanceIndex,
     ) -> Vec<&'v HostView> {
         let name = self.name.trim().to_lowercase();
-        let has_name = |text: &str| text.to_lowercase().contains(&name);
         let with_instance = index.search(&name);
-        let with_problem = view.problems.iter();
-        let with_problem = with_problem
-            .filter(|problem| !self.problem.is_empty() && code_name(problem.kind) == self.problem);
-        let with_problem: BTreeSet<&str> =
-            with_problem.filter_map(|one| one.host.as_deref()).collect();
-        let is_match = |host: &&HostView| {
-            let cluster = host.cluster.as_deref().unwrap_or_default();
-            (has_name(&host.host) || with_instance.contains(host.host.as_str()))
-                && (self.cluster.is_empty() || self.cluster == cluster)
-                && (self.state.is_empty()
-                    || self.state == host.state().map_or("no storage", HostState::as_str))
-                && (self.problem.is_empty() || with_problem.contains(host.host.as_str()))
-        };
-        view.hosts.iter().filter(is_match).collect()
+        let with_problem: BTreeSet<&str> = view
+            .problems
+            .iter()
+            .filter(|problem| !self.problem.is_empty() && code_name(problem.kind) == self.problem)
+            .filter_map(|problem| problem.host.as_deref())
+            .collect();
+        view.hosts
+            .iter()
+            .filter(|host| {
+                host.host.to_lowercase().contains(&name)
+                    || with_instance.contains(host.host.as_str())
+            })
+            .filter(|host| {
+                self.cluster.is_empty() || host.cluster.as_deref() == Some(&self.cluster)
+            })
+            .filter(|host| {
+                self.state.is_empty()
+                    || self.state == host.state().map_or("no storage", HostState::as_str)
+            })
+            .filter(|host| self.problem.is_empty() || with_problem.contains(host.host.as_str()))
+            .collect()
     }
 }

@@ -34,15 +34,22 @@ pub(super) fn page(
     host: &HostView,
     history: &History,
 ) -> Markup {
-    let all = snapshot.problems(cx.language).iter();
-    let own: Vec<CodedProblem> = all
+    let own: Vec<CodedProblem> = snapshot
+        .problems(cx.language)
+        .iter()
         .filter(|problem| problem.host.as_ref() == Some(&host.host))
         .cloned()
         .collect();
-    let problems = unexplained(&own, open_incidents(failover).iter().map(|it| &*it.host));
+    // An incident's card shows its own symptoms, so list only the other problems.
+    let hosts_with_incident = open_incidents(failover)
+        .iter()
+        .map(|incident| incident.host.as_str());
+    let problems = unexplained(&own, hosts_with_incident);
     let details = current.host_details.get(&host.host);
     let main = html! {
-        h1 { span translate="no" { (host.host) } " " (host_badges(cx, failover, host)) (maintenance_badge(cx, details)) }
+        h1 {
+            span translate="no" { (host.host) } " " (host_badges(cx, failover, host)) (maintenance_badge(cx, details))
+        }
         ul .facts {
             (storage(cx, current, host))
             @if let Some(cluster) = &host.cluster { li { (tr!(cx.language, "host-cluster", cluster = cluster)) } }
@@ -88,7 +95,9 @@ fn storage(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     };
     html! {
         li { (words) }
-        @if storage.verdict_seconds.is_some() { li { (cx.text("host-duration")) " " (live_duration(current.now, storage.verdict_seconds)) } }
+        @if storage.verdict_seconds.is_some() {
+            li { (cx.text("host-duration")) " " (live_duration(current.now, storage.verdict_seconds)) }
+        }
     }
 }
 
@@ -96,7 +105,9 @@ fn storage(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
 fn facts(cx: Context, details: &HostDetails) -> Markup {
     html! {
         @for notice in details.notices(cx.language) { li .silent { (notice) } }
-        @if !details.addresses.is_empty() { li { (tr!(cx.language, "host-addresses", addresses = details.addresses.join(", "))) } }
+        @if !details.addresses.is_empty() {
+            li { (tr!(cx.language, "host-addresses", addresses = details.addresses.join(", "))) }
+        }
         @if let Some(id) = &details.boot_id { li { (tr!(cx.language, "host-boot-id", id = id)) } }
         @if let Some(id) = &details.system_uuid { li { (tr!(cx.language, "host-system-uuid", id = id)) } }
     }
@@ -104,22 +115,19 @@ fn facts(cx: Context, details: &HostDetails) -> Markup {
 
 fn gateways(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     let now = current.now;
-    let figure = |gateway: &GatewayView, value: Option<f64>, digits: usize, unit: &str| {
-        let value = value.filter(|_| !gateway.stale);
-        value.map_or("–".to_owned(), |value| format!("{value:.digits$} {unit}"))
-    };
     let rows = html! {
         @for gateway in &host.gateways {
+            @let held_seconds = if gateway.stale { None } else { Some(gateway.held_seconds) };
             tr {
                 th scope="row" translate="no" { (gateway.address) }
                 td {
-                    span class=(if gateway.answers { "reachable" } else if gateway.stale { "unknown" } else { "lost" }) {
+                    span class=(gateway_class(gateway)) {
                         @let status = gateway.status_words(cx.language);
                         @if gateway.stale { (tr!(cx.language, "host-stale", status = status)) } @else { (status) }
                     }
                     @if let Some(probed) = &gateway.probed { " (" (probed) ")" }
                 }
-                td { (live_duration(now, Some(gateway.held_seconds).filter(|_| !gateway.stale))) }
+                td { (live_duration(now, held_seconds)) }
                 td { (figure(gateway, gateway.loss_ratio.map(|ratio| ratio * 100.0), 1, "%")) }
                 td { (figure(gateway, gateway.rtt_us.map(|rtt| rtt / 1000.0), 2, "ms")) }
                 td { (live_duration(now, Some(gateway.age_seconds))) }
@@ -137,6 +145,24 @@ fn gateways(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     table(cx, &cx.text("host-gateways"), &columns, &rows)
 }
 
+/// Formats a gateway's measurement, or a dash if it is missing or stale.
+fn figure(gateway: &GatewayView, value: Option<f64>, digits: usize, unit: &str) -> String {
+    match value {
+        Some(value) if !gateway.stale => format!("{value:.digits$} {unit}"),
+        _ => "–".to_owned(),
+    }
+}
+
+fn gateway_class(gateway: &GatewayView) -> &'static str {
+    if gateway.answers {
+        "reachable"
+    } else if gateway.stale {
+        "unknown"
+    } else {
+        "lost"
+    }
+}
+
 /// Renders the host's delivery paths and the results of external probes.
 fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     let now = current.now;
@@ -144,7 +170,13 @@ fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
         @for path in &host.paths {
             tr {
                 th scope="row" translate="no" { (path.path) }
-                td { span class=(if path.fresh { "reachable" } else { "unknown" }) { (cx.text(if path.fresh { "host-publisher-active" } else { "host-publisher-stale" })) } }
+                td {
+                    @if path.fresh {
+                        span .reachable { (cx.text("host-publisher-active")) }
+                    } @else {
+                        span .unknown { (cx.text("host-publisher-stale")) }
+                    }
+                }
                 td { (live_duration(now, Some(path.age_seconds))) }
             }
         }
@@ -176,34 +208,29 @@ fn instances(
     host: &HostView,
     incident: Option<&Incident>,
 ) -> Markup {
-    let is_stale = host.instances.as_ref().is_some_and(|it| it.stale);
-    let state = |instance: &PlacedInstanceView| {
-        let tracked = incident.and_then(|it| it.instances.get(&instance.uuid));
-        let moved = tracked
-            .filter(|it| [InstanceState::Moved, InstanceState::Recovered].contains(&it.state));
-        let status = cx.language.reported("instance", &instance.state);
-        match moved.and_then(|it| it.destination.as_deref()) {
-            _ if !is_stale => status,
-            Some(target) => tr!(cx.language, "host-evacuated-to", host = printable(target)),
-            None => tr!(cx.language, "host-stale", status = status),
-        }
-    };
-    let all = current.instances.iter();
-    let is_here = |one: &&PlacedInstanceView| one.host == host.host && one.place != Place::Gone;
-    let mut here: Vec<&PlacedInstanceView> = all.filter(is_here).collect();
+    let is_stale = host
+        .instances
+        .as_ref()
+        .is_some_and(|instances| instances.stale);
+    let mut here: Vec<&PlacedInstanceView> = current
+        .instances
+        .iter()
+        .filter(|instance| instance.host == host.host && instance.place != Place::Gone)
+        .collect();
     let details = current.host_details.get(&host.host);
     let disks = |instance: &PlacedInstanceView| details?.disks.get(&instance.uuid);
-    let is_affected =
-        |one: &PlacedInstanceView| details.is_some_and(|it| it.is_affected(&one.uuid));
-    let is_possibly_affected = |one: &PlacedInstanceView| {
-        details.is_some_and(|it| it.impact.possibly_affected.contains(&one.uuid))
+    let is_affected = |instance: &PlacedInstanceView| {
+        details.is_some_and(|details| details.is_affected(&instance.uuid))
+    };
+    let is_possibly_affected = |instance: &PlacedInstanceView| {
+        details.is_some_and(|details| details.impact.possibly_affected.contains(&instance.uuid))
     };
     // Sort affected instances first. Within each group, unnamed instances come last, in UUID order.
-    here.sort_by_cached_key(|&one| {
+    here.sort_by_cached_key(|&instance| {
         (
-            !is_affected(one),
-            one.name.is_none(),
-            one.name.as_deref().map(natural_key),
+            !is_affected(instance),
+            instance.name.is_none(),
+            instance.name.as_deref().map(natural_key),
         )
     });
     let rows = html! {
@@ -211,7 +238,7 @@ fn instances(
             tr {
                 th scope="row" translate="no" { (instance.name.as_deref().unwrap_or("–")) }
                 td {
-                    (state(instance))
+                    (instance_state(cx, instance, is_stale, incident))
                     @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } }
                     @if is_affected(instance) { " " strong .lost { (cx.text("host-affected-instance")) } }
                     @if is_possibly_affected(instance) { " " span .unknown { (cx.text("host-possibly-affected")) } }
@@ -239,12 +266,35 @@ fn instances(
     )
 }
 
+/// Describes an instance's state. If the agent's report is stale, the incident may know that the instance has moved.
+fn instance_state(
+    cx: Context,
+    instance: &PlacedInstanceView,
+    is_stale: bool,
+    incident: Option<&Incident>,
+) -> String {
+    let status = cx.language.reported("instance", &instance.state);
+    if !is_stale {
+        return status;
+    }
+    if let Some(incident) = incident
+        && let Some(tracked) = incident.instances.get(&instance.uuid)
+        && matches!(
+            tracked.state,
+            InstanceState::Moved | InstanceState::Recovered
+        )
+        && let Some(target) = &tracked.destination
+    {
+        return tr!(cx.language, "host-evacuated-to", host = printable(target));
+    }
+    tr!(cx.language, "host-stale", status = status)
+}
+
 /// Renders the host's raw readings.
 fn readings(cx: Context, current: &FleetStatus, states: &[StateRow]) -> Markup {
-    let rows = states.iter().take(LISTED_MAX);
     let now = current.now;
     let rows = html! {
-        @for row in rows {
+        @for row in states.iter().take(LISTED_MAX) {
             tr {
                 th scope="row" translate="no" { (printable(&row.meter)) }
                 td translate="no" { (printable(&row.resource_id)) }
@@ -263,5 +313,10 @@ fn readings(cx: Context, current: &FleetStatus, states: &[StateRow]) -> Markup {
         "column-last-seen",
         "column-authentication",
     ];
-    html! { details { summary { (cx.text("host-all-readings")) } (table(cx, &cx.text("host-readings"), &columns, &rows)) } }
+    html! {
+        details {
+            summary { (cx.text("host-all-readings")) }
+            (table(cx, &cx.text("host-readings"), &columns, &rows))
+        }
+    }
 }

@@ -88,7 +88,9 @@ fn frame(cx: Context, path: Option<&str>, title: &str, clock: &Markup, main: &Ma
                     a .name href=(cx.url("")) { "compute-ha" }
                     nav {
                         @for (link, name) in PAGES {
-                            a href=(cx.url(link)) aria-current=[(Some(link) == path).then_some("page")] { (cx.text(name)) }
+                            a href=(cx.url(link)) aria-current=[(Some(link) == path).then_some("page")] {
+                                (cx.text(name))
+                            }
                         }
                     }
                     p #clock data-offline=(cx.text("page-offline")) data-paused=(cx.text("page-paused")) { (clock) }
@@ -162,7 +164,7 @@ pub(super) fn badge(cx: Context, host: &HostView) -> Markup {
 /// Renders a badge if the host is in maintenance, and nothing otherwise.
 pub(super) fn maintenance_badge(cx: Context, details: Option<&HostDetails>) -> Markup {
     html! {
-        @if let Some(words) = details.and_then(|it| it.maintenance_words(cx.language)) {
+        @if let Some(words) = details.and_then(|details| details.maintenance_words(cx.language)) {
             " " span .badge.unknown title=(words) { (cx.text("state-maintenance")) }
         }
     }

@@ -10,6 +10,7 @@ use axum::response::sse::{Event, KeepAlive};
 use futures_util::stream::{self, unfold};
 use futures_util::{Stream, StreamExt as _};
 use ha_model::UtcTime;
+use ha_status::DetailedEvent;
 use ha_status::i18n::Language;
 use tokio::sync::{Semaphore, TryAcquireError};
 
@@ -28,13 +29,13 @@ pub(super) async fn changes(
     let permit = FOLLOWERS.try_acquire();
     let permit = permit.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
     let state = (cache.follow(), cache.failover.follow(), None, permit);
-    let changes = unfold(state, async |(mut cache, mut failover, known, permit)| {
+    let changes = unfold(state, async |(mut fleet, mut failover, known, permit)| {
         loop {
             tokio::select! {
-                changed = cache.changed() => changed.ok()?,
+                changed = fleet.changed() => changed.ok()?,
                 changed = failover.changed() => changed.ok()?,
             }
-            let fleet_fingerprint = match &*cache.borrow_and_update() {
+            let fleet_fingerprint = match &*fleet.borrow_and_update() {
                 Some(Ok(snapshot)) => snapshot.fingerprint,
                 // There is no snapshot, so the page shows the database error.
                 _ => 0,
@@ -42,13 +43,13 @@ pub(super) async fn changes(
             let failover_fingerprint = failover
                 .borrow_and_update()
                 .as_ref()
-                .map(|it| it.fingerprint);
+                .map(|poll| poll.fingerprint);
             let fingerprint = fleet_fingerprint ^ failover_fingerprint.unwrap_or(0);
             if known != Some(fingerprint) {
                 let event = Event::default()
                     .event("change")
                     .data(format!("{fingerprint:016x}"));
-                return Some((Ok(event), (cache, failover, Some(fingerprint), permit)));
+                return Some((Ok(event), (fleet, failover, Some(fingerprint), permit)));
             }
         }
     });
@@ -92,10 +93,11 @@ pub(super) async fn events(
 struct EventCursor {
     fingerprint: u64,
     since: Option<UtcTime>,
-    events: Vec<ha_status::DetailedEvent>,
+    events: Vec<DetailedEvent>,
 }
 
 impl EventCursor {
+    /// Returns the events that the client has not received yet, according to the snapshot in `found`.
     async fn next(&mut self, cache: &SnapshotCache, found: Option<SnapshotResult>) -> Vec<Event> {
         let Some(Ok(snapshot)) = found else {
             return Vec::new();
@@ -114,23 +116,27 @@ impl EventCursor {
             return Vec::new();
         };
         // Advance only after a successful read, so that a failed one is retried at the next snapshot.
-        (self.fingerprint, self.since) = (snapshot.full_fingerprint, Some(now));
+        self.fingerprint = snapshot.full_fingerprint;
+        self.since = Some(now);
         let known = std::mem::replace(&mut self.events, events);
-        // Times that are derived from ages vary slightly between reads.
-        let is_same = |one: &ha_status::DetailedEvent, other: &ha_status::DetailedEvent| {
-            (one.kind, &one.hosts, &one.subject) == (other.kind, &other.hosts, &other.subject)
-                && one.at.seconds_since(other.at).abs() < 1.0
-                && one.until.is_some() == other.until.is_some()
-        };
-        let is_known =
-            |event: &ha_status::DetailedEvent| known.iter().any(|one| is_same(one, event));
-        let new = self.events.iter();
-        let new = new.filter(|event| !is_first && !is_known(event));
+        if is_first {
+            return Vec::new();
+        }
         let id = now.unix_micros().to_string();
-        new.filter_map(|event| {
-            let data = serde_json::to_string(event).ok()?;
-            Some(Event::default().id(&id).data(data))
-        })
-        .collect()
+        self.events
+            .iter()
+            .filter(|event| !known.iter().any(|old| is_same_event(old, event)))
+            .filter_map(|event| serde_json::to_string(event).ok())
+            .map(|data| Event::default().id(&id).data(data))
+            .collect()
     }
+}
+
+/// Whether two reads show the same event. An event that has ended in between counts as a different one.
+fn is_same_event(old: &DetailedEvent, new: &DetailedEvent) -> bool {
+    let has_same_subject =
+        old.kind == new.kind && old.hosts == new.hosts && old.subject == new.subject;
+    // Times that are derived from ages vary slightly between reads.
+    let has_same_start = old.at.seconds_since(new.at).abs() < 1.0;
+    has_same_subject && has_same_start && old.until.is_some() == new.until.is_some()
 }

@@ -45,7 +45,7 @@ pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
         return Err(DaemonError::failed("serving the dashboard", why));
     };
     let runtime = signals::runtime()?;
-    let end = ShutdownSignals::listen(&runtime)?;
+    let shutdown = ShutdownSignals::listen(&runtime)?;
     // Ignore SIGHUP, so that a reload request does not disconnect clients. Reloading is unsupported, since a restart
     // takes only a second.
     let _hangups = Hangups::listen(&runtime)?;
@@ -54,7 +54,7 @@ pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
         let dashboard = Dashboard::bind(&settings, address).await?;
         let service = Service::ready(Vec::new());
         tokio::select! {
-            () = end.wait() => service.stopping(),
+            () = shutdown.wait() => service.stopping(),
             never = dashboard.serve() => match never {},
         }
         Ok(())

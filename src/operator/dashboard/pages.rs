@@ -78,12 +78,12 @@ pub(super) async fn events(
     let page = async {
         let snapshot = cache.latest().await?;
         let found = match query.times(cx.language, snapshot.view.now) {
-            Ok(range) => Ok((
-                range,
-                cache
+            Ok(range) => {
+                let events = cache
                     .events(cx.language, &snapshot, range, query.host())
-                    .await?,
-            )),
+                    .await?;
+                Ok((range, events))
+            }
             Err(error) => Err(error),
         };
         Ok(events::page(cx, &snapshot, &query, &found))
@@ -110,20 +110,24 @@ async fn history(
     let name = host.host.as_str();
     let states = cache.states_of(name).await?;
     // The states may be newer than the snapshot, so extend the time axis to the latest state change.
-    let changed = states.iter().map(|row| row.since);
-    let changed = changed.filter(|at| at.seconds_since(now) < SNAPSHOT_LAG_SECONDS);
-    let axis = TimeAxis {
-        span,
-        end: changed.fold(now, UtcTime::max),
-    };
+    let end = states
+        .iter()
+        .map(|row| row.since)
+        .filter(|at| at.seconds_since(now) < SNAPSHOT_LAG_SECONDS)
+        .fold(now, UtcTime::max);
+    let axis = TimeAxis { span, end };
     let range = (axis.start(), axis.end);
     let changes = cache.changes(range, Some(name)).await?;
     let events = cache
         .events_of(cx.language, snapshot, range, Some(name), &changes)
         .await?;
     let clock_behind = clock_behind(host, &states, now).unwrap_or(0.0);
-    let by_host_clock = [range.0, range.1].map(|at| shifted(at, -clock_behind));
-    let samples = cache.figures(name, by_host_clock.into()).await?;
+    // Samples are stored with the times of the host's own clock.
+    let by_host_clock = (
+        shifted(range.0, -clock_behind),
+        shifted(range.1, -clock_behind),
+    );
+    let samples = cache.figures(name, by_host_clock).await?;
     Ok(History {
         axis,
         events,

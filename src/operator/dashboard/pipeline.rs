@@ -33,8 +33,9 @@ pub(super) fn page(
     snapshot: &FleetSnapshot,
     keys: &BTreeMap<u32, Vec<String>>,
 ) -> Markup {
-    let problems = snapshot.problems(cx.language).iter();
-    let problems: Vec<&CodedProblem> = problems
+    let problems: Vec<&CodedProblem> = snapshot
+        .problems(cx.language)
+        .iter()
         .filter(|problem| PIPELINE_PROBLEMS.contains(&problem.kind))
         .collect();
     let main = html! {
@@ -96,8 +97,10 @@ fn collectors(cx: Context, snapshot: &FleetSnapshot) -> Markup {
 /// Renders the hosts with clock skew, largest first.
 fn clocks(cx: Context, snapshot: &FleetSnapshot) -> Markup {
     let skew = |host: &HostView| host.clock_behind_seconds.map_or(0.0, f64::abs);
-    let hosts = snapshot.view.hosts.iter();
-    let mut hosts: Vec<&HostView> = hosts
+    let mut hosts: Vec<&HostView> = snapshot
+        .view
+        .hosts
+        .iter()
         .filter(|host| skew(host) > CLOCK_OFF_SECONDS)
         .collect();
     hosts.sort_by(|a, b| skew(b).total_cmp(&skew(a)));
@@ -110,15 +113,19 @@ fn clocks(cx: Context, snapshot: &FleetSnapshot) -> Markup {
             }
         }
     };
-    html! { @if !hosts.is_empty() { (table(cx, &cx.text("pipeline-clocks"), &["column-host", "column-offset"], &rows)) } }
+    let columns = ["column-host", "column-offset"];
+    html! { @if !hosts.is_empty() { (table(cx, &cx.text("pipeline-clocks"), &columns, &rows)) } }
 }
 
 /// Renders the superseded keys that are still in use. They can be retired once no host uses them.
 fn old_keys(cx: Context, users: &BTreeMap<u32, Vec<String>>) -> Markup {
     let newest = users.last_key_value().map(|(number, _)| *number);
-    let old = || users.iter().filter(|(number, _)| Some(**number) != newest);
+    let old: Vec<_> = users
+        .iter()
+        .filter(|(number, _)| Some(**number) != newest)
+        .collect();
     let rows = html! {
-        @for (number, hosts) in old() {
+        @for (number, hosts) in &old {
             tr {
                 th scope="row" { (number) }
                 td { (hosts.len()) }
@@ -127,5 +134,5 @@ fn old_keys(cx: Context, users: &BTreeMap<u32, Vec<String>>) -> Markup {
         }
     };
     let columns = ["column-key", "column-hosts", "column-needs-key"];
-    html! { @if old().next().is_some() { (table(cx, &cx.text("pipeline-old-keys"), &columns, &rows)) } }
+    html! { @if !old.is_empty() { (table(cx, &cx.text("pipeline-old-keys"), &columns, &rows)) } }
 }

@@ -73,7 +73,9 @@ impl HostData {
     pub(super) fn gateways(&self, axis: TimeAxis) -> BTreeMap<&str, GatewaySeries> {
         let mut all: BTreeMap<&str, GatewaySeries> = BTreeMap::new();
         for row in &self.samples {
-            if let Some((at, value)) = row.at.zip(row.volume) {
+            if let Some(at) = row.at
+                && let Some(value) = row.volume
+            {
                 let series = all.entry(&row.resource_id).or_default();
                 series.add(&row.meter, (shifted(at, self.clock_behind), value));
             }
@@ -93,20 +95,26 @@ impl HostData {
                 .or_default()
                 .add_current(row, seen, axis);
         }
-        let named = all.into_iter().filter_map(|(resource, mut series)| {
+        let mut by_gateway = BTreeMap::new();
+        for (resource, mut series) in all {
             series.finish(axis);
-            let has_data = series.loss.len() + series.rtt.len() + series.outages.len() > 0;
-            has_data.then_some((resource.split_once('/')?.1, series))
-        });
-        named.collect()
+            let is_empty =
+                series.loss.is_empty() && series.rtt.is_empty() && series.outages.is_empty();
+            // A gateway's resource ID has the form `host/gateway`.
+            if !is_empty && let Some((_, gateway)) = resource.split_once('/') {
+                by_gateway.insert(gateway, series);
+            }
+        }
+        by_gateway
     }
 }
 
 impl GatewaySeries {
     fn add(&mut self, meter: &str, point: Point) {
-        if meter == meters::GATEWAY_LOSS_RATIO.name && (0.0..=1.0).contains(&point.1) {
+        let (_, value) = point;
+        if meter == meters::GATEWAY_LOSS_RATIO.name && (0.0..=1.0).contains(&value) {
             self.loss.push(point);
-        } else if meter == meters::GATEWAY_RTT.name && (0.0..f64::INFINITY).contains(&point.1) {
+        } else if meter == meters::GATEWAY_RTT.name && (0.0..f64::INFINITY).contains(&value) {
             self.rtt.push(point);
         }
     }
@@ -114,11 +122,15 @@ impl GatewaySeries {
     /// Applies a status change; status 0 is `answered`. A new outage has zero length until the next change or the
     /// current state ends it.
     fn add_change(&mut self, row: &ChangeRow, start: UtcTime, valid_seconds: f64) {
-        if let Some((status, last_seen)) = row.before.filter(|(status, _)| *status != 0.0) {
+        if let Some((status, last_seen)) = row.before
+            && status != 0.0
+        {
+            // If the readings stopped before this change, the outage is known only up to the last of them.
             let has_gap = row.since.seconds_since(last_seen) > valid_seconds;
             let end = if has_gap { last_seen } else { row.since };
             match self.outages.last_mut() {
                 Some(((_, until), _)) => *until = end,
+                // The outage began before the first change in the range.
                 None => self.outages.push(((start.min(end), end), status)),
             }
         }
@@ -127,6 +139,7 @@ impl GatewaySeries {
         }
     }
 
+    /// Applies a current state, whose value held from `row.since` until `seen`.
     fn add_current(&mut self, row: &StateRow, seen: UtcTime, axis: TimeAxis) {
         self.add(
             &row.meter,
@@ -145,6 +158,7 @@ impl GatewaySeries {
                 seen
             };
             match self.outages.last_mut() {
+                // The last change opened this outage, and nothing has ended it.
                 Some(((from, until), _)) if from == until => *until = end.max(*from),
                 // The outage ended after the state was read.
                 Some(((_, until), _)) if *until > row.since => {}
@@ -156,13 +170,14 @@ impl GatewaySeries {
     /// Merges adjacent outages, which differ only in their status code. Drops the data outside the time range and sorts
     /// the remaining points.
     fn finish(&mut self, axis: TimeAxis) {
-        self.outages.dedup_by(|(next, _), (kept, _)| {
-            let is_adjacent = next.0 == kept.1;
-            if is_adjacent {
-                kept.1 = next.1;
-            }
-            is_adjacent
-        });
+        self.outages
+            .dedup_by(|((next_from, next_until), _), ((_, kept_until), _)| {
+                let is_adjacent = next_from == kept_until;
+                if is_adjacent {
+                    *kept_until = *next_until;
+                }
+                is_adjacent
+            });
         self.outages
             .retain(|((_, until), _)| *until >= axis.start());
         let down = self.down_periods();
@@ -188,17 +203,20 @@ impl GatewaySeries {
 fn aligned(at: UtcTime, is_down: bool, outages: &[Period]) -> UtcTime {
     let is_near = |edge: UtcTime| edge.seconds_since(at).abs() <= CLOCK_OFF_SECONDS;
     let next = outages.partition_point(|(_, until)| *until < at && !is_near(*until));
-    match outages.get(next) {
-        Some(&(from, until)) if is_down && (is_near(from) || is_near(until)) => {
-            at.min(until.before(0.001)).max(from)
-        }
-        Some(&(from, until))
-            if is_near(from) && at.seconds_since(from) < until.seconds_since(at) =>
-        {
-            at.min(from.before(0.001))
-        }
-        Some(&(_, until)) if is_near(until) => at.max(until),
-        _ => at,
+    let Some(&(from, until)) = outages.get(next) else {
+        return at;
+    };
+    let is_closer_to_start = at.seconds_since(from) < until.seconds_since(at);
+    if is_down && (is_near(from) || is_near(until)) {
+        // A bad sample belongs inside the outage.
+        at.min(until.before(0.001)).max(from)
+    } else if is_near(from) && is_closer_to_start {
+        // A good sample belongs outside, on the closer side.
+        at.min(from.before(0.001))
+    } else if is_near(until) {
+        at.max(until)
+    } else {
+        at
     }
 }
 
@@ -210,42 +228,65 @@ pub(super) fn segments(
     axis: TimeAxis,
 ) -> Vec<Segment> {
     let bucket_seconds = axis.span.seconds() / BUCKETS;
-    let gap = (GAP_FACTOR * median_spacing(points).max(bucket_seconds)).max(JOINED_SECONDS);
+    let gap_max = (GAP_FACTOR * median_spacing(points).max(bucket_seconds)).max(JOINED_SECONDS);
     let edges: Vec<UtcTime> = outages
         .iter()
         .flat_map(|(from, until)| [*from, *until])
         .collect();
-    let side = |at: UtcTime| edges.partition_point(|edge| *edge <= at);
-    let middles = no_data
+    let edges_passed = |at: UtcTime| edges.partition_point(|edge| *edge <= at);
+    // A line breaks in the middle of each period without data.
+    let mut breaks: Vec<UtcTime> = no_data
         .iter()
-        .map(|(from, until)| until.before(until.seconds_since(*from) / 2.0));
-    let mut breaks: Vec<UtcTime> = middles.collect();
+        .map(|(from, until)| until.before(until.seconds_since(*from) / 2.0))
+        .collect();
     breaks.sort_unstable();
-    let is_continuous = |a: UtcTime, b: UtcTime| {
-        let [before_a, before_b] = [a, b].map(|at| breaks.partition_point(|middle| *middle < at));
-        b.seconds_since(a) <= gap && before_a == before_b
+    let breaks_passed = |at: UtcTime| breaks.partition_point(|middle| *middle < at);
+    let is_continuous = |earlier: UtcTime, later: UtcTime| {
+        later.seconds_since(earlier) <= gap_max && breaks_passed(earlier) == breaks_passed(later)
     };
-    let bucket =
-        |at: UtcTime| (at.seconds_since(UtcTime::from_unix_micros(0)) / bucket_seconds).floor();
-    let runs = points.chunk_by(|a, b| side(a.0) == side(b.0) && is_continuous(a.0, b.0));
-    let segments = runs.filter_map(|run| {
-        let (first, last) = (run.first()?.0, run.last()?.0);
-        let (before, after) = edges.split_at(side(first));
-        let from = before.last().filter(|edge| is_continuous(**edge, first));
-        let until = after.first().filter(|edge| is_continuous(last, **edge));
-        let buckets = run.chunk_by(|a, b| bucket(a.0) == bucket(b.0));
-        let peaks = buckets.filter_map(|points| points.iter().max_by(|a, b| a.1.total_cmp(&b.1)));
-        Some(Segment {
-            period: (*from.unwrap_or(&first), *until.unwrap_or(&last)),
-            points: peaks.copied().collect(),
-        })
+
+    let runs = points.chunk_by(|&(earlier, _), &(later, _)| {
+        edges_passed(earlier) == edges_passed(later) && is_continuous(earlier, later)
     });
-    segments.collect()
+    let mut segments = Vec::new();
+    for run in runs {
+        let (Some(&(first, _)), Some(&(last, _))) = (run.first(), run.last()) else {
+            continue;
+        };
+        // Extend the segment to the neighbouring edges of outages, unless data is missing in between.
+        let (edges_before, edges_after) = edges.split_at(edges_passed(first));
+        let from = match edges_before.last() {
+            Some(&edge) if is_continuous(edge, first) => edge,
+            _ => first,
+        };
+        let until = match edges_after.first() {
+            Some(&edge) if is_continuous(last, edge) => edge,
+            _ => last,
+        };
+        segments.push(Segment {
+            period: (from, until),
+            points: peaks(run, bucket_seconds),
+        });
+    }
+    segments
+}
+
+/// Returns the highest point in each time bucket.
+fn peaks(points: &[Point], bucket_seconds: f64) -> Vec<Point> {
+    let bucket_of =
+        |at: UtcTime| (at.seconds_since(UtcTime::from_unix_micros(0)) / bucket_seconds).floor();
+    points
+        .chunk_by(|&(earlier, _), &(later, _)| bucket_of(earlier) == bucket_of(later))
+        .filter_map(|bucket| bucket.iter().max_by(|(_, a), (_, b)| a.total_cmp(b)))
+        .copied()
+        .collect()
 }
 
 fn median_spacing(points: &[Point]) -> f64 {
-    let pairs = points.iter().zip(points.iter().skip(1));
-    let mut spacings: Vec<f64> = pairs.map(|(a, b)| b.0.seconds_since(a.0)).collect();
+    let mut spacings: Vec<f64> = points
+        .array_windows()
+        .map(|[(earlier, _), (later, _)]| later.seconds_since(*earlier))
+        .collect();
     spacings.sort_by(f64::total_cmp);
     spacings.get(spacings.len() / 2).copied().unwrap_or(0.0)
 }
@@ -337,11 +378,11 @@ mod tests {
         );
         let seconds = |time: UtcTime| time.seconds_since(at(0.0));
         all.iter()
-            .map(|it| {
+            .map(|segment| {
                 (
-                    seconds(it.period.0),
-                    seconds(it.period.1),
-                    it.points.iter().map(|point| point.1).collect(),
+                    seconds(segment.period.0),
+                    seconds(segment.period.1),
+                    segment.points.iter().map(|point| point.1).collect(),
                 )
             })
             .collect()
@@ -418,9 +459,14 @@ mod tests {
 
     #[test]
     fn downsampling_keeps_peaks() {
-        let points = Vec::from_iter(
-            (0..3600).map(|second| (at(f64::from(second)), f64::from(second == 1001))),
-        );
+        let points: Vec<_> = (0..3600)
+            .map(|second| {
+                (
+                    at(f64::from(second)),
+                    if second == 1001 { 1.0 } else { 0.0 },
+                )
+            })
+            .collect();
         let drawn = segments(&points, &[], &[], axis(Span::Hour))
             .remove(0)
             .points;

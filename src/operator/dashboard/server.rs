@@ -101,7 +101,8 @@ async fn accept(listener: &TcpListener, tls: Option<&TlsAcceptor>, routes: &Rout
         };
         // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
         let peer = Peer(peer.ip().to_canonical());
-        let (routes, tls) = (routes.clone(), tls.cloned());
+        let routes = routes.clone();
+        let tls = tls.cloned();
         tokio::spawn(async move {
             let _permit = permit;
             match tls {
@@ -170,6 +171,7 @@ fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) -> Rou
             get(async || asset("text/javascript", layout::SCRIPT)),
         )
         .layer(middleware::from_fn_with_state(access, access::guard))
+        // A layer covers only the routes above it, so the liveness probe needs no credentials.
         .route("/healthz", get("ok\n"))
         .layer(CompressionLayer::new())
 }

@@ -121,10 +121,15 @@ impl SnapshotCache {
             let step = async { tracker.step(self.open(&self.polled).await?, began).await };
             let mut pause = POLL_PAUSE;
             let found = match step.await {
-                Ok(Some(overview)) => Some(Ok(Arc::new(block_in_place(|| {
-                    FleetSnapshot::new(overview)
-                })))),
-                Ok(None) => self.known().map(|known| known.map(|it| it.confirmed())),
+                Ok(Some(overview)) => {
+                    let snapshot = block_in_place(|| FleetSnapshot::new(overview));
+                    Some(Ok(Arc::new(snapshot)))
+                }
+                // Nothing has changed, so the previous snapshot is still current.
+                Ok(None) => match self.known() {
+                    Some(Ok(snapshot)) => Some(Ok(snapshot.confirmed())),
+                    other => other,
+                },
                 Err(error) => {
                     tracker = Tracker::default();
                     pause = RETRY_PAUSE.max((clock::now() - began) * RETRY_PAUSE_FACTOR);
@@ -132,6 +137,7 @@ impl SnapshotCache {
                 }
             };
             self.newest.send_replace(found);
+            // Free the partial snapshot, but never let a request that holds its lock delay polling.
             if let Ok(mut partial) = self.partial_snapshot.try_lock() {
                 *partial = None;
             }
@@ -148,9 +154,11 @@ impl SnapshotCache {
         let known = known.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
         // If a recent partial snapshot exists, another request has just timed out waiting for the full snapshot. Don't
         // wait again.
-        let wait = known
-            .as_ref()
-            .map_or(FULL_SNAPSHOT_TIMEOUT, |_| Duration::ZERO);
+        let wait = if known.is_some() {
+            Duration::ZERO
+        } else {
+            FULL_SNAPSHOT_TIMEOUT
+        };
         if let Ok(found) = timeout(wait, self.latest()).await {
             return found;
         }
@@ -222,7 +230,7 @@ impl SnapshotCache {
         agents: &[String],
         finish: impl FnOnce(Selection, Option<LivenessRows>) -> FleetStatus,
     ) -> Result<FleetStatus, Arc<str>> {
-        let _turn = if agents.len() > CHUNK_HOSTS {
+        let _bulk_guard = if agents.len() > CHUNK_HOSTS {
             Some(self.bulk_read.lock().await)
         } else {
             None
@@ -230,9 +238,11 @@ impl SnapshotCache {
         let mut selection = Selection::new(snapshot.view.now);
         let read = async {
             let database = self.database().await?;
-            // If no agents are selected, run one query with an empty list to get the current time and the collectors.
-            let empty = agents.is_empty().then_some(agents);
-            for names in agents.chunks(CHUNK_HOSTS).chain(empty) {
+            if agents.is_empty() {
+                // Run one query with an empty list to get the current time and the collectors.
+                selection.add(&database.fleet_of(&[]).await?, &snapshot.contested);
+            }
+            for names in agents.chunks(CHUNK_HOSTS) {
                 selection.add(&database.fleet_of(names).await?, &snapshot.contested);
             }
             database.liveness().await
@@ -265,20 +275,26 @@ impl SnapshotCache {
         changes: &[ChangeRow],
     ) -> Result<Vec<DetailedEvent>, Arc<str>> {
         let notifications = async { self.database().await?.notifications(range).await };
-        let notifications = notifications
-            .await
-            .map_err(|error| Chain(&error).to_string())?;
+        let notifications = notifications.await.map_err(|error| describe(&error))?;
         let events = ha_status::events_in(
             language,
             &snapshot.view,
-            snapshot.problems(language).iter().map(|it| &it.problem),
+            snapshot
+                .problems(language)
+                .iter()
+                .map(|coded| &coded.problem),
             range,
             host,
             changes,
             &notifications,
         );
-        let losses = events.iter().filter(|it| it.kind == EventKind::StorageLost);
-        let lost: BTreeSet<&str> = losses.flat_map(|it| &it.hosts).map(|it| &**it).collect();
+        // The snapshot has no instances, so read those of the hosts that lost their storage.
+        let lost: BTreeSet<&str> = events
+            .iter()
+            .filter(|event| event.kind == EventKind::StorageLost)
+            .flat_map(|event| &event.hosts)
+            .map(String::as_str)
+            .collect();
         let read = if lost.is_empty() {
             None
         } else {
@@ -297,19 +313,19 @@ impl SnapshotCache {
         host: Option<&str>,
     ) -> Result<Vec<ChangeRow>, Arc<str>> {
         let changes = async { self.database().await?.changes(range, host).await };
-        Ok(changes.await.map_err(|error| Chain(&error).to_string())?)
+        changes.await.map_err(|error| describe(&error))
     }
 
     /// Reads all current states that a host reports.
     pub(super) async fn states_of(&self, host: &str) -> Result<Vec<StateRow>, Arc<str>> {
         let states = async { self.database().await?.states_of(host).await };
-        Ok(states.await.map_err(|error| Chain(&error).to_string())?)
+        states.await.map_err(|error| describe(&error))
     }
 
     /// Returns the hosts that authenticate with each key, by key number.
     pub(super) async fn key_users(&self) -> Result<BTreeMap<u32, Vec<String>>, Arc<str>> {
         let uses = async { self.database().await?.host_key_uses().await };
-        let uses = uses.await.map_err(|error| Chain(&error).to_string())?;
+        let uses = uses.await.map_err(|error| describe(&error))?;
         Ok(key_users(uses))
     }
 
@@ -323,17 +339,20 @@ impl SnapshotCache {
             let database = self.database().await?;
             let all = database.gateway_figures(host, range, 1).await?;
             let time = |index: usize| all.get(index).and_then(|row| row.at);
-            let Some((first, last)) = time(0).zip(time(SAMPLES_MAX)) else {
+            let (Some(first), Some(last)) = (time(0), time(SAMPLES_MAX)) else {
                 return Ok(all);
             };
+            // Estimate the factor by which the range exceeds `SAMPLES_MAX` from the time that so many samples cover.
             let excess = range.1.seconds_since(first) / last.seconds_since(first);
             let [.., widest] = STRIDES;
-            let stride = STRIDES.into_iter().find(|n| f64::from(*n) >= excess);
+            let stride = STRIDES
+                .into_iter()
+                .find(|stride| f64::from(*stride) >= excess);
             database
                 .gateway_figures(host, range, stride.unwrap_or(widest).into())
                 .await
         };
-        Ok(figures.await.map_err(|error| Chain(&error).to_string())?)
+        figures.await.map_err(|error| describe(&error))
     }
 
     async fn database(&self) -> Result<&Database, StoreError> {
@@ -396,11 +415,13 @@ impl FleetSnapshot {
     }
 
     pub(super) fn problems(&self, language: Language) -> &[CodedProblem] {
-        self.localized(language).0
+        let (problems, _) = self.localized(language);
+        problems
     }
 
     pub(super) fn problem_groups(&self, language: Language) -> &[CodedGroup] {
-        self.localized(language).1
+        let (_, groups) = self.localized(language);
+        groups
     }
 
     fn localized(&self, language: Language) -> (&[CodedProblem], &[CodedGroup]) {

@@ -35,7 +35,9 @@ impl History {
                 div .ranges {
                     h2 #history { (cx.text("history-title")) }
                     @for (span, value, key) in Span::ALL {
-                        a href=(format!("?span={value}")) aria-current=[(span == self.axis.span).then_some("true")] { (cx.text(key)) }
+                        a href=(format!("?span={value}")) aria-current=[(span == self.axis.span).then_some("true")] {
+                            (cx.text(key))
+                        }
                     }
                 }
                 (self.bars(cx, host, &no_data))
@@ -64,46 +66,54 @@ impl History {
     /// Returns the periods in which the host was not reporting, including the time before its first heartbeat.
     fn no_data(&self) -> Vec<Period> {
         let start = self.axis.start();
-        let first = self
+        let mut periods: Vec<Period> = self
+            .events_of(&NOT_REPORTING)
+            .map(|event| self.period(event))
+            .collect();
+        let first_heartbeat = self
             .data
             .changes
             .iter()
             .find(|row| row.meter == meters::HEARTBEAT.name);
-        let first = first.filter(|row| row.before.is_none() && row.since > start);
-        let gaps = self
-            .events_of(&NOT_REPORTING)
-            .map(|event| self.period(event));
-        gaps.chain(first.map(|row| (start, row.since))).collect()
+        if let Some(row) = first_heartbeat
+            && row.before.is_none()
+            && row.since > start
+        {
+            periods.push((start, row.since));
+        }
+        periods
     }
 
     fn bars(&self, cx: Context, host: &HostView, no_data: &[Period]) -> Markup {
         let axis = self.axis;
         // Returns the period of the last `seconds`, or the whole range for `None`.
-        let last = |seconds: Option<f64>| {
-            (
-                seconds.map_or(axis.start(), |it| axis.end.before(it)),
-                axis.end,
-            )
+        let last = |seconds: Option<f64>| match seconds {
+            Some(seconds) => (axis.end.before(seconds), axis.end),
+            None => (axis.start(), axis.end),
         };
         let bar = |key: &str, class: &str, kinds: &[EventKind], unknown: Option<Period>| {
             html! {
                 span { (cx.text(key)) }
                 svg aria-hidden="true" {
                     rect .ok width="100%" height="100%" {}
-                    @for period in no_data.iter().chain(&unknown) { (axis.period("nodata", *period, &cx.text("legend-no-data"))) }
+                    @for period in no_data.iter().chain(&unknown) {
+                        (axis.period("nodata", *period, &cx.text("legend-no-data")))
+                    }
                     @for event in self.events_of(kinds) { (axis.period(class, self.period(event), &event.words)) }
                 }
             }
         };
         let storage = &host.storage;
-        let unknown =
+        let storage_unknown =
             (storage.verdict == StorageState::Unknown).then(|| last(storage.verdict_seconds));
+        let never_seen = host.heard_seconds.is_none().then(|| last(None));
         html! {
             div .bars {
-                (bar("column-storage", "failed", &[EventKind::StorageLost], unknown))
-                (bar("history-reporting", "missing", &NOT_REPORTING, host.heard_seconds.is_none().then(|| last(None))))
+                (bar("column-storage", "failed", &[EventKind::StorageLost], storage_unknown))
+                (bar("history-reporting", "missing", &NOT_REPORTING, never_seen))
                 @if let Some(libvirt) = &host.hypervisor {
-                    (bar("history-libvirt", "failed", &[EventKind::HypervisorSilent], libvirt.stale.then(|| last(Some(libvirt.age_seconds)))))
+                    @let stale = libvirt.stale.then(|| last(Some(libvirt.age_seconds)));
+                    (bar("history-libvirt", "failed", &[EventKind::HypervisorSilent], stale))
                 }
                 svg .axis aria-hidden="true" { (axis.ticks()) }
             }
@@ -117,10 +127,12 @@ impl History {
     }
 
     fn charts(&self, cx: Context, no_data: &[Period]) -> Markup {
-        let (language, axis) = (cx.language, self.axis);
-        let mut gateways = Vec::from_iter(self.data.gateways(axis));
+        let language = cx.language;
+        let axis = self.axis;
+        let mut gateways: Vec<_> = self.data.gateways(axis).into_iter().collect();
         let count = gateways.len();
         let is_truncated = count > CHARTED_MAX;
+        // If not all gateways get a chart, those with outages come first.
         gateways.sort_by_cached_key(|(name, series)| {
             (is_truncated && series.outages.is_empty(), natural_key(name))
         });

@@ -29,15 +29,13 @@ pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAccepto
             &"the file contains no PEM certificate",
         ));
     }
+    // Without a key file, the key is in the certificate's file.
     let key_file = settings.key_file.as_ref().unwrap_or(file);
     let key = PrivateKeyDer::from_pem_slice(&read("private key", key_file)?)
         .map_err(|error| unreadable("private key", key_file, &error))?;
     let config = ServerConfig::builder_with_provider(ring::default_provider().into())
         .with_safe_default_protocol_versions()
-        .and_then(|builder| {
-            let builder_without_auth = builder.with_no_client_auth();
-            builder_without_auth.with_single_cert(chain, key)
-        })
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
         .map_err(|error| unreadable("certificate", file, &error))?;
     Ok(Some(TlsAcceptor::from(Arc::new(config))))
 }

@@ -143,22 +143,25 @@ struct CoverageFinding<'a> {
 pub(in crate::dashboard) async fn coverage(
     State(cache): State<Arc<SnapshotCache>>,
     Query(filter): Query<CoverageFilter>,
-    Query(part): Query<Pagination>,
+    Query(page): Query<Pagination>,
 ) -> Result<Response, ApiError> {
     let report = cache.coverage.latest(cache.failover.journal()?).await?;
     tokio::task::block_in_place(|| {
         let matches = filter.apply(&report.hosts);
         let matches = matches.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
         json(&CoverageReport {
-            attempted_at: report.latest.as_ref().map(|it| it.attempted_at.into()),
+            attempted_at: report
+                .latest
+                .as_ref()
+                .map(|latest| latest.attempted_at.into()),
             error: report.error(),
             summary: report.summary().map(summary),
             failures: outcomes(&report.hosts).map(failure).into(),
             unchecked: UNCHECKED.map(str::to_owned).into(),
-            hosts: part
-                .of(&matches, |it| &it.0.host)
+            hosts: page
+                .of(&matches, |found| &found.host.host)
                 .iter()
-                .map(|(row, instances)| host(row, instances))
+                .map(|found| host(found.host, &found.instances))
                 .collect(),
         })
     })

@@ -20,15 +20,18 @@ pub(in crate::dashboard) struct CoverageFilter {
 
 /// A selected host and its matching instances. A host is selected if it matches the filter itself or has a matching
 /// instance.
-pub(super) type Match<'r> = (&'r HostRow, Vec<&'r InstanceRow>);
+pub(super) struct Match<'r> {
+    pub(super) host: &'r HostRow,
+    pub(super) instances: Vec<&'r InstanceRow>,
+}
 
 impl CoverageFilter {
     /// Returns the matches in the order of `hosts`, or an error that names the invalid parameter.
     pub(super) fn apply<'r>(&self, hosts: &'r [HostRow]) -> Result<Vec<Match<'r>>, String> {
         let expected = "protected, unverified, needs_approval or unprotected";
-        let protections = Protection::ALL.map(|it| (it.as_str(), it));
+        let protections = Protection::ALL.map(|level| (level.as_str(), level));
         let protection = parse("protection", &self.protection, &protections, expected)?;
-        let reasons = Reason::ALL.map(|it| (it.as_str(), it));
+        let reasons = Reason::ALL.map(|reason| (reason.as_str(), reason));
         let reason = parse(
             "reason",
             &self.reason,
@@ -39,32 +42,41 @@ impl CoverageFilter {
         let has_name = |text: &str| name.is_empty() || text.to_lowercase().contains(&name);
         let has_protection = |actual| protection.is_none_or(|wanted| wanted == actual);
         let has_reason = |findings: &[Finding]| {
-            reason.is_none_or(|wanted| findings.iter().any(|it| it.reason == wanted))
+            reason.is_none_or(|wanted| findings.iter().any(|finding| finding.reason == wanted))
         };
-        let select = |host: &'r HostRow| {
-            let (is_named, is_affected) = (has_name(&host.host), has_reason(&host.findings));
-            let instances = Vec::from_iter(host.instances.iter().filter(|instance| {
-                has_protection(instance.protection)
-                    && (is_affected || has_reason(&instance.findings))
-                    && (is_named || instance.id == name || has_name(&instance.name))
-            }));
-            let is_match = is_named && is_affected && has_protection(host.worst());
-            (is_match || !instances.is_empty()).then_some((host, instances))
-        };
-        Ok(hosts.iter().filter_map(select).collect())
+        let mut matches = Vec::new();
+        for host in hosts {
+            let host_has_name = has_name(&host.host);
+            let host_has_reason = has_reason(&host.findings);
+            // An instance inherits a match of its host's name or findings.
+            let instances: Vec<_> = host
+                .instances
+                .iter()
+                .filter(|instance| has_protection(instance.protection))
+                .filter(|instance| host_has_reason || has_reason(&instance.findings))
+                .filter(|instance| host_has_name || instance.id == name || has_name(&instance.name))
+                .collect();
+            let host_matches = host_has_name && host_has_reason && has_protection(host.worst());
+            if host_matches || !instances.is_empty() {
+                matches.push(Match { host, instances });
+            }
+        }
+        Ok(matches)
     }
 }
 
+/// Looks up a parameter's value among `codes`. An empty value gives `None`.
 fn parse<T: Copy>(
     parameter: &str,
     text: &str,
     codes: &[(&str, T)],
     expected: &str,
 ) -> Result<Option<T>, String> {
+    if text.is_empty() {
+        return Ok(None);
+    }
     match codes.iter().find(|(name, _)| *name == text) {
-        None if !text.is_empty() => {
-            Err(format!("invalid {parameter} {text:?}: expected {expected}"))
-        }
-        found => Ok(found.map(|(_, code)| *code)),
+        Some((_, code)) => Ok(Some(*code)),
+        None => Err(format!("invalid {parameter} {text:?}: expected {expected}")),
     }
 }

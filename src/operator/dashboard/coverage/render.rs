@@ -28,14 +28,23 @@ pub(super) fn page(
     report: &Report,
     filter: &CoverageFilter,
 ) -> Markup {
+    let headline = match report.summary() {
+        Some(summary) => heading(cx, summary),
+        None => cx.text("coverage-none"),
+    };
     let main = html! {
-        h1 { (report.summary().map_or_else(|| cx.text("coverage-none"), |it| heading(cx, it))) }
+        h1 { (headline) }
         (decider_status(cx, failover))
         (notices(cx, report))
         @if let Some(summary) = report.summary() {
-            p { (cx.text("coverage-age")) " " (live_duration(failover.now, Some(failover.now.seconds_since(summary.at)))) }
+            p {
+                (cx.text("coverage-age")) " "
+                (live_duration(failover.now, Some(failover.now.seconds_since(summary.at))))
+            }
             (counts(cx, summary.instances))
-            @if !summary.absorbable_failures.is_empty() { p { (tr!(cx.language, "coverage-headroom", counts = describe_headroom(summary))) } }
+            @if !summary.absorbable_failures.is_empty() {
+                p { (tr!(cx.language, "coverage-headroom", counts = describe_headroom(summary))) }
+            }
             (failures(cx, summary, &report.hosts))
             (gaps(cx, &report.hosts))
             (form(cx, filter))
@@ -64,13 +73,16 @@ fn heading(cx: Context, summary: &Summary) -> String {
 
 /// Formats a message with the number of protected instances and the total number of instances.
 fn share(cx: Context, key: &str, counts: Counts) -> String {
-    let total: usize = Protection::ALL.map(|it| counts.get(it)).iter().sum();
+    let total: usize = Protection::ALL.map(|level| counts.get(level)).iter().sum();
     tr!(cx.language, key, count = counts.protected, total = total)
 }
 
 /// Renders the errors and findings that apply to the whole report.
 fn notices(cx: Context, report: &Report) -> Markup {
-    let findings = report.summary().map_or(&[][..], |it| &it.findings);
+    let findings: &[Finding] = match report.summary() {
+        Some(summary) => &summary.findings,
+        None => &[],
+    };
     html! {
         @if report.error().is_some() || !findings.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
@@ -89,7 +101,11 @@ fn counts(cx: Context, counts: Counts) -> Markup {
     html! {
         ul .counts aria-label=(cx.text("coverage-by-protection")) {
             @for protection in Protection::ALL {
-                li { a href=(format!("?protection={protection}")) .(class(protection)) { strong { (counts.get(protection)) } " " (label(cx, protection)) } }
+                li {
+                    a href=(format!("?protection={protection}")) .(class(protection)) {
+                        strong { (counts.get(protection)) } " " (label(cx, protection))
+                    }
+                }
             }
         }
     }
@@ -104,13 +120,17 @@ fn failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Markup {
                 td { (outcome.recovered) }
                 td { (outcome.waiting) }
                 td .wide {
-                    @for reason in outcome.reasons.keys() { a href=(format!("?reason={reason}")) translate="no" { (reason) } " " }
+                    @for reason in outcome.reasons.keys() {
+                        a href=(format!("?reason={reason}")) translate="no" { (reason) } " "
+                    }
                 }
             }
         }
         @for outcome in &summary.domains {
             tr {
-                th scope="row" { (tr!(cx.language, "failure-of-domain", domain = sanitize(&outcome.domain).to_string())) }
+                th scope="row" {
+                    (tr!(cx.language, "failure-of-domain", domain = sanitize(&outcome.domain).to_string()))
+                }
                 td { (outcome.recovered) }
                 td { (outcome.waiting) }
                 td .wide translate="no" { @for reason in outcome.reasons.keys() { (reason) " " } }
@@ -126,28 +146,43 @@ fn failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Markup {
     html! { div #failures { (table(cx, &cx.text("coverage-failures"), &columns, &rows)) } }
 }
 
+/// The number of hosts and instances that a reason applies to.
+#[derive(Default)]
+struct GapTotals {
+    hosts: usize,
+    instances: usize,
+}
+
 /// Renders one row per reason, so that the table's size does not grow with the cloud.
 fn gaps(cx: Context, hosts: &[HostRow]) -> Markup {
-    let mut totals: BTreeMap<Reason, (usize, usize)> = BTreeMap::new();
+    let mut totals: BTreeMap<Reason, GapTotals> = BTreeMap::new();
     let mut examples: BTreeMap<Reason, &Finding> = BTreeMap::new();
     for host in hosts {
         for (reason, instances) in host.reasons() {
             let total = totals.entry(reason).or_default();
-            *total = (total.0 + 1, total.1 + instances);
+            total.hosts += 1;
+            total.instances += instances;
         }
-        let own = host.instances.iter().flat_map(|it| &it.findings);
-        examples.extend(host.findings.iter().chain(own).map(|it| (it.reason, it)));
+        let of_instances = host
+            .instances
+            .iter()
+            .flat_map(|instance| &instance.findings);
+        for finding in host.findings.iter().chain(of_instances) {
+            examples.insert(finding.reason, finding);
+        }
     }
     let rows = html! {
-        @for ((reason, (hosts, instances)), example) in totals.iter().zip(examples.values()) {
+        @for ((reason, total), example) in totals.iter().zip(examples.values()) {
             tr {
                 th scope="row" { a href=(format!("?reason={reason}")) translate="no" { (reason) } }
                 td {
-                    @if example.effect == Protection::Protected { span .badge.unknown { (cx.text("coverage-warning")) } }
+                    @if example.effect == Protection::Protected {
+                        span .badge.unknown { (cx.text("coverage-warning")) }
+                    }
                     @else { (badge(cx, example.effect)) }
                 }
-                td { (hosts) }
-                td { (instances) }
+                td { (total.hosts) }
+                td { (total.instances) }
                 td .wide { (sanitize(&example.remedy)) }
             }
         }
@@ -163,8 +198,8 @@ fn gaps(cx: Context, hosts: &[HostRow]) -> Markup {
 }
 
 fn form(cx: Context, filter: &CoverageFilter) -> Markup {
-    let protections = Protection::ALL.map(|it| (it.as_str(), label(cx, it)));
-    let reasons = Reason::ALL.map(|it| (it.as_str(), it.to_string()));
+    let protections = Protection::ALL.map(|level| (level.as_str(), label(cx, level)));
+    let reasons = Reason::ALL.map(|reason| (reason.as_str(), reason.to_string()));
     html! {
         form role="search" {
             label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
@@ -177,7 +212,7 @@ fn form(cx: Context, filter: &CoverageFilter) -> Markup {
 }
 
 fn hosts(cx: Context, matches: &[Match<'_>]) -> Markup {
-    let mut hosts = Vec::from_iter(matches.iter().map(|(host, _)| *host));
+    let mut hosts: Vec<_> = matches.iter().map(|found| found.host).collect();
     hosts.sort_by_cached_key(|&host| {
         (
             Reverse((host.protection, host.worst())),
@@ -217,11 +252,12 @@ fn hosts(cx: Context, matches: &[Match<'_>]) -> Markup {
 fn instances(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Markup {
     let is_filtered = *filter != CoverageFilter::default();
     let mut instances = Vec::new();
-    for (host, matching) in matches {
-        let listed = matching
-            .iter()
-            .filter(|it| is_filtered || !it.findings.is_empty());
-        instances.extend(listed.map(|instance| (*host, *instance)));
+    for found in matches {
+        for &instance in &found.instances {
+            if is_filtered || !instance.findings.is_empty() {
+                instances.push((found.host, instance));
+            }
+        }
     }
     instances.sort_by_key(|(_, instance)| Reverse(instance.protection));
     let rows = html! {
@@ -232,7 +268,9 @@ fn instances(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Mar
                 td { (host_filter(&host.host)) }
                 td .text {
                     (findings(&instance.findings))
-                    @if instance.findings.is_empty() && !host.findings.is_empty() { span .faint { (cx.text("coverage-as-host")) } }
+                    @if instance.findings.is_empty() && !host.findings.is_empty() {
+                        span .faint { (cx.text("coverage-as-host")) }
+                    }
                 }
                 td { code { (printable(&instance.id)) } }
             }

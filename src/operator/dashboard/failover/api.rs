@@ -242,10 +242,13 @@ pub(in crate::dashboard) async fn incidents(
     let failover = cache.failover.latest().await?;
     let listing = query.read(&cache, failover.now).await?;
     let listing = listing.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
-    let incidents = listing.incidents.iter();
     json(&IncidentList {
         now: failover.now.into(),
-        incidents: incidents.map(|it| summary(&failover, it)).collect(),
+        incidents: listing
+            .incidents
+            .iter()
+            .map(|incident| summary(&failover, incident))
+            .collect(),
         is_truncated: listing.is_truncated,
     })
 }
@@ -279,7 +282,7 @@ pub(in crate::dashboard) async fn incident(
     json(&IncidentDetails {
         now: details.failover.now.into(),
         incident: summary(&details.failover, &details.incident),
-        assessment: assessed.map(|(at, it)| assessment(*at, is_live, it)),
+        assessment: assessed.map(|(at, found)| assessment(*at, is_live, found)),
         instances: &details.instances,
         instances_omitted: details.instances_omitted,
         timeline: details.timeline.iter().map(entry).collect(),
@@ -299,7 +302,7 @@ fn decider(decider: &RunningDecider) -> DeciderView<'_> {
             blockers: status
                 .blockers
                 .iter()
-                .map(|it| (&*it.code, &*it.message))
+                .map(|blocker| (&*blocker.code, &*blocker.message))
                 .collect(),
             missing: status.missing.clone(),
         }
@@ -318,8 +321,12 @@ fn summary<'a>(failover: &Failover, incident: &'a Incident) -> IncidentSummary<'
     for instance in incident.instances.values() {
         *instance_counts.entry(instance.state.as_str()).or_default() += 1;
     }
-    let (closed, preview) = (incident.closed.as_ref(), failover.preview(incident));
-    let needs = incident.needs.iter().filter(|_| closed.is_none());
+    let closed = incident.closed.as_ref();
+    let needs = if closed.is_some() {
+        Vec::new()
+    } else {
+        incident.needs.iter().map(need).collect()
+    };
     IncidentSummary {
         id: incident.id,
         host: &incident.host,
@@ -329,21 +336,22 @@ fn summary<'a>(failover: &Failover, incident: &'a Incident) -> IncidentSummary<'
         verdict: incident.verdict.as_str(),
         failed_at: incident.failed_at.into(),
         opened_at: incident.opened_at.into(),
-        grace_ends_at: preview
-            .and_then(|it| grace_end(&it.preview))
+        grace_ends_at: failover
+            .preview(incident)
+            .and_then(|live| grace_end(&live.preview))
             .map(Time::from),
         would_fence_at: incident.would_fence_at.map(Time::from),
         fenced_at: incident.fenced_at.map(Time::from),
         returned_at: incident.returned_at.map(Time::from),
         closed_at: closed.map(|closure| closure.at.into()),
         outcome: closed.map(|closure| closure.message.as_str()),
-        approval: incident.approval.as_ref().map(|it| ApprovalView {
-            by: &it.by,
-            reason: &it.reason,
-            at: it.at.into(),
-            until: it.until.into(),
+        approval: incident.approval.as_ref().map(|approval| ApprovalView {
+            by: &approval.by,
+            reason: &approval.reason,
+            at: approval.at.into(),
+            until: approval.until.into(),
         }),
-        needs: needs.map(need).collect(),
+        needs,
         commands: commands::pending(incident),
         instance_counts,
     }

@@ -92,11 +92,15 @@ fn quote(text: &str) -> String {
     } else if !text.contains(is_unprintable) {
         format!("'{}'", text.replace('\'', r"'\''"))
     } else {
-        let escape = |byte: u8| match char::from(byte) {
-            plain if is_plain(plain) => plain.to_string(),
-            _ => format!("\\x{byte:02x}"),
-        };
-        format!("$'{}'", String::from_iter(text.bytes().map(escape)))
+        let mut escaped = String::new();
+        for byte in text.bytes() {
+            if is_plain(char::from(byte)) {
+                escaped.push(char::from(byte));
+            } else {
+                escaped += &format!("\\x{byte:02x}");
+            }
+        }
+        format!("$'{escaped}'")
     }
 }
 
@@ -108,21 +112,24 @@ mod tests {
     use super::*;
 
     fn commands(phase: &str, needs: &[(&str, Option<Cause>)], state: &str) -> Vec<String> {
-        let needs = needs
+        let needs: Vec<_> = needs
             .iter()
-            .map(|it| json!({"code": it.0, "message": "", "cause": it.1}));
+            .map(|(code, cause)| json!({"code": code, "message": "", "cause": cause}))
+            .collect();
         let incident = json!({
             "id": 7, "host": "-a b", "cluster": "", "verdict": "failed_dead", "phase": phase,
             "failed_at": 0, "opened_at": 0, "phase_since": 0, "has_disabled": true, "has_forced_down": false,
-            "needs": Vec::from_iter(needs), "running": [], "levels_off": [],
+            "needs": needs, "running": [], "levels_off": [],
             "instances": {"vm-1": {
                 "name": "web", "state": state, "since": 0, "detail": "",
                 "priority": 0, "refusals": 0, "errors": 0, "migration_floor": 0,
             }},
         });
-        let commands = pending(&serde_json::from_value(incident).unwrap()).into_iter();
-        let commands = commands.filter(|it| it.purpose != "abandon");
-        commands.map(|it| it.command).collect()
+        pending(&serde_json::from_value(incident).unwrap())
+            .into_iter()
+            .filter(|command| command.purpose != "abandon")
+            .map(|command| command.command)
+            .collect()
     }
 
     #[test]

@@ -88,29 +88,38 @@ impl IncidentQuery {
         now: UtcTime,
     ) -> Result<Result<Listing, String>, Arc<str>> {
         let journal = cache.failover.journal()?;
-        let since = Some(self.since.trim()).filter(|since| !since.is_empty());
-        let closed_since = match parse_time(since.unwrap_or("7d"), now, Direction::Past) {
+        let since = match self.since.trim() {
+            "" => "7d",
+            since => since,
+        };
+        let closed_since = match parse_time(since, now, Direction::Past) {
             Ok(since) => since,
             Err(error) => return Ok(Err(error.to_string())),
         };
-        let name = Some(self.host.trim()).filter(|name| !name.is_empty());
-        let hosts = match name {
-            Some(_) => or_empty(journal.hosts().await)?,
-            None => Vec::new(),
+        let name = self.host.trim();
+        let host = if name.is_empty() {
+            None
+        } else {
+            let hosts = or_empty(journal.hosts().await)?;
+            match resolve(&hosts, name) {
+                Ok(host) => Some(host.to_owned()),
+                Err(error) => return Ok(Err(error)),
+            }
         };
-        let host = match name.map(|name| resolve(&hosts, name)).transpose() {
-            Ok(host) => host,
-            Err(error) => return Ok(Err(error)),
-        };
+        // Read one more than the limit to detect truncation. The extra one is the oldest, and comes last.
         let filter = IncidentFilter {
-            host,
+            host: host.as_deref(),
             closed_since,
             closed_max: u32::from(CLOSED_MAX) + 1,
         };
         let mut incidents = or_empty(journal.incidents(filter).await)?;
-        let closed = incidents.iter().filter(|it| it.closed.is_some());
+        let closed = incidents
+            .iter()
+            .filter(|incident| incident.closed.is_some());
         let is_truncated = closed.count() > CLOSED_MAX.into();
-        incidents.truncate(incidents.len() - usize::from(is_truncated));
+        if is_truncated {
+            incidents.pop();
+        }
         Ok(Ok(Listing {
             incidents,
             is_truncated,
@@ -120,7 +129,8 @@ impl IncidentQuery {
 
 /// Resolves any spelling of a host name to the name that its agent reports.
 fn resolve<'h>(hosts: &'h [String], name: &'h str) -> Result<&'h str, String> {
-    match HostNames::from_iter(hosts.iter().map(String::as_str)).resolve(name) {
+    let names: HostNames<'_> = hosts.iter().map(String::as_str).collect();
+    match names.resolve(name) {
         Resolved::Host(host) => Ok(host),
         Resolved::Unknown => Ok(name),
         Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts)),
@@ -163,18 +173,22 @@ impl Details {
 
 /// Returns the time of the latest timeline entry that records a decision to fence or not to fence the host.
 fn decided_at(timeline: &[Entry]) -> Option<UtcTime> {
-    let is = |entry: &Entry, kind: EventKind| entry.kind == kind.as_str();
+    let has_kind = |entry: &Entry, kind: EventKind| entry.kind == kind.as_str();
     let enters = |entry: &Entry, phase: Phase| {
         let entered = entry.message.split_once(':').map(|(phase, _)| phase);
-        is(entry, EventKind::Phase) && entered == Some(phase.as_str())
+        has_kind(entry, EventKind::Phase) && entered == Some(phase.as_str())
     };
-    let (mut at, mut is_pending) = (None, true);
+    let mut at = None;
+    // Once fencing has begun, only a new failure leads to another decision.
+    let mut is_pending = true;
     for entry in timeline {
-        let starts = is(entry, EventKind::Opened) || enters(entry, Phase::Failed);
+        let starts = has_kind(entry, EventKind::Opened) || enters(entry, Phase::Failed);
         let fences = enters(entry, Phase::Fencing) || enters(entry, Phase::Fenced);
-        let holds = is(entry, EventKind::Held) || is(entry, EventKind::WouldFence);
-        if starts || is_pending && (fences || holds) {
-            (at, is_pending) = (Some(entry.at), !fences);
+        let holds = has_kind(entry, EventKind::Held) || has_kind(entry, EventKind::WouldFence);
+        let decides = is_pending && (fences || holds);
+        if starts || decides {
+            at = Some(entry.at);
+            is_pending = !fences;
         }
     }
     at
@@ -187,15 +201,22 @@ async fn instances(
     incident: &Incident,
     preview: Option<&Preview>,
 ) -> Vec<AffectedInstance> {
-    let is_unplanned = [Phase::Failed, Phase::Fencing, Phase::Fenced].contains(&incident.phase);
-    if !incident.instances.is_empty() || incident.closed.is_some() || !is_unplanned {
+    let is_before_evacuation = matches!(
+        incident.phase,
+        Phase::Failed | Phase::Fencing | Phase::Fenced
+    );
+    let awaits_plan =
+        is_before_evacuation && incident.instances.is_empty() && incident.closed.is_none();
+    if !awaits_plan {
         return incident
             .instances
             .iter()
             .map(|(id, instance)| planned(incident, id, instance))
             .collect();
     }
-    if let Some(preview) = preview.filter(|preview| !preview.instances.is_empty()) {
+    if let Some(preview) = preview
+        && !preview.instances.is_empty()
+    {
         return preview.instances.iter().map(prospective).collect();
     }
     let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_WAIT_MAX, cache.latest()).await else {
@@ -204,9 +225,16 @@ async fn instances(
     let Ok(host) = cache.hosts(&fleet, &[incident.host.as_str()].into()).await else {
         return Vec::new();
     };
-    let all = host.instances.iter();
-    all.filter(|it| it.place != Place::Gone)
-        .map(|it| unplanned(&it.uuid, it.name.as_deref().unwrap_or_default(), REPORTED))
+    host.instances
+        .iter()
+        .filter(|instance| instance.place != Place::Gone)
+        .map(|instance| {
+            unplanned(
+                &instance.uuid,
+                instance.name.as_deref().unwrap_or_default(),
+                REPORTED,
+            )
+        })
         .collect()
 }
 
@@ -217,13 +245,19 @@ fn planned(incident: &Incident, id: &str, instance: &Instance) -> AffectedInstan
         state: instance.state.as_str(),
         since: Some(instance.since),
         destination: instance.destination.clone(),
-        downtime_seconds: incident.downtime(instance).map(|it| it.as_secs_f64()),
+        downtime_seconds: incident
+            .downtime(instance)
+            .map(|downtime| downtime.as_secs_f64()),
         detail: instance.detail.clone(),
     }
 }
 
 fn prospective(prospect: &Prospect) -> AffectedInstance {
-    let state = prospect.exclusion.as_ref().map_or(EVACUABLE, |_| EXCLUDED);
+    let state = if prospect.exclusion.is_some() {
+        EXCLUDED
+    } else {
+        EVACUABLE
+    };
     AffectedInstance {
         detail: prospect.exclusion.clone().unwrap_or_default(),
         ..unplanned(&prospect.id, &prospect.name, state)

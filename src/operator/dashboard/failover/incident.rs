@@ -12,7 +12,7 @@ use ha_support::text::{printable, sanitize};
 use maud::{Markup, html};
 
 use super::commands;
-use super::details::{AffectedInstance, Details, EVACUABLE, EXCLUDED, REPORTED};
+use super::details::{AffectedInstance, Details, EVACUABLE, REPORTED};
 use super::summary::{badge, decider_status, elapsed, label, situation, title, tone};
 use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::Failover;
@@ -46,7 +46,11 @@ pub(super) fn page(cx: Context, details: &Details) -> Markup {
         div .columns {
             div {
                 (instances(cx, details))
-                @if let Some((at, assessment)) = details.assessment.as_ref().filter(|_| !incident.is_drain()) { (gates(cx, details, *at, assessment)) }
+                @if !incident.is_drain() {
+                    @if let Some((at, assessment)) = &details.assessment {
+                        (gates(cx, details, *at, assessment))
+                    }
+                }
             }
             (timeline(cx, details))
         }
@@ -71,12 +75,20 @@ fn facts(cx: Context, details: &Details) -> Markup {
         .as_ref()
         .map(|(_, assessment)| assessment);
     let grace = assessment.and_then(|assessment| assessment.grace.as_ref());
+    let start_key = match origin(incident) {
+        Origin::Failure => "incident-failed-at",
+        Origin::Drill | Origin::Drain => "incident-started-at",
+    };
     html! {
-        @if let Some(assessment) = assessment { p { (tr!(cx.language, "incident-evidence", evidence = sanitize(&assessment.evidence))) } }
+        @if let Some(assessment) = assessment {
+            p { (tr!(cx.language, "incident-evidence", evidence = sanitize(&assessment.evidence))) }
+        }
         ul .facts {
             li { (cx.text("incident-host")) " " (host_link(cx, &printable(&incident.host))) }
-            @if !incident.cluster.is_empty() { li { (tr!(cx.language, "host-cluster", cluster = printable(&incident.cluster))) } }
-            li { (cx.text(start_key(incident, ["incident-failed-at", "incident-started-at", "incident-started-at"]))) " " (timestamp(incident.failed_at)) }
+            @if !incident.cluster.is_empty() {
+                li { (tr!(cx.language, "host-cluster", cluster = printable(&incident.cluster))) }
+            }
+            li { (cx.text(start_key)) " " (timestamp(incident.failed_at)) }
             @if let Some(grace) = grace {
                 li {
                     (tr!(cx.language, "incident-grace", seconds = grace.seconds))
@@ -84,50 +96,42 @@ fn facts(cx: Context, details: &Details) -> Markup {
                 }
             }
             @if let Some(approval) = &incident.approval {
-                li { (tr!(cx.language, "incident-approved", user = printable(&approval.by))) " " (timestamp(approval.until)) }
+                li {
+                    (tr!(cx.language, "incident-approved", user = printable(&approval.by))) " " (timestamp(approval.until))
+                }
             }
         }
     }
 }
 
-/// Selects the message key that describes how an incident started. A drill and a drain start without a failure.
-fn start_key(incident: &Incident, [failure, drill, drain]: [&'static str; 3]) -> &'static str {
-    match incident.drill {
-        Some(_) => drill,
-        None if incident.is_drain() => drain,
-        None => failure,
+/// How an incident started. A drill and a drain start without a failure.
+enum Origin {
+    Failure,
+    Drill,
+    Drain,
+}
+
+fn origin(incident: &Incident) -> Origin {
+    if incident.drill.is_some() {
+        Origin::Drill
+    } else if incident.is_drain() {
+        Origin::Drain
+    } else {
+        Origin::Failure
     }
 }
 
 /// Renders the steps from the failure to the closure, with the time of each completed step.
 fn milestones(cx: Context, incident: &Incident) -> Markup {
-    let closed_at = incident.closed.as_ref().map(|closure| closure.at);
-    let detected = ("step-detected", Some(incident.opened_at));
-    let mut steps = Vec::from_iter(incident.drill.is_none().then_some(detected));
-    let is_spared = incident.returned_at.or(incident.would_fence_at).is_some()
-        && [Phase::Failed, Phase::Releasing].contains(&incident.phase);
-    if let Some(drain) = incident.drain.as_ref().filter(|_| incident.is_drain()) {
-        steps = vec![
-            ("step-draining", drain.started_at),
-            ("step-drained", drain.drained_at),
-        ];
-    } else if is_spared && incident.fenced_at.is_none() {
-        steps.extend(
-            incident
-                .would_fence_at
-                .map(|at| ("step-would-fence", Some(at))),
-        );
-        steps.push(("step-returned", incident.returned_at));
-    } else {
-        steps.push(("step-fenced", incident.fenced_at));
-        steps.push(("step-recovered", recovered_at(incident)));
-    }
-    steps.push(("step-closed", closed_at));
-    steps.retain(|(_, at)| at.is_some() || closed_at.is_none());
+    let start_key = match origin(incident) {
+        Origin::Failure => "step-failed",
+        Origin::Drill => "step-drill",
+        Origin::Drain => "step-opened",
+    };
     html! {
         ol .steps aria-label=(cx.text("column-progress")) {
-            li .done { strong { (cx.text(start_key(incident, ["step-failed", "step-drill", "step-opened"]))) } (time_of_day(incident.failed_at)) }
-            @for (key, at) in steps {
+            li .done { strong { (cx.text(start_key)) } (time_of_day(incident.failed_at)) }
+            @for (key, at) in steps(incident) {
                 li .done[at.is_some()] {
                     strong { (cx.text(key)) }
                     @match at {
@@ -140,13 +144,56 @@ fn milestones(cx: Context, incident: &Incident) -> Markup {
     }
 }
 
+/// Returns the message key of each step after the start, with its time if the step is complete.
+fn steps(incident: &Incident) -> Vec<(&'static str, Option<UtcTime>)> {
+    let mut steps = Vec::new();
+    if let Some(drain) = &incident.drain
+        && incident.is_drain()
+    {
+        steps.push(("step-draining", drain.started_at));
+        steps.push(("step-drained", drain.drained_at));
+    } else {
+        if incident.drill.is_none() {
+            steps.push(("step-detected", Some(incident.opened_at)));
+        }
+        if is_spared(incident) {
+            if incident.would_fence_at.is_some() {
+                steps.push(("step-would-fence", incident.would_fence_at));
+            }
+            steps.push(("step-returned", incident.returned_at));
+        } else {
+            steps.push(("step-fenced", incident.fenced_at));
+            steps.push(("step-recovered", recovered_at(incident)));
+        }
+    }
+    let closed_at = incident.closed.as_ref().map(|closure| closure.at);
+    steps.push(("step-closed", closed_at));
+    if closed_at.is_some() {
+        // A closed incident will never complete its remaining steps.
+        steps.retain(|(_, at)| at.is_some());
+    }
+    steps
+}
+
+/// Whether the host escapes a fence, because it returned by itself or the decider only observes.
+fn is_spared(incident: &Incident) -> bool {
+    let has_reason = incident.returned_at.is_some() || incident.would_fence_at.is_some();
+    let is_outside_failover = matches!(incident.phase, Phase::Failed | Phase::Releasing);
+    has_reason && is_outside_failover && incident.fenced_at.is_none()
+}
+
 /// Returns when the last instance was recovered, or `None` unless all evacuable instances are recovered.
 fn recovered_at(incident: &Incident) -> Option<UtcTime> {
     use InstanceState::{Deleted, Ineligible, OptedOut, Recovered};
-    let instances = incident.instances.values();
-    let evacuable = instances.filter(|it| ![Deleted, Ineligible, OptedOut].contains(&it.state));
-    let times = evacuable.map(|it| (it.state == Recovered).then_some(it.since));
-    times.collect::<Option<Vec<_>>>()?.into_iter().max()
+    let mut last = None;
+    for instance in incident.instances.values() {
+        match instance.state {
+            Deleted | Ineligible | OptedOut => {}
+            Recovered => last = last.max(Some(instance.since)),
+            _ => return None,
+        }
+    }
+    last
 }
 
 /// Renders the pending operator decisions and their commands.
@@ -171,7 +218,8 @@ fn decisions(cx: Context, incident: &Incident) -> Markup {
 }
 
 fn instances(cx: Context, details: &Details) -> Markup {
-    let mut instances = Vec::from_iter(&details.instances);
+    let mut instances: Vec<_> = details.instances.iter().collect();
+    // Instances with a problem come first, so that the truncation drops them last.
     instances.sort_by_key(|instance| instance_class(instance) != "lost");
     let count = instances.len() + details.instances_omitted;
     instances.truncate(INSTANCES_MAX);
@@ -192,14 +240,15 @@ fn instances(cx: Context, details: &Details) -> Markup {
             }
         }
     };
-    let caption = match instances.len() {
-        shown if shown < count => tr!(
+    let caption = if instances.len() < count {
+        tr!(
             cx.language,
             "incident-instances-truncated",
-            shown = shown,
+            shown = instances.len(),
             count = count
-        ),
-        _ => tr!(cx.language, "host-instances", count = count),
+        )
+    } else {
+        tr!(cx.language, "host-instances", count = count)
     };
     let columns = [
         "column-name",
@@ -214,14 +263,16 @@ fn instance_class(instance: &AffectedInstance) -> &'static str {
     use InstanceState::{
         Deleted, Migrated, Moved, Moving, OptedOut, Planned, Recovered, Requested,
     };
-    let is = |states: &[InstanceState]| states.iter().any(|it| it.as_str() == instance.state);
-    match instance.state {
-        EVACUABLE | REPORTED => "unknown",
-        EXCLUDED => "lost",
-        _ if is(&[Recovered, Migrated]) => "reachable",
-        _ if is(&[Planned, Requested, Moving, Moved]) => "silent",
-        _ if is(&[OptedOut, Deleted]) => "unknown",
-        _ => "lost",
+    let is_any_of =
+        |states: &[InstanceState]| states.iter().any(|state| state.as_str() == instance.state);
+    if is_any_of(&[Recovered, Migrated]) {
+        "reachable"
+    } else if is_any_of(&[Planned, Requested, Moving, Moved]) {
+        "silent"
+    } else if is_any_of(&[OptedOut, Deleted]) || matches!(instance.state, EVACUABLE | REPORTED) {
+        "unknown"
+    } else {
+        "lost"
     }
 }
 
@@ -236,7 +287,10 @@ fn gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assessment) -
                 }
                 td .text {
                     (sanitize(&gate.detail))
-                    @if !gate.is_open { br; span .faint { (tr!(cx.language, "incident-gate-remedy", remedy = sanitize(&gate.remedy))) } }
+                    @if !gate.is_open {
+                        br;
+                        span .faint { (tr!(cx.language, "incident-gate-remedy", remedy = sanitize(&gate.remedy))) }
+                    }
                 }
             }
         }
@@ -259,17 +313,31 @@ fn gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assessment) -
 }
 
 fn timeline(cx: Context, details: &Details) -> Markup {
-    let (incident, entries) = (&details.incident, &details.timeline[..]);
+    let incident = &details.incident;
+    let entries = &details.timeline;
     let (first, rest) = entries.split_at(entries.len().min(ENTRIES_MAX));
     let (omitted, last) = rest.split_at(rest.len().saturating_sub(ENTRIES_MAX));
     let row = |at: UtcTime, class: &str, text: &str| {
-        html! { tr .(class) { th scope="row" { (time_of_day(at)) } td .faint { (elapsed(incident, at)) } td .text { (text) } } }
+        html! {
+            tr .(class) {
+                th scope="row" { (time_of_day(at)) }
+                td .faint { (elapsed(incident, at)) }
+                td .text { (text) }
+            }
+        }
     };
     let entry_row = |entry: &Entry| row(entry.at, entry_class(entry), &message(incident, entry));
+    let start_key = match origin(incident) {
+        Origin::Failure => "incident-first-evidence",
+        Origin::Drill => "incident-drill-ordered",
+        Origin::Drain => "incident-opened",
+    };
     let rows = html! {
-        (row(incident.failed_at, "major", &cx.text(start_key(incident, ["incident-first-evidence", "incident-drill-ordered", "incident-opened"]))))
+        (row(incident.failed_at, "major", &cx.text(start_key)))
         @for entry in first { (entry_row(entry)) }
-        @if !omitted.is_empty() { tr { td .faint colspan="3" { (tr!(cx.language, "incident-entries-omitted", count = omitted.len())) } } }
+        @if !omitted.is_empty() {
+            tr { td .faint colspan="3" { (tr!(cx.language, "incident-entries-omitted", count = omitted.len())) } }
+        }
         @for entry in last { (entry_row(entry)) }
     };
     let columns = ["column-time", "column-after", "column-event"];
@@ -280,10 +348,10 @@ fn entry_class(entry: &Entry) -> &'static str {
     use EventKind::{
         ActionFailed, Closed, Duplicate, NeedsOperator, Opened, Phase, WouldDrain, WouldFence,
     };
-    let is = |kinds: &[EventKind]| kinds.iter().any(|kind| kind.as_str() == entry.kind);
-    if is(&[ActionFailed, Duplicate, NeedsOperator]) {
+    let is_any_of = |kinds: &[EventKind]| kinds.iter().any(|kind| kind.as_str() == entry.kind);
+    if is_any_of(&[ActionFailed, Duplicate, NeedsOperator]) {
         "lost"
-    } else if is(&[Opened, Phase, WouldFence, WouldDrain, Closed]) {
+    } else if is_any_of(&[Opened, Phase, WouldFence, WouldDrain, Closed]) {
         "major"
     } else {
         "minor"
@@ -300,7 +368,10 @@ fn message(incident: &Incident, entry: &Entry) -> String {
     message
 }
 
+/// Abbreviates a UUID. Any other ID is returned unchanged.
 fn short(id: &str) -> &str {
-    let start = id.get(..SHORT_UUID_LENGTH);
-    start.filter(|_| id.len() == UUID_LENGTH).unwrap_or(id)
+    if id.len() != UUID_LENGTH {
+        return id;
+    }
+    id.get(..SHORT_UUID_LENGTH).unwrap_or(id)
 }

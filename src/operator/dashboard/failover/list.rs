@@ -22,16 +22,21 @@ pub(super) fn page(
     query: &IncidentQuery,
     listing: &Result<Listing, String>,
 ) -> Markup {
-    let missing = failover.leader_status().map(|it| it.missing.join("; "));
+    let missing = failover
+        .leader_status()
+        .map(|status| status.missing.join("; "))
+        .unwrap_or_default();
     let main = html! {
         h1 { (tr!(cx.language, "incident-count", count = failover.open.len())) }
         (decider_status(cx, failover))
-        @if let Some(missing) = missing.filter(|it| !it.is_empty()) {
+        @if !missing.is_empty() {
             p .decider.faint { (tr!(cx.language, "decider-missing", facts = sanitize(&missing))) }
         }
         form {
             label { (cx.text("incident-closed-since")) " " input name="since" value=(query.since) placeholder="7d"; }
-            label { (cx.text("column-host")) " " input name="host" value=(query.host) placeholder=(cx.text("page-all")); }
+            label {
+                (cx.text("column-host")) " " input name="host" value=(query.host) placeholder=(cx.text("page-all"));
+            }
             button { (cx.text("page-apply")) }
         }
         @match listing {
@@ -45,7 +50,9 @@ pub(super) fn page(
 
 fn tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup {
     let incidents = listing.incidents.iter();
-    let (mut open, closed): (Vec<_>, Vec<_>) = incidents.partition(|it| it.closed.is_none());
+    let (mut open, closed): (Vec<_>, Vec<_>) =
+        incidents.partition(|incident| incident.closed.is_none());
+    // Incidents that need an operator come first.
     open.sort_by_key(|incident| incident.needs.is_empty());
     let open_rows = html! {
         @for incident in open.iter().take(OPEN_MAX) {
@@ -55,14 +62,15 @@ fn tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup {
     let closed_rows = html! {
         @for incident in &closed { tr { (cells(cx, incident)) td .wide { (outcome(cx, incident)) } } }
     };
-    let open_caption = match open.len() {
-        ..=OPEN_MAX => cx.text("incident-open"),
-        count => tr!(
+    let open_caption = if open.len() <= OPEN_MAX {
+        cx.text("incident-open")
+    } else {
+        tr!(
             cx.language,
             "incident-open-truncated",
             shown = OPEN_MAX,
-            count = count
-        ),
+            count = open.len()
+        )
     };
     let closed_caption = if listing.is_truncated {
         tr!(
@@ -95,7 +103,9 @@ fn tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup {
 
 fn cells(cx: Context, incident: &Incident) -> Markup {
     html! {
-        th scope="row" { a href=(link(cx, incident)) { (tr!(cx.language, "incident-number", id = incident.id.to_string())) } }
+        th scope="row" {
+            a href=(link(cx, incident)) { (tr!(cx.language, "incident-number", id = incident.id.to_string())) }
+        }
         td { (host_link(cx, &printable(&incident.host))) }
         td { (badge(cx, incident)) }
         td { (cause(cx, incident)) }
@@ -109,9 +119,14 @@ fn outcome(cx: Context, incident: &Incident) -> String {
         ("outcome-would-fence", incident.would_fence_at),
         ("outcome-fenced", incident.fenced_at),
         ("outcome-returned", incident.returned_at),
-        ("outcome-closed", incident.closed.as_ref().map(|it| it.at)),
+        (
+            "outcome-closed",
+            incident.closed.as_ref().map(|closure| closure.at),
+        ),
     ];
-    let text =
-        |(key, at): (&str, Option<_>)| Some(tr!(cx.language, key, age = elapsed(incident, at?)));
-    cx.language.list(facts.into_iter().filter_map(text))
+    let texts = facts.into_iter().filter_map(|(key, at)| {
+        let age = elapsed(incident, at?);
+        Some(tr!(cx.language, key, age = age))
+    });
+    cx.language.list(texts)
 }

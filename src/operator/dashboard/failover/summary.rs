@@ -33,8 +33,11 @@ pub(in crate::dashboard) fn overview(
             return html! { p .decider.silent { (tr!(cx.language, "decider-unreadable", error = &**error)) } };
         }
     };
-    let open = failover.open.iter();
-    let open = Vec::from_iter(open.filter(|it| host.is_none_or(|host| it.host == host)));
+    let open: Vec<_> = failover
+        .open
+        .iter()
+        .filter(|incident| host.is_none_or(|host| incident.host == host))
+        .collect();
     html! {
         @if host.is_none() || !open.is_empty() { (decider_status(cx, failover)) }
         @if !open.is_empty() {
@@ -60,13 +63,17 @@ pub(in crate::dashboard) fn hosts_with_cards(
     open_incidents(failover)
         .iter()
         .take(CARDS_MAX)
-        .map(|it| it.host.as_str())
+        .map(|incident| incident.host.as_str())
 }
 
 /// Whether the leader reports a condition that would block a failover.
 pub(in crate::dashboard) fn is_blocked(failover: &FailoverResult) -> bool {
-    let status = failover.as_ref().ok().and_then(|it| it.leader_status());
-    status.is_some_and(|it| !it.blockers.is_empty())
+    let Ok(failover) = failover else {
+        return false;
+    };
+    failover
+        .leader_status()
+        .is_some_and(|status| !status.blockers.is_empty())
 }
 
 /// A host's open incident.
@@ -74,7 +81,9 @@ pub(in crate::dashboard) fn incident_of<'a>(
     failover: &'a FailoverResult,
     host: &str,
 ) -> Option<&'a Incident> {
-    open_incidents(failover).iter().find(|it| it.host == host)
+    open_incidents(failover)
+        .iter()
+        .find(|incident| incident.host == host)
 }
 
 /// Renders a badge for the host's state. If the host has an open incident, adds a badge that links to the incident.
@@ -97,23 +106,31 @@ pub(in crate::dashboard) fn host_badges(
 /// Renders the decider's mode and leader, or the reason why there is no leader.
 pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> Markup {
     let Some(leader) = failover.leader() else {
-        return match (failover.has_run, failover.deciders.is_empty()) {
-            (false, _) => html! { p .decider.faint { (cx.text("decider-never")) } },
-            (true, true) => html! { p .decider.lost { strong { (cx.text("decider-none")) } } },
-            (true, false) => html! { p .decider.silent { (cx.text("decider-no-leader")) } },
+        return if !failover.has_run {
+            html! { p .decider.faint { (cx.text("decider-never")) } }
+        } else if failover.deciders.is_empty() {
+            html! { p .decider.lost { strong { (cx.text("decider-none")) } } }
+        } else {
+            html! { p .decider.silent { (cx.text("decider-no-leader")) } }
         };
     };
+    // The leader is the first in the list.
     let standbys = failover.deciders.iter().skip(1);
-    let standbys = cx.language.list(standbys.map(|it| printable(&it.host)));
+    let standbys = cx
+        .language
+        .list(standbys.map(|decider| printable(&decider.host)));
     html! {
         ul .decider.facts {
             @if let Some(status) = failover.leader_status() { (modes(cx, status)) }
             li { (tr!(cx.language, "decider-leader", host = printable(&leader.host))) }
             @if !standbys.is_empty() { li { (tr!(cx.language, "decider-standbys", hosts = standbys)) } }
         }
-        @if let Some(status) = failover.leader_status() { (blockers(cx, status)) }
-        @if let Some(count @ 1..) = failover.leader_status().map(|it| it.hosts_in_shared_outage) {
-            ul .failovers { li .card.busy { (tr!(cx.language, "decider-shared-outage", count = count)) } }
+        @if let Some(status) = failover.leader_status() {
+            (blockers(cx, status))
+            @let count = status.hosts_in_shared_outage;
+            @if count > 0 {
+                ul .failovers { li .card.busy { (tr!(cx.language, "decider-shared-outage", count = count)) } }
+            }
         }
     }
 }
@@ -123,7 +140,7 @@ fn blockers(cx: Context, status: &DeciderStatus) -> Markup {
     let blockers = status
         .blockers
         .iter()
-        .filter(|it| it.code != Reason::StopFile.as_str());
+        .filter(|blocker| blocker.code != Reason::StopFile.as_str());
     html! {
         @for blocker in blockers {
             ul .failovers { li .card.urgent {
@@ -140,7 +157,11 @@ fn modes(cx: Context, status: &DeciderStatus) -> Markup {
     html! {
         li { (cx.text("decider-mode")) " " strong { (status.mode) } " " span .faint { (meaning(status.mode)) } }
         @for (cluster, mode) in &status.cluster_modes {
-            li { (tr!(cx.language, "decider-cluster-mode", cluster = printable(cluster))) " " strong title=(meaning(*mode)) { (mode) } }
+            li {
+                (tr!(cx.language, "decider-cluster-mode", cluster = printable(cluster))) " " strong title=(meaning(*mode)) {
+                    (mode)
+                }
+            }
         }
         @if status.is_stopped { li .lost { strong { (cx.text("decider-stopped")) } } }
     }
@@ -152,17 +173,18 @@ fn card(
     incident: &Incident,
     problems: &[CodedProblem],
 ) -> Markup {
-    let symptoms = Vec::from_iter(
-        problems
-            .iter()
-            .filter(|it| it.symptom_of() == Some(&incident.host)),
-    );
+    let symptoms: Vec<_> = problems
+        .iter()
+        .filter(|problem| problem.symptom_of() == Some(&incident.host))
+        .collect();
     html! {
         li .card.(tone(incident)) {
             a href=(link(cx, incident)) { (title(cx, incident)) } " " (badge(cx, incident))
             p { (situation(cx, failover, incident)) }
             @if !symptoms.is_empty() && !incident_summary::is_powered_off(incident) {
-                ul .symptoms aria-label=(cx.text("incident-symptoms")) { @for symptom in symptoms { li { (symptom.words) } } }
+                ul .symptoms aria-label=(cx.text("incident-symptoms")) {
+                    @for symptom in symptoms { li { (symptom.words) } }
+                }
             }
         }
     }
@@ -187,12 +209,18 @@ pub(super) fn label(cx: Context, group: &str, code: &str) -> String {
 
 /// Returns the CSS class that colours an incident.
 pub(super) fn tone(incident: &Incident) -> &'static str {
-    match (incident.closed.as_ref().map(|it| it.ending), incident.phase) {
-        (Some(Ending::Recovered), _) => "good",
-        (Some(_), _) => "neutral",
-        _ if !incident.needs.is_empty() => "urgent",
-        (_, Phase::Failed) if incident.returned_at.is_none() => "urgent",
-        (_, Phase::Evacuated | Phase::Drained) => "good",
+    if let Some(closure) = &incident.closed {
+        return match closure.ending {
+            Ending::Recovered => "good",
+            _ => "neutral",
+        };
+    }
+    if !incident.needs.is_empty() {
+        return "urgent";
+    }
+    match incident.phase {
+        Phase::Failed if incident.returned_at.is_none() => "urgent",
+        Phase::Evacuated | Phase::Drained => "good",
         _ => "busy",
     }
 }
@@ -220,9 +248,12 @@ pub(super) fn elapsed(incident: &Incident, at: UtcTime) -> String {
 /// Returns the end of the grace period, or `None` if no grace period is in progress.
 pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
     let remaining = preview.assessment.grace.as_ref()?.remaining_seconds;
+    if remaining == 0 {
+        return None;
+    }
     let micros = i64::try_from(remaining).ok()?.checked_mul(1_000_000)?;
     let end = preview.at.unix_micros().checked_add(micros)?;
-    (remaining > 0).then(|| UtcTime::from_unix_micros(end))
+    Some(UtcTime::from_unix_micros(end))
 }
 
 /// Renders one sentence on the incident's progress, with a progress bar during the grace period.
@@ -252,28 +283,41 @@ fn before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup
             (cx.text(countdown_key(assessment))) " " strong { (countdown(failover.now, end)) }
             progress max=(grace.seconds) value=(left) data-until=(iso(end)) aria-hidden="true" {}
             @if assessment.mode != Mode::Observe {
-                span .prevent { (cx.text("situation-prevent")) " " code { (format!("compute-ha abandon {} --reason TEXT", incident.id)) } }
+                span .prevent {
+                    (cx.text("situation-prevent")) " " code {
+                        (format!("compute-ha abandon {} --reason TEXT", incident.id))
+                    }
+                }
             }
         };
     }
-    let closed = assessment.closed_gates();
-    let closed = cx
-        .language
-        .list(closed.map(|it| label(cx, "gate", it.gate.as_str())));
-    match incident.would_fence_at {
-        Some(at) if assessment.mode == Mode::Observe => after("situation-would-fence", at),
-        _ if closed.is_empty() => html! { (cx.text("situation-due")) },
-        _ => html! { (tr!(cx.language, "situation-held", gates = closed)) },
+    if let Some(at) = incident.would_fence_at
+        && assessment.mode == Mode::Observe
+    {
+        return after("situation-would-fence", at);
+    }
+    let closed = assessment
+        .closed_gates()
+        .map(|report| label(cx, "gate", report.gate.as_str()));
+    let closed = cx.language.list(closed);
+    if closed.is_empty() {
+        html! { (cx.text("situation-due")) }
+    } else {
+        html! { (tr!(cx.language, "situation-held", gates = closed)) }
     }
 }
 
 /// Selects the message key for the countdown. The message announces a fence only if every closed gate will open by
 /// itself over time.
 fn countdown_key(assessment: &Assessment) -> &'static str {
-    let mut openers = assessment.closed_gates().map(|gate| gate.opened_by);
-    match assessment.mode {
-        Mode::Observe => "situation-observing-in",
-        _ if openers.all(|opener| opener == Some(Opener::Waiting)) => "situation-fencing-in",
-        _ => "situation-held-in",
+    if assessment.mode == Mode::Observe {
+        "situation-observing-in"
+    } else if assessment
+        .closed_gates()
+        .all(|gate| gate.opened_by == Some(Opener::Waiting))
+    {
+        "situation-fencing-in"
+    } else {
+        "situation-held-in"
     }
 }

@@ -80,27 +80,29 @@ impl Tracker {
         now: Instant,
     ) -> Result<Option<Overview>, StoreError> {
         let began = clock::now();
+        // After a long time without clients, every host is due for a refresh, so start again from scratch.
         let times = self
             .times
-            .filter(|it| now - it.stepped_at < REFRESH_PERIOD_MAX);
+            .filter(|times| now - times.stepped_at < REFRESH_PERIOD_MAX);
         if times.is_none() {
             *self = Tracker::default();
         }
         let changed = self.feed.poll(database).await?;
-        let (mut times, must_rebuild) = match times.filter(|_| !changed.is_reset) {
-            Some(mut times) => {
+        let (mut times, must_rebuild) = match times {
+            Some(mut times) if !changed.is_reset => {
                 self.schedule.request(changed.urgent, Priority::Urgent);
                 self.schedule.request(changed.others, Priority::Changed);
                 let must_rebuild = self.update(database, now, &mut times).await?;
                 (times, must_rebuild)
             }
-            None => (self.load(database, now).await?, true),
+            _ => (self.load(database, now).await?, true),
         };
         let mut overview = None;
         if must_rebuild {
             overview = Some(self.overview(database).await?);
             times.rebuilt_at = now;
         }
+        // The budgets accrue only during the pause between steps, so record when this step ended.
         times.stepped_at = now + (clock::now() - began);
         self.times = Some(times);
         Ok(overview)
@@ -136,12 +138,18 @@ impl Tracker {
         } else {
             1
         };
-        let (pause, since_roster) = ((now - times.stepped_at) / divisor, now - times.listed_at);
+        let pause = (now - times.stepped_at) / divisor;
+        let since_roster = now - times.listed_at;
         let mut wanted = self.schedule.waiting(Priority::Urgent, pause);
         let is_urgent = !wanted.is_empty();
         // If a change is urgent, skip the roster read so that it does not delay the change, unless the roster read is
         // long overdue.
-        let is_roster_due = since_roster >= roster_pause * if is_urgent { 2 } else { 1 };
+        let roster_wait = if is_urgent {
+            roster_pause * 2
+        } else {
+            roster_pause
+        };
+        let is_roster_due = since_roster >= roster_wait;
         if is_roster_due {
             times.listed_at = now;
             let roster = self.feed.roster(database).await?;
@@ -156,7 +164,8 @@ impl Tracker {
         wanted.extend(self.schedule.waiting(Priority::Refresh, pause));
         self.read(database, wanted).await?;
         let has_waited = now - times.rebuilt_at >= REBUILD_PAUSE_PER_HOST * hosts;
-        Ok(is_urgent || is_roster_due || self.has_changes && has_waited)
+        let are_changes_due = self.has_changes && has_waited;
+        Ok(is_urgent || is_roster_due || are_changes_due)
     }
 
     /// Schedules a read of each host that has changed according to the roster.
@@ -170,11 +179,13 @@ impl Tracker {
         self.silent_collectors = silent;
         for agent in roster.agents {
             let name = agent.observer.clone();
-            let is_stale = !unlisted.remove(&*name) || toggled.contains(&agent.collector);
-            if self.summary.update_contact(roster.now, agent) || is_stale {
+            let is_new = !unlisted.remove(&*name);
+            let has_toggled = toggled.contains(&agent.collector);
+            if self.summary.update_contact(roster.now, agent) || is_new || has_toggled {
                 changed.push(name);
             }
         }
+        // The remaining hosts have left the roster. A read that finds no rows removes them.
         changed.extend(unlisted.into_iter().map(str::to_owned));
         self.schedule.request(changed, Priority::Changed);
     }
@@ -184,7 +195,8 @@ impl Tracker {
         database: &Database,
         hosts: impl IntoIterator<Item = String>,
     ) -> Result<(), StoreError> {
-        for names in Vec::from_iter(hosts).chunks(CHUNK_HOSTS) {
+        let hosts: Vec<_> = hosts.into_iter().collect();
+        for names in hosts.chunks(CHUNK_HOSTS) {
             let fleet = database.fleet_of(names).await?;
             self.summary.update(names, &fleet);
             let mut rows: BTreeMap<&str, usize> = BTreeMap::new();
@@ -206,8 +218,9 @@ impl Tracker {
         self.has_changes = false;
         let liveness = database.liveness().await?;
         let current = database.fleet_of(&[]).await?;
-        let is_late =
-            |it: &CollectorRow| it.lag_seconds > OVERLOAD_LAG_SECONDS && it.age_seconds < 60.0;
+        let is_late = |collector: &CollectorRow| {
+            collector.lag_seconds > OVERLOAD_LAG_SECONDS && collector.age_seconds < 60.0
+        };
         self.is_overloaded = current.collectors.iter().any(is_late);
         let status = || {
             self.summary
@@ -222,9 +235,11 @@ impl Tracker {
 }
 
 fn silent_among(collectors: &[CollectorRow]) -> BTreeSet<String> {
-    let silent = collectors.iter();
-    let silent = silent.filter(|it| it.age_seconds * 1e6 > HEARTBEAT_AGE_MICROS_MAX as f64);
-    silent.map(|it| it.collector.clone()).collect()
+    collectors
+        .iter()
+        .filter(|row| row.age_seconds * 1e6 > HEARTBEAT_AGE_MICROS_MAX as f64)
+        .map(|row| row.collector.clone())
+        .collect()
 }
 
 #[cfg(test)]

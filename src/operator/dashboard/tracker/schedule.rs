@@ -70,12 +70,12 @@ impl Schedule {
         self.waiting.remove(host);
         self.reads += 1;
         let number = self.reads;
-        match rows {
-            0 => self.hosts.remove(host),
-            _ => self
-                .hosts
-                .insert(host.to_owned(), LastRead { number, rows }),
-        };
+        if rows == 0 {
+            self.hosts.remove(host);
+        } else {
+            self.hosts
+                .insert(host.to_owned(), LastRead { number, rows });
+        }
     }
 
     /// Returns the known hosts, sorted by name.
@@ -93,8 +93,8 @@ impl Schedule {
         let waiting = self
             .waiting
             .iter()
-            .filter(|(_, requested)| **requested == priority);
-        let waiting = waiting.map(|(host, _)| host.as_str());
+            .filter(|(_, requested)| **requested == priority)
+            .map(|(host, _)| host.as_str());
         budget.spend(rate * pause.as_secs_f64(), waiting, &self.hosts)
     }
 
@@ -104,8 +104,10 @@ impl Schedule {
         unsettled: impl Iterator<Item = &'a str>,
         elapsed: Duration,
     ) -> BTreeSet<String> {
-        let (seconds, hosts) = (elapsed.as_secs_f64(), &self.hosts);
-        let rows: usize = hosts.values().map(|it| it.rows).sum();
+        let seconds = elapsed.as_secs_f64();
+        let hosts = &self.hosts;
+        let rows: usize = hosts.values().map(|last| last.rows).sum();
+        // A large fleet needs a higher rate to read every host within the maximum period.
         let rate = REFRESH_ROWS_PER_SECOND.max(rows as f64 / REFRESH_PERIOD_MAX.as_secs_f64());
         let all = hosts.keys().map(String::as_str);
         let mut due = self.rolling.spend(rate * seconds, all, hosts);
@@ -128,12 +130,16 @@ impl Budget {
         candidates: impl Iterator<Item = &'a str>,
         hosts: &BTreeMap<String, LastRead>,
     ) -> BTreeSet<String> {
-        let mut candidates = Vec::from_iter(candidates.map(|host| match hosts.get(host) {
-            Some(last) => (last.number, host, last.rows),
-            None => (0, host, NEW_HOST_ROWS),
-        }));
+        // Sort by the number of the last read, so that new hosts and then the least recently read ones come first.
+        let mut candidates: Vec<_> = candidates
+            .map(|host| match hosts.get(host) {
+                Some(last) => (last.number, host, last.rows),
+                None => (0, host, NEW_HOST_ROWS),
+            })
+            .collect();
         candidates.sort_unstable();
-        let (mut left, mut chosen) = (allowance - self.debt, BTreeSet::new());
+        let mut left = allowance - self.debt;
+        let mut chosen = BTreeSet::new();
         for (_, host, rows) in candidates {
             if left <= 0.0 {
                 break;
@@ -156,18 +162,23 @@ mod tests {
 
     fn fleet(hosts: usize, rows: usize) -> Schedule {
         let mut schedule = Schedule::default();
-        (0..hosts).for_each(|host| schedule.record(&format!("{host:05}"), rows));
+        for host in 0..hosts {
+            schedule.record(&format!("{host:05}"), rows);
+        }
         schedule
     }
 
     #[test]
     fn refresh_reads_small_fleets_every_second_and_large_fleets_within_max_period() {
         assert_eq!(fleet(50, 20).due(iter::empty(), SECOND).len(), 50);
-        let (mut schedule, mut read) = (fleet(10_000, 60), BTreeSet::new());
+        let mut schedule = fleet(10_000, 60);
+        let mut read = BTreeSet::new();
         for _ in 0..REFRESH_PERIOD_MAX.as_secs() / 5 {
             let due = schedule.due(iter::once("09999"), 5 * SECOND);
             assert!(due.contains("09999") && due.len() < 170, "{}", due.len());
-            due.iter().for_each(|host| schedule.record(host, 60));
+            for host in &due {
+                schedule.record(host, 60);
+            }
             read.extend(due);
         }
         assert_eq!(read.len(), 10_000);
@@ -175,18 +186,21 @@ mod tests {
 
     #[test]
     fn backlog_does_not_delay_urgent_hosts_or_starve_other_hosts() {
-        let (mut schedule, mut read) = (fleet(1000, 100), BTreeSet::new());
-        let all = Vec::from_iter(schedule.hosts().map(str::to_owned));
+        let mut schedule = fleet(1000, 100);
+        let mut read = BTreeSet::new();
+        let all: Vec<_> = schedule.hosts().map(str::to_owned).collect();
         schedule.request(["00999".to_owned()], Priority::Urgent);
         schedule.request(all.clone(), Priority::Changed);
         let urgent = schedule.waiting(Priority::Urgent, SECOND);
-        assert_eq!(Vec::from_iter(urgent), ["00999"]);
+        assert_eq!(urgent, BTreeSet::from(["00999".to_owned()]));
         schedule.record("00999", 100);
         for _ in 0..5 {
             schedule.request(all.clone(), Priority::Changed);
             let chosen = schedule.waiting(Priority::Changed, SECOND);
             assert_eq!(chosen.len(), 200);
-            chosen.iter().for_each(|host| schedule.record(host, 100));
+            for host in &chosen {
+                schedule.record(host, 100);
+            }
             read.extend(chosen);
         }
         assert_eq!(read.len(), 1000);

@@ -104,11 +104,14 @@ impl Fixture {
     async fn step(&mut self) -> Vec<(ProblemKind, String)> {
         let now = clock::now();
         if let Some(times) = &mut self.tracker.times {
-            (times.stepped_at, times.listed_at) = (now, now + STEP);
+            times.stepped_at = now;
+            times.listed_at = now + STEP;
             times.rebuilt_at = now;
         }
         let overview = self.tracker.step(&self.database, now + STEP).await.unwrap();
-        self.status = overview.map(|it| it.status).or(self.status.take());
+        if let Some(overview) = overview {
+            self.status = Some(overview.status);
+        }
         let mut expected = self.database.status().await.unwrap();
         expected.view.instances.clear();
         for details in expected.host_details.values_mut() {
@@ -116,7 +119,9 @@ impl Fixture {
         }
         assert_eq!(self.status.as_ref(), Some(&expected));
         let problems = expected.view.problems.into_iter();
-        problems.map(|it| (it.kind, it.host.unwrap())).collect()
+        problems
+            .map(|problem| (problem.kind, problem.host.unwrap()))
+            .collect()
     }
 
     async fn step_with_roster(&mut self) -> Vec<(ProblemKind, String)> {
@@ -178,7 +183,8 @@ async fn duplicate_instance_is_found_when_only_one_host_changed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_host_is_detected_by_the_change_poll() {
     let mut fixture = Fixture::start().await;
-    let (since, until) = (fixture.now() - 40_000_000, fixture.now() + 5_000_000);
+    let since = fixture.now() - 40_000_000;
+    let until = fixture.now() + 5_000_000;
     let silence = format!(
         "UPDATE ha_observer SET received_at = {since} WHERE observer = 'c'; \
          INSERT INTO ha_liveness (observer, silent_since, silent_until) VALUES ('c', {since}, {until})"
@@ -223,7 +229,7 @@ async fn roster_updates_last_seen_times() {
         .await
         .unwrap()
         .status;
-    let last_seen = Vec::from_iter(status.hosts.iter().map(|host| host.heard_seconds));
+    let last_seen: Vec<_> = status.hosts.iter().map(|host| host.heard_seconds).collect();
     assert_eq!(last_seen, [Some(0.0), Some(7.0), Some(7.0)]);
 }
 
@@ -231,7 +237,8 @@ async fn roster_updates_last_seen_times() {
 async fn fewer_hosts_are_read_while_a_collector_lags() {
     let mut fixture = Fixture::start().await;
     for (lag, is_complete) in [(3_000_000, false), (0, true)] {
-        let (now, sent_at) = (fixture.now(), fixture.now() - lag);
+        let now = fixture.now();
+        let sent_at = now - lag;
         let heartbeat = format!(
             "REPLACE INTO ha_collector VALUES ('ctl', {sent_at}, {now}, 0, {sent_at}, 3, '{{}}')"
         );
