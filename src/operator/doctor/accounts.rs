@@ -11,7 +11,9 @@ use super::Controller;
 
 /// An installation whose decider has no credential gets no finding.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
-    findings.extend(controller.has_decider().then(|| separation(controller)));
+    if controller.has_decider() {
+        findings.add(separation(controller));
+    }
 }
 
 fn separation(controller: &Controller) -> Diagnosis {
@@ -38,10 +40,12 @@ fn may_write_journal(controller: &Controller, account: Account) -> Result<bool, 
     let url = files::connection_of(&controller.args, account)
         .map_err(|error| Chain(&error).to_string())?;
     let Ok(Connection::Mysql(login)) = Connection::parse(url.expose()) else {
+        // Only MySQL has accounts. A process that can write an SQLite file can write all its tables.
         return Ok(true);
     };
-    let tables = controller.runtime.block_on(writable_journal(&login));
-    Ok(!tables
-        .map_err(|error| Chain(&error).to_string())?
-        .is_empty())
+    let tables = controller
+        .runtime
+        .block_on(writable_journal(&login))
+        .map_err(|error| Chain(&error).to_string())?;
+    Ok(!tables.is_empty())
 }

@@ -26,17 +26,51 @@ enum Progress {
 }
 
 pub(super) fn steps(controller: &Controller, diagnoses: &[Diagnosis]) -> Vec<String> {
-    let has = |codes: &[Code]| diagnoses.iter().any(|it| it.is_any(codes));
-    let is_unreadable = has(&[Code::database_unavailable, Code::database_unchecked])
-        || has(&[Code::schema_ok]) && has(&[Code::hosts_unchecked, Code::decider_unchecked]);
-    // Without any finding about a step, it is open unless `is_uncertain` explains the lack.
-    let progress = |done: Code, open: &[Code], is_uncertain: bool| match (has(open), has(&[done])) {
-        (false, true) => Progress::Done,
-        (false, false) if is_uncertain || is_unreadable => Progress::Unknown,
-        _ => Progress::Open,
+    let steps = checked_steps(diagnoses, controller.has_decider());
+    let mut open: Vec<&str> = steps
+        .iter()
+        .filter(|(progress, _)| *progress == Progress::Open)
+        .map(|(_, step)| *step)
+        .collect();
+    let has_unknown = steps
+        .iter()
+        .any(|(progress, _)| *progress == Progress::Unknown);
+    let has_failure = diagnoses
+        .iter()
+        .any(|diagnosis| diagnosis.finding.verdict == CheckResult::Fail);
+    if has_unknown {
+        open.push(
+            "resolve the findings above, and run doctor again; some steps could not be checked",
+        );
+    } else if has_failure {
+        open.push("resolve any check above that still fails");
+    }
+    if !controller.settings.decider.has_auto() {
+        open.push("rehearse with `compute-ha drill HOST` in approve mode, then set `[decider] mode = auto`");
+    }
+    open.into_iter().map(str::to_owned).collect()
+}
+
+/// Returns each step that the findings can confirm, with its progress.
+fn checked_steps(diagnoses: &[Diagnosis], has_decider: bool) -> [(Progress, &'static str); 8] {
+    let has = |codes: &[Code]| diagnoses.iter().any(|diagnosis| diagnosis.is_any(codes));
+    let is_database_down = has(&[Code::database_unavailable, Code::database_unchecked]);
+    let has_failed_read =
+        has(&[Code::schema_ok]) && has(&[Code::hosts_unchecked, Code::decider_unchecked]);
+    let is_unreadable = is_database_down || has_failed_read;
+    let progress = |done: Code, open: &[Code], is_uncertain: bool| {
+        if has(open) {
+            Progress::Open
+        } else if has(&[done]) {
+            Progress::Done
+        } else if is_uncertain || is_unreadable {
+            // There is no finding about this step, but a fault explains the lack.
+            Progress::Unknown
+        } else {
+            Progress::Open
+        }
     };
-    let has_decider = controller.has_decider();
-    let steps = [
+    [
         (
             progress(
                 Code::schema_ok,
@@ -85,21 +119,5 @@ pub(super) fn steps(controller: &Controller, diagnoses: &[Diagnosis]) -> Vec<Str
             progress(Code::coverage_ok, &[Code::coverage_gaps], has_decider),
             "close the gaps that `compute-ha coverage` lists",
         ),
-    ];
-    let open = steps.iter().filter(|(it, _)| *it == Progress::Open);
-    let mut open = Vec::from_iter(open.map(|(_, step)| *step));
-    if steps.iter().any(|(it, _)| *it == Progress::Unknown) {
-        open.push(
-            "resolve the findings above, and run doctor again; some steps could not be checked",
-        );
-    } else if diagnoses
-        .iter()
-        .any(|it| it.finding.verdict == CheckResult::Fail)
-    {
-        open.push("resolve any check above that still fails");
-    }
-    if !controller.settings.decider.has_auto() {
-        open.push("rehearse with `compute-ha drill HOST` in approve mode, then set `[decider] mode = auto`");
-    }
-    open.into_iter().map(str::to_owned).collect()
+    ]
 }

@@ -26,31 +26,42 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     if clusters.is_empty() {
         // Without a login, a failover is only slower.
         let missing = "the decider has no Ceph login, so guests wait up to 30 s for their locks";
-        return findings.extend(match hosts {
-            Some(hosts) => hosts
-                .iter()
-                .any(uses_ceph)
-                .then(|| Code::ceph_login_missing.found(missing)),
-            None => Some(unknown().tolerated_if(true)),
-        });
+        match hosts {
+            Some(hosts) if hosts.iter().any(uses_ceph) => {
+                findings.add(Code::ceph_login_missing.found(missing));
+            }
+            Some(_) => {}
+            None => findings.add(unknown().tolerated_if(true)),
+        }
+        return;
     }
-    let addresses = hosts.map(|hosts| {
-        let subnets = hosts.iter().flat_map(|host| &host.addresses);
-        BTreeSet::from_iter(subnets.filter_map(|it| Some(Subnet::from_cidr(it)?.address())))
-    });
-    findings.extend(clusters.into_iter().map(|(name, clients)| {
-        match (clients, &addresses) {
+    let addresses = hosts.as_deref().map(addresses_of);
+    for (name, clients) in clusters {
+        let diagnosis = match (clients, &addresses) {
             (Ok(clients), Some(addresses)) => judge(name, &clients, addresses),
             (Ok(_), None) => unknown(),
             (Err(failure), _) => Code::ceph_unavailable
                 .found(format!("cannot list the clients of ceph {name}: {failure}")),
-        }
-    }));
+        };
+        findings.add(diagnosis);
+    }
+}
+
+fn addresses_of(hosts: &[Host]) -> BTreeSet<IpAddr> {
+    hosts
+        .iter()
+        .flat_map(|host| &host.addresses)
+        .filter_map(|cidr| Subnet::from_cidr(cidr))
+        .map(|subnet| subnet.address())
+        .collect()
 }
 
 fn uses_ceph(host: &Host) -> bool {
-    let mut probes = host.gateways.iter();
-    host.hosting.ceph_fsid.is_some() || probes.any(|it| it.address.starts_with("ceph://"))
+    let probes_ceph = host
+        .gateways
+        .iter()
+        .any(|gateway| gateway.address.starts_with("ceph://"));
+    host.hosting.ceph_fsid.is_some() || probes_ceph
 }
 
 async fn compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
@@ -58,10 +69,8 @@ async fn compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
     let database = Database::open_read_only(&settings.database.connection)
         .await
         .ok()?;
-    let (mut evidence, mut hosts) = (
-        Evidence::new(Topology::from(&settings.decider)),
-        BTreeMap::new(),
-    );
+    let mut evidence = Evidence::new(Topology::from(&settings.decider));
+    let mut hosts = BTreeMap::new();
     let result = evidence.read(&database, &mut hosts, BTreeSet::new()).await;
     database.close().await;
     result.ok()?;
@@ -71,23 +80,24 @@ async fn compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
 /// Judges the users that are connected from the compute nodes. Nova's is among them while any guest runs.
 fn judge(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Diagnosis {
     let users = |may_break_locks: bool| {
-        let of_nodes = clients.iter().filter(|it| nodes.contains(&it.address.ip()));
-        let matching = of_nodes.filter(|it| it.may_break_locks() == may_break_locks);
-        let names = BTreeSet::from_iter(matching.map(|it| it.user.as_str()));
-        Some(Vec::from_iter(names).join(", ")).filter(|it| !it.is_empty())
+        let names: BTreeSet<&str> = clients
+            .iter()
+            .filter(|client| nodes.contains(&client.address.ip()))
+            .filter(|client| client.may_break_locks() == may_break_locks)
+            .map(|client| client.user.as_str())
+            .collect();
+        names.into_iter().collect::<Vec<_>>().join(", ")
     };
-    match (users(false), users(true)) {
-        (Some(unable), _) => {
-            let effect = "so its guests cannot write after a failover";
-            Code::ceph_user_unable.found(format!(
-                "ceph {cluster}: {unable} may not break locks, {effect}"
-            ))
-        }
-        (None, Some(able)) => {
-            Code::ceph_locks_ok.found(format!("ceph {cluster}: {able} may break locks"))
-        }
-        (None, None) => {
-            Code::ceph_unused.found(format!("no compute node is connected to ceph {cluster}"))
-        }
+    let unable = users(false);
+    let able = users(true);
+    if !unable.is_empty() {
+        let effect = "so its guests cannot write after a failover";
+        Code::ceph_user_unable.found(format!(
+            "ceph {cluster}: {unable} may not break locks, {effect}"
+        ))
+    } else if !able.is_empty() {
+        Code::ceph_locks_ok.found(format!("ceph {cluster}: {able} may break locks"))
+    } else {
+        Code::ceph_unused.found(format!("no compute node is connected to ceph {cluster}"))
     }
 }

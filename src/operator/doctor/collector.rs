@@ -15,8 +15,9 @@ const BUFFER: &str = "ceilometer_ha_receive_buffer_bytes";
 pub(super) fn check(controller: &Controller, findings: &Findings) {
     let settings = &controller.settings.collector;
     let Some(address) = settings.http_listen else {
-        return findings
+        findings
             .add(Code::collector_no_readyz.found("the collector's /readyz endpoint is disabled"));
+        return;
     };
     match ready::readiness_problems(address) {
         Ok(lines) if lines.is_empty() => {
@@ -28,9 +29,10 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
                 ErrorKind::ConnectionRefused => Code::collector_not_running,
                 _ => Code::collector_unchecked,
             };
-            return findings.add(code.found(format!(
+            findings.add(code.found(format!(
                 "failed to query the collector at {address}: {error}"
             )));
+            return;
         }
     }
     if settings.udp_address.is_some() {

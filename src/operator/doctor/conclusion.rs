@@ -14,13 +14,15 @@ const TESTED_THROUGH_NOVA: [Code; 3] = [
 
 /// Returns the findings with their final verdicts.
 pub(super) fn weigh(diagnoses: Vec<Diagnosis>, is_failover_enabled: bool) -> Vec<Diagnosis> {
-    let has = |code| diagnoses.iter().any(|it| it.is(code));
+    let has = |code| diagnoses.iter().any(|diagnosis| diagnosis.is(code));
     let are_rights_confirmed = has(Code::rights_ok) && !has(Code::coverage_slow);
     let was_openstack_asked = has(Code::openstack_ok);
     let weigh = |diagnosis: Diagnosis| {
-        let is_tolerable = diagnosis.is_any(&TESTED_THROUGH_NOVA) && are_rights_confirmed
-            || diagnosis.is(Code::coverage_slow) && was_openstack_asked;
-        let diagnosis = diagnosis.tolerated_if(is_tolerable);
+        // The leader's test of its rights covers these services, provided that its report is new.
+        let is_covered_by_rights = diagnosis.is_any(&TESTED_THROUGH_NOVA) && are_rights_confirmed;
+        // A slow report is tolerable if this command has asked the OpenStack services itself.
+        let is_covered_by_requests = diagnosis.is(Code::coverage_slow) && was_openstack_asked;
+        let diagnosis = diagnosis.tolerated_if(is_covered_by_rights || is_covered_by_requests);
         if is_failover_enabled {
             diagnosis.with_failover_enabled()
         } else {
@@ -51,7 +53,8 @@ mod tests {
             (Code::coverage_slow, &[Code::clouds_file_unchecked], Fail),
             (Code::coverage_late, &[Code::openstack_ok], Fail),
         ] {
-            let all = Vec::from_iter([&first].into_iter().chain(others).map(|it| it.found("")));
+            let mut all = vec![first.found("")];
+            all.extend(others.iter().map(|code| code.found("")));
             assert_eq!(
                 weigh(all.clone(), true)[0].finding.verdict,
                 verdict,

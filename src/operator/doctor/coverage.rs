@@ -44,10 +44,12 @@ pub(super) fn findings(
     let Some(latest) = latest else {
         return vec![Code::coverage_unchecked.found("the decider has made no report yet")];
     };
-    let failure = latest.error.iter().map(|error| {
-        Code::coverage_failed.found(format!("the decider cannot list the cloud: {error}"))
-    });
-    let mut findings = Vec::from_iter(failure);
+    let mut findings = Vec::new();
+    if let Some(error) = &latest.error {
+        findings.push(
+            Code::coverage_failed.found(format!("the decider cannot list the cloud: {error}")),
+        );
+    }
     if let Some(summary) = &latest.summary {
         let age = format!("{:.0} s ago", now.seconds_since(summary.at).max(0.0));
         findings.extend(rights(summary, &age));
@@ -57,13 +59,13 @@ pub(super) fn findings(
         findings.extend(
             blockers(hosts)
                 .into_iter()
-                .filter(|it| !it.is_of_cloud)
+                .filter(|blocker| !blocker.is_of_cloud)
                 .map(blocked),
         );
         findings.extend(notes(summary));
     }
     if currency == Currency::Outdated || latest.error.is_some() {
-        findings.retain(|it| it.severity != Severity::Pass);
+        findings.retain(|diagnosis| diagnosis.severity != Severity::Pass);
     }
     findings
 }
@@ -84,47 +86,56 @@ pub(super) fn blocked(blocker: Blocker) -> Diagnosis {
 /// Returns the number of instances in a report.
 pub(super) fn instances(summary: &Summary) -> usize {
     Protection::ALL
-        .map(|it| summary.instances.get(it))
+        .map(|level| summary.instances.get(level))
         .iter()
         .sum()
 }
 
 fn rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
-    let rights = || summary.rights.iter();
-    if rights().next().is_none() {
+    if summary.rights.is_empty() {
         return vec![Code::rights_unchecked.found("the leader is too old to test them")];
     }
-    if rights().all(|(_, access)| *access == Access::Granted) {
-        let verbs = Vec::from_iter(rights().map(|(right, _)| right.verb()));
+    if summary
+        .rights
+        .values()
+        .all(|access| *access == Access::Granted)
+    {
+        let verbs: Vec<_> = summary.rights.keys().map(|right| right.verb()).collect();
         return vec![Code::rights_ok.found(format!("allowed to {} ({age})", verbs.join(", ")))];
     }
-    let report = |code: Code, is_denied: bool| {
-        let matching = rights().filter(|(_, it)| matches!(it, Access::Denied(_)) == is_denied);
-        let problems = Vec::from_iter(matching.filter_map(|(right, it)| it.problem(*right)));
-        (!problems.is_empty()).then(|| code.found(format!("{} ({age})", problems.join("; "))))
-    };
-    let unverified = report(Code::rights_unverified, false)
-        .map(|it| it.advising(Reason::RightUnverified.remedy()));
-    report(Code::rights_denied, true)
-        .into_iter()
-        .chain(unverified)
-        .collect()
+    let mut denied = Vec::new();
+    let mut unverified = Vec::new();
+    for (right, access) in &summary.rights {
+        match access {
+            Access::Denied(_) => denied.extend(access.problem(*right)),
+            _ => unverified.extend(access.problem(*right)),
+        }
+    }
+    let mut findings = Vec::new();
+    if !denied.is_empty() {
+        findings.push(Code::rights_denied.found(format!("{} ({age})", denied.join("; "))));
+    }
+    if !unverified.is_empty() {
+        let diagnosis = Code::rights_unverified.found(format!("{} ({age})", unverified.join("; ")));
+        findings.push(diagnosis.advising(Reason::RightUnverified.remedy()));
+    }
+    findings
 }
 
 fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
     let mut gaps: BTreeMap<Reason, usize> = BTreeMap::new();
     for (reason, instances) in hosts.iter().flat_map(HostRow::reasons) {
-        if instances > 0 && reason.effect() != Protection::Protected && !EXPECTED.contains(&reason)
-        {
+        let is_warning = reason.effect() == Protection::Protected;
+        if instances > 0 && !is_warning && !EXPECTED.contains(&reason) {
             *gaps.entry(reason).or_default() += instances;
         }
     }
     let total = instances(summary);
-    let listed = gaps
-        .iter()
-        .map(|(reason, count)| format!("; {reason}: {count}"));
-    let (protected, listed) = (summary.instances.protected, String::from_iter(listed));
-    let found = format!("{protected} of {total} instances protected ({age}){listed}");
+    let protected = summary.instances.protected;
+    let mut found = format!("{protected} of {total} instances protected ({age})");
+    for (reason, count) in &gaps {
+        found += &format!("; {reason}: {count}");
+    }
     if gaps.is_empty() {
         Code::coverage_ok.found(found)
     } else {
@@ -134,14 +145,22 @@ fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
 
 /// Reports the kinds of failure that end worse than a crash, which [`gaps`] covers.
 fn failures(hosts: &[HostRow]) -> Vec<Diagnosis> {
-    let (all, mut findings) = (outcomes(hosts), Vec::new());
+    let all = outcomes(hosts);
+    let mut findings = Vec::new();
     for outcome in &all {
-        let reasons = outcome.reasons.iter();
-        for (reason, count) in reasons.filter(|(it, _)| outcome.failure.is_stopped_by(**it)) {
-            let affected = hosts
+        for (reason, count) in &outcome.reasons {
+            if !outcome.failure.is_stopped_by(*reason) {
+                continue;
+            }
+            let names: Vec<_> = hosts
                 .iter()
-                .filter(|it| it.reasons().get(reason) > Some(&0));
-            let names = Vec::from_iter(affected.map(|it| it.host.clone()));
+                .filter(|row| {
+                    row.reasons()
+                        .get(reason)
+                        .is_some_and(|instances| *instances > 0)
+                })
+                .map(|row| row.host.clone())
+                .collect();
             let found = format!(
                 "after a {}, {} on {} would wait for a person ({reason})",
                 failure_name(outcome.failure),
@@ -155,7 +174,10 @@ fn failures(hosts: &[HostRow]) -> Vec<Diagnosis> {
             );
         }
     }
-    if all.iter().all(|it| it.waiting == 0 && it.recovered > 0) {
+    if all
+        .iter()
+        .all(|outcome| outcome.waiting == 0 && outcome.recovered > 0)
+    {
         let found = "a crash, a storage loss and a total power loss are recovered without a person";
         findings.push(Code::failures_covered.found(found));
     }
@@ -164,13 +186,20 @@ fn failures(hosts: &[HostRow]) -> Vec<Diagnosis> {
 
 /// Returns the cloud-wide warnings that no other finding reports.
 fn notes(summary: &Summary) -> impl Iterator<Item = Diagnosis> {
-    let findings = summary.findings.iter();
-    let findings =
-        findings.filter(|it| !matches!(it.reason, Reason::ObserveMode | Reason::LimitedRights));
-    findings.map(|it| {
-        let code = it.reason.as_str();
-        Diagnosis::foreign(code, Check::Host, Severity::Warn, &it.message, &it.remedy)
+    summary
+        .findings
+        .iter()
+        .filter(|finding| !matches!(finding.reason, Reason::ObserveMode | Reason::LimitedRights))
+        .map(|finding| {
+            let code = finding.reason.as_str();
+            Diagnosis::foreign(
+                code,
+                Check::Host,
+                Severity::Warn,
+                &finding.message,
+                &finding.remedy,
+            )
             .about(code)
             .in_area("coverage")
-    })
+        })
 }

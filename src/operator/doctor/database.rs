@@ -43,8 +43,11 @@ async fn run_checks(controller: &Controller, findings: &Findings) -> Result<(), 
     let info = database.info().await;
     let took = clock::now() - started;
     if let Ok(info) = &info {
-        let (engine, took_ms) = (&info.engine, took.as_secs_f64() * 1000.0);
-        let found = format!("{engine} answered the status queries in {took_ms:.0} ms");
+        let took_ms = took.as_secs_f64() * 1000.0;
+        let found = format!(
+            "{} answered the status queries in {took_ms:.0} ms",
+            info.engine
+        );
         let code = if took >= SLOW {
             Code::database_slow
         } else {
@@ -55,13 +58,10 @@ async fn run_checks(controller: &Controller, findings: &Findings) -> Result<(), 
         let found = format!("the schema is up to date (version {version})");
         findings.add(Code::schema_ok.found(found));
         findings.add(ids(info.sample_ids_free, info.has_wide_sample_ids));
-        findings.add(retention(settings.database.history(), info.is_taken_over));
-        if !settings
-            .database
-            .history()
-            .interval(info.is_taken_over)
-            .is_zero()
-        {
+        let history = settings.database.history();
+        findings.add(retention(history, info.is_taken_over));
+        // With an interval of zero, every reading is written regardless of the layout.
+        if !history.interval(info.is_taken_over).is_zero() {
             findings.extend(layout(database.layout_state().await?));
         }
         let behind = info.now.seconds_since(clock::utc());
@@ -145,13 +145,11 @@ fn retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
 async fn fleet(controller: &Controller, database: &Database) -> Vec<Diagnosis> {
     let trust = &controller.settings.collector.trust;
     let read = async {
-        Ok((
-            database.status().await?,
-            database.clocks_in_history().await?,
-        ))
+        let status = database.status().await?;
+        let clocks = database.clocks_in_history().await?;
+        Ok::<_, StoreError>((status, clocks))
     };
-    let read: Result<_, StoreError> = read.await;
-    let (status, clocks) = match read {
+    let (status, clocks) = match read.await {
         Ok(read) => read,
         Err(error) => return vec![Code::hosts_unchecked.found(Chain(&error).to_string())],
     };
@@ -174,11 +172,17 @@ async fn fleet(controller: &Controller, database: &Database) -> Vec<Diagnosis> {
 
 /// Warns about hosts in maintenance, whose alerts are muted.
 fn maintenance(status: &FleetStatus) -> Option<Diagnosis> {
-    let hosts = status.host_details.iter();
-    let hosts = hosts.filter(|(_, details)| details.maintenance.is_some());
-    let hosts: Vec<String> = hosts.map(|(host, _)| host.clone()).collect();
+    let hosts: Vec<String> = status
+        .host_details
+        .iter()
+        .filter(|(_, details)| details.maintenance.is_some())
+        .map(|(host, _)| host.clone())
+        .collect();
+    if hosts.is_empty() {
+        return None;
+    }
     let found = format!("{} in maintenance", counted(hosts.len(), "host"));
-    (!hosts.is_empty()).then(|| Code::hosts_in_maintenance.found(found).of_hosts(&hosts))
+    Some(Code::hosts_in_maintenance.found(found).of_hosts(&hosts))
 }
 
 async fn quarantine(database: &Database) -> Diagnosis {
@@ -190,7 +194,8 @@ async fn quarantine(database: &Database) -> Diagnosis {
         return Code::quarantine_empty.found("no quarantined messages");
     };
     let messages = counted(quarantined.len(), "message");
-    let (ago, reason) = (age(newest.age_seconds), &newest.reason);
+    let ago = age(newest.age_seconds);
+    let reason = &newest.reason;
     Code::quarantine_used.found(format!(
         "{messages} could not be stored, the newest {ago} ago: {reason}"
     ))

@@ -29,12 +29,12 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         .as_deref()
         .is_some_and(Path::exists);
     // Only the decider's account may ask for a new coverage report.
-    let own = files::connection_of(&controller.args, Account::Decider);
+    let decider_connection = files::connection_of(&controller.args, Account::Decider);
+    let connection = decider_connection
+        .as_ref()
+        .unwrap_or(&controller.settings.database.connection);
     let result = controller.runtime.block_on(async {
-        let journal = Journal::new(
-            own.as_ref()
-                .unwrap_or(&controller.settings.database.connection),
-        )?;
+        let journal = Journal::new(connection)?;
         let result = examine(controller, &journal, has_devices, findings).await;
         journal.close().await;
         result
@@ -61,8 +61,11 @@ async fn examine(
     controller
         .is_failover_enabled
         .store(is_enabled, Ordering::Relaxed);
-    let (is_running, open) = (!deciders.is_empty(), journal.open_incidents().await);
-    if !is_running && !is_enabled && !has_devices && open.as_ref().is_ok_and(Vec::is_empty) {
+    let is_running = !deciders.is_empty();
+    let open = journal.open_incidents().await;
+    let is_configured = is_enabled || has_devices;
+    let may_have_incidents = !open.as_ref().is_ok_and(Vec::is_empty);
+    if !is_running && !is_configured && !may_have_incidents {
         return Ok(());
     }
     findings.add(lease(&deciders));
@@ -81,7 +84,7 @@ async fn examine(
             }
             Err(error) => findings.add(unchecked(Code::device_checks_unchecked, &error)),
         }
-        let must_confirm = is_enabled && deciders.iter().any(|it| it.is_leader);
+        let must_confirm = is_enabled && deciders.iter().any(|decider| decider.is_leader);
         if let Err(error) =
             refresh::check(journal, must_confirm, controller.started, findings).await
         {
@@ -103,11 +106,14 @@ fn unchecked(code: Code, error: &JournalError) -> Diagnosis {
 }
 
 fn may_act(decider: &RunningDecider) -> bool {
-    let mut modes = decider
-        .status
-        .iter()
-        .flat_map(|it| it.cluster_modes.values().chain([&it.mode]));
-    modes.any(|mode| *mode != Mode::Observe)
+    let Some(status) = &decider.status else {
+        return false;
+    };
+    status.mode != Mode::Observe
+        || status
+            .cluster_modes
+            .values()
+            .any(|mode| *mode != Mode::Observe)
 }
 
 async fn guests(controller: &Controller) -> Result<Vec<Guest>, JournalError> {
@@ -121,11 +127,11 @@ fn lease(deciders: &[RunningDecider]) -> Diagnosis {
     match deciders.iter().find(|decider| decider.is_leader) {
         Some(leader) => {
             let standbys = counted(deciders.len() - 1, "standby");
-            let mode = leader
-                .status
-                .as_ref()
-                .map(|status| format!(" in {} mode", status.mode));
-            let (host, mode) = (&leader.host, mode.unwrap_or_default());
+            let host = &leader.host;
+            let mode = match &leader.status {
+                Some(status) => format!(" in {} mode", status.mode),
+                None => String::new(),
+            };
             Code::decider_ok.found(format!("{host} holds the lease{mode}, with {standbys}"))
         }
         None if deciders.is_empty() => {
@@ -142,16 +148,16 @@ fn lease(deciders: &[RunningDecider]) -> Diagnosis {
 
 /// Reports stop files. Each decider has its own stop file and publishes whether that file exists.
 fn stop_file(deciders: &[RunningDecider], local: &Path) -> Option<Diagnosis> {
-    let stopped = deciders.iter().filter(|decider| {
-        decider
-            .status
-            .as_ref()
-            .is_some_and(|status| status.is_stopped)
-    });
-    let hosts: Vec<_> = stopped
-        .clone()
-        .map(|decider| decider.host.clone())
+    let stopped: Vec<_> = deciders
+        .iter()
+        .filter(|decider| {
+            decider
+                .status
+                .as_ref()
+                .is_some_and(|status| status.is_stopped)
+        })
         .collect();
+    let hosts: Vec<_> = stopped.iter().map(|decider| decider.host.clone()).collect();
     let found = if !hosts.is_empty() {
         format!(
             "the decider on {} is stopped and changes nothing",
@@ -162,22 +168,30 @@ fn stop_file(deciders: &[RunningDecider], local: &Path) -> Option<Diagnosis> {
     } else {
         return None;
     };
-    Some(if stopped.clone().any(|it| it.is_leader) {
-        Code::leader_stopped.found(found)
+    let code = if stopped.iter().any(|decider| decider.is_leader) {
+        Code::leader_stopped
     } else {
-        Code::stop_file_present.found(found)
-    })
+        Code::stop_file_present
+    };
+    Some(code.found(found))
 }
 
 fn autostart(guests: &[Guest]) -> Option<Diagnosis> {
-    let starting = guests.iter().filter(|guest| guest.starts_on_boot);
-    let named = Vec::from_iter(starting.map(|it| format!("{} on {}", it.instance, it.host)));
+    let named: Vec<_> = guests
+        .iter()
+        .filter(|guest| guest.starts_on_boot)
+        .map(|guest| format!("{} on {}", guest.instance, guest.host))
+        .collect();
+    if named.is_empty() {
+        return None;
+    }
     let found = format!("libvirt starts {} at boot", some_of(&named, NAMED));
-    (!named.is_empty()).then(|| Code::autostart_on.found(found))
+    Some(Code::autostart_on.found(found))
 }
 
 fn incidents(open: &[Incident], is_running: bool) -> Diagnosis {
-    let (mut hosts, mut described) = (Vec::new(), Vec::new());
+    let mut hosts = Vec::new();
+    let mut described = Vec::new();
     for incident in open.iter().filter(|incident| !incident.needs.is_empty()) {
         let needs: Vec<_> = incident
             .needs

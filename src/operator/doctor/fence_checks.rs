@@ -22,10 +22,10 @@ pub(super) fn findings(
 ) -> Vec<Diagnosis> {
     // Ignore old results, because a record remains after its host or its entry in the fence devices file is removed.
     let is_current = |at: UtcTime| now.seconds_since(at) < STALE_SECONDS;
-    let current = records
+    let current: Vec<_> = records
         .iter()
-        .filter(|(_, record)| record.checked_at.is_some_and(is_current));
-    let current: Vec<_> = current.collect();
+        .filter(|(_, record)| record.checked_at.is_some_and(is_current))
+        .collect();
     let mut findings: Vec<_> = current
         .iter()
         .flat_map(|(host, record)| problems(host, record))
@@ -66,6 +66,9 @@ fn problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
 }
 
 fn verification(checked: &[(&String, &HostRecord)]) -> Option<Diagnosis> {
+    if checked.is_empty() {
+        return None;
+    }
     let unverified = checked.iter().filter(|(_, record)| {
         // `checked` lists the fence level IDs, followed by the host's system UUID. Only the level IDs contain `#`.
         let mut levels = record.checked.iter().filter(|entry| entry.contains('#'));
@@ -77,7 +80,7 @@ fn verification(checked: &[(&String, &HostRecord)]) -> Option<Diagnosis> {
             "all levels of {} are verified",
             counted(checked.len(), "host")
         );
-        return (!checked.is_empty()).then(|| Code::levels_verified.found(found));
+        return Some(Code::levels_verified.found(found));
     }
     let found = format!(
         "unverified levels, which are never used, on {}",

@@ -38,10 +38,10 @@ struct Answer<'a> {
 /// No device is contacted in `observe` mode. Another check reports a devices file that cannot be loaded.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
     let settings = &controller.settings.decider;
-    let path = settings
-        .fence_devices_file
-        .as_deref()
-        .filter(|_| settings.may_act());
+    if !settings.may_act() {
+        return;
+    }
+    let path = settings.fence_devices_file.as_deref();
     let Some(file) = path.and_then(|path| DevicesFile::load(path).ok()) else {
         return;
     };
@@ -51,10 +51,12 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         STATUS_TIMEOUT.min(settings.fence_timeout),
     );
     let devices = fencer.devices();
-    let levels = devices
-        .iter()
-        .flat_map(|(host, it)| it.levels.iter().map(move |level| (&**host, &**level)));
-    let levels = Vec::from_iter(levels);
+    let mut levels = Vec::new();
+    for (host, device) in &devices {
+        for level in &device.levels {
+            levels.push((host.as_str(), level.as_str()));
+        }
+    }
     let deadline = (controller.started + ASKING_TIME).into();
     let (answers, known) = controller.runtime.block_on(async {
         let ask = async |&(host, level)| {
@@ -62,13 +64,14 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
             Answer {
                 host,
                 level,
-                error: error.map(|it| it.message),
+                error: error.map(|failure| failure.message),
             }
         };
+        // Keep the answers that arrive before the deadline. The other levels are reported as unchecked.
         let answers = stream::iter(&levels)
             .map(ask)
-            .buffer_unordered(PARALLEL_MAX);
-        let answers = answers.take_until(tokio::time::sleep_until(deadline));
+            .buffer_unordered(PARALLEL_MAX)
+            .take_until(tokio::time::sleep_until(deadline));
         let known = async { tokio::join!(controller.fleet(), records(controller)) };
         tokio::join!(
             answers.collect::<Vec<_>>(),
@@ -92,15 +95,18 @@ fn outdated_hosts(
     fleet: Option<&FleetStatus>,
     records: &BTreeMap<String, HostRecord>,
 ) -> Vec<String> {
-    let outdated = answers.iter().filter_map(|answer| {
+    let mut outdated = Vec::new();
+    for answer in answers {
         let (host, _) = identify(answer.host, fleet);
-        let has_problem = records
-            .get(host)?
-            .device_problems
-            .contains_key(answer.level);
-        (has_problem != answer.error.is_some()).then(|| host.to_owned())
-    });
-    outdated.collect()
+        let Some(record) = records.get(host) else {
+            continue;
+        };
+        let had_problem = record.device_problems.contains_key(answer.level);
+        if had_problem != answer.error.is_some() {
+            outdated.push(host.to_owned());
+        }
+    }
+    outdated
 }
 
 /// Asks the leader to check these hosts now. If the request fails, its next regular check finds the same.
@@ -136,7 +142,7 @@ fn judge(
     fleet: Option<&FleetStatus>,
     records: &BTreeMap<String, HostRecord>,
 ) -> Vec<Diagnosis> {
-    answers.sort_by_key(|it| (it.host, it.level));
+    answers.sort_by_key(|answer| (answer.host, answer.level));
     let mut diagnoses = Vec::new();
     for of_host in answers.chunk_by(|a, b| a.host == b.host) {
         let [first, ..] = of_host else { continue };
@@ -144,31 +150,36 @@ fn judge(
         let is_verified = |level| {
             records
                 .get(host)
-                .is_some_and(|it| it.verified.contains_key(level))
+                .is_some_and(|record| record.verified.contains_key(level))
         };
         let has_fallback = of_host
             .iter()
-            .any(|it| it.error.is_none() && is_verified(it.level));
-        diagnoses.extend(of_host.iter().filter_map(|it| {
+            .any(|answer| answer.error.is_none() && is_verified(answer.level));
+        for answer in of_host {
+            let Some(error) = &answer.error else { continue };
             let found = format!(
-                "{host}: {} does not report its power state: {}",
-                it.level,
-                it.error.as_ref()?
+                "{host}: {} does not report its power state: {error}",
+                answer.level
             );
             let diagnosis = Code::device_unavailable
                 .found(found)
                 .of_hosts(&[host.to_owned()]);
-            Some(diagnosis.tolerated_if(has_fallback || is_exempt))
-        }));
+            diagnoses.push(diagnosis.tolerated_if(has_fallback || is_exempt));
+        }
     }
-    if let working @ 1.. = answers.len() - diagnoses.len() {
+    let working = answers
+        .iter()
+        .filter(|answer| answer.error.is_none())
+        .count();
+    if working > 0 {
         let found = format!(
             "{working} of {} reported the power state just now",
             counted(levels, "level")
         );
         diagnoses.push(Code::devices_answer.found(found));
     }
-    if let left @ 1.. = levels - answers.len() {
+    let left = levels - answers.len();
+    if left > 0 {
         let why = format!(
             "no time was left for {left} of {}",
             counted(levels, "level")
@@ -180,14 +191,17 @@ fn judge(
 
 /// Returns the name that the host's agent reports, and whether the decider would leave the host alone anyway.
 fn identify<'a>(name: &'a str, fleet: Option<&'a FleetStatus>) -> (&'a str, bool) {
-    match fleet.map(|it| (it, it.resolve(name))) {
-        Some((fleet, Resolved::Host(host))) => {
-            let details = fleet.host_details.get(host);
-            (host, details.is_some_and(|it| it.maintenance.is_some()))
-        }
-        Some(_) => (name, true),
-        None => (name, false),
-    }
+    let Some(fleet) = fleet else {
+        return (name, false);
+    };
+    let Resolved::Host(host) = fleet.resolve(name) else {
+        return (name, true);
+    };
+    let details = fleet.host_details.get(host);
+    (
+        host,
+        details.is_some_and(|details| details.maintenance.is_some()),
+    )
 }
 
 #[cfg(test)]
@@ -209,9 +223,14 @@ mod tests {
                 level,
                 error,
             });
-            let diagnoses = judge(answers.into(), 3, None, &records).into_iter();
-            let diagnoses = Vec::from_iter(diagnoses.map(Diagnosis::with_failover_enabled));
-            let found = Vec::from_iter(diagnoses.iter().map(|it| (&*it.code, it.finding.verdict)));
+            let diagnoses: Vec<_> = judge(answers.into(), 3, None, &records)
+                .into_iter()
+                .map(Diagnosis::with_failover_enabled)
+                .collect();
+            let found: Vec<_> = diagnoses
+                .iter()
+                .map(|diagnosis| (&*diagnosis.code, diagnosis.finding.verdict))
+                .collect();
             assert_eq!(
                 found,
                 [

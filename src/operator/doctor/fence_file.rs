@@ -25,48 +25,51 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     };
     let shown = path.display();
     match DevicesFile::load(path) {
-        Ok(file) => {
-            let hosts = counted(file.host_names().count(), "host");
-            findings.add(
-                Code::devices_file_ok
-                    .found(format!("{shown} is valid and private, and lists {hosts}")),
-            );
-            findings.extend(
-                path.parent()
-                    .and_then(|directory| access(directory, &settings.stop_file)),
-            );
-            let defects = file.defects(settings.fence_timeout).into_iter();
-            findings
-                .extend(defects.map(|it| Code::level_defective.found(format!("{shown}: {it}"))));
-            let unknown = file.unknown_agents().into_iter();
-            findings.extend(unknown.map(|it| Code::fence_agent_unknown.found(it)));
-            findings.extend(controller.runtime.block_on(agents(&file)));
-            match controller.runtime.block_on(controller.fleet()) {
-                Some(fleet) => findings.extend(coverage(&file, fleet)),
-                None => {
-                    findings
-                        .add(Code::devices_hosts_unchecked.found("the hosts could not be read"));
-                }
-            }
-        }
+        Ok(file) => check_loaded(controller, path, &file, findings),
         Err(LoadError::Invalid { problems, .. }) => {
-            let found = problems.iter().map(|problem| format!("{shown}: {problem}"));
-            findings.extend(found.map(|it| Code::devices_file_invalid.found(it)));
+            for problem in problems {
+                findings.add(Code::devices_file_invalid.found(format!("{shown}: {problem}")));
+            }
         }
         Err(LoadError::Unreadable { source, .. }) => {
             let is_set = controller
                 .texts
                 .is_set(&DeciderSettings::fence_devices_file);
+            let is_expected = is_set || settings.may_act();
             let code = match source.kind() {
-                ErrorKind::PermissionDenied => Some(Code::devices_file_unchecked),
-                // The configuration may be shared with controllers that run no decider.
-                ErrorKind::NotFound | ErrorKind::NotADirectory => {
-                    (is_set || settings.may_act()).then_some(Code::devices_file_missing)
+                ErrorKind::PermissionDenied => Code::devices_file_unchecked,
+                ErrorKind::NotFound | ErrorKind::NotADirectory if is_expected => {
+                    Code::devices_file_missing
                 }
-                _ => Some(Code::devices_file_invalid),
+                // The configuration may be shared with controllers that run no decider.
+                ErrorKind::NotFound | ErrorKind::NotADirectory => return,
+                _ => Code::devices_file_invalid,
             };
-            findings.extend(code.map(|it| it.found(format!("cannot read {shown}: {source}"))));
+            findings.add(code.found(format!("cannot read {shown}: {source}")));
         }
+    }
+}
+
+fn check_loaded(controller: &Controller, path: &Path, file: &DevicesFile, findings: &Findings) {
+    let settings = &controller.settings.decider;
+    let shown = path.display();
+    let hosts = counted(file.host_names().count(), "host");
+    findings.add(
+        Code::devices_file_ok.found(format!("{shown} is valid and private, and lists {hosts}")),
+    );
+    if let Some(directory) = path.parent() {
+        findings.extend(access(directory, &settings.stop_file));
+    }
+    for defect in file.defects(settings.fence_timeout) {
+        findings.add(Code::level_defective.found(format!("{shown}: {defect}")));
+    }
+    for agent in file.unknown_agents() {
+        findings.add(Code::fence_agent_unknown.found(agent));
+    }
+    findings.extend(controller.runtime.block_on(agents(file)));
+    match controller.runtime.block_on(controller.fleet()) {
+        Some(fleet) => findings.extend(coverage(file, fleet)),
+        None => findings.add(Code::devices_hosts_unchecked.found("the hosts could not be read")),
     }
 }
 
@@ -74,30 +77,36 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 /// decider's group, as in a package installation.
 fn access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
     let user = User::from_name(DECIDER).ok()??;
-    let (uid, gid) = (user.uid.as_raw(), user.gid.as_raw());
+    let uid = user.uid.as_raw();
+    let gid = user.gid.as_raw();
     if directory.metadata().ok()?.gid() != gid {
         return None;
     }
     let is_hidden = |path: &Path| {
         path.metadata().is_ok_and(|file| {
+            // The read permission of the group, or else that of all other users.
             let readable = if file.gid() == gid { 0o040 } else { 0o004 };
             file.uid() != uid && file.mode() & readable == 0
         })
     };
-    let paths = directory
+    let mut hidden: Vec<_> = directory
         .read_dir()
         .ok()?
         .flatten()
-        .map(|entry| entry.path());
-    let hidden = paths.filter(|path| path != stop_file && is_hidden(path));
-    let mut hidden: Vec<_> = hidden.map(|path| path.display().to_string()).collect();
+        .map(|entry| entry.path())
+        .filter(|path| path != stop_file && is_hidden(path))
+        .map(|path| path.display().to_string())
+        .collect();
+    if hidden.is_empty() {
+        return None;
+    }
     hidden.sort();
     let found = format!("the user {DECIDER} cannot read {}", some_of(&hidden, NAMED));
-    (!hidden.is_empty()).then(|| {
+    Some(
         Code::decider_file_unreadable
             .found(found)
-            .filling("GROUP", DECIDER)
-    })
+            .filling("GROUP", DECIDER),
+    )
 }
 
 async fn agents(file: &DevicesFile) -> Vec<Diagnosis> {
@@ -122,26 +131,29 @@ fn coverage(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Diagnosis> {
         .chain(nodes.iter().copied());
     let fencer = Fencer::new(file, agents, Duration::ZERO);
     let devices = fencer.devices();
-    let without_devices = nodes
+    let without_devices: Vec<_> = nodes
         .into_iter()
-        .filter(|node| !devices.contains_key(*node));
-    let findings = [
-        (
-            without_devices.collect(),
-            "no entry for",
-            Code::devices_entry_missing,
-        ),
-        (
-            fencer.unmatched(),
-            "no single agent matches",
-            Code::devices_entry_unmatched,
-        ),
-    ];
-    let findings = findings.into_iter().filter(|(names, ..)| !names.is_empty());
-    let findings = findings.map(|(names, found, code)| {
-        let names: Vec<_> = names.into_iter().map(str::to_owned).collect();
-        let found = format!("{found} {}", some_of(&names, NAMED));
-        code.found(found).of_hosts(&names)
-    });
-    findings.collect()
+        .filter(|node| !devices.contains_key(*node))
+        .map(str::to_owned)
+        .collect();
+    let unmatched: Vec<_> = fencer.unmatched().into_iter().map(str::to_owned).collect();
+
+    let mut findings = Vec::new();
+    if !without_devices.is_empty() {
+        let found = format!("no entry for {}", some_of(&without_devices, NAMED));
+        findings.push(
+            Code::devices_entry_missing
+                .found(found)
+                .of_hosts(&without_devices),
+        );
+    }
+    if !unmatched.is_empty() {
+        let found = format!("no single agent matches {}", some_of(&unmatched, NAMED));
+        findings.push(
+            Code::devices_entry_unmatched
+                .found(found)
+                .of_hosts(&unmatched),
+        );
+    }
+    findings
 }

@@ -19,18 +19,17 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     findings.add(secret(controller));
     findings.extend(secrets::check_files(&controller.options));
     let Some(path) = &controller.settings.collector.trust.host_keys_file else {
-        return findings.add(without_keys(controller));
+        findings.add(without_keys(controller));
+        return;
     };
     let name = path.display().to_string();
 
     let ring = match keys::ring(path) {
         Ok(ring) => ring,
         Err(error) => {
-            return findings.add(
-                Code::key_file_invalid
-                    .found(Chain(&error).to_string())
-                    .about(&name),
-            );
+            let found = Chain(&error).to_string();
+            findings.add(Code::key_file_invalid.found(found).about(&name));
+            return;
         }
     };
     let masters = ring.masters().filter(|(_, is_retired)| !is_retired);
@@ -38,19 +37,21 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     let count = counted(masters.len(), "active master key");
     let found = format!("contains {count} and is readable only by its owner");
     findings.add(Code::key_file_ok.found(found).about(&name));
-    if let Some((newest, older @ [_, ..])) = masters.split_last() {
+    // Several active master keys mean that a rotation is in progress.
+    if let Some((newest, older)) = masters.split_last()
+        && !older.is_empty()
+    {
         let users = controller.runtime.block_on(users(controller));
-        findings.extend(older.iter().map(|number| {
+        for number in older {
             let diagnosis = match &users {
-                Some(users) => old_key(
-                    *number,
-                    *newest,
-                    users.get(number).map_or(&[], Vec::as_slice),
-                ),
+                Some(users) => {
+                    let hosts = users.get(number).map(Vec::as_slice).unwrap_or_default();
+                    old_key(*number, *newest, hosts)
+                }
                 None => Code::old_key_unchecked.found("the keys in use could not be read"),
             };
-            diagnosis.about(&format!("key {number}"))
-        }));
+            findings.add(diagnosis.about(&format!("key {number}")));
+        }
     }
 }
 
@@ -91,7 +92,8 @@ fn old_key(number: u32, newest: u32, users: &[String]) -> Diagnosis {
         let found = format!("unused, but still accepted alongside key {newest}");
         return Code::old_key_unused.found(found).filling("NUMBER", number);
     }
-    let (count, names) = (counted(users.len(), "host"), some_of(users, NAMED));
+    let count = counted(users.len(), "host");
+    let names = some_of(users, NAMED);
     let found = format!("still used by {count} instead of key {newest}: {names}");
     Code::old_key_in_use.found(found).of_hosts(users)
 }

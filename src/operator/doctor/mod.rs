@@ -107,6 +107,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         fleet: OnceCell::new(),
     });
     let diagnoses = examine(GROUPS, &controller, started);
+    // Don't wait for the tasks of checks that have timed out.
     runtime.shutdown_background();
     let diagnoses = conclusion::weigh(
         diagnoses?,

@@ -36,12 +36,11 @@ const BEHIND_NOVA: [Service; 4] = [
 
 /// An installation whose decider has no credential gets no finding.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
+    if !controller.has_decider() {
+        return;
+    }
     let settings = &controller.settings.decider;
-    let Some(path) = settings
-        .clouds_file
-        .as_deref()
-        .filter(|_| controller.has_decider())
-    else {
+    let Some(path) = &settings.clouds_file else {
         return;
     };
     match clouds::load(path, settings.cloud.as_deref()) {
@@ -67,13 +66,17 @@ async fn services(nova: &Client) -> Vec<Diagnosis> {
     };
     // Unlike a version document, this listing needs Nova's databases.
     let listing = Call::get(&["os-services"], &[("binary", "nova-compute")]);
-    let others = BEHIND_NOVA.iter().map(|it| ask_root(nova, &catalog, it));
+    let others = BEHIND_NOVA
+        .iter()
+        .map(|service| ask_root(nova, &catalog, service));
     let (of_nova, others) = tokio::join!(
         ask(nova, &listing, "Nova", Code::nova_unavailable),
         join_all(others)
     );
-    let (mut answering, mut diagnoses) = (vec!["Keystone"], Vec::new());
-    for result in [of_nova].into_iter().chain(others.into_iter().flatten()) {
+    let mut answering = vec!["Keystone"];
+    let mut diagnoses = Vec::new();
+    let others = others.into_iter().flatten();
+    for result in std::iter::once(of_nova).chain(others) {
         match result {
             Ok(name) => answering.push(name),
             Err(diagnosis) => diagnoses.push(*diagnosis),
@@ -81,11 +84,15 @@ async fn services(nova: &Client) -> Vec<Diagnosis> {
     }
     // Each service has its own login, so Keystone may have failed several times.
     diagnoses.dedup();
-    if diagnoses.iter().any(|it| it.is(Code::keystone_unavailable)) {
-        answering.remove(0);
+    if diagnoses
+        .iter()
+        .any(|diagnosis| diagnosis.is(Code::keystone_unavailable))
+    {
+        answering.retain(|name| *name != "Keystone");
     }
-    let found = format!("answers from {}", answering.join(", "));
-    diagnoses.extend((!answering.is_empty()).then(|| Code::openstack_ok.found(found)));
+    if !answering.is_empty() {
+        diagnoses.push(Code::openstack_ok.found(format!("answers from {}", answering.join(", "))));
+    }
     diagnoses
 }
 
@@ -94,23 +101,16 @@ type Answer = Result<&'static str, Box<Diagnosis>>;
 
 /// Returns None if the cloud does not have the service.
 async fn ask_root(nova: &Client, catalog: &BTreeSet<String>, service: &Service) -> Option<Answer> {
-    let kind = service.types.iter().find(|it| catalog.contains(**it))?;
+    let kind = service.types.iter().find(|kind| catalog.contains(**kind))?;
     let client = nova.for_service(kind, service.version);
-    Some(
-        ask(
-            &client,
-            &Call::get(&[], &[]),
-            service.name,
-            service.unavailable,
-        )
-        .await,
-    )
+    let root = Call::get(&[], &[]);
+    Some(ask(&client, &root, service.name, service.unavailable).await)
 }
 
 /// A refusal counts as an answer. The credential may be restricted to other requests, and the leader tests its rights.
 async fn ask(client: &Client, call: &Call<'_>, name: &'static str, unavailable: Code) -> Answer {
     match client.call_raw(call, client.deadline()).await {
-        Err(error) if error.status().is_none_or(|it| it.is_server_error()) => {
+        Err(error) if error.status().is_none_or(|status| status.is_server_error()) => {
             Err(Box::new(failure(name, unavailable, &error)))
         }
         _ => Ok(name),

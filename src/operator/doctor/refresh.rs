@@ -7,6 +7,7 @@ use ha_decider_core::coverage::{HOST_KIND, LATEST_KIND, LATEST_NAME, Latest};
 use ha_decider_core::{Cause, Order};
 use ha_doctor::runner::{Findings, OVERALL_TIMEOUT};
 use ha_doctor::{Code, Diagnosis};
+use ha_model::UtcTime;
 use ha_support::clock;
 use ha_support::log::Chain;
 
@@ -34,38 +35,51 @@ pub(super) async fn check(
     } else {
         Ok(false)
     };
-    let latest = journal
-        .published_one::<Latest>(LATEST_KIND, LATEST_NAME)
-        .await?;
-    let (latest, now) = (latest.map(|(_, it)| it), journal.now().await?);
-    let is_large_and_recent = latest.as_ref().is_some_and(|latest| {
-        let summary = latest.summary.as_ref().filter(|_| latest.error.is_none());
-        summary.is_some_and(|it| {
-            coverage::instances(it) > LARGE_INSTANCES && now.seconds_since(it.at) < RECENT_SECONDS
-        })
-    });
+    let latest = read_latest(journal).await?;
+    let now = journal.now().await?;
+    let may_be_slow = latest
+        .as_ref()
+        .is_some_and(|latest| is_large_and_recent(latest, now));
     let late = format!(
         "the leader made no new report within {} s",
         REFRESH_WAIT.as_secs()
     );
-    let (currency, unconfirmed) = match &refreshed {
-        Ok(is_new) if *is_new || !must_confirm => (Currency::Current, None),
-        Ok(_) if is_large_and_recent => (Currency::Current, Some(Code::coverage_slow.found(late))),
-        Ok(_) => (Currency::Outdated, Some(Code::coverage_late.found(late))),
+    let currency = match refreshed {
+        Ok(is_new) if is_new || !must_confirm => Currency::Current,
+        Ok(_) if may_be_slow => {
+            findings.add(Code::coverage_slow.found(late));
+            Currency::Current
+        }
+        Ok(_) => {
+            findings.add(Code::coverage_late.found(late));
+            Currency::Outdated
+        }
         Err(error) => {
-            let why = format!("no new report could be requested: {}", Chain(error));
-            (
-                Currency::Outdated,
-                Some(Code::coverage_not_requested.found(why)),
-            )
+            let why = format!("no new report could be requested: {}", Chain(&error));
+            findings.add(Code::coverage_not_requested.found(why));
+            Currency::Outdated
         }
     };
-    findings.extend(unconfirmed);
-    let rows = journal.published(HOST_KIND).await?.into_iter();
-    let rows = Vec::from_iter(rows.map(|(_, _, row)| row));
+    let published = journal.published(HOST_KIND).await?;
+    let rows: Vec<_> = published.into_iter().map(|(_, _, row)| row).collect();
     findings.extend(coverage::findings(latest.as_ref(), &rows, currency, now));
     findings.extend(unusable_cloud(journal).await?);
     Ok(())
+}
+
+async fn read_latest(journal: &Journal) -> Result<Option<Latest>, JournalError> {
+    let published = journal.published_one(LATEST_KIND, LATEST_NAME).await?;
+    Ok(published.map(|(_, latest)| latest))
+}
+
+/// Whether the latest attempt produced a recent report of a large cloud.
+fn is_large_and_recent(latest: &Latest, now: UtcTime) -> bool {
+    let Some(summary) = &latest.summary else {
+        return false;
+    };
+    let is_large = coverage::instances(summary) > LARGE_INSTANCES;
+    let is_recent = now.seconds_since(summary.at) < RECENT_SECONDS;
+    latest.error.is_none() && is_large && is_recent
 }
 
 /// Asks the leader to check the cloud and its own permissions now. Returns whether the leader produced a new report.
@@ -77,10 +91,9 @@ async fn refresh(journal: &Journal, deadline: Instant) -> Result<bool, JournalEr
         .await?;
     while clock::now() < deadline {
         tokio::time::sleep(REFRESH_POLL).await;
-        let latest = journal
-            .published_one::<Latest>(LATEST_KIND, LATEST_NAME)
-            .await?;
-        if latest.is_some_and(|(_, it)| it.attempted_at >= asked_at) {
+        if let Some(latest) = read_latest(journal).await?
+            && latest.attempted_at >= asked_at
+        {
             return Ok(true);
         }
     }
@@ -89,13 +102,12 @@ async fn refresh(journal: &Journal, deadline: Instant) -> Result<bool, JournalEr
 
 /// Reports that the leader's own requests to OpenStack fail. Its other blockers come from the coverage report.
 async fn unusable_cloud(journal: &Journal) -> Result<Option<Diagnosis>, JournalError> {
-    let leader = journal
-        .deciders()
-        .await?
+    let deciders = journal.deciders().await?;
+    let blocker = deciders
         .into_iter()
-        .filter(|it| it.is_leader);
-    let mut blockers = leader.flat_map(|it| it.status).flat_map(|it| it.blockers);
-    Ok(blockers
-        .find(|it| it.code == Cause::OpenStackUnavailable.as_str())
-        .map(coverage::blocked))
+        .filter(|decider| decider.is_leader)
+        .filter_map(|leader| leader.status)
+        .flat_map(|status| status.blockers)
+        .find(|blocker| blocker.code == Cause::OpenStackUnavailable.as_str());
+    Ok(blocker.map(coverage::blocked))
 }

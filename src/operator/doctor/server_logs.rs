@@ -20,9 +20,9 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     let Ok(Connection::Mysql(login)) = Connection::parse(url.expose()) else {
         return;
     };
-    let servers = login.endpoints.iter().map(|it| {
+    let servers = login.endpoints.iter().map(|endpoint| {
         examine(MysqlConnection {
-            endpoints: vec![it.clone()],
+            endpoints: vec![endpoint.clone()],
             ..login.clone()
         })
     });
@@ -32,7 +32,9 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         match result {
             Ok(logs) => {
                 findings.add(binary_log(&server, logs.binary.as_ref()));
-                unsynced.extend((!logs.syncs_commits).then_some(server));
+                if !logs.syncs_commits {
+                    unsynced.push(server);
+                }
             }
             Err(error) => {
                 let diagnosis = Code::binary_log_unchecked.found(Chain(&error).to_string());
@@ -53,20 +55,26 @@ fn binary_log(server: &str, log: Option<&BinaryLog>) -> Diagnosis {
     let Some(log) = log else {
         return Code::binary_log_ok.found(format!("{server} keeps none"));
     };
-    let expiring = log.retention_seconds.map(|it| it * log.bytes_per_second);
-    let bytes = expiring.into_iter().chain(log.bytes_max).reduce(f64::min);
-    let found = format!(
-        "{server} logs {}{:.1} kB/s and keeps it {}: {}",
-        if log.is_estimate { "an estimated " } else { "" },
-        log.bytes_per_second / 1e3,
-        log.retention_seconds
-            .map_or("without expiry".to_owned(), |it| format!("for {}", age(it))),
-        bytes.map_or("unlimited growth".to_owned(), |it| format!(
-            "{:.1} GB",
-            it / 1e9
-        )),
-    );
-    if bytes.is_none_or(|it| it >= LARGE_BYTES) {
+    // The log grows until its entries expire or it reaches its size limit, whichever comes first.
+    let until_expiry = log
+        .retention_seconds
+        .map(|seconds| seconds * log.bytes_per_second);
+    let projected_bytes = match (until_expiry, log.bytes_max) {
+        (Some(until_expiry), Some(limit)) => Some(until_expiry.min(limit)),
+        (until_expiry, limit) => until_expiry.or(limit),
+    };
+    let estimated = if log.is_estimate { "an estimated " } else { "" };
+    let rate = log.bytes_per_second / 1e3;
+    let retention = match log.retention_seconds {
+        Some(seconds) => format!("for {}", age(seconds)),
+        None => "without expiry".to_owned(),
+    };
+    let size = match projected_bytes {
+        Some(bytes) => format!("{:.1} GB", bytes / 1e9),
+        None => "unlimited growth".to_owned(),
+    };
+    let found = format!("{server} logs {estimated}{rate:.1} kB/s and keeps it {retention}: {size}");
+    if projected_bytes.is_none_or(|bytes| bytes >= LARGE_BYTES) {
         Code::binary_log_large.found(found)
     } else {
         Code::binary_log_ok.found(found)
