@@ -52,11 +52,7 @@ impl Controllers {
     }
 
     async fn poll(&self, database: &Database) {
-        let has_keys = |(configuration, _): &(Configuration, Apply)| {
-            let trust = &configuration.settings.collector.trust;
-            trust.host_keys_file.is_some()
-        };
-        if !self.0.lock().current.as_ref().is_some_and(has_keys) {
+        if !self.0.lock().uses_host_keys() {
             return;
         }
         // Errors are ignored here, because the writer already logs database errors.
@@ -71,6 +67,18 @@ impl Controllers {
 }
 
 impl State {
+    fn uses_host_keys(&self) -> bool {
+        let Some((configuration, _)) = &self.current else {
+            return false;
+        };
+        configuration
+            .settings
+            .collector
+            .trust
+            .host_keys_file
+            .is_some()
+    }
+
     fn apply(&self) {
         if let Some((configuration, apply)) = &self.current {
             let mut extended = configuration.clone();

@@ -38,7 +38,9 @@ pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
                 tokio::spawn(retry_switch(connection.clone()));
             }
             let (database, outage) = Database::open_or_wait(connection).await.map_err(failed)?;
-            outage.inspect(log_outage);
+            if let Some(error) = &outage {
+                log_outage(error);
+            }
             return Ok(database);
         }
         Err(error) => error,
@@ -80,8 +82,8 @@ async fn retry_migration(connection: Secret) {
 async fn switch_layout(connection: &Secret) -> bool {
     match Database::switch_layout(connection).await {
         Ok(SwitchState::Waiting(_) | SwitchState::Outdated) => false,
-        Ok(found) => {
-            log_actions(found.outcome().as_slice());
+        Ok(state) => {
+            log_actions(state.outcome().as_slice());
             true
         }
         Err(error) => {

@@ -25,10 +25,8 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
         } else {
             Database::open(connection).await?
         };
-        let keep = settings
-            .database
-            .history()
-            .keep(database.is_taken_over().await?);
+        let is_taken_over = database.is_taken_over().await?;
+        let keep = settings.database.history().keep(is_taken_over);
         let swept = match keep {
             Some(keep) => Some((keep, sweep(&database, keep, is_dry).await?)),
             None => None,
@@ -47,9 +45,9 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
         let problem = problem.about("[database] metering_time_to_live");
         return Err(DaemonError::Config(Problems::new(vec![problem])));
     };
-    let would = if is_dry { "would delete" } else { "deleted" };
+    let verb = if is_dry { "would delete" } else { "deleted" };
     output::print_line!(
-        "{would} data older than {} s: {}",
+        "{verb} data older than {} s: {}",
         keep.as_secs(),
         summary(swept, is_dry)
     )

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ha_model::UtcTime;
 use ha_status::{FleetStatus, HostState, ProblemKind};
-use ha_support::metrics::{self, metrics};
+use ha_support::metrics::{self, Age, metrics};
 
 /// Maximum number of hosts with their own series. Additional hosts are only counted. One host is enough to raise an
 /// alert, and a fault that affects more hosts than this limit is not host-specific.
@@ -41,6 +42,17 @@ metrics! {
         "Hosts that lost storage or are silent but exceed the limit of 100 per-host series");
     AGE = Age::new("ceilometer_ha_fleet_age_seconds", &[],
         "Time since the fleet metrics were last refreshed, or since startup");
+}
+
+/// The number of hosts in each state, in the order of [`states`].
+type StateCounts = [usize; HostState::ALL.len() + 1];
+
+/// The series of a host that lost storage or is silent.
+struct HostSeries<'a> {
+    metric: &'static Age,
+    cluster: &'a str,
+    host: &'a str,
+    since: Instant,
 }
 
 /// The values of the label `state`.
@@ -79,64 +91,30 @@ pub(super) fn confirm(now: Instant) -> bool {
 
 /// Updates the metrics from a new fleet snapshot.
 pub(super) fn show(fleet: &FleetStatus, now: Instant) {
-    let cluster = |cluster: &Option<String>| cluster.clone().unwrap_or_default();
-    let details = |host: &String| fleet.host_details.get(host);
-    let mut clusters: BTreeMap<String, [usize; HostState::ALL.len() + 1]> = BTreeMap::new();
-    for host in &fleet.hosts {
-        let Some(state) = host.state() else { continue };
-        let state = if details(&host.host).is_some_and(|it| it.maintenance.is_some()) {
-            MAINTENANCE
-        } else {
-            state.as_str()
-        };
-        let counts = clusters.entry(cluster(&host.cluster)).or_default();
-        for (count, one) in counts.iter_mut().zip(states()) {
-            *count += usize::from(one == state);
-        }
-    }
-    let last_seen = fleet
-        .hosts
-        .iter()
-        .filter(|host| host.state() == Some(HostState::Silent));
-    let last_seen =
-        last_seen.filter_map(|it| Some((&*it.host, fleet.now.before(it.heard_seconds?))));
-    let last_seen: BTreeMap<&str, _> = last_seen.collect();
-    let urgent = fleet.problems.iter().filter(|problem| problem.urgent);
-    let named = urgent.filter_map(|problem| {
-        let age = match problem.kind {
-            ProblemKind::StorageLost => &LOST,
-            ProblemKind::HostDead | ProblemKind::HostSilent => &SILENT,
-            _ => return None,
-        };
-        // When a silent host is declared dead, its silence still counts from when it was last seen.
-        let last_seen = last_seen.get(problem.host.as_deref()?).copied();
-        let last_seen = last_seen.filter(|_| problem.kind == ProblemKind::HostDead);
-        let held = last_seen
-            .or(problem.since)
-            .map_or(0.0, |since| fleet.now.seconds_since(since));
-        let since = now.checked_sub(Duration::from_secs_f64(held.max(0.0)));
-        Some((
-            age,
-            cluster(&problem.cluster),
-            problem.host.as_ref()?,
-            since.unwrap_or(now),
-        ))
+    let clusters = limit_clusters(count_by_cluster(fleet));
+    let host_series = host_series(fleet, now);
+    let excused = fleet.hosts.iter().filter(|host| {
+        let details = fleet.host_details.get(&host.host);
+        details.is_some_and(|details| details.excused)
     });
+
+    // Replace all series in one change, so that no scrape sees them half filled.
     metrics::change(|| {
         clear();
-        for (cluster, counts) in limit_clusters(clusters) {
+        for (cluster, counts) in clusters {
             for (state, count) in states().zip(counts) {
                 HOSTS.set(&[&cluster, state], count);
             }
         }
-        let excused = fleet.hosts.iter();
-        let excused = excused.filter(|host| details(&host.host).is_some_and(|it| it.excused));
         for host in excused.take(HOSTS_NAMED_MAX) {
-            MAINTAINED.set(&[&cluster(&host.cluster), &host.host], 1_u32);
+            let cluster = host.cluster.as_deref().unwrap_or_default();
+            MAINTAINED.set(&[cluster, &host.host], 1_u32);
         }
-        for (index, (age, cluster, host, since)) in named.enumerate() {
+        for (index, series) in host_series.iter().enumerate() {
             if index < HOSTS_NAMED_MAX {
-                age.restart(&[&cluster, host], since);
+                series
+                    .metric
+                    .restart(&[series.cluster, series.host], series.since);
             } else {
                 UNNAMED.one(&[]).inc();
             }
@@ -145,18 +123,76 @@ pub(super) fn show(fleet: &FleetStatus, now: Instant) {
     });
 }
 
+/// Counts the hosts of each cluster by state. A host in maintenance counts only as such.
+fn count_by_cluster(fleet: &FleetStatus) -> BTreeMap<String, StateCounts> {
+    let mut clusters: BTreeMap<String, StateCounts> = BTreeMap::new();
+    for host in &fleet.hosts {
+        let Some(state) = host.state() else { continue };
+        let details = fleet.host_details.get(&host.host);
+        let label = if details.is_some_and(|details| details.maintenance.is_some()) {
+            MAINTENANCE
+        } else {
+            state.as_str()
+        };
+        let cluster = host.cluster.clone().unwrap_or_default();
+        let counts = clusters.entry(cluster).or_default();
+        for (count, counted_label) in counts.iter_mut().zip(states()) {
+            if counted_label == label {
+                *count += 1;
+            }
+        }
+    }
+    clusters
+}
+
+/// Returns a series for each urgent problem of a host that lost storage or is silent.
+fn host_series(fleet: &FleetStatus, now: Instant) -> Vec<HostSeries<'_>> {
+    let last_seen: BTreeMap<&str, UtcTime> = fleet
+        .hosts
+        .iter()
+        .filter(|host| host.state() == Some(HostState::Silent))
+        .filter_map(|host| Some((host.host.as_str(), fleet.now.before(host.heard_seconds?))))
+        .collect();
+
+    let mut series = Vec::new();
+    for problem in fleet.problems.iter().filter(|problem| problem.urgent) {
+        let metric = match problem.kind {
+            ProblemKind::StorageLost => &LOST,
+            ProblemKind::HostDead | ProblemKind::HostSilent => &SILENT,
+            _ => continue,
+        };
+        let Some(host) = problem.host.as_deref() else {
+            continue;
+        };
+        // When a silent host is declared dead, its silence still counts from when it was last seen.
+        let began = if problem.kind == ProblemKind::HostDead {
+            last_seen.get(host).copied().or(problem.since)
+        } else {
+            problem.since
+        };
+        // The snapshot's times come from the database's clock, so only their differences apply to the local clock.
+        let seconds = began.map_or(0.0, |began| fleet.now.seconds_since(began));
+        let lasted = Duration::from_secs_f64(seconds.max(0.0));
+        series.push(HostSeries {
+            metric,
+            cluster: problem.cluster.as_deref().unwrap_or_default(),
+            host,
+            since: now.checked_sub(lasted).unwrap_or(now),
+        });
+    }
+    series
+}
+
 /// Keeps the `CLUSTERS_MAX` largest clusters and sums the rest under `OTHER_CLUSTERS`.
-fn limit_clusters<const N: usize>(
-    clusters: BTreeMap<String, [usize; N]>,
-) -> BTreeMap<String, [usize; N]> {
-    let mut clusters: Vec<(String, [usize; N])> = clusters.into_iter().collect();
-    clusters.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.iter().sum::<usize>()));
-    let others = clusters.split_off(clusters.len().min(CLUSTERS_MAX));
-    let mut limited: BTreeMap<String, [usize; N]> = clusters.into_iter().collect();
-    for (_, others) in others {
-        let counts = limited.entry(OTHER_CLUSTERS.to_owned()).or_insert([0; N]);
-        for (count, more) in counts.iter_mut().zip(others) {
-            *count += more;
+fn limit_clusters(clusters: BTreeMap<String, StateCounts>) -> BTreeMap<String, StateCounts> {
+    let mut by_size: Vec<(String, StateCounts)> = clusters.into_iter().collect();
+    by_size.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.iter().sum::<usize>()));
+    let smallest = by_size.split_off(by_size.len().min(CLUSTERS_MAX));
+    let mut limited: BTreeMap<String, StateCounts> = by_size.into_iter().collect();
+    for (_, counts) in smallest {
+        let totals = limited.entry(OTHER_CLUSTERS.to_owned()).or_default();
+        for (total, count) in totals.iter_mut().zip(counts) {
+            *total += count;
         }
     }
     limited
@@ -164,7 +200,7 @@ fn limit_clusters<const N: usize>(
 
 #[cfg(test)]
 mod tests {
-    use ha_model::{Fleet, ReadingStatus, StateRow, UnknownReason, UtcTime, meters};
+    use ha_model::{Fleet, ReadingStatus, StateRow, UnknownReason, meters};
     use ha_support::clock;
 
     use super::*;
@@ -215,12 +251,12 @@ mod tests {
     fn per_host_series_vanish_on_recovery_or_stale_snapshot() {
         let start = clock::now();
         let silent = ReadingStatus::Unknown(UnknownReason::Silent);
-        let hosts = |a| {
-            let hosts = [("a", a), ("b", silent), ("c", ReadingStatus::Up)];
+        let hosts = |verdict_of_a| {
+            let hosts = [("a", verdict_of_a), ("b", silent), ("c", ReadingStatus::Up)];
             fleet(
                 hosts
                     .into_iter()
-                    .map(|(host, is)| (host.to_owned(), "x".to_owned(), is)),
+                    .map(|(host, verdict)| (host.to_owned(), "x".to_owned(), verdict)),
             )
         };
         show(&hosts(ReadingStatus::Down), start);

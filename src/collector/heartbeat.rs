@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use ha_app::{Configuration, Stop, secret};
 use ha_config::Settings;
-use ha_db::{CollectorHeartbeat, Database, Listened, ListeningCollector};
+use ha_db::{CollectorHeartbeat, Database, Listened, ListeningCollector, StoreError};
 use ha_model::{Identity, Metadata, Meter, MeterType, Reading, Sample, Secret, Shared, Volume};
 use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
@@ -82,7 +82,8 @@ impl Heartbeat {
     /// own key.
     pub(super) fn signing(&self, configuration: &Configuration, secret: &Secret) -> Signing {
         let signing = Signing::new(&configuration.settings.sample_source, secret.clone());
-        signing.proving(uses_host_keys(configuration).then(|| self.key.clone()))
+        let key = uses_host_keys(configuration).then(|| self.key.clone());
+        signing.proving(key)
     }
 
     /// The host keys that the collector accepts, including its own heartbeat key if keys are in use.
@@ -111,7 +112,8 @@ impl Heartbeat {
         health.readiness().expect_signs(clock::now());
         let mut ticks = tokio::time::interval(EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut requested, mut number) = (self.requested.subscribe(), 0);
+        let mut requested = self.requested.subscribe();
+        let mut number = 0;
         loop {
             wait_until_due(&mut ticks, &mut requested, number).await;
             let now = clock::now();
@@ -150,9 +152,8 @@ impl Heartbeat {
             sample: Sample::new(METER, volume, observer, clock::utc(), Metadata::new()),
         };
         let path = format!("udp://{}", socket.peer_addr()?);
-        socket
-            .send(&ha_wire::encode(&reading, &path, signing))
-            .map(drop)
+        socket.send(&ha_wire::encode(&reading, &path, signing))?;
+        Ok(())
     }
 
     /// Writes a database record for each heartbeat that reaches the writer. Runs until `stop` is set.
@@ -171,34 +172,24 @@ impl Heartbeat {
             clocks_off: Vec::new(),
             refused: refused_so_far(),
         };
-        let (mut number, mut sent) = (0, clock::now());
+        let mut number = 0;
+        let mut sent = clock::now();
         while !stop.is_set() {
-            match database.prove_listening(&mut listener, heartbeat).await {
-                Ok(listened) => {
-                    let now = clock::now();
-                    let deaf = listened.deaf_for;
-                    let deaf = deaf.map(|lasted| now.checked_sub(lasted).unwrap_or(now));
-                    let deaf = deaf.map(|since| (since, listened.hosts));
-                    health.readiness().proven(Ok(deaf), now);
-                    log_problems(&listened, now);
-                }
-                Err(error) => {
-                    let (why, now) = (Chain(&error).to_string(), clock::now());
-                    health.readiness().proven(Err(why), now);
-                    warn_failure("failed to store the collector heartbeat", &error, now);
-                }
-            }
+            let result = database.prove_listening(&mut listener, heartbeat).await;
+            record_outcome(result, &health);
+
+            // A host's timeout is imminent, so request an additional heartbeat unless a regular one completes first.
             if let Some(due_in) = listener.silence_due_in.take() {
                 // A slow database gets no additional heartbeats.
                 let took = clock::now().saturating_duration_since(sent);
                 let pause = due_in.max(PAUSE_MIN).max(3 * took);
-                if tokio::time::timeout(pause, completed.clone().changed())
-                    .await
-                    .is_err()
-                {
+                // Wait on a clone, so that the change is still unseen for the wait below.
+                let waited = tokio::time::timeout(pause, completed.clone().changed()).await;
+                if waited.is_err() {
                     self.requested.send_replace(Some(number));
                 }
             }
+
             if completed.changed().await.is_err() {
                 return;
             }
@@ -227,6 +218,26 @@ async fn wait_until_due(
     tokio::select! {
         _ = ticks.tick() => {}
         _ = requested.wait_for(|after| *after == Some(latest)) => ticks.reset(),
+    }
+}
+
+/// Updates the readiness with the result of storing a heartbeat, and logs any problem.
+fn record_outcome(result: Result<Listened, StoreError>, health: &CollectorHealth) {
+    let now = clock::now();
+    match result {
+        Ok(listened) => {
+            let deaf = listened.deaf_for.map(|lasted| {
+                let since = now.checked_sub(lasted).unwrap_or(now);
+                (since, listened.hosts)
+            });
+            health.readiness().proven(Ok(deaf), now);
+            log_problems(&listened, now);
+        }
+        Err(error) => {
+            let why = Chain(&error).to_string();
+            health.readiness().proven(Err(why), now);
+            warn_failure("failed to store the collector heartbeat", &error, now);
+        }
     }
 }
 

@@ -44,7 +44,7 @@ use tokio::task::JoinHandle;
 
 use self::controllers::Controllers;
 use self::health::CollectorHealth;
-use self::heartbeat::Heartbeat;
+use self::heartbeat::{Heartbeat, HeartbeatTransport};
 use self::polling::KEYS_EVERY_AT_FIRST;
 use self::readiness::NOTHING_RECEIVED;
 use self::writer::BatchWriter;
@@ -86,7 +86,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     if args.check_config {
         return plan::print(&settings, &configuration.options);
     }
-    let end = ShutdownSignals::listen(&runtime)?;
+    let shutdown = ShutdownSignals::listen(&runtime)?;
     let log = Arc::new(process::begin(&settings, None, &[Role::Collector])?);
     let secret = secret::telemetry_secret(&settings)?;
     runtime.block_on(async {
@@ -104,7 +104,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
             reloads.watch(collector.health()),
         ));
         tokio::spawn(reloads.at(hangups));
-        end.wait().await;
+        shutdown.wait().await;
         service.stopping();
         collector.stop().await;
         Ok(())
@@ -129,18 +129,20 @@ pub fn migrate(args: &ConfigArgs, widen: bool, force: bool) -> Result<(), Daemon
     let connection = &settings.database.connection;
     let failed = |error| DaemonError::failed("dbsync", error);
     let runtime = signals::runtime()?;
-    let mut done = runtime
+    let mut actions = runtime
         .block_on(Database::dbsync(connection))
         .map_err(failed)?;
-    let found = runtime
+    let layout = runtime
         .block_on(Database::switch_layout(connection))
         .map_err(failed)?;
-    done.extend(found.outcome());
-    done.iter()
-        .try_for_each(|line| output::print_line!("{line}"))?;
+    actions.extend(layout.outcome());
+    for action in actions {
+        output::print_line!("{action}")?;
+    }
     if !widen {
         return Ok(());
     }
+
     if !force
         && runtime
             .block_on(Database::widening_blocks_a_cluster(connection))
@@ -168,9 +170,10 @@ pub fn prepare_downgrade(args: &ConfigArgs) -> Result<(), DaemonError> {
         return Ok(());
     };
     process::keep_files_private();
-    let restored =
-        signals::runtime()?.block_on(Database::restore_layout(&settings.database.connection));
-    if restored.map_err(|error| DaemonError::failed("dbsync", error))? {
+    let is_restored = signals::runtime()?
+        .block_on(Database::restore_layout(&settings.database.connection))
+        .map_err(|error| DaemonError::failed("dbsync", error))?;
+    if is_restored {
         output::print_line!("restored the layout of release 0.4")
     } else {
         output::print_line!("nothing to do: the database has the layout of release 0.4")
@@ -206,31 +209,57 @@ struct Reloadable {
 }
 
 impl Reloadable {
+    /// Builds the initial state, and starts the tasks that keep the verifier in step with the database.
+    async fn start(
+        configuration: &Configuration,
+        secret: &Secret,
+        database: &Arc<Database>,
+    ) -> Result<Self, DaemonError> {
+        let settings = &configuration.settings;
+        let (owners, legacy_hosts) = polling::authentication(Arc::clone(database)).await;
+        let heartbeat = Heartbeat::of(&settings.host).map_err(|error| {
+            DaemonError::failed("generating the collector's heartbeat key", error)
+        })?;
+        let verifier = build_verifier(configuration, secret, &owners, &legacy_hosts, &heartbeat);
+        let reloadable = Reloadable {
+            verifier: Shared::new(verifier),
+            owners,
+            legacy_hosts,
+            signing: Shared::new(heartbeat.signing(configuration, secret)),
+            heartbeat,
+            limits: Shared::new(limits(&settings.collector)),
+            database: Arc::clone(database),
+            controllers: Controllers::default(),
+            learns_hosts: Shared::new(settings.learn_hosts),
+        };
+        reloadable.configure_verifier(configuration, secret);
+        let controllers = reloadable.controllers.clone();
+        controllers.watch(Arc::clone(database)).await;
+        Ok(reloadable)
+    }
+
+    /// Replaces the verifier now, and again whenever the set of controllers changes.
     fn configure_verifier(&self, configuration: &Configuration, secret: &Secret) {
-        let (shared, secret) = (self.verifier.clone(), secret.clone());
-        let (owners, legacy_hosts) = (self.owners.clone(), self.legacy_hosts.clone());
+        let shared = self.verifier.clone();
+        let secret = secret.clone();
+        let owners = self.owners.clone();
+        let legacy_hosts = self.legacy_hosts.clone();
         let heartbeat = self.heartbeat.clone();
         self.controllers.configure(configuration, move |extended| {
-            shared.set(verifier(
-                extended,
-                &secret,
-                &owners,
-                &legacy_hosts,
-                &heartbeat,
-            ));
+            let verifier = build_verifier(extended, &secret, &owners, &legacy_hosts, &heartbeat);
+            shared.set(verifier);
         });
     }
 }
 
 impl Part for Reloadable {
     fn reload(&self, configuration: &Configuration, secret: &Secret) -> Result<(), DaemonError> {
-        self.limits.set(limits(&configuration.settings.collector));
-        self.database
-            .set_history(configuration.settings.database.history());
-        self.database
-            .set_sparse_history(configuration.settings.sparse_history);
+        let settings = &configuration.settings;
+        self.limits.set(limits(&settings.collector));
+        self.database.set_history(settings.database.history());
+        self.database.set_sparse_history(settings.sparse_history);
         self.configure_verifier(configuration, secret);
-        self.learns_hosts.set(learns_hosts(configuration));
+        self.learns_hosts.set(settings.learn_hosts);
         self.signing
             .set(self.heartbeat.signing(configuration, secret));
         Ok(())
@@ -248,73 +277,35 @@ impl Collector {
         let (inlet, outlet) = intake::intake();
         let health = Arc::new(CollectorHealth::new(METRICS, outlet.clone()));
         metrics::begin(METRICS, &[("transport", udp::TRANSPORT)]);
+
         let name = heartbeat::name(settings);
         let database = database::open(settings).await?.of_collector(&name);
         database.set_history(settings.database.history());
         database.set_sparse_history(settings.sparse_history);
         let database = Arc::new(database);
         inlet.set_quiet_route(database.quiet_route());
+
         polling::headroom(Arc::clone(&database)).await;
         let gnocchi = gnocchi::spawn(configuration, Arc::clone(&database)).await;
         tokio::spawn(polling::fleet(Arc::clone(&database)));
         tokio::spawn(polling::cross_check(Arc::clone(&database)));
-        let (owners, legacy_hosts) = polling::authentication(Arc::clone(&database)).await;
-        let heartbeat = Heartbeat::of(&settings.host).map_err(|error| {
-            DaemonError::failed("generating the collector's heartbeat key", error)
-        })?;
-        let reloadable = Reloadable {
-            verifier: Shared::new(verifier(
-                configuration,
-                secret,
-                &owners,
-                &legacy_hosts,
-                &heartbeat,
-            )),
-            owners,
-            legacy_hosts,
-            signing: Shared::new(heartbeat.signing(configuration, secret)),
-            heartbeat,
-            limits: Shared::new(limits(&settings.collector)),
-            database: Arc::clone(&database),
-            controllers: Controllers::default(),
-            learns_hosts: Shared::new(learns_hosts(configuration)),
-        };
-        reloadable.configure_verifier(configuration, secret);
-        reloadable
-            .controllers
-            .clone()
-            .watch(Arc::clone(&database))
-            .await;
+        let reloadable = Reloadable::start(configuration, secret, &database).await?;
         tokio::spawn(probe_targets::maintain(
             Arc::clone(&database),
             settings.state_path.clone(),
             reloadable.learns_hosts.clone(),
         ));
+
         let stop = Stop::default();
         let mut receivers = Workers::default();
-        let mut transport = None;
-        if let Some(ip) = settings.collector.udp_address {
-            let mut socket = bind(ip, settings.collector.udp_port)?;
-            let own = socket.own_sender();
-            let failed =
-                |error| DaemonError::failed("opening the collector's heartbeat socket", error);
-            transport = Some(heartbeat::HeartbeatTransport::Socket(own.map_err(failed)?));
-            let (verifier, flag) = (reloadable.verifier.clone(), stop.flag());
-            let (inlet, health) = (inlet.clone(), Arc::clone(&health.receivers));
-            receivers.spawn("receive udp".into(), move || {
-                socket.run(&verifier, &inlet, &health, &flag);
-            })?;
-        } else if settings.collector.topics.is_empty() {
-            health.readiness().deaf();
-            tracing::warn!("{NOTHING_RECEIVED}");
-        } else {
-            transport = Some(heartbeat::HeartbeatTransport::Queue(inlet.clone()));
-        }
+        let verifier = &reloadable.verifier;
+        let transport =
+            start_udp_receiver(settings, verifier, &inlet, &health, &stop, &mut receivers)?;
         let (stop_consuming, stopped) = watch::channel(false);
-        let listeners = listen(configuration, &database, &stopped);
-        let mut consumers = consume(
+        let listeners = spawn_listeners(configuration, &database, &stopped);
+        let mut consumers = spawn_consumers(
             settings,
-            &reloadable.verifier,
+            verifier,
             &health.receivers,
             &inlet,
             &reloadable.owners,
@@ -323,17 +314,20 @@ impl Collector {
         // Only the receivers may hold these, so that the channels close when the receivers end.
         drop((inlet, stopped));
         consumers.extend(listeners);
+
         let retention = retention::spawn(Arc::clone(&database));
         let heartbeat = transport.map(|transport| {
             let listener = ListeningCollector::new(name, &settings.host);
-            let (database, health) = (Arc::clone(&database), Arc::clone(&health));
-            let heartbeat = reloadable.heartbeat.clone();
-            let sending =
-                heartbeat
-                    .clone()
-                    .send(transport, reloadable.signing.clone(), Arc::clone(&health));
-            tokio::spawn(heartbeat.prove(listener, database, health, stop.clone()));
-            tokio::spawn(sending)
+            let signing = reloadable.signing.clone();
+            let prover = reloadable.heartbeat.clone();
+            let sender = reloadable.heartbeat.clone();
+            tokio::spawn(prover.prove(
+                listener,
+                Arc::clone(&database),
+                Arc::clone(&health),
+                stop.clone(),
+            ));
+            tokio::spawn(sender.send(transport, signing, Arc::clone(&health)))
         });
         let writer = BatchWriter {
             database,
@@ -381,6 +375,8 @@ impl Collector {
         }
         let receivers = self.receivers;
         let ended = tokio::time::timeout(DRAIN_LIMIT, async move {
+            // The writer drains its queue once the receivers have closed it. The consumers end last, because they
+            // acknowledge what it has stored.
             let busy = tokio::task::spawn_blocking(move || receivers.join(DRAIN_LIMIT)).await;
             let stored = self.writer.await;
             for consumer in self.consumers {
@@ -395,9 +391,42 @@ impl Collector {
     }
 }
 
+/// Starts the UDP receiver's thread, if UDP is enabled. Returns how collector heartbeats reach the writer, or `None`
+/// if the collector has neither UDP nor a topic to receive from.
+fn start_udp_receiver(
+    settings: &Settings,
+    verifier: &Shared<Verifier>,
+    inlet: &Inlet,
+    health: &CollectorHealth,
+    stop: &Stop,
+    receivers: &mut Workers,
+) -> Result<Option<HeartbeatTransport>, DaemonError> {
+    let Some(ip) = settings.collector.udp_address else {
+        if settings.collector.topics.is_empty() {
+            health.readiness().deaf();
+            tracing::warn!("{NOTHING_RECEIVED}");
+            return Ok(None);
+        }
+        return Ok(Some(HeartbeatTransport::Queue(inlet.clone())));
+    };
+
+    let mut receiver = bind(ip, settings.collector.udp_port)?;
+    let heartbeat_socket = receiver
+        .own_sender()
+        .map_err(|error| DaemonError::failed("opening the collector's heartbeat socket", error))?;
+    let verifier = verifier.clone();
+    let stop_flag = stop.flag();
+    let inlet = inlet.clone();
+    let health = Arc::clone(&health.receivers);
+    receivers.spawn("receive udp".into(), move || {
+        receiver.run(&verifier, &inlet, &health, &stop_flag);
+    })?;
+    Ok(Some(HeartbeatTransport::Socket(heartbeat_socket)))
+}
+
 /// Starts the topic consumers. Each waits until the database has reported how each host authenticates. Waiting is safe
 /// because the broker keeps the messages, whereas a message rejected by mistake would be quarantined permanently.
-fn consume(
+fn spawn_consumers(
     settings: &Settings,
     verifier: &Shared<Verifier>,
     health: &Arc<ReceiverHealth>,
@@ -406,8 +435,7 @@ fn consume(
     stopped: &watch::Receiver<bool>,
 ) -> Vec<JoinHandle<()>> {
     let broker = Arc::new(settings.broker.clone());
-    let topics = settings.collector.topics.iter();
-    let tasks = topics.map(|topic| {
+    let tasks = settings.collector.topics.iter().map(|topic| {
         let consumer = Consumer {
             topic: topic.clone(),
             settings: Arc::clone(&broker),
@@ -416,11 +444,13 @@ fn consume(
             verifier: verifier.clone(),
             events: Arc::new(ConsumerEvents::new(topic, health, clock::now())),
         };
-        let (inlet, mut stopped, owners) = (inlet.clone(), stopped.clone(), owners.clone());
+        let inlet = inlet.clone();
+        let mut stopped = stopped.clone();
+        let owners = owners.clone();
         tokio::spawn(async move {
             while !owners.are_loaded() {
-                let pause = tokio::time::timeout(KEYS_EVERY_AT_FIRST, stopped.changed());
-                if pause.await.is_ok() {
+                let wait_for_stop = tokio::time::timeout(KEYS_EVERY_AT_FIRST, stopped.changed());
+                if wait_for_stop.await.is_ok() {
                     return;
                 }
             }
@@ -431,7 +461,7 @@ fn consume(
 }
 
 /// Starts the listeners for Nova notifications, if topics are configured.
-fn listen(
+fn spawn_listeners(
     configuration: &Configuration,
     database: &Arc<Database>,
     stopped: &watch::Receiver<bool>,
@@ -463,7 +493,7 @@ fn listen(
 }
 
 /// Builds the message verifier from the configuration.
-fn verifier(
+fn build_verifier(
     configuration: &Configuration,
     secret: &Secret,
     owners: &KeyOwners,
@@ -484,15 +514,11 @@ fn verifier(
         accept_paths: accept_paths.iter().cloned().collect(),
         clock_tolerance: *clock_tolerance,
     };
-    let accept = configuration.settings.accept_legacy_agents;
+    let accept_legacy = configuration.settings.accept_legacy_agents;
     let secondary = configuration.settings.secondary_secret.clone();
     Verifier::with(secret.clone(), policy, owners)
-        .accepting_legacy(accept, legacy_hosts)
+        .accepting_legacy(accept_legacy, legacy_hosts)
         .with_secondary(secondary, secondary_secret::record_use)
-}
-
-fn learns_hosts(configuration: &Configuration) -> bool {
-    configuration.settings.learn_hosts
 }
 
 fn limits(settings: &CollectorSettings) -> Limits {

@@ -63,28 +63,40 @@ pub(super) async fn headroom(database: Arc<Database>) {
 
 /// Keeps the fleet metrics up to date. Without changes, a tally confirms the last snapshot at a tenth of its cost.
 pub(super) async fn fleet(database: Arc<Database>) {
-    let (mut feed, mut due_at, mut shown) = (ChangeFeed::default(), clock::now(), None);
+    let mut feed = ChangeFeed::default();
+    let mut due_at = clock::now();
+    // The tally that belongs to the exported snapshot, if an equal tally may confirm that snapshot.
+    let mut shown_tally = None;
     loop {
-        let changed = feed.poll(&database).await;
-        let is_calm =
-            changed.is_ok_and(|it| !it.is_reset && it.urgent.is_empty() && it.others.is_empty());
+        let is_calm = feed.poll(&database).await.is_ok_and(|changes| {
+            !changes.is_reset && changes.urgent.is_empty() && changes.others.is_empty()
+        });
         let begun = clock::now();
         if !is_calm || begun >= due_at {
             let tally = database.storage_tally().await.ok();
             if let Some(tally) = &tally {
                 due_at = begun + CALM_PAUSE_MAX.min(CALM_PAUSE_PER_HOST * tally.hosts());
             }
-            if !(is_calm && tally.is_some() && tally == shown && confirm(clock::now())) {
-                // An excuse can expire without any change.
-                let is_lasting = |it: FleetStatus| !it.host_details.values().any(|it| it.excused);
-                let status = snapshot(&database).await;
-                let status = status.inspect(|it| show(it, clock::now()));
-                shown = tally.filter(|_| status.is_some_and(is_lasting));
+            let is_unchanged = is_calm && tally.is_some() && tally == shown_tally;
+            let is_confirmed = is_unchanged && confirm(clock::now());
+            if !is_confirmed {
+                let may_be_confirmed = export_snapshot(&database).await;
+                shown_tally = if may_be_confirmed { tally } else { None };
             }
         }
         let took = clock::now().saturating_duration_since(begun);
         tokio::time::sleep(FLEET_EVERY.max(took * FLEET_SHARE)).await;
     }
+}
+
+/// Updates the fleet metrics from a new snapshot. Returns whether there is one that holds until the fleet changes.
+async fn export_snapshot(database: &Database) -> bool {
+    let Some(status) = snapshot(database).await else {
+        return false;
+    };
+    show(&status, clock::now());
+    // An excuse can expire without any change.
+    !status.host_details.values().any(|details| details.excused)
 }
 
 async fn snapshot(database: &Database) -> Option<FleetStatus> {
@@ -98,13 +110,15 @@ async fn snapshot(database: &Database) -> Option<FleetStatus> {
 /// Keeps comparing external probe results with what the agents report.
 pub(super) async fn cross_check(database: Arc<Database>) {
     // The latest change at the last comparison, if that left nothing to follow up.
-    let (mut compared, mut due_at) = (None, clock::now());
+    let mut compared = None;
+    let mut due_at = clock::now();
     loop {
         let begun = clock::now();
-        let latest = database.news_mark().await.ok().map(|it| it.change);
+        let latest = database.news_mark().await.ok().map(|mark| mark.change);
         if compared.is_none() || compared != latest || begun >= due_at {
             let is_calm = matches!(database.cross_check().await, Ok(false));
-            (compared, due_at) = (latest.filter(|_| is_calm), begun + CALM_PAUSE_MAX);
+            compared = if is_calm { latest } else { None };
+            due_at = begun + CALM_PAUSE_MAX;
         }
         let took = clock::now().saturating_duration_since(begun);
         tokio::time::sleep(CROSS_CHECK_EVERY.max(took * FLEET_SHARE)).await;
@@ -115,7 +129,8 @@ pub(super) async fn cross_check(database: Arc<Database>) {
 /// collectors have seen. Polls once before it returns.
 pub(super) async fn authentication(database: Arc<Database>) -> (KeyOwners, LegacyHosts) {
     let mut poller = AuthenticationPoller::default();
-    let shared = (poller.owners.clone(), poller.legacy_hosts.clone());
+    let owners = poller.owners.clone();
+    let legacy_hosts = poller.legacy_hosts.clone();
     poller.poll(&database).await;
     tokio::spawn(async move {
         loop {
@@ -128,7 +143,7 @@ pub(super) async fn authentication(database: Arc<Database>) -> (KeyOwners, Legac
             poller.poll(&database).await;
         }
     });
-    shared
+    (owners, legacy_hosts)
 }
 
 #[derive(Default)]
@@ -147,11 +162,13 @@ impl AuthenticationPoller {
         // Load the legacy hosts before the key owners, because the consumers start as soon as the key owners are
         // loaded.
         self.legacy_hosts.load(&legacy);
-        if std::mem::replace(&mut self.legacy_count, legacy.len()) != legacy.len() {
+        if legacy.len() != self.legacy_count {
+            self.legacy_count = legacy.len();
             log_legacy_hosts(&legacy);
         }
         if let Ok(uses) = database.host_key_uses().await {
-            self.owners.load(uses.iter().map(|one| one.host.as_str()));
+            self.owners
+                .load(uses.iter().map(|key_use| key_use.host.as_str()));
         }
     }
 }
@@ -159,7 +176,8 @@ impl AuthenticationPoller {
 fn log_legacy_hosts(hosts: &[String]) {
     const NAMED: usize = 10;
     if hosts.is_empty() {
-        return tracing::info!("all agents of release 0.1 have been upgraded");
+        tracing::info!("all agents of release 0.1 have been upgraded");
+        return;
     }
     tracing::warn!(
         count = hosts.len(),

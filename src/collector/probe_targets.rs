@@ -34,21 +34,26 @@ pub(super) async fn maintain(
 ) {
     let path = state_path.join(ProbeTargets::FILE);
     let mut known: Option<Hosts> = None;
+    // The hosts that are no longer probed, with the time at which their last probe results can be removed.
     let mut removed: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
-        let (path, is_enabled) = (path.clone(), *is_enabled.get());
+        let is_enabled = *is_enabled.get();
         let count = u32::try_from(known.as_ref().map_or(0, Hosts::len)).unwrap_or(u32::MAX);
         let pause = (PAUSE_PER_HOST * count).clamp(PAUSE_MIN, PAUSE_MAX);
         // Errors are ignored here, because the writer already logs database errors.
         if is_enabled && let Ok(hosts) = database.reported_addresses().await {
-            let gone = known.iter().flat_map(Hosts::keys);
-            let gone = gone.filter(|host| !hosts.contains_key(*host));
-            removed
-                .extend(gone.map(|host| (host.clone(), clock::now() + pause + LAST_PROBES_WITHIN)));
+            for host in known.iter().flat_map(Hosts::keys) {
+                if !hosts.contains_key(host) {
+                    removed.insert(host.clone(), clock::now() + pause + LAST_PROBES_WITHIN);
+                }
+            }
             known = Some(hosts);
         }
+
+        let path = path.clone();
         let hosts = known.clone();
         let _ = tokio::task::spawn_blocking(move || update(&path, is_enabled, hosts)).await;
+
         let now = clock::now();
         let due: Vec<_> = removed.extract_if(.., |_, at| *at <= now).collect();
         for (host, at) in due {
@@ -66,6 +71,7 @@ async fn remove_last_probes(database: &Database, host: &str) -> Result<(), Store
         force: true,
         dry_run,
     };
+    // The dry run shows whether the host has reported again since it was forgotten.
     if let Forgetting::Forgotten(found) = database.forget(host, options(true)).await?
         && found.observers == 0
         && found.states == 0
@@ -76,12 +82,13 @@ async fn remove_last_probes(database: &Database, host: &str) -> Result<(), Store
 }
 
 fn update(path: &Path, is_enabled: bool, hosts: Option<Hosts>) {
-    let updated = match hosts {
-        _ if !is_enabled && path.exists() => fs::remove_file(path),
-        _ if !is_enabled => Ok(()),
+    let updated = if !is_enabled {
+        remove_if_exists(path)
+    } else if hosts.is_none() && path.exists() {
         // The database has not answered yet, so keep the existing file.
-        None if path.exists() => Ok(()),
-        hosts => write(path, hosts.unwrap_or_default()),
+        Ok(())
+    } else {
+        write(path, hosts.unwrap_or_default())
     };
     if let Err(error) = updated
         && let Some(kept_back) = now_and_then("probe_targets_unwritable", "", clock::now())
@@ -89,6 +96,13 @@ fn update(path: &Path, is_enabled: bool, hosts: Option<Hosts>) {
         let file = path.display();
         tracing::warn!(kept_back, %file, %error, "failed to update the probe targets; retrying");
     }
+}
+
+fn remove_if_exists(path: &Path) -> io::Result<()> {
+    if path.exists() {
+        fs::remove_file(path)?;
+    }
+    Ok(())
 }
 
 /// Replaces the file atomically if its contents differ.

@@ -26,9 +26,10 @@ pub(super) const NOTHING_RECEIVED: &str =
 #[derive(Debug, Default)]
 pub struct Readiness {
     has_no_transport: bool,
-    unstored: Option<(Instant, String)>,
+    /// The time and error of the first write that failed since the last successful one.
+    write_failure: Option<(Instant, String)>,
     /// The start time of the pending database write, if any.
-    asked: Option<Instant>,
+    pending_since: Option<Instant>,
     /// The heartbeat status, once heartbeats are being sent.
     heartbeat: Option<HeartbeatStatus>,
 }
@@ -55,29 +56,34 @@ impl Readiness {
 
     /// Records a successful write. If writes had been failing, returns the time of the first failure.
     pub fn stored(&mut self) -> Option<Instant> {
-        self.unstored.take().map(|(since, _)| since)
+        self.write_failure.take().map(|(since, _)| since)
     }
 
     /// Records a failed write.
     pub fn unstored(&mut self, why: String, now: Instant) {
-        self.unstored.get_or_insert((now, why));
+        self.write_failure.get_or_insert((now, why));
     }
 
     /// Records the start of a database write.
     pub fn asked(&mut self, now: Instant) {
-        self.asked = Some(now);
+        self.pending_since = Some(now);
     }
 
     /// Records the end of a database write, whether or not it succeeded.
     pub fn answered(&mut self) {
-        self.asked = None;
+        self.pending_since = None;
     }
 
     /// Returns a liveness failure if a write has hung for so long that a restart may help.
     pub fn stuck(&self, now: Instant) -> Option<String> {
-        let waited = now.saturating_duration_since(self.asked?);
-        (waited >= STUCK_AFTER)
-            .then(|| format!("the database has not answered for {} s", waited.as_secs()))
+        let waited = now.saturating_duration_since(self.pending_since?);
+        if waited < STUCK_AFTER {
+            return None;
+        }
+        Some(format!(
+            "the database has not answered for {} s",
+            waited.as_secs()
+        ))
     }
 
     /// Starts expecting collector heartbeats.
@@ -104,7 +110,10 @@ impl Readiness {
             return;
         };
         match result {
-            Ok(deaf) => (heartbeat.proven, heartbeat.deaf) = (now, deaf),
+            Ok(deaf) => {
+                heartbeat.proven = now;
+                heartbeat.deaf = deaf;
+            }
             Err(why) => heartbeat.why = why,
         }
     }
@@ -115,19 +124,12 @@ impl Readiness {
         if self.has_no_transport {
             troubles.push(NOTHING_RECEIVED.to_owned());
         }
-        let failing = self
-            .unstored
-            .as_ref()
-            .map(|(since, why)| (*since, why.as_str(), WRITE_FAILURE_GRACE));
-        let waiting = self
-            .asked
-            .map(|since| (since, "the database is not responding", PENDING_WRITE_GRACE));
-        if let Some((since, why, grace)) = failing.or(waiting) {
-            let lasted = now.saturating_duration_since(since);
-            if lasted >= grace {
-                let lasted = lasted.as_secs();
-                troubles.push(format!("database writes failing for {lasted} s: {why}"));
-            }
+        // A write that fails or hangs also stops the heartbeat, so only the first of these causes is reported.
+        if let Some((since, why)) = &self.write_failure {
+            troubles.extend(write_trouble(why, *since, WRITE_FAILURE_GRACE, now));
+        } else if let Some(since) = self.pending_since {
+            let why = "the database is not responding";
+            troubles.extend(write_trouble(why, since, PENDING_WRITE_GRACE, now));
         } else if let Some(heartbeat) = &self.heartbeat {
             troubles.extend(heartbeat.trouble(now));
         }
@@ -154,6 +156,16 @@ impl HeartbeatStatus {
             "no readings from any of {hosts} hosts for {lasted} s: check this machine's network, clock and telemetry_secret"
         ))
     }
+}
+
+/// Describes a problem with database writes, once it has lasted for `grace`.
+fn write_trouble(why: &str, since: Instant, grace: Duration, now: Instant) -> Option<String> {
+    let lasted = now.saturating_duration_since(since);
+    if lasted < grace {
+        return None;
+    }
+    let seconds = lasted.as_secs();
+    Some(format!("database writes failing for {seconds} s: {why}"))
 }
 
 #[cfg(test)]

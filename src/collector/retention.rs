@@ -57,7 +57,9 @@ struct Retention {
     keep: Option<Duration>,
     /// The sample ID up to which the last pass deleted everything.
     floor: i64,
+    /// When a pass last deleted the rows that no sample refers to.
     orphans_at: Option<Instant>,
+    /// When a pass last scanned all samples.
     whole_at: Option<Instant>,
     has_warned: bool,
 }
@@ -76,6 +78,7 @@ impl Retention {
                     );
                 }
             }
+            // Sleep in short steps, so that a new retention period applies at once.
             let next = clock::now() + pause_after(self.keep);
             while clock::now() < next && !self.is_reloaded() {
                 let left = next.saturating_duration_since(clock::now());
@@ -96,12 +99,14 @@ impl Retention {
         let started = clock::now();
         let is_taken_over = self.database.is_taken_over().await?;
         self.keep = self.history.keep(is_taken_over);
-        if is_taken_over && !std::mem::replace(&mut self.has_warned, true) {
+        if is_taken_over && !self.has_warned {
+            self.has_warned = true;
             self.warn_of_taken_over_history();
         }
         let reach = self.reach(started);
         let mut sweep = Sweep::new(self.keep, reach, self.floor);
         let mut expired = Expired::default();
+        // The steps before an error are committed, so they are recorded before the error is returned.
         let mut result = Ok(());
         while !sweep.is_over() && !self.is_reloaded() {
             match step(&self.database, &mut sweep).await {
@@ -117,7 +122,7 @@ impl Retention {
         }
         let now = clock::now();
         if sweep.is_over() {
-            self.passed(reach, now);
+            self.record_completed_pass(reach, now);
             AGE.restart(&[], now);
         }
         record_expired(&expired, now.saturating_duration_since(started));
@@ -146,7 +151,7 @@ impl Retention {
         }
     }
 
-    fn passed(&mut self, reach: Reach, now: Instant) {
+    fn record_completed_pass(&mut self, reach: Reach, now: Instant) {
         if reach == Reach::Whole {
             self.whole_at = Some(now);
         }

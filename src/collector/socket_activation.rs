@@ -17,18 +17,21 @@ static ARE_TAKEN: AtomicBool = AtomicBool::new(false);
 /// Returns the inherited socket that is bound to this address. All other inherited descriptors are closed, because
 /// nothing else would use them.
 pub(super) fn udp_socket(address: SocketAddr) -> Option<UdpSocket> {
-    let mut sockets = take().into_iter().map(UdpSocket::from);
+    let mut sockets = take_inherited().into_iter().map(UdpSocket::from);
     sockets.rfind(|socket| socket.local_addr().ok() == Some(address))
 }
 
 /// Takes ownership of all inherited descriptors. Later calls return an empty list.
-fn take() -> Vec<OwnedFd> {
-    let number = |name| std::env::var(name).ok()?.parse::<RawFd>().ok();
+fn take_inherited() -> Vec<OwnedFd> {
     let is_for_this_process = std::env::var("LISTEN_PID") == Ok(std::process::id().to_string());
     if !is_for_this_process || ARE_TAKEN.swap(true, Ordering::SeqCst) {
         return Vec::new();
     }
-    let count = number("LISTEN_FDS").unwrap_or(0).clamp(0, HANDED_OVER_MAX);
+    let announced = std::env::var("LISTEN_FDS").unwrap_or_default();
+    let count = announced
+        .parse::<RawFd>()
+        .unwrap_or(0)
+        .clamp(0, HANDED_OVER_MAX);
     // SAFETY: `LISTEN_PID` and `LISTEN_FDS` state that these descriptors are open and meant for this process. No other
     // code uses them, and `ARE_TAKEN` ensures that they are taken only once.
     let take = |fd| unsafe { OwnedFd::from_raw_fd(fd) };

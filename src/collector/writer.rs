@@ -86,59 +86,72 @@ pub(super) struct BatchWriter {
 
 impl BatchWriter {
     /// Runs until the queue is closed and drained, or until a write is abandoned during shutdown.
-    pub(super) async fn run(self, from: Outlet) {
+    pub(super) async fn run(self, queue: Outlet) {
         QUARANTINED.set(&[], 0_u32);
-        if self.store_all(&from).await.is_none() {
-            record_shutdown_loss(from.only_here() + self.database.kept_readings());
+        if self.store_all(&queue).await.is_none() {
+            record_shutdown_loss(queue.only_here() + self.database.kept_readings());
         }
         self.database.close().await;
     }
 
     /// Returns `None` if a write was abandoned.
-    async fn store_all(&self, from: &Outlet) -> Option<()> {
-        let (mut pause, mut thins) = (RETRY_FIRST, false);
+    async fn store_all(&self, queue: &Outlet) -> Option<()> {
+        let mut pause = RETRY_FIRST;
+        let mut is_downsampled = false;
         let mut advance_at = clock::now() + ADVANCE_AFTER;
         loop {
-            let next = from.next(|| self.limits(thins));
+            let next = queue.next(|| self.limits(is_downsampled));
             let work = match tokio::time::timeout_at(advance_at.into(), next).await {
+                Ok(Some(work)) => Some(work),
+                // The queue is closed and empty.
                 Ok(None) => break,
-                work => work.ok().flatten(),
+                // There is no work, but the watermarks are due.
+                Err(_) => None,
             };
-            let mut returned = Vec::new();
+
+            // The undecoded frames that must be stored together with this work.
+            let mut frames = Vec::new();
             if work.as_ref().is_none_or(follows_kept_frames) || clock::now() >= advance_at {
-                let Some(frames) = self.advance_watermarks(from).await else {
+                let Some(returned) = self.advance_watermarks(queue).await else {
                     record_shutdown_loss(work.as_ref().map_or(0, only_here));
                     return None;
                 };
-                (returned, advance_at) = (frames, clock::now() + ADVANCE_AFTER);
+                frames = returned;
+                advance_at = clock::now() + ADVANCE_AFTER;
             }
-            let (batch, states) = match work {
+
+            let (mut batch, states) = match work {
                 Some(Work::Batch(batch)) => (Some(batch), None),
-                // Without downsampling, the states include those of the queued readings.
-                Some(Work::States(states)) if !thins => (None, Some(states)),
-                Some(Work::States(states)) => {
-                    let (batch, frames) = from.overtaken_by(&states).unzip();
-                    returned.extend(frames.unwrap_or_default());
-                    (batch, Some(states))
-                }
+                Some(Work::States(states)) => (None, Some(states)),
                 None => (None, None),
             };
-            if batch.is_some() || !returned.is_empty() {
-                let Some(report) = self.store_in_order(batch, returned, from).await else {
-                    record_shutdown_loss(states.map_or(0, |it| it.alone.len()));
+            // Without downsampling, the states include those of the queued readings, so they overtake none.
+            if is_downsampled
+                && let Some(states) = &states
+                && let Some((earlier_batch, earlier_frames)) = queue.overtaken_by(states)
+            {
+                batch = Some(earlier_batch);
+                frames.extend(earlier_frames);
+            }
+
+            if batch.is_some() || !frames.is_empty() {
+                let Some(report) = self.store_in_order(batch, frames, queue).await else {
+                    record_shutdown_loss(states.map_or(0, |states| states.alone.len()));
                     return None;
                 };
-                thins = report.thins;
-                from.committed(clock::now());
+                is_downsampled = report.thins;
+                queue.committed(clock::now());
             }
             if let Some(states) = states {
-                self.store_states(states, from, &mut pause).await;
+                self.store_states(states, queue, &mut pause).await;
             }
         }
+
+        // No more frames will arrive, so account for those that the quiet route still keeps.
         self.database.quiet_route().close();
-        let returned = self.advance_watermarks(from).await?;
+        let returned = self.advance_watermarks(queue).await?;
         if !returned.is_empty() {
-            self.store_in_order(None, returned, from).await?;
+            self.store_in_order(None, returned, queue).await?;
         }
         Some(())
     }
@@ -148,41 +161,43 @@ impl BatchWriter {
         &self,
         batch: Option<Batch>,
         mut frames: Vec<RepeatedFrame>,
-        from: &Outlet,
+        queue: &Outlet,
     ) -> Option<StoreReport> {
         let now = clock::now();
-        let mut batch = batch.unwrap_or_else(|| Batch::of_frames(&[], now));
-        from.complete(&mut batch, &mut frames);
+        let mut batch = batch.unwrap_or_else(|| Batch::empty(now));
+        queue.complete(&mut batch, &mut frames);
         frames.sort_by_key(order_of);
         while frames.len() > FRAMES_PER_BATCH {
-            let chunk = Vec::from_iter(frames.drain(..FRAMES_PER_BATCH));
-            let (frontier, mut part) = (Frontier::of(&[], &chunk), Batch::of_frames(&chunk, now));
-            part.messages.extend(
-                batch
-                    .messages
-                    .extract_if(.., |it| frontier.follows_message(it)),
-            );
+            let chunk: Vec<RepeatedFrame> = frames.drain(..FRAMES_PER_BATCH).collect();
+            let frontier = Frontier::of(&[], &chunk);
+            let mut part = Batch::of_frames(&chunk, now);
+            // Messages that precede these frames cannot wait for the last transaction.
+            let earlier = batch
+                .messages
+                .extract_if(.., |message| frontier.follows_message(message));
+            part.messages.extend(earlier);
             if self.store(part).await.is_none() {
-                let in_frames: usize = frames.iter().map(|it| it.measurements.len()).sum();
+                let in_frames: usize = frames.iter().map(|frame| frame.measurements.len()).sum();
                 record_shutdown_loss(in_frames + only_here(&Work::Batch(batch)));
                 return None;
             }
         }
         // The receipts and the heartbeat complete with the last transaction.
-        self.store(Batch::of_frames(&frames, now).with(Some(batch)))
-            .await
+        let last = Batch::of_frames(&frames, now).with(Some(batch));
+        self.store(last).await
     }
 
     /// Accounts for the kept frames, and returns those that must be stored after all.
-    async fn advance_watermarks(&self, from: &Outlet) -> Option<Vec<RepeatedFrame>> {
+    async fn advance_watermarks(&self, queue: &Outlet) -> Option<Vec<RepeatedFrame>> {
         if !self.database.keeps_frames() {
             return Some(Vec::new());
         }
         let size = self.database.kept_readings();
-        let advanced = self.persist(size, 0, clock::now(), || self.database.advance_watermarks());
-        let (advanced, now) = (advanced.await?, clock::now());
-        from.committed(now);
-        self.record_frames(advanced.arrivals.iter().map(|it| &*it.frame), now);
+        let advance = || self.database.advance_watermarks();
+        let advanced = self.persist(size, 0, clock::now(), advance).await?;
+        let now = clock::now();
+        queue.committed(now);
+        self.record_frames(advanced.arrivals.iter().map(|arrival| &*arrival.frame), now);
         record_report(&advanced.report, &[] as &[Received], &self.health, now);
         DROPPED.add(&["queue_full"], advanced.lost);
         Some(advanced.returned)
@@ -198,11 +213,11 @@ impl BatchWriter {
         }
     }
 
-    /// Returns the current batch limits. If history is downsampled (`thins`), batches consist mostly of current-state
+    /// Returns the current batch limits. If history is downsampled, batches consist mostly of current-state
     /// updates. In that case, current state is not written separately ahead of the batches.
-    fn limits(&self, thins: bool) -> Limits {
+    fn limits(&self, is_downsampled: bool) -> Limits {
         let configured = *self.limits.get();
-        if thins {
+        if is_downsampled {
             Limits {
                 timeout: configured.timeout.min(STATE_AFTER),
                 states_first: false,
@@ -223,10 +238,10 @@ impl BatchWriter {
             sign,
         } = batch;
         let only_here = messages.len().saturating_sub(receipts.len());
-        let report = self.persist(messages.len(), only_here, since, || {
-            self.database.store(&messages)
-        });
-        let report = report.await?;
+        let store = || self.database.store(&messages);
+        let report = self
+            .persist(messages.len(), only_here, since, store)
+            .await?;
         receipts.into_iter().for_each(Receipt::settle);
         self.heartbeat.mark_completed(sign);
         let now = clock::now();
@@ -259,10 +274,10 @@ impl BatchWriter {
                     BATCH_SIZE.observe(&[], size);
                     LAG.observe(&[], at.saturating_duration_since(since));
                     COMMIT_AGE.restart(&[], at);
-                    stored(&self.health, at);
+                    record_success(&self.health, at);
                     return Some(value);
                 }
-                Err(error) => self.failed(size, &error, pause, at),
+                Err(error) => self.record_failure(size, &error, pause, at),
             }
             if self.is_time_up(at) {
                 record_shutdown_loss(only_here);
@@ -274,14 +289,15 @@ impl BatchWriter {
 
     /// Stores the newest of these states ahead of the history backlog. If the write fails, the states are returned to
     /// the queue.
-    async fn store_states(&self, states: States, from: &Outlet, pause: &mut Duration) {
+    async fn store_states(&self, states: States, queue: &Outlet, pause: &mut Duration) {
         let alone = states.alone.iter().map(|arrived| &arrived.message);
-        let (newest, passed) = newest_of(states.waiting.iter().chain(alone));
+        let (newest, older) = newest_of(states.waiting.iter().chain(alone));
         if newest.is_empty() {
-            return self.heartbeat.mark_completed(states.sign);
+            self.heartbeat.mark_completed(states.sign);
+            return;
         }
         self.health.readiness().asked(clock::now());
-        let result = self.move_states(&newest, &passed, from).await;
+        let result = self.move_states(&newest, &older, queue).await;
         self.health.readiness().answered();
         let now = clock::now();
         match result {
@@ -295,14 +311,15 @@ impl BatchWriter {
                 );
                 MOVED.add(&[], moved);
                 MOVED_AHEAD.add(&[], moved);
-                stored(&self.health, now);
+                record_success(&self.health, now);
             }
             Err(error) => {
-                self.failed(newest.len(), &error, *pause, now);
+                self.record_failure(newest.len(), &error, *pause, now);
                 if self.is_time_up(now) {
-                    return record_shutdown_loss(states.alone.len());
+                    record_shutdown_loss(states.alone.len());
+                    return;
                 }
-                DROPPED.add(&["state_lost"], from.take_back(states));
+                DROPPED.add(&["state_lost"], queue.take_back(states));
                 self.back_off(pause).await;
             }
         }
@@ -310,21 +327,22 @@ impl BatchWriter {
 
     async fn move_states(
         &self,
-        readings: &[Arc<Received>],
-        passed: &[Arc<Received>],
-        from: &Outlet,
+        newest: &[Arc<Received>],
+        older: &[Arc<Received>],
+        queue: &Outlet,
     ) -> Result<u64, StoreError> {
         let mut moved = 0;
-        for portion in portions(readings) {
-            let readings = [portion, passed].concat();
+        for portion in portions(newest) {
+            // The older readings of a state establish how long its value has held.
+            let readings = [portion, older].concat();
             moved += self.database.store_states(&readings).await?;
-            from.committed(clock::now());
+            queue.committed(clock::now());
         }
         Ok(moved)
     }
 
     /// Logs and counts a failed write, which will be retried. `pause` is the current retry pause.
-    fn failed(&self, size: usize, error: &StoreError, pause: Duration, now: Instant) {
+    fn record_failure(&self, size: usize, error: &StoreError, pause: Duration, now: Instant) {
         let why = Chain(error).to_string();
         if is_conflict(error) && pause < CONFLICT_PAUSE {
             if let Some(kept_back) = now_and_then("store_conflict", "", now) {
@@ -360,7 +378,7 @@ impl BatchWriter {
 }
 
 /// Records a successful write, and logs the recovery if writes were failing.
-fn stored(health: &CollectorHealth, now: Instant) {
+fn record_success(health: &CollectorHealth, now: Instant) {
     if let Some(since) = health.readiness().stored() {
         let seconds = now.saturating_duration_since(since).as_secs();
         tracing::info!(seconds, "database writes recovered");
@@ -384,7 +402,8 @@ fn record_observers(messages: &[Arc<Received>], health: &CollectorHealth, now: I
     let wall = clock::utc();
     let mut observers = health.observers();
     for message in messages {
-        if let (Some(identity), Some(observed)) = (&message.identity, message.timestamp)
+        if let Some(identity) = &message.identity
+            && let Some(observed) = message.timestamp
             && message.evidence.standing == Standing::Live
         {
             let arrived_at = message.arrived_at.unwrap_or(wall);
@@ -396,7 +415,7 @@ fn record_observers(messages: &[Arc<Received>], health: &CollectorHealth, now: I
 fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
     let legacy = messages
         .iter()
-        .find(|it| Authentication::from(it.evidence.proof) == Authentication::Legacy);
+        .find(|message| Authentication::from(message.evidence.proof) == Authentication::Legacy);
     if let Some(identity) = legacy.and_then(|message| message.identity.as_ref())
         && now_and_then("legacy_agent", "", now).is_some()
     {
@@ -418,12 +437,14 @@ fn only_here(work: &Work) -> usize {
 /// Whether the kept frames must be accounted for first. A heartbeat proves that all earlier frames are stored, and a
 /// frame that followed its host's shutdown would make the host a user of its path again.
 fn follows_kept_frames(work: &Work) -> bool {
-    let (queued, alone, heartbeat) = match work {
-        Work::Batch(batch) => (&batch.messages, &[][..], batch.sign),
-        Work::States(states) => (&states.waiting, &states.alone[..], states.sign),
-    };
-    let mut messages = queued.iter().chain(alone.iter().map(|it| &it.message));
-    heartbeat.is_some() || messages.any(|it| it.meter.name == meters::SHUTDOWN.name)
+    let is_shutdown = |message: &Arc<Received>| message.meter.name == meters::SHUTDOWN.name;
+    match work {
+        Work::Batch(batch) => batch.sign.is_some() || batch.messages.iter().any(is_shutdown),
+        Work::States(states) => {
+            let alone = states.alone.iter().map(|arrived| &arrived.message);
+            states.sign.is_some() || states.waiting.iter().chain(alone).any(is_shutdown)
+        }
+    }
 }
 
 /// Updates the metrics from a batch's report, and logs conflicts and readings that were not stored.
@@ -458,6 +479,12 @@ fn record_report(
             "the quarantine is full; dropped its oldest messages: see compute-ha quarantine list"
         );
     }
+    log_conflicts(report, health, now);
+    record_refusals(report, messages, now);
+}
+
+/// Logs each host name that two agents have begun to share.
+fn log_conflicts(report: &StoreReport, health: &CollectorHealth, now: Instant) {
     for conflict in &report.conflicts {
         let IdentityConflict {
             observer,
@@ -473,6 +500,10 @@ fn record_report(
             );
         }
     }
+}
+
+/// Logs and counts the readings that were refused as invalid for storage.
+fn record_refusals(report: &StoreReport, messages: &[impl Borrow<Received>], now: Instant) {
     for (index, refusal) in &report.refused {
         let reason = refusal.as_str();
         READINGS.inc(&["refused"]);

@@ -30,13 +30,13 @@ impl SendError {
     /// Whether the samples themselves may have caused the error, so that a retry would fail again. This includes status
     /// 500, which Gnocchi returns for values that its database can't store.
     pub(super) fn may_be_caused_by_samples(&self) -> bool {
-        self.is(StatusCode::BAD_REQUEST)
-            || self.is(StatusCode::PAYLOAD_TOO_LARGE)
-            || self.is(StatusCode::INTERNAL_SERVER_ERROR)
+        self.has_status(StatusCode::BAD_REQUEST)
+            || self.has_status(StatusCode::PAYLOAD_TOO_LARGE)
+            || self.has_status(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
     /// Whether Gnocchi answered with this status.
-    fn is(&self, status: StatusCode) -> bool {
+    fn has_status(&self, status: StatusCode) -> bool {
         matches!(self, SendError::Request(error) if error.status() == Some(status))
     }
 }
@@ -53,6 +53,7 @@ pub(super) struct Gnocchi {
 
 impl Gnocchi {
     pub(super) fn new(settings: &Settings, catalog: CatalogSettings) -> Self {
+        let url = &settings.gnocchi.url;
         let access = ha_openstack::Settings {
             auth_url: settings.credentials.auth_url.clone(),
             credentials: (&settings.credentials).into(),
@@ -61,7 +62,7 @@ impl Gnocchi {
                 version: "v1",
                 interface: catalog.interface,
                 region: catalog.region_name,
-                url: Some(settings.gnocchi.url.clone()).filter(|url| !url.is_empty()),
+                url: (!url.is_empty()).then(|| url.clone()),
                 url_option: "[dispatcher_gnocchi] url",
             },
             tls: TlsFiles {
@@ -85,25 +86,28 @@ impl Gnocchi {
                 .await?;
             self.has_policy = true;
         }
-        let filtered = self.filtered_project().await?;
-        let samples = samples.iter();
-        let samples = samples.filter(|it| it.project.is_none() || it.project != filtered);
-        let samples: Vec<&StoredSample> = samples.collect();
+
+        let excluded = self.filtered_project().await?;
+        let samples: Vec<&StoredSample> = samples
+            .iter()
+            .filter(|sample| sample.project.is_none() || sample.project != excluded)
+            .collect();
+        let is_ceilometer_meter = |meter: &str| ceilometer::archive_policy(meter).is_some();
         if !self.is_shared
             && samples
                 .iter()
-                .any(|it| ceilometer::archive_policy(&it.meter).is_some())
+                .any(|sample| is_ceilometer_meter(&sample.meter))
         {
             self.is_shared = self.prepare_sharing().await?;
         }
-        let measures = message::measures(&samples, |meter| {
-            let shared = ceilometer::archive_policy(meter).filter(|_| self.is_shared);
-            shared.unwrap_or(&self.settings.archive_policy)
-        });
+
+        let measures = message::measures(&samples, |meter| self.archive_policy_of(meter));
         let refused = match self.post_measures(&measures).await {
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
+
+        // Gnocchi creates missing metrics, but not missing resources: it lists those in its error response.
         let ha_openstack::Error::Status { body, .. } = &refused else {
             return Err(refused.into());
         };
@@ -136,6 +140,16 @@ impl Gnocchi {
         self.send(&[sample]).await.is_ok()
     }
 
+    /// The archive policy for a new metric of this meter.
+    fn archive_policy_of(&self, meter: &str) -> &str {
+        if self.is_shared
+            && let Some(policy) = ceilometer::archive_policy(meter)
+        {
+            return policy;
+        }
+        &self.settings.archive_policy
+    }
+
     /// Creates Ceilometer's archive policies if Ceilometer uses this Gnocchi. Returns whether they can be used.
     async fn prepare_sharing(&self) -> Result<bool, SendError> {
         let preparing = async {
@@ -148,7 +162,7 @@ impl Gnocchi {
             Ok(true)
         };
         match preparing.await {
-            Err(error) if error.is(StatusCode::FORBIDDEN) => {
+            Err(error) if error.has_status(StatusCode::FORBIDDEN) => {
                 if let Some(kept_back) = now_and_then("gnocchi_policies", "", clock::now()) {
                     tracing::warn!(
                         kept_back,
@@ -168,34 +182,36 @@ impl Gnocchi {
         }
         match self.post(&["archive_policy"], policy).await {
             // Another client created it in the meantime.
-            Err(error) if error.is(StatusCode::CONFLICT) => Ok(()),
+            Err(error) if error.has_status(StatusCode::CONFLICT) => Ok(()),
             result => result,
         }
     }
 
     async fn exists(&self, path: &[&str]) -> Result<bool, SendError> {
         match self.call(&Call::get(path, &[])).await {
+            Ok(()) => Ok(true),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(false),
-            result => Ok(result.map(|()| true)?),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Creates a resource with the first of these types that Gnocchi accepts.
     async fn create_resource(&self, types: Vec<(&str, Value)>) -> Result<(), SendError> {
-        let mut done = Ok(());
+        let mut result = Ok(());
         for (name, resource) in types {
-            done = self.post(&["resource", name], &resource).await;
-            match &done {
+            result = self.post(&["resource", name], &resource).await;
+            match &result {
                 // Another client created it in the meantime.
-                Err(error) if error.is(StatusCode::CONFLICT) => return Ok(()),
+                Err(error) if error.has_status(StatusCode::CONFLICT) => return Ok(()),
                 // The type is missing or defined differently, so try the next type. Other errors may be temporary and
                 // must not cause this fallback, because a resource's type is permanent.
                 Err(error)
-                    if error.is(StatusCode::NOT_FOUND) || error.is(StatusCode::BAD_REQUEST) => {}
+                    if error.has_status(StatusCode::NOT_FOUND)
+                        || error.has_status(StatusCode::BAD_REQUEST) => {}
                 _ => break,
             }
         }
-        done
+        result
     }
 
     /// Returns the ID of the project whose samples are excluded from the export, if there is one.
@@ -221,15 +237,12 @@ impl Gnocchi {
     }
 
     async fn post(&self, path: &[&str], body: &Value) -> Result<(), SendError> {
-        Ok(self
-            .call(&Call::with_body(Method::POST, path, body))
-            .await?)
+        let call = Call::with_body(Method::POST, path, body);
+        Ok(self.call(&call).await?)
     }
 
     async fn call(&self, call: &Call<'_>) -> Result<(), ha_openstack::Error> {
-        self.client
-            .call(call, self.client.deadline())
-            .await
-            .map(drop)
+        self.client.call(call, self.client.deadline()).await?;
+        Ok(())
     }
 }

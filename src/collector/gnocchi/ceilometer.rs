@@ -112,19 +112,20 @@ mod tests {
 
     #[test]
     fn device_attributes_come_from_the_resource_id() {
-        let of = |id: &str, meter| resource(id, ["custom", meter].into_iter());
+        let resource_of = |id: &str, meter| resource(id, ["custom", meter].into_iter());
         let device = |name| json!({"instance_id": UUID, "name": name});
-        let (disk, tap) = (
-            format!("{UUID}-vda"),
-            format!("gäst-0000002a-{UUID}-tap1a-2b"),
-        );
-        assert_eq!(of(&disk, "disk.device.usage"), Some((DISK, device("vda"))));
+        let disk = format!("{UUID}-vda");
+        let tap = format!("gäst-0000002a-{UUID}-tap1a-2b");
         assert_eq!(
-            of(&tap, "network.incoming.bytes"),
+            resource_of(&disk, "disk.device.usage"),
+            Some((DISK, device("vda")))
+        );
+        assert_eq!(
+            resource_of(&tap, "network.incoming.bytes"),
             Some((INTERFACE, device("tap1a-2b")))
         );
-        assert_eq!(of("node-1-vda", "disk.device.usage"), None);
-        assert_eq!(of("node-1", "cpu"), None);
-        assert_eq!(of("node-1", "hardware.ipmi.chassis.power"), None);
+        assert_eq!(resource_of("node-1-vda", "disk.device.usage"), None);
+        assert_eq!(resource_of("node-1", "cpu"), None);
+        assert_eq!(resource_of("node-1", "hardware.ipmi.chassis.power"), None);
     }
 }

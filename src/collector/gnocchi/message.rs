@@ -16,8 +16,10 @@ const UNIT_CHARS_MAX: usize = 31;
 /// Resolves a project ID or name to an ID. The only name that can be resolved is that of the project the collector is
 /// logged in to.
 pub(super) fn project_id(own: Option<Project>, id_or_name: &str) -> String {
-    let own = own.filter(|own| own.name == id_or_name);
-    own.map_or_else(|| id_or_name.to_owned(), |own| own.id)
+    match own {
+        Some(own) if own.name == id_or_name => own.id,
+        _ => id_or_name.to_owned(),
+    }
 }
 
 /// The definition of a new archive policy, with the granularities of Gnocchi's built-in `medium` policy.
@@ -33,57 +35,70 @@ pub(super) fn measures<'a>(
     samples: &[&StoredSample],
     policy_of: impl Fn(&str) -> &'a str,
 ) -> Value {
-    let mut all: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
+    let mut by_resource: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
     for sample in samples {
+        // JSON has no numbers for infinity and NaN.
         let volume = sample.volume.filter(|volume| volume.is_finite());
-        let (Some(volume), Some(taken_at)) = (volume, sample.taken_at) else {
+        let Some(volume) = volume else { continue };
+        let Some(taken_at) = sample.taken_at else {
             continue;
         };
-        let metrics = all.entry(name(&sample.resource)).or_default();
-        let metric = metrics.entry(name(&sample.meter)).or_insert_with(|| {
-            let unit = sample.unit.iter().flat_map(|unit| unit.chars());
-            let unit: String = unit.take(UNIT_CHARS_MAX).collect();
+        let metrics = by_resource
+            .entry(gnocchi_name(&sample.resource))
+            .or_default();
+        let metric = metrics.entry(gnocchi_name(&sample.meter)).or_insert_with(|| {
+            let unit = sample.unit.as_deref().unwrap_or_default();
+            let unit: String = unit.chars().take(UNIT_CHARS_MAX).collect();
             json!({"archive_policy_name": policy_of(&sample.meter), "unit": unit, "measures": []})
         });
         if let Some(measures) = metric.get_mut("measures").and_then(Value::as_array_mut) {
             measures.push(json!({"timestamp": taken_at.to_string(), "value": volume}));
         }
     }
-    json!(all)
+    json!(by_resource)
 }
 
 /// Replaces the slashes in a resource or metric name, because Gnocchi forbids them. Ceilometer's publisher does the
 /// same.
-fn name(original: &str) -> String {
+fn gnocchi_name(original: &str) -> String {
     original.replace('/', "_")
 }
 
 /// The resource IDs listed in an "Unknown resources" error response. Empty for other responses.
 pub(super) fn unknown_resources(answer: &Value) -> BTreeSet<&str> {
     let description = answer.get("description").unwrap_or(answer);
-    let has_cause = description.get("cause").and_then(Value::as_str) == Some("Unknown resources");
-    let unknown = description.get("detail").and_then(Value::as_array);
-    let unknown = unknown.into_iter().flatten().filter(|_| has_cause);
-    let ids = unknown.filter_map(|one| one.get("original_resource_id"));
-    ids.filter_map(Value::as_str).collect()
+    if description.get("cause").and_then(Value::as_str) != Some("Unknown resources") {
+        return BTreeSet::new();
+    }
+    let Some(resources) = description.get("detail").and_then(Value::as_array) else {
+        return BTreeSet::new();
+    };
+    resources
+        .iter()
+        .filter_map(|resource| resource.get("original_resource_id")?.as_str())
+        .collect()
 }
 
 /// Returns the candidate types and request bodies for creating a resource, in order of preference. Ceilometer's type
 /// comes first. `generic` is the fallback if Gnocchi does not have that type.
 pub(super) fn resources(id: &str, samples: &[&StoredSample]) -> Vec<(&'static str, Value)> {
-    let mut matching = samples.iter().filter(|sample| name(&sample.resource) == id);
-    let typed = ceilometer::resource(id, matching.clone().map(|it| it.meter.as_str()));
-    let (user, project) = matching
-        .next()
-        .map_or((&None, &None), |it| (&it.user, &it.project));
-    let mut candidates: Vec<_> = typed.into_iter().chain([("generic", json!({}))]).collect();
-    for body in candidates
-        .iter_mut()
-        .filter_map(|(_, body)| body.as_object_mut())
-    {
-        body.insert("id".to_owned(), json!(id));
-        body.insert("user_id".to_owned(), json!(user));
-        body.insert("project_id".to_owned(), json!(project));
+    let mut matching = samples
+        .iter()
+        .filter(|sample| gnocchi_name(&sample.resource) == id);
+    let meters = matching.clone().map(|sample| sample.meter.as_str());
+    let mut candidates = Vec::new();
+    candidates.extend(ceilometer::resource(id, meters));
+    candidates.push(("generic", json!({})));
+
+    let first = matching.next();
+    let user = first.and_then(|sample| sample.user.as_deref());
+    let project = first.and_then(|sample| sample.project.as_deref());
+    for (_, body) in &mut candidates {
+        if let Some(body) = body.as_object_mut() {
+            body.insert("id".to_owned(), json!(id));
+            body.insert("user_id".to_owned(), json!(user));
+            body.insert("project_id".to_owned(), json!(project));
+        }
     }
     candidates
 }
@@ -120,7 +135,7 @@ mod tests {
             let at = "1970-01-01T00:00:01.500000";
             let measures = volumes
                 .iter()
-                .map(|it| json!({"timestamp": at, "value": it}));
+                .map(|volume| json!({"timestamp": at, "value": volume}));
             let measures: Vec<Value> = measures.collect();
             json!({"archive_policy_name": "low", "unit": "a".repeat(31), "measures": measures})
         };
@@ -137,7 +152,7 @@ mod tests {
         let sample = sample(id, "instance.state", 1.0);
         let types = |id| resources(id, &[&sample]);
         assert_eq!(
-            types(id).iter().map(|it| it.0).collect::<Vec<_>>(),
+            types(id).iter().map(|(name, _)| *name).collect::<Vec<_>>(),
             ["instance", "generic"]
         );
         let other = json!({"id": "node-1", "user_id": null, "project_id": null});

@@ -82,9 +82,11 @@ impl Sender {
             tokio::time::sleep(pause).await;
             match self.round().await {
                 Ok(()) => {
-                    if std::mem::replace(&mut pause, PAUSE) > PAUSE {
+                    let was_failing = pause > PAUSE;
+                    if was_failing {
                         tracing::info!("resumed sending samples to Gnocchi");
                     }
+                    pause = PAUSE;
                 }
                 Err(error) => {
                     ERRORS.inc(&[]);
@@ -104,6 +106,7 @@ impl Sender {
         let (first, last) = self.database.sample_range().await?;
         let until = std::mem::replace(&mut self.settled, last);
         let Some(sent) = self.database.claim_gnocchi(None).await? else {
+            // Another collector holds the export lease.
             WAITING.clear();
             return Ok(());
         };
@@ -118,6 +121,7 @@ impl Sender {
         while sent < until {
             sent = self.send(sent, until).await?;
             WAITING.set(&[], last - sent);
+            // Record the position after each batch, and stop if another collector has taken the lease meanwhile.
             if self.database.claim_gnocchi(Some(sent)).await?.is_none() {
                 break;
             }
@@ -150,7 +154,8 @@ impl Sender {
             {
                 SAMPLES.inc(&[REFUSED]);
                 if let Some(kept_back) = now_and_then("gnocchi_refused", "", clock::now()) {
-                    let (meter, resource) = (&last.meter, &last.resource);
+                    let meter = &last.meter;
+                    let resource = &last.resource;
                     let why = Chain(&error);
                     tracing::error!(
                         kept_back,
@@ -172,7 +177,9 @@ fn position(sent: i64, until: i64, first: i64, last: i64) -> (i64, i64) {
     if first == 1 && last < sent {
         return (0, 0);
     }
-    let deleted = (first.min(until + 1) - 1 - sent).max(0);
+    // All samples before `first` are gone. Those after `until` are left for a later pass to count.
+    let last_deleted = first.min(until + 1) - 1;
+    let deleted = (last_deleted - sent).max(0);
     (sent + deleted, deleted)
 }
 

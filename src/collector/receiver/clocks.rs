@@ -46,18 +46,18 @@ impl Clocks {
                 "the host's readings are dated in the future and do not update its current state: its clock is ahead; check NTP"
             }
         };
-        let off = (standing, identity.epoch);
-        self.0.note(observer, off, now).then_some(message)
+        let is_changed = self.0.note(observer, (standing, identity.epoch), now);
+        is_changed.then_some(message)
     }
 
     /// The observers that sent a reading with a skewed timestamp in the last few seconds.
     pub fn off(&self, now: Instant) -> Vec<ClockOff> {
-        let all = self.0.all(now).map(|(observer, (_, epoch), age)| ClockOff {
+        let skewed = self.0.all(now).map(|(observer, (_, epoch), age)| ClockOff {
             observer: observer.to_owned(),
             epoch: *epoch,
             age,
         });
-        all.filter(|off| off.age < REPORTED_FOR).collect()
+        skewed.filter(|off| off.age < REPORTED_FOR).collect()
     }
 
     /// Returns a warning about the collector's own clock if most recently seen hosts are skewed. `recently_seen` lists
@@ -68,16 +68,17 @@ impl Clocks {
         now: Instant,
     ) -> Option<String> {
         let off = self.0.all(now).count();
-        let others = match off {
-            0 => return None,
-            _ => recently_seen.filter(|name| !self.0.has(name)).count(),
-        };
-        (off > others).then(|| {
-            let all = off + others;
-            format!(
-                "the clocks of {off} of {all} reporting hosts differ too much from this collector's; check NTP on this machine"
-            )
-        })
+        if off == 0 {
+            return None;
+        }
+        let in_time = recently_seen.filter(|name| !self.0.has(name)).count();
+        if off <= in_time {
+            return None;
+        }
+        let all = off + in_time;
+        Some(format!(
+            "the clocks of {off} of {all} reporting hosts differ too much from this collector's; check NTP on this machine"
+        ))
     }
 }
 
@@ -99,21 +100,24 @@ mod tests {
 
     #[test]
     fn clock_skew_is_logged_only_when_it_changes() {
-        let (mut clocks, now) = (Clocks::default(), clock::now());
+        let mut clocks = Clocks::default();
+        let now = clock::now();
         let standings = [
             Live, Ancient, Ancient, Backlog, Ancient, Future, Live, Live, Backlog,
         ];
-        let messages = standings.into_iter().zip(1..);
-        let messages =
-            messages.map(|(standing, seq)| clocks.judged(&identity_of("n", seq), standing, now));
-        let messages: Vec<bool> = messages.map(|message| message.is_some()).collect();
+        let mut is_logged = Vec::new();
+        for (standing, seq) in standings.into_iter().zip(1..) {
+            let message = clocks.judged(&identity_of("n", seq), standing, now);
+            is_logged.push(message.is_some());
+        }
         let expected = [false, true, false, false, false, true, true, false, false];
-        assert_eq!(messages, expected);
+        assert_eq!(is_logged, expected);
     }
 
     #[test]
     fn skewed_host_is_reported_for_five_seconds() {
-        let (mut clocks, began) = (Clocks::default(), clock::now());
+        let mut clocks = Clocks::default();
+        let began = clock::now();
         clocks.judged(&identity_of("n", 1), Ancient, began);
         clocks.judged(&identity_of("right", 1), Live, began);
         let later = began + Duration::from_secs(2);
@@ -128,7 +132,8 @@ mod tests {
 
     #[test]
     fn skew_on_most_hosts_warns_about_the_collectors_own_clock() {
-        let (mut clocks, now) = (Clocks::default(), clock::now());
+        let mut clocks = Clocks::default();
+        let now = clock::now();
         assert_eq!(clocks.trouble([].into_iter(), now), None);
         for host in ["a", "b"] {
             clocks.judged(&identity_of(host, 1), Ancient, now);
@@ -145,7 +150,8 @@ mod tests {
 
     #[test]
     fn skewed_hosts_beyond_the_limit_are_not_logged() {
-        let (mut clocks, now) = (Clocks::default(), clock::now());
+        let mut clocks = Clocks::default();
+        let now = clock::now();
         for n in 0..CLOCKS_MAX {
             let identity = identity_of(&n.to_string(), 1);
             assert!(clocks.judged(&identity, Ancient, now).is_some());

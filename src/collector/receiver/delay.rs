@@ -37,8 +37,28 @@ const EPOCHS_MAX: usize = 4;
 /// wait is measured with the wall clock, so a long wait may really be a clock jump.
 const IN_SOCKET_MAX: i64 = 1_000_000;
 
-/// A live reading's identity, its timestamp, and what [`is_heartbeat`] returns for it.
-type LiveReading<'a> = (&'a Identity, UtcTime, Option<bool>);
+/// What the estimate needs to know about a live reading.
+#[derive(Clone, Copy)]
+pub(super) struct LiveReading<'a> {
+    pub(super) identity: &'a Identity,
+    pub(super) observed_at: UtcTime,
+    /// What [`is_heartbeat`] returns for the reading.
+    pub(super) is_heartbeat: Option<bool>,
+}
+
+impl<'a> LiveReading<'a> {
+    /// Returns `None` for a message that is not live, or has no identity or timestamp.
+    fn of(message: &'a Received) -> Option<Self> {
+        if message.evidence.standing != Standing::Live {
+            return None;
+        }
+        Some(LiveReading {
+            identity: message.identity.as_ref()?,
+            observed_at: message.timestamp?,
+            is_heartbeat: is_heartbeat(message),
+        })
+    }
+}
 
 /// The estimated clock offsets of all senders.
 #[derive(Debug, Default)]
@@ -71,10 +91,7 @@ impl Delays {
     /// Backdates a message's arrival time by its estimated transit delay. `wall` is the wall-clock time, read
     /// immediately before `now`.
     pub fn date(&mut self, message: &mut Received, now: Instant, wall: UtcTime) {
-        let is_live = message.evidence.standing == Standing::Live;
-        let reading = message.identity.as_ref().zip(message.timestamp);
-        let reading = reading.filter(|_| is_live);
-        let reading = reading.map(|(identity, at)| (identity, at, is_heartbeat(message)));
+        let reading = LiveReading::of(message);
         message.arrived_at = Some(self.arrival(reading, message.arrived_at, now, wall));
     }
 
@@ -87,32 +104,37 @@ impl Delays {
         wall: UtcTime,
     ) -> UtcTime {
         let wall = wall.unix_micros();
-        let arrived_at = arrived_at.map_or(wall, UtcTime::unix_micros);
-        let arrived_at = arrived_at.min(wall);
-        let began = *self.began.get_or_insert(now);
-        let monotonic = i64::try_from(now.saturating_duration_since(began).as_micros());
+        let arrived_at = arrived_at.map_or(wall, UtcTime::unix_micros).min(wall);
         let in_socket = wall.saturating_sub(arrived_at);
-        let monotonic = monotonic.unwrap_or(i64::MAX).saturating_sub(in_socket);
-        let shows_clock = in_socket < IN_SOCKET_MAX;
-        let waited = reading.and_then(|reading| self.waited(reading, monotonic, shows_clock));
-        UtcTime::from_unix_micros(arrived_at.saturating_sub(waited.unwrap_or(0)))
+
+        // The kernel's timestamp is in wall-clock time, so convert it to the monotonic clock.
+        let began = *self.began.get_or_insert(now);
+        let elapsed = now.saturating_duration_since(began).as_micros();
+        let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
+        let monotonic = elapsed.saturating_sub(in_socket);
+
+        let may_learn = in_socket < IN_SOCKET_MAX;
+        let delay = reading.and_then(|reading| self.transit_delay(reading, monotonic, may_learn));
+        UtcTime::from_unix_micros(arrived_at.saturating_sub(delay.unwrap_or(0)))
     }
 
     /// The transit delay of a message that arrived at `monotonic`, or `None` if its sender's clock offset is unknown.
-    fn waited(
+    /// With `may_learn`, the reading first updates that offset.
+    fn transit_delay(
         &mut self,
         reading: LiveReading<'_>,
         monotonic: i64,
-        shows_clock: bool,
+        may_learn: bool,
     ) -> Option<i64> {
-        let (identity, observed_at, is_heartbeat) = reading;
-        let observed_at = observed_at.unix_micros();
-        let delay = monotonic.saturating_sub(observed_at);
-        if let Some(is_heartbeat) = is_heartbeat
-            && shows_clock
+        let identity = reading.identity;
+        let observed_at = reading.observed_at.unix_micros();
+        // This is the sum of the clock offset and the transit delay.
+        let apparent_delay = monotonic.saturating_sub(observed_at);
+        if let Some(is_heartbeat) = reading.is_heartbeat
+            && may_learn
         {
             let estimate = Clock {
-                offset: delay,
+                offset: apparent_delay,
                 known_at: monotonic,
                 seq: identity.seq,
                 observed_at,
@@ -122,11 +144,16 @@ impl Delays {
         }
         let epochs = self.epochs.get(&identity.observer)?;
         let (_, clock) = epochs.iter().find(|(epoch, _)| *epoch == identity.epoch)?;
-        Some(delay.saturating_sub(clock.offset_at(monotonic)).max(0))
+        Some(
+            apparent_delay
+                .saturating_sub(clock.offset_at(monotonic))
+                .max(0),
+        )
     }
 
     fn learn(&mut self, identity: &Identity, estimate: Clock) {
         let observer = &identity.observer;
+        // The entry API would copy the name for every reading.
         if !self.epochs.contains_key(observer) {
             if self.epochs.len() >= OBSERVERS_MAX {
                 self.epochs.clear();
@@ -137,12 +164,12 @@ impl Delays {
             return;
         };
         match epochs.binary_search_by_key(&identity.epoch, |(epoch, _)| *epoch) {
-            Ok(at) => {
-                if let Some((_, clock)) = epochs.get_mut(at) {
-                    *clock = clock.then(estimate);
+            Ok(index) => {
+                if let Some((_, clock)) = epochs.get_mut(index) {
+                    *clock = clock.updated_with(estimate);
                 }
             }
-            Err(at) => epochs.insert(at, (identity.epoch, estimate)),
+            Err(index) => epochs.insert(index, (identity.epoch, estimate)),
         }
         if epochs.len() > EPOCHS_MAX {
             epochs.remove(0);
@@ -151,6 +178,7 @@ impl Delays {
 }
 
 impl Clock {
+    /// The upper bound for the offset at a later time, which allows for drift.
     fn offset_at(&self, monotonic: i64) -> i64 {
         let since = monotonic.saturating_sub(self.known_at).max(0);
         self.offset.saturating_add((since / DRIFT).min(DRIFT_MAX))
@@ -158,13 +186,14 @@ impl Clock {
 
     /// Updates the estimate with another reading. Out-of-order readings are ignored. Once a heartbeat has been seen,
     /// readings of other meters are ignored too.
-    fn then(self, next: Clock) -> Clock {
+    fn updated_with(self, next: Clock) -> Clock {
         let is_weaker_source = self.is_heartbeat && !next.is_heartbeat;
         if is_weaker_source || self.seq >= next.seq {
             return self;
         }
         let is_set_back = self.is_heartbeat == next.is_heartbeat
             && next.observed_at.saturating_add(SAME_MOMENT) < self.observed_at;
+        // The fastest delivery gives the best bound, but earlier bounds no longer hold once the clock was set back.
         let offset = if is_set_back {
             next.offset
         } else {
@@ -181,7 +210,11 @@ pub(super) fn is_heartbeat(message: &Received) -> Option<bool> {
     let meter = &message.meter.name;
     let is_heartbeat = *meter == meters::HEARTBEAT.name;
     let is_clock_source = is_heartbeat || *meter == meters::STORAGE_CONNECTIVITY.name;
-    (is_clock_source && message.resource_id == identity.observer).then_some(is_heartbeat)
+    if is_clock_source && message.resource_id == identity.observer {
+        Some(is_heartbeat)
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -36,9 +36,11 @@ impl Load {
     /// Whether a sender with this load may add an item of size `bytes`. `taken` is the part of `capacity` that all
     /// senders together already use.
     pub(super) fn may_grow(self, bytes: usize, taken: Load, capacity: Load) -> bool {
-        let (free_slots, free) = (capacity.count - taken.count, capacity.bytes - taken.bytes);
-        let is_fair = self.count < SHARE * free_slots && self.bytes + bytes <= SHARE * free;
-        free_slots > 0 && bytes <= free && is_fair
+        let free_slots = capacity.count - taken.count;
+        let free_bytes = capacity.bytes - taken.bytes;
+        let fits = free_slots > 0 && bytes <= free_bytes;
+        let is_fair = self.count < SHARE * free_slots && self.bytes + bytes <= SHARE * free_bytes;
+        fits && is_fair
     }
 }
 
@@ -49,7 +51,7 @@ pub(super) struct FairQueue<T> {
     capacity: Load,
     taken: Load,
     /// How many items are popped from one sub-queue before moving to the next.
-    turn: usize,
+    turn_length: usize,
     sub_queues: BTreeMap<Sender, SenderQueue<T>>,
     /// The round-robin order of the senders, next one first.
     turns: VecDeque<Sender>,
@@ -65,18 +67,18 @@ struct SenderQueue<T> {
     items: VecDeque<(usize, T)>,
     load: Load,
     /// The number of items popped in the current turn.
-    taken: usize,
+    popped_in_turn: usize,
     /// The number of items at the front that [`FairQueue::peek_new`] has already visited.
     peeked: usize,
 }
 
 impl<T> FairQueue<T> {
-    /// Creates a queue with this capacity, which pops up to `turn` items per sender in a row.
-    pub(super) fn new(capacity: Load, turn: usize) -> Self {
+    /// Creates a queue with this capacity, which pops up to `turn_length` items per sender in a row.
+    pub(super) fn new(capacity: Load, turn_length: usize) -> Self {
         FairQueue {
             capacity,
             taken: Load::default(),
-            turn,
+            turn_length,
             sub_queues: BTreeMap::new(),
             turns: VecDeque::new(),
             turns_ended: 0,
@@ -126,7 +128,7 @@ impl<T> FairQueue<T> {
             SenderQueue {
                 items: VecDeque::new(),
                 load: Load::default(),
-                taken: 0,
+                popped_in_turn: 0,
                 peeked: 0,
             }
         });
@@ -160,14 +162,15 @@ impl<T> FairQueue<T> {
         let (bytes, item) = sub_queue.items.pop_front()?;
         sub_queue.load.remove(bytes);
         sub_queue.peeked = sub_queue.peeked.saturating_sub(1);
-        sub_queue.taken += 1;
+        sub_queue.popped_in_turn += 1;
         self.taken.remove(bytes);
+        // The sender's turn ends when it has no more items, or has had its share.
         if sub_queue.items.is_empty() {
             self.sub_queues.remove(&sender);
             self.turns.pop_front();
             self.turns_ended += 1;
-        } else if sub_queue.taken >= self.turn {
-            sub_queue.taken = 0;
+        } else if sub_queue.popped_in_turn >= self.turn_length {
+            sub_queue.popped_in_turn = 0;
             self.turns.rotate_left(1);
             self.turns_ended += 1;
         }
@@ -183,7 +186,11 @@ impl<T> FairQueue<T> {
             }
             for (bytes, item) in std::mem::take(&mut sub_queue.items) {
                 if is_wanted(&item) {
-                    sub_queue.peeked -= usize::from(sub_queue.items.len() < sub_queue.peeked);
+                    // The items put back so far give this item's position, and the visited items are at the front.
+                    let was_peeked = sub_queue.items.len() < sub_queue.peeked;
+                    if was_peeked {
+                        sub_queue.peeked -= 1;
+                    }
                     sub_queue.load.remove(bytes);
                     self.taken.remove(bytes);
                     extracted.push(item);
@@ -192,8 +199,10 @@ impl<T> FairQueue<T> {
                 }
             }
         }
-        self.sub_queues.retain(|_, it| !it.items.is_empty());
-        self.turns.retain(|it| self.sub_queues.contains_key(it));
+        self.sub_queues
+            .retain(|_, sub_queue| !sub_queue.items.is_empty());
+        self.turns
+            .retain(|sender| self.sub_queues.contains_key(sender));
         extracted
     }
 
@@ -206,12 +215,13 @@ impl<T> FairQueue<T> {
         };
         self.dropped = sender;
         self.turns.retain(|other| *other != sender);
-        let sub_queue = self.sub_queues.remove(&sender);
-        let items = sub_queue.map_or(VecDeque::new(), |sub_queue| sub_queue.items);
-        items
-            .iter()
-            .for_each(|(bytes, _)| self.taken.remove(*bytes));
-        items.len()
+        let Some(sub_queue) = self.sub_queues.remove(&sender) else {
+            return 0;
+        };
+        for (bytes, _) in &sub_queue.items {
+            self.taken.remove(*bytes);
+        }
+        sub_queue.items.len()
     }
 
     /// The first item of each sub-queue.
@@ -259,15 +269,11 @@ impl<T> FairQueue<T> {
         let mut load = Load::default();
         for sub_queue in self.sub_queues.values() {
             let mut of_sender = Load::default();
-            sub_queue
-                .items
-                .iter()
-                .for_each(|(bytes, _)| of_sender.add(*bytes));
+            for (bytes, _) in &sub_queue.items {
+                of_sender.add(*bytes);
+                load.add(*bytes);
+            }
             assert_eq!(of_sender, sub_queue.load);
-            sub_queue
-                .items
-                .iter()
-                .for_each(|(bytes, _)| load.add(*bytes));
         }
         assert_eq!(load, self.taken);
         assert!(load.count <= self.capacity.count && load.bytes <= self.capacity.bytes);

@@ -20,9 +20,11 @@ impl<'a> Frontier<'a> {
     pub(crate) fn of(messages: &'a [Arc<Received>], frames: &'a [RepeatedFrame]) -> Self {
         let of_messages = messages
             .iter()
-            .filter_map(|it| live_identity(it))
-            .map(|it| (&it.observer, (it.epoch, it.seq)));
-        let of_frames = frames.iter().map(|it| (&it.observer, order_of(it)));
+            .filter_map(|message| live_identity(message))
+            .map(|identity| (&identity.observer, (identity.epoch, identity.seq)));
+        let of_frames = frames
+            .iter()
+            .map(|frame| (&frame.observer, order_of(frame)));
         let mut newest: HashMap<&str, (u64, u64)> = HashMap::default();
         for (observer, order) in of_messages.chain(of_frames) {
             let known = newest.entry(observer).or_default();
@@ -31,12 +33,17 @@ impl<'a> Frontier<'a> {
         Frontier(newest)
     }
 
+    /// Whether the batch has a newer reading of the frame's host.
     pub(super) fn follows_frame(&self, frame: &RepeatedFrame) -> bool {
         self.follows(&frame.observer, order_of(frame))
     }
 
+    /// Whether the message is live, and the batch has a newer reading of its host.
     pub(crate) fn follows_message(&self, message: &Received) -> bool {
-        live_identity(message).is_some_and(|it| self.follows(&it.observer, (it.epoch, it.seq)))
+        let Some(identity) = live_identity(message) else {
+            return false;
+        };
+        self.follows(&identity.observer, (identity.epoch, identity.seq))
     }
 
     fn follows(&self, observer: &str, order: (u64, u64)) -> bool {
@@ -46,8 +53,7 @@ impl<'a> Frontier<'a> {
 
 /// A frame's epoch and first sequence number.
 pub(crate) fn order_of(frame: &RepeatedFrame) -> (u64, u64) {
-    (
-        frame.epoch,
-        frame.measurements.first().map_or(0, |(it, _)| it.seq),
-    )
+    let first = frame.measurements.first();
+    let seq = first.map_or(0, |(measurement, _)| measurement.seq);
+    (frame.epoch, seq)
 }

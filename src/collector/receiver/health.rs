@@ -52,7 +52,8 @@ impl ReceiverHealth {
     /// Records that datagrams were dropped before they were verified.
     pub fn dropped_unread(&self, now: Instant) {
         let mut state = self.0.lock();
-        (state.dropped_unread, state.lost) = (Some(now), Some(now));
+        state.dropped_unread = Some(now);
+        state.lost = Some(now);
     }
 
     /// When a datagram or a current-state update was last lost.
@@ -88,7 +89,9 @@ impl ReceiverHealth {
             is_logged: false,
         });
         why.clone_into(&mut unconsumed.why);
-        !std::mem::replace(&mut unconsumed.is_logged, true)
+        let is_first_failure = !unconsumed.is_logged;
+        unconsumed.is_logged = true;
+        is_first_failure
     }
 
     /// Whether every topic is being consumed.
@@ -99,7 +102,10 @@ impl ReceiverHealth {
     /// Records the result of a new reading's timestamp check. Logs a warning if the host's clock skew has started,
     /// changed direction or ended.
     pub fn dated(&self, message: &Received, now: Instant) {
-        let (Some(identity), Some(observed)) = (&message.identity, message.timestamp) else {
+        let Some(identity) = &message.identity else {
+            return;
+        };
+        let Some(observed) = message.timestamp else {
             return;
         };
         let standing = message.evidence.standing;
@@ -163,26 +169,24 @@ impl ReceiverHealth {
                 ));
             }
         }
-        for (at, lost, why) in [
-            (
-                state.queue_full,
-                "messages",
-                "the database write queue was full",
-            ),
-            (
-                state.dropped_unread,
-                "datagrams",
-                "the collector was overloaded",
-            ),
-        ] {
-            let ago = at.map(|at| now.saturating_duration_since(at));
-            if let Some(ago) = ago.filter(|ago| *ago < LOSS_FOR) {
-                let ago = ago.as_secs();
-                troubles.push(format!("{lost} were dropped {ago} s ago: {why}"));
-            }
+        if let Some(ago) = seconds_since_recent_loss(state.queue_full, now) {
+            troubles.push(format!(
+                "messages were dropped {ago} s ago: the database write queue was full"
+            ));
+        }
+        if let Some(ago) = seconds_since_recent_loss(state.dropped_unread, now) {
+            troubles.push(format!(
+                "datagrams were dropped {ago} s ago: the collector was overloaded"
+            ));
         }
         troubles
     }
+}
+
+/// The age of a loss in seconds, if it is recent enough to affect readiness.
+fn seconds_since_recent_loss(lost_at: Option<Instant>, now: Instant) -> Option<u64> {
+    let ago = now.saturating_duration_since(lost_at?);
+    (ago < LOSS_FOR).then_some(ago.as_secs())
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use ha_wire::RepeatedFrame;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use super::earliest;
 use super::fair_queue::Sender;
 use super::frontier::Frontier;
 use super::latest_state::Arrived;
@@ -126,19 +127,23 @@ impl IntakeState {
     /// Takes a batch of repeated frames if it is their turn. Urgent frames are taken before an ordinary batch that is
     /// due, because that batch may contain later frames from the same hosts.
     fn take_repeats(&mut self, due: Due, limits: Limits, now: Instant) -> Option<RepeatBatch> {
-        let (is_closed, is_other_due) = (self.inlets == 0, matches!(due, Due::Batch | Due::States));
+        let is_closed = self.inlets == 0;
+        let is_other_due = matches!(due, Due::Batch | Due::States);
         let is_due = self
             .repeats
             .due_at(limits.timeout)
             .is_some_and(|at| at <= now);
+        // While both queues have work, they alternate.
         let has_turn = if is_other_due {
             !self.took_repeats
         } else {
             is_due || is_closed
         };
-        let batch = has_turn
-            .then(|| self.repeats.take(is_closed, now))
-            .flatten();
+        let batch = if has_turn {
+            self.repeats.take(is_closed, now)
+        } else {
+            None
+        };
         self.took_repeats = batch.is_some();
         self.forward_heartbeats();
         batch
@@ -218,6 +223,7 @@ impl Inlet {
         for message in messages {
             let arrived = self.0.arrived(message, from, at, None);
             if let Err(arrived) = state.waiting.queue(arrived) {
+                // The queue has no room for the history, but the reading may still update the current state.
                 if state.waiting.keep_state(arrived) {
                     lost.history += 1;
                 } else {
@@ -256,10 +262,14 @@ impl Inlet {
         from: Option<IpAddr>,
         at: Instant,
     ) -> Vec<RepeatedFrame> {
-        let frames = self.0.quiet_route.get().map(|it| it.announce(readings));
-        self.queue_frames(frames.unwrap_or_default(), from, true, at)
+        let Some(route) = self.0.quiet_route.get() else {
+            return Vec::new();
+        };
+        let is_urgent = true;
+        self.queue_frames(route.announce(readings), from, is_urgent, at)
     }
 
+    /// Queues repeated frames. Returns those for which the queue has no room.
     fn queue_frames(
         &self,
         frames: Vec<RepeatedFrame>,
@@ -334,7 +344,9 @@ impl Inlet {
         let mut lost = 0;
         for message in messages {
             let arrived = self.0.arrived(message, None, at, None);
-            lost += usize::from(!state.waiting.keep_state(arrived));
+            if !state.waiting.keep_state(arrived) {
+                lost += 1;
+            }
         }
         drop(state);
         self.0.wake_writer.notify_one();
@@ -362,18 +374,23 @@ impl Outlet {
     pub async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
         loop {
             let wake_at = {
-                let (limits, now) = (limits(), clock::now());
+                let limits = limits();
+                let now = clock::now();
                 let mut state = self.0.state.lock();
                 let is_closed = state.inlets == 0;
                 let due = state.waiting.due(limits, is_closed, now);
                 if let Some(repeats) = state.take_repeats(due, limits, now) {
                     // A transaction costs as much as hundreds of readings, so whatever else waits shares it.
                     let is_last = state.repeats.len() == 0;
-                    let others = is_last.then(|| state.waiting.take_all(limits.size, now));
+                    let others = if is_last {
+                        state.waiting.take_all(limits.size, now)
+                    } else {
+                        None
+                    };
                     drop(state);
                     self.0.room.notify_waiters();
                     let batch = Batch::of_frames(&repeats.frames, repeats.since);
-                    return Some(Work::Batch(batch.with(others.flatten())));
+                    return Some(Work::Batch(batch.with(others)));
                 }
                 let batch_at = match due {
                     Due::Batch => {
@@ -385,16 +402,18 @@ impl Outlet {
                     }
                     Due::Nothing if is_closed => return None,
                     Due::Nothing => {
+                        // The first message starts the batch timeout, so it must wake the writer.
                         state.wanted = 1;
                         None
                     }
                     Due::At(at) => {
+                        // The timeout is running, and only a full batch is due sooner.
                         state.wanted = limits.size;
                         Some(at)
                     }
                 };
                 let repeats_at = state.repeats.due_at(limits.timeout);
-                [batch_at, repeats_at].into_iter().flatten().min()
+                earliest(batch_at, repeats_at)
             };
             let notified = self.0.wake_writer.notified();
             match wake_at {
@@ -415,20 +434,26 @@ impl Outlet {
     /// Removes the queued readings that states from RabbitMQ would overtake, if there are any. Other states come from
     /// an overflow, and must not wait for the queue.
     pub(crate) fn overtaken_by(&self, states: &States) -> Option<(Batch, Vec<RepeatedFrame>)> {
-        let messages = states.alone.iter().map(|it| &it.message);
-        let from_broker = Vec::from_iter(
-            messages
-                .filter(|it| it.path.as_deref().is_some_and(is_broker))
-                .cloned(),
-        );
-        let since = states.alone.first().filter(|_| !from_broker.is_empty())?.at;
+        let from_broker: Vec<Arc<Received>> = states
+            .alone
+            .iter()
+            .map(|arrived| &arrived.message)
+            .filter(|message| message.path.as_deref().is_some_and(is_broker))
+            .cloned()
+            .collect();
+        if from_broker.is_empty() {
+            return None;
+        }
+        let since = states.alone.first()?.at;
         let (messages, frames) = self.take_before(&Frontier::of(&from_broker, &[]));
-        let is_empty = messages.is_empty() && frames.is_empty();
+        if messages.is_empty() && frames.is_empty() {
+            return None;
+        }
         let batch = Batch {
             messages,
-            ..Batch::of_frames(&[], since)
+            ..Batch::empty(since)
         };
-        (!is_empty).then_some((batch, frames))
+        Some((batch, frames))
     }
 
     fn take_before(&self, frontier: &Frontier<'_>) -> (Vec<Arc<Received>>, Vec<RepeatedFrame>) {
@@ -436,7 +461,8 @@ impl Outlet {
         let messages = state.waiting.take_before(frontier);
         let frames = state.repeats.take_before(frontier);
         state.forward_heartbeats();
-        (messages.into_iter().map(|it| it.message).collect(), frames)
+        let messages = messages.into_iter().map(|arrived| arrived.message);
+        (messages.collect(), frames)
     }
 
     /// Records a commit, including one that wrote only current state. If those commits were ignored, a database that is
@@ -549,8 +575,8 @@ mod tests {
         let fill = async { inlet.push((1..=3).map(message), None, clock::now()) };
         let (work, _) = tokio::join!(next(&outlet, limits), fill);
         assert_eq!(work, "batch 1 2 3");
-        let one = async { inlet.push([message(4)], None, clock::now()) };
-        let (work, _) = tokio::join!(next(&outlet, limits), one);
+        let push_single = async { inlet.push([message(4)], None, clock::now()) };
+        let (work, _) = tokio::join!(next(&outlet, limits), push_single);
         assert_eq!(work, "states 4");
         let end = async { drop(inlet) };
         let (work, ()) = tokio::join!(next(&outlet, limits), end);
@@ -612,7 +638,8 @@ mod tests {
             size: WAITING_MAX,
             ..LONG_TIMEOUT
         };
-        let (mut history, mut alone) = (0, Vec::new());
+        let mut history = 0;
+        let mut alone = Vec::new();
         while let Some(work) = outlet.next(|| limits).await {
             match work {
                 Work::Batch(batch) => history += batch.messages.len(),
@@ -622,7 +649,7 @@ mod tests {
         assert_eq!(history, WAITING_MAX);
         let alone: Vec<&str> = alone
             .iter()
-            .map(|one| one.message.message_id.as_str())
+            .map(|arrived| arrived.message.message_id.as_str())
             .collect();
         assert_eq!(alone, [(most + 2).to_string()]);
     }

@@ -92,36 +92,44 @@ impl OverflowStates {
             arrived.message.meter.name.clone(),
             arrived.message.resource_id.clone(),
         );
-        let known = self.senders.get_mut(&arrived.sender);
-        let held = known.and_then(|known| Some((&mut known.load, known.states.get_mut(&key)?)));
-        if let Some((load, held)) = held {
-            if order(&arrived.message) <= order(&held.1.message) {
+
+        if let Some(of_sender) = self.senders.get_mut(&arrived.sender)
+            && let Some((held_bytes, held)) = of_sender.states.get_mut(&key)
+        {
+            if order(&arrived.message) <= order(&held.message) {
                 return true;
             }
-            if self.taken.bytes - held.0 + bytes > self.capacity.bytes {
+            // A replacement needs no further slot, so only the total size is checked.
+            let total_bytes = self.taken.bytes - *held_bytes + bytes;
+            if total_bytes > self.capacity.bytes {
                 return false;
             }
-            for load in [load, &mut self.taken] {
-                load.bytes = load.bytes - held.0 + bytes;
-            }
-            *held = (bytes, arrived);
+            self.taken.bytes = total_bytes;
+            of_sender.load.bytes = of_sender.load.bytes - *held_bytes + bytes;
+            *held_bytes = bytes;
+            *held = arrived;
             return true;
         }
-        let load = self.senders.get(&arrived.sender).map(|known| known.load);
-        let fits = fits(load.unwrap_or_default(), self.taken);
-        if fits {
-            self.taken.add(bytes);
-            let of_sender = self.senders.entry(arrived.sender).or_default();
-            of_sender.load.add(bytes);
-            of_sender.states.insert(key, (bytes, arrived));
+
+        let load = self
+            .senders
+            .get(&arrived.sender)
+            .map(|of_sender| of_sender.load);
+        if !fits(load.unwrap_or_default(), self.taken) {
+            return false;
         }
-        fits
+        self.taken.add(bytes);
+        let of_sender = self.senders.entry(arrived.sender).or_default();
+        of_sender.load.add(bytes);
+        of_sender.states.insert(key, (bytes, arrived));
+        true
     }
 
     /// Removes and returns up to `limit` states of each sender.
     pub(super) fn take(&mut self, limit: usize) -> Vec<Arrived> {
         let mut taken = Vec::new();
         self.senders.retain(|_, SenderStates { states, load }| {
+            // Unlike `drain`, `extract_if` leaves the states beyond the limit in the map.
             for (_, (bytes, arrived)) in states.extract_if(|_, _| true).take(limit) {
                 load.remove(bytes);
                 self.taken.remove(bytes);
@@ -162,22 +170,26 @@ pub fn newest_of<'m>(
     let mut states: HashMap<(&str, &str, &str), Vec<&'m Arc<Received>>> = HashMap::new();
     for message in messages {
         if let Some(identity) = live_identity(message) {
-            let (observer, meter) = (identity.observer.as_str(), message.meter.name.as_str());
+            let observer = identity.observer.as_str();
+            let meter = message.meter.name.as_str();
             let state = states.entry((observer, meter, message.resource_id.as_str()));
             state.or_default().push(message);
         }
     }
-    let (mut newest, mut passed) = (Vec::new(), Vec::new());
+    let mut newest = Vec::new();
+    let mut older = Vec::new();
     for readings in states.into_values() {
         let last = readings.iter().map(|reading| order(reading)).max();
         for reading in readings {
-            let is_newest = Some(order(reading)) == last;
-            let found = if is_newest { &mut newest } else { &mut passed };
-            found.push(Arc::clone(reading));
+            if Some(order(reading)) == last {
+                newest.push(Arc::clone(reading));
+            } else {
+                older.push(Arc::clone(reading));
+            }
         }
     }
-    newest.sort_unstable_by(|a, b| Ord::cmp(&observer(a), &observer(b)));
-    (newest, passed)
+    newest.sort_unstable_by(|a, b| observer(a).cmp(&observer(b)));
+    (newest, older)
 }
 
 fn observer(message: &Received) -> Option<&str> {
@@ -188,8 +200,10 @@ fn observer(message: &Received) -> Option<&str> {
 /// The identity of a reading that can update a state. `None` for messages without an identity, and for those that are
 /// not live.
 pub(super) fn live_identity(message: &Received) -> Option<&Identity> {
-    let identity = message.identity.as_ref();
-    identity.filter(|_| message.evidence.standing == Standing::Live)
+    if message.evidence.standing != Standing::Live {
+        return None;
+    }
+    message.identity.as_ref()
 }
 
 /// The sort key of one observer's readings: epoch and sequence number.
@@ -207,6 +221,7 @@ mod tests {
 
     use super::*;
 
+    /// Builds a message whose observer, meter and resource are the three low bits of `key`.
     fn message(key: u8, epoch: u64, seq: u64, path: u8, numbered: bool) -> Arc<Received> {
         Arc::new(Received {
             identity: numbered.then(|| Identity {
@@ -240,25 +255,30 @@ mod tests {
             all in prop::collection::vec((0..8u8, 0..3u64, 0..4u64, 0..2u8, prop::bool::weighted(0.9)), 0..60),
         ) {
             let mut model: BTreeMap<u8, (u64, u64, BTreeSet<u8>)> = BTreeMap::new();
-            for &(key, epoch, seq, path, _) in all.iter().filter(|sent| sent.4) {
+            for &(key, epoch, seq, path, _) in all.iter().filter(|(.., numbered)| *numbered) {
                 let (held_epoch, held_seq, paths) = model.entry(key).or_default();
                 if (epoch, seq) > (*held_epoch, *held_seq) || paths.is_empty() {
-                    (*held_epoch, *held_seq) = (epoch, seq);
+                    *held_epoch = epoch;
+                    *held_seq = seq;
                     paths.clear();
                 }
                 if (epoch, seq) == (*held_epoch, *held_seq) {
                     paths.insert(path);
                 }
             }
-            let sent: Vec<_> = all.into_iter().map(|(k, e, s, p, n)| message(k, e, s, p, n)).collect();
+            let sent: Vec<_> = all
+                .into_iter()
+                .map(|(key, epoch, seq, path, numbered)| message(key, epoch, seq, path, numbered))
+                .collect();
             let mut found: BTreeMap<u8, (u64, u64, BTreeSet<u8>)> = BTreeMap::new();
             for newest in newest_of(&sent).0 {
                 let identity = newest.identity.as_ref().unwrap();
                 let bits = [&identity.observer, &newest.meter.name, &newest.resource_id];
                 let key = bits.map(|bit| bit.parse::<u8>().unwrap()).iter().sum();
-                let entry = found.entry(key).or_default();
-                (entry.0, entry.1) = (identity.epoch, identity.seq);
-                entry.2.insert(newest.path.as_ref().unwrap().parse().unwrap());
+                let (epoch, seq, paths) = found.entry(key).or_default();
+                *epoch = identity.epoch;
+                *seq = identity.seq;
+                paths.insert(newest.path.as_ref().unwrap().parse().unwrap());
             }
             prop_assert_eq!(found, model);
         }

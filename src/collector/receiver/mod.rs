@@ -18,3 +18,13 @@ pub mod ttl_map;
 pub mod udp;
 pub mod verdicts;
 pub mod write_queue;
+
+use std::time::Instant;
+
+/// The earlier of two optional deadlines.
+fn earliest(first: Option<Instant>, second: Option<Instant>) -> Option<Instant> {
+    match (first, second) {
+        (Some(first), Some(second)) => Some(first.min(second)),
+        _ => first.or(second),
+    }
+}

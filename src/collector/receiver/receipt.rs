@@ -127,8 +127,8 @@ mod tests {
             let turn = order.index(open.len());
             open.rotate_left(turn);
             for (a, b) in swaps {
-                let (a, b) = (a.index(open.len()), b.index(open.len()));
-                open.swap(a, b);
+                let count = open.len();
+                open.swap(a.index(count), b.index(count));
             }
             let mut left: BTreeMap<u64, usize> = (0..).zip(deliveries.iter().map(Vec::len)).collect();
             for (delivery, receipt, end) in open {
@@ -139,7 +139,8 @@ mod tests {
                 }
                 *left.get_mut(&delivery).unwrap() -= 1;
                 let ends = &deliveries[usize::try_from(delivery).unwrap()];
-                let expected = (left[&delivery] == 0 && !ends.contains(&End::Dropped)).then(|| Settled {
+                let is_settled = left[&delivery] == 0 && !ends.contains(&End::Dropped);
+                let expected = is_settled.then(|| Settled {
                     delivery,
                     is_lost: ends.contains(&End::Lost),
                 });

@@ -31,8 +31,10 @@ impl RefusedHosts {
 
     /// The recent refusals: host, reason and age.
     pub(super) fn recent(&self, now: Instant) -> Vec<(String, &'static str, Duration)> {
-        let recent = self.0.all(now).filter(|(_, _, age)| *age < REPORTED_FOR);
-        let recent = recent.map(|(host, why, age)| (host.to_owned(), *why, age));
-        recent.collect()
+        self.0
+            .all(now)
+            .filter(|(_, _, age)| *age < REPORTED_FOR)
+            .map(|(host, why, age)| (host.to_owned(), *why, age))
+            .collect()
     }
 }

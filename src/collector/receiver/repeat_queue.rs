@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use foldhash::HashMap;
 use ha_wire::RepeatedFrame;
 
+use super::earliest;
 use super::fair_queue::{Load, Sender};
 use super::frontier::Frontier;
 
@@ -47,6 +48,14 @@ pub(super) struct QueuedFrame {
     pub(super) at: Instant,
 }
 
+/// A waiting collector heartbeat.
+#[derive(Debug, Clone, Copy)]
+struct QueuedHeartbeat {
+    number: u64,
+    /// The number of the last frame that was queued before the heartbeat.
+    after_frame: u64,
+}
+
 /// Frames to be stored together.
 #[derive(Debug)]
 pub(super) struct RepeatBatch {
@@ -60,11 +69,12 @@ pub(super) struct RepeatBatch {
 pub(super) struct RepeatQueue {
     /// The queued frames, numbered in order of arrival.
     frames: VecDeque<(u64, QueuedFrame)>,
+    /// The number of the last frame that was queued.
     pushed: u64,
     load: Load,
+    /// Each sender's part of `load`.
     shares: HashMap<Sender, Load>,
-    /// The queued heartbeats, each paired with the number of the last frame that was queued before it.
-    heartbeats: VecDeque<(u64, u64)>,
+    heartbeats: VecDeque<QueuedHeartbeat>,
     /// The number of queued frames of each host.
     hosts: HashMap<u64, usize>,
     /// Since when a queued frame has been urgent.
@@ -76,14 +86,13 @@ impl RepeatQueue {
     pub(super) fn push(&mut self, queued: QueuedFrame) -> Option<RepeatedFrame> {
         let size = size_of_frame(&queued.frame);
         let share = self.shares.get(&queued.sender).copied().unwrap_or_default();
+        // `may_grow` checks for one free slot, but a frame counts once for each of its readings.
         let fits = self.load.count + size.count <= CAPACITY.count;
         if !fits || !share.may_grow(size.bytes, self.load, CAPACITY) {
             return Some(queued.frame);
         }
-        for load in [
-            &mut self.load,
-            self.shares.entry(queued.sender).or_default(),
-        ] {
+        let share = self.shares.entry(queued.sender).or_default();
+        for load in [&mut self.load, share] {
             load.count += size.count;
             load.bytes += size.bytes;
         }
@@ -103,25 +112,30 @@ impl RepeatQueue {
     /// Adds a heartbeat behind the waiting frames.
     pub(super) fn push_heartbeat(&mut self, number: u64) {
         if self.heartbeats.len() < HEARTBEATS_MAX {
-            self.heartbeats.push_back((number, self.pushed));
+            self.heartbeats.push_back(QueuedHeartbeat {
+                number,
+                after_frame: self.pushed,
+            });
         }
     }
 
     /// Removes and returns the next heartbeat, unless an earlier frame is still queued.
     pub(super) fn pop_heartbeat(&mut self) -> Option<u64> {
-        let first = self.frames.front().map(|(number, _)| *number);
-        let (number, after) = *self.heartbeats.front()?;
-        if first.is_some_and(|first| first <= after) {
+        let heartbeat = *self.heartbeats.front()?;
+        if let Some((oldest_frame, _)) = self.frames.front()
+            && *oldest_frame <= heartbeat.after_frame
+        {
             return None;
         }
-        self.heartbeats.pop_front().map(|_| number)
+        self.heartbeats.pop_front();
+        Some(heartbeat.number)
     }
 
     /// Returns when the next frames are due to be stored. `timeout` is how long urgent frames may wait to be batched
     /// with other frames.
     pub(super) fn due_at(&self, timeout: Duration) -> Option<Instant> {
         let urgent_at = self.urgent_since.map(|since| since + timeout.min(WAIT_MAX));
-        [self.all_due_at(), urgent_at].into_iter().flatten().min()
+        earliest(self.all_due_at(), urgent_at)
     }
 
     /// The deadlines that [`Self::due_at`] depends on.
@@ -129,6 +143,7 @@ impl RepeatQueue {
         [self.all_due_at(), self.urgent_since]
     }
 
+    /// When the frames are due even if none is urgent. A full batch or a heartbeat ends the wait.
     fn all_due_at(&self) -> Option<Instant> {
         let (_, first) = self.frames.front()?;
         if self.load.count < BATCH_READINGS && self.heartbeats.is_empty() {
@@ -140,11 +155,14 @@ impl RepeatQueue {
 
     /// Takes the oldest frames, if any frame is due or urgent, or if `is_ending` is true.
     pub(super) fn take(&mut self, is_ending: bool, now: Instant) -> Option<RepeatBatch> {
-        if !is_ending && self.all_due_at()? > now && self.urgent_since.is_none() {
+        let is_due = self.all_due_at()? <= now || self.urgent_since.is_some();
+        if !is_due && !is_ending {
             return None;
         }
-        let since = self.frames.front()?.1.at;
-        let (mut frames, mut readings) = (Vec::new(), 0);
+        let (_, oldest) = self.frames.front()?;
+        let since = oldest.at;
+        let mut frames = Vec::new();
+        let mut readings = 0;
         while readings < BATCH_READINGS
             && let Some((_, queued)) = self.frames.pop_front()
         {
@@ -152,7 +170,9 @@ impl RepeatQueue {
             readings += queued.frame.measurements.len();
             frames.push(queued.frame);
         }
-        self.urgent_since.take_if(|_| self.frames.is_empty());
+        if self.frames.is_empty() {
+            self.urgent_since = None;
+        }
         Some(RepeatBatch { frames, since })
     }
 
@@ -160,15 +180,20 @@ impl RepeatQueue {
     pub(super) fn take_before(&mut self, frontier: &Frontier<'_>) -> Vec<RepeatedFrame> {
         let mut frames = Vec::from(std::mem::take(&mut self.frames));
         let mut taken = Vec::new();
-        for (_, queued) in frames.extract_if(.., |(_, it)| frontier.follows_frame(&it.frame)) {
+        for (_, queued) in
+            frames.extract_if(.., |(_, queued)| frontier.follows_frame(&queued.frame))
+        {
             self.uncount(&queued);
             taken.push(queued.frame);
         }
         self.frames = frames.into();
-        self.urgent_since.take_if(|_| self.frames.is_empty());
+        if self.frames.is_empty() {
+            self.urgent_since = None;
+        }
         taken
     }
 
+    /// Subtracts a frame that has left the queue from the loads and from the count of its host.
     fn uncount(&mut self, queued: &QueuedFrame) {
         let size = size_of_frame(&queued.frame);
         let share = self.shares.entry(queued.sender).or_default();
@@ -234,13 +259,17 @@ mod tests {
     }
 
     fn take(queue: &mut RepeatQueue, now: Instant) -> String {
-        let frames = queue.take(false, now).into_iter().flat_map(|it| it.frames);
+        let frames = queue
+            .take(false, now)
+            .into_iter()
+            .flat_map(|batch| batch.frames);
         frames.map(|frame| frame.observer).collect()
     }
 
     #[test]
     fn frames_wait_unless_one_of_their_hosts_is_urgent() {
-        let (mut queue, now) = (RepeatQueue::default(), clock::now());
+        let mut queue = RepeatQueue::default();
+        let now = clock::now();
         for host in [1, 2, 1] {
             assert_eq!(queue.push(frame(host, 9, now)), None);
         }
@@ -258,7 +287,8 @@ mod tests {
 
     #[test]
     fn heartbeat_flushes_earlier_frames_and_is_returned_after_them() {
-        let (mut queue, now) = (RepeatQueue::default(), clock::now());
+        let mut queue = RepeatQueue::default();
+        let now = clock::now();
         queue.push(frame(1, 9, now));
         queue.push_heartbeat(7);
         assert_eq!(queue.pop_heartbeat(), None);
@@ -270,7 +300,8 @@ mod tests {
 
     #[test]
     fn a_backlog_is_split_into_batches_that_do_not_wait() {
-        let (mut queue, now) = (RepeatQueue::default(), clock::now());
+        let mut queue = RepeatQueue::default();
+        let now = clock::now();
         for host in 0..5 {
             assert_eq!(queue.push(frame(host, BATCH_READINGS / 2, now)), None);
         }
@@ -281,7 +312,8 @@ mod tests {
 
     #[test]
     fn a_flooding_sender_leaves_room_for_others() {
-        let (mut queue, now) = (RepeatQueue::default(), clock::now());
+        let mut queue = RepeatQueue::default();
+        let now = clock::now();
         while queue.push(frame(1, 100, now)).is_none() {}
         assert!(queue.len() <= CAPACITY.count);
         assert_eq!(queue.push(frame(2, 9, now)), None);

@@ -9,24 +9,26 @@ use std::time::{Duration, Instant};
 /// dead node still disappears from the counts within a minute.
 pub const TTL: Duration = Duration::from_secs(60);
 
-/// Maps up to `MOST` names to their latest values.
+/// Maps up to `CAPACITY` names to their latest values.
 #[derive(Debug, Default)]
-pub struct TtlMap<T, const MOST: usize>(HashMap<String, (Instant, T)>);
+pub struct TtlMap<T, const CAPACITY: usize>(HashMap<String, (Instant, T)>);
 
-impl<T: PartialEq, const MOST: usize> TtlMap<T, MOST> {
+impl<T: PartialEq, const CAPACITY: usize> TtlMap<T, CAPACITY> {
     /// Inserts or refreshes an entry. Returns true if the entry is new, had expired or now has a different value.
     /// Returns false if the value is unchanged or the map is full.
     pub fn note(&mut self, name: &str, value: T, now: Instant) -> bool {
         let is_expired = |at: Instant| now.saturating_duration_since(at) >= TTL;
         if let Some((at, known)) = self.0.get_mut(name) {
             let is_changed = is_expired(*at) || *known != value;
-            (*at, *known) = (now, value);
+            *at = now;
+            *known = value;
             return is_changed;
         }
-        if self.0.len() >= MOST {
+        // Expired entries are removed only when their space is needed.
+        if self.0.len() >= CAPACITY {
             self.0.retain(|_, (at, _)| !is_expired(*at));
         }
-        let has_room = self.0.len() < MOST;
+        let has_room = self.0.len() < CAPACITY;
         if has_room {
             self.0.insert(name.to_owned(), (now, value));
         }

@@ -25,10 +25,14 @@ static REFUSED: [AtomicU64; Refusal::ALL.len()] = [const { AtomicU64::new(0) }; 
 
 /// The number of messages refused since startup, by reason.
 pub fn refused_so_far() -> BTreeMap<String, u64> {
-    let counts = Refusal::ALL.iter().zip(&REFUSED);
-    let counts = counts.map(|(why, count)| (why.as_str(), count.load(Ordering::Relaxed)));
-    let some = counts.filter(|(_, count)| *count > 0);
-    some.map(|(why, count)| (why.to_owned(), count)).collect()
+    let mut counts = BTreeMap::new();
+    for (refusal, counter) in Refusal::ALL.iter().zip(&REFUSED) {
+        let count = counter.load(Ordering::Relaxed);
+        if count > 0 {
+            counts.insert(refusal.as_str().to_owned(), count);
+        }
+    }
+    counts
 }
 
 /// Counts the messages of one transport. The metric series are looked up once and cached. A lookup by label takes about

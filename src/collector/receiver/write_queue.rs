@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use ha_model::{Received, ReceivedMeter, Value};
 use ha_wire::RepeatedFrame;
 
+use super::earliest;
 use super::fair_queue::{FairQueue, Load, Sender};
 use super::frontier::Frontier;
 use super::latest_state::{Arrived, OverflowStates};
@@ -99,6 +100,11 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// A batch without messages, which counts as waiting from `since`.
+    pub(crate) fn empty(since: Instant) -> Self {
+        Batch::of_frames(&[], since)
+    }
+
     /// Decodes frames, of which the first arrived at `since`.
     pub(crate) fn of_frames(frames: &[RepeatedFrame], since: Instant) -> Self {
         let readings = frames.iter().flat_map(RepeatedFrame::readings);
@@ -115,7 +121,8 @@ impl Batch {
         if let Some(other) = other {
             self.messages.extend(other.messages);
             self.receipts.extend(other.receipts);
-            (self.since, self.sign) = (self.since.min(other.since), self.sign.max(other.sign));
+            self.since = self.since.min(other.since);
+            self.sign = self.sign.max(other.sign);
         }
         self
     }
@@ -169,9 +176,15 @@ pub(super) struct Waiting {
     backlog_bytes: usize,
     /// The number of messages that must still be taken in batches before state updates have priority again.
     batches_first: usize,
-    /// The queued collector heartbeats. Each is paired with the turn count at which all senders that were queued before
-    /// the heartbeat will have been served.
-    heartbeats: VecDeque<(u64, u64)>,
+    heartbeats: VecDeque<QueuedHeartbeat>,
+}
+
+/// A waiting collector heartbeat.
+#[derive(Debug)]
+struct QueuedHeartbeat {
+    number: u64,
+    /// The turn count at which all senders that were queued before the heartbeat will have been served.
+    last_turn: u64,
 }
 
 impl Default for Waiting {
@@ -203,7 +216,10 @@ impl Waiting {
     /// delay it.
     pub(super) fn push_heartbeat(&mut self, number: u64) {
         if self.heartbeats.len() < HEARTBEATS_MAX {
-            self.heartbeats.push_back((number, self.queued.last_turn()));
+            self.heartbeats.push_back(QueuedHeartbeat {
+                number,
+                last_turn: self.queued.last_turn(),
+            });
         }
     }
 
@@ -211,13 +227,19 @@ impl Waiting {
     /// before it have had a turn. `is_overflow_done` means that no overflow states remain, except those now being
     /// passed to the writer.
     fn take_heartbeat(&mut self, is_overflow_done: bool) -> Option<u64> {
-        let is_empty = self.queued.first_unpeeked().next().is_none();
-        let ended = self.queued.turns_ended();
-        let is_complete =
-            |(_, turn): &&(u64, u64)| is_overflow_done && (is_empty || *turn <= ended);
-        let completed = self.heartbeats.iter().take_while(is_complete).count();
-        let mut completed = self.heartbeats.drain(..completed);
-        completed.next_back().map(|(number, _)| number)
+        if !is_overflow_done {
+            return None;
+        }
+        let are_all_served = self.queued.first_unpeeked().next().is_none();
+        let turns_ended = self.queued.turns_ended();
+        let mut newest = None;
+        while let Some(heartbeat) = self.heartbeats.front()
+            && (are_all_served || heartbeat.last_turn <= turns_ended)
+        {
+            newest = Some(heartbeat.number);
+            self.heartbeats.pop_front();
+        }
+        newest
     }
 
     /// Appends a message to its sender's sub-queue or to the backlog, or returns it if there is no room.
@@ -226,8 +248,8 @@ impl Waiting {
         if arrived.receipt.is_none() {
             return self.queued.push(arrived.sender, bytes, arrived);
         }
-        let most = self.bounds.backlog;
-        if self.backlog.len() >= most.count || self.backlog_bytes + bytes > most.bytes {
+        let capacity = self.bounds.backlog;
+        if self.backlog.len() >= capacity.count || self.backlog_bytes + bytes > capacity.bytes {
             return Err(arrived);
         }
         self.backlog_bytes += bytes;
@@ -251,8 +273,9 @@ impl Waiting {
 
     /// Whether less than a tenth of the capacity for UDP messages is free.
     pub(super) fn is_nearly_full(&self) -> bool {
-        let (free, most) = (self.queued.free(), self.bounds.waiting);
-        free.count < most.count / 10 || free.bytes < most.bytes / 10
+        let free = self.queued.free();
+        let capacity = self.bounds.waiting;
+        free.count < capacity.count / 10 || free.bytes < capacity.bytes / 10
     }
 
     /// The total number of queued messages and overflow states.
@@ -276,31 +299,32 @@ impl Waiting {
     /// whenever a batch is due, so that the current state doesn't lag behind history.
     pub(super) fn due(&self, limits: Limits, is_ending: bool, now: Instant) -> Due {
         let batch_at = self.oldest().map(|oldest| oldest + limits.timeout);
-        let is_batch_due = self.fills(limits.size)
-            || (is_ending && batch_at.is_some())
-            || batch_at.is_some_and(|at| at <= now);
-        // A batch that empties the queue also stores all pending states, so no separate state update is needed.
-        let is_batch_enough = !self.has_states()
-            && (!limits.states_first || self.queued.load().count <= self.room_in(limits.size));
+        let is_batch_due =
+            self.fills(limits.size) || batch_at.is_some_and(|at| is_ending || at <= now);
+
         let pending_state_since = if limits.states_first {
             self.pending_state_since()
         } else {
             self.overflow_since()
         };
         let states_at = pending_state_since.map(|since| since + STATE_AFTER);
-        let are_states_due = states_at.is_some_and(|at| at <= now)
-            || (self.has_states() && (is_batch_due || is_ending));
+        let are_states_late = states_at.is_some_and(|at| at <= now);
+        let is_overflow_due = self.has_states() && (is_batch_due || is_ending);
+        // A heartbeat with no state ahead of it is passed to the writer in an otherwise empty state update.
         let is_heartbeat_due = !self.heartbeats.is_empty() && self.pending_state_since().is_none();
-        let are_states_due = are_states_due || is_heartbeat_due;
-        let must_batch = is_batch_due && (is_batch_enough || self.batches_first > 0);
-        match (are_states_due && !must_batch, is_batch_due) {
-            (true, _) => Due::States,
-            (false, true) => Due::Batch,
-            (false, false) => [batch_at, states_at]
-                .into_iter()
-                .flatten()
-                .min()
-                .map_or(Due::Nothing, Due::At),
+        let are_states_due = are_states_late || is_overflow_due || is_heartbeat_due;
+
+        // A batch that empties the queue also stores all pending states, so no separate state update is needed.
+        let empties_queue = self.queued.load().count <= self.room_in(limits.size);
+        let is_batch_enough = !self.has_states() && (!limits.states_first || empties_queue);
+        let batch_has_priority = is_batch_due && (is_batch_enough || self.batches_first > 0);
+
+        if are_states_due && !batch_has_priority {
+            Due::States
+        } else if is_batch_due {
+            Due::Batch
+        } else {
+            earliest(batch_at, states_at).map_or(Due::Nothing, Due::At)
         }
     }
 
@@ -308,34 +332,45 @@ impl Waiting {
     /// own batch. Returns `None` if no message is queued.
     pub(super) fn take(&mut self, size: usize) -> Option<Batch> {
         let since = self.oldest()?;
-        let (room, of_queued) = (self.bounds.batch_bytes, self.room_in(size));
-        let (mut messages, mut receipts, mut taken) = (Vec::with_capacity(size), Vec::new(), 0);
-        while messages.len() < of_queued
+        let bytes_max = self.bounds.batch_bytes;
+        let udp_max = self.room_in(size);
+        let mut messages = Vec::with_capacity(size);
+        let mut receipts = Vec::new();
+        let mut batch_bytes = 0;
+
+        // UDP messages come first, but leave room for the backlog's share of the batch.
+        while messages.len() < udp_max
             && let Some(bytes) = self.queued.next_bytes()
-            && (messages.is_empty() || taken + bytes <= room)
-            && let Some(arrived) = self.queued.pop()
         {
-            taken += bytes;
+            if !messages.is_empty() && batch_bytes + bytes > bytes_max {
+                break;
+            }
+            let Some(arrived) = self.queued.pop() else {
+                break;
+            };
+            batch_bytes += bytes;
             messages.push(arrived.message);
         }
         while messages.len() < size
             && let Some((bytes, arrived)) = self.backlog.pop_front()
         {
-            if !messages.is_empty() && taken + bytes > room {
+            if !messages.is_empty() && batch_bytes + bytes > bytes_max {
                 self.backlog.push_front((bytes, arrived));
                 break;
             }
-            taken += bytes;
+            batch_bytes += bytes;
             self.backlog_bytes -= bytes;
             messages.push(arrived.message);
             receipts.extend(arrived.receipt);
         }
-        self.batches_first = match self.queued.load().count {
+
+        if self.queued.load().count == 0 {
             // Any remaining messages belong to the RabbitMQ backlog. They never update the current state, so delaying
             // them cannot make a state stale.
-            0 => 0,
-            _ => self.batches_first.saturating_sub(messages.len()),
-        };
+            self.batches_first = 0;
+        } else {
+            self.batches_first = self.batches_first.saturating_sub(messages.len());
+        }
         Some(Batch {
             messages,
             receipts,
@@ -347,7 +382,7 @@ impl Waiting {
     /// Removes the UDP messages that precede a batch.
     pub(super) fn take_before(&mut self, frontier: &Frontier<'_>) -> Vec<Arrived> {
         self.queued
-            .extract(|it| frontier.follows_message(&it.message))
+            .extract(|arrived| frontier.follows_message(&arrived.message))
     }
 
     /// Removes everything ahead of its time, unless it is too much for one batch. The result may hold only a heartbeat.
@@ -355,19 +390,20 @@ impl Waiting {
         if self.fills(size) || self.has_states() {
             return None;
         }
-        self.take(size).or_else(|| {
-            let sign = self.take_heartbeat(true);
-            Some(Batch {
-                sign,
-                ..Batch::of_frames(&[], now)
-            })
+        if let Some(batch) = self.take(size) {
+            return Some(batch);
+        }
+        Some(Batch {
+            sign: self.take_heartbeat(true),
+            ..Batch::empty(now)
         })
     }
 
     /// Returns a limited number of each sender's pending states. Readings whose history is queued are included only if
     /// `limits.states_first` is set, and they also remain in the queue.
     pub(super) fn states(&mut self, limits: Limits) -> States {
-        let (mut waiting, mut counts) = (Vec::new(), Vec::new());
+        let mut waiting = Vec::new();
+        let mut counts = Vec::new();
         if limits.states_first {
             let collect = |arrived: &Arrived| waiting.push(Arc::clone(&arrived.message));
             counts = self.queued.peek_new(STATES_AT_ONCE, collect);
@@ -382,7 +418,8 @@ impl Waiting {
         };
         let sign = if limits.states_first {
             // Every sender has just had a turn, so all heartbeats are complete.
-            self.heartbeats.drain(..).next_back().map(|(sign, _)| sign)
+            let newest = self.heartbeats.drain(..).next_back();
+            newest.map(|heartbeat| heartbeat.number)
         } else {
             self.take_heartbeat(true)
         };
@@ -396,18 +433,24 @@ impl Waiting {
 
     /// Requeues states that could not be stored. Returns the number dropped for lack of space.
     pub(super) fn take_back(&mut self, states: States) -> usize {
-        if let Some(heartbeat) = states.sign {
-            self.heartbeats.push_front((heartbeat, 0));
+        if let Some(number) = states.sign {
+            // The heartbeat was already complete, so it waits for no further turn.
+            self.heartbeats.push_front(QueuedHeartbeat {
+                number,
+                last_turn: 0,
+            });
         }
         for (sender, count) in states.counts {
             self.queued.unpeek(sender, count);
         }
-        let alone = states.alone.into_iter();
-        let kept = alone.map(|state| {
+        let mut dropped = 0;
+        for state in states.alone {
             let bytes = bytes_of(&state.message);
-            self.overflow.put_back(state, bytes)
-        });
-        kept.filter(|kept| !kept).count()
+            if !self.overflow.put_back(state, bytes) {
+                dropped += 1;
+            }
+        }
+        dropped
     }
 
     /// The arrival time of the oldest message queued for history.
@@ -514,7 +557,7 @@ mod tests {
         timeout: Duration::from_millis(50),
         states_first: true,
     };
-    const THINNED: Limits = Limits {
+    const DOWNSAMPLED: Limits = Limits {
         states_first: false,
         ..LIMITS
     };
@@ -560,6 +603,7 @@ mod tests {
         }
     }
 
+    /// Like `arrived`, for a message that RabbitMQ retains.
     fn kept(message: Received, at: Instant, tickets: &Tickets) -> Arrived {
         Arrived {
             receipt: Some(tickets.open(0)),
@@ -614,18 +658,23 @@ mod tests {
         history: Vec<(Option<String>, usize)>,
         kept: Vec<usize>,
         alone: Vec<usize>,
-        newest: BTreeMap<OwnedKeyText, u64>,
+        newest: BTreeMap<StateKey, u64>,
     }
 
-    type OwnedKeyText = (String, String);
+    /// An observer and a resource.
+    type StateKey = (String, String);
 
-    fn key(message: &Received) -> Option<(OwnedKeyText, u64)> {
+    fn key(message: &Received) -> Option<(StateKey, u64)> {
         let identity = message.identity.as_ref()?;
         let key = (identity.observer.clone(), message.resource_id.clone());
         Some((key, identity.seq))
     }
 
-    fn raise(newest: &mut BTreeMap<OwnedKeyText, u64>, message: &Received) {
+    fn id_of(message: &Arc<Received>) -> usize {
+        message.message_id.parse().unwrap()
+    }
+
+    fn record_newest(newest: &mut BTreeMap<StateKey, u64>, message: &Received) {
         if let Some((key, seq)) = key(message) {
             let newest = newest.entry(key).or_default();
             *newest = seq.max(*newest);
@@ -635,11 +684,11 @@ mod tests {
     impl Given {
         /// Records a batch. Backlog messages come last, each with a receipt.
         fn batch(&mut self, batch: Batch) {
-            let kept = batch.messages.len() - batch.receipts.len();
-            for (at, message) in batch.messages.into_iter().enumerate() {
+            let from_udp = batch.messages.len() - batch.receipts.len();
+            for (index, message) in batch.messages.into_iter().enumerate() {
                 let id = message.message_id.parse().unwrap();
-                if at < kept {
-                    raise(&mut self.newest, &message);
+                if index < from_udp {
+                    record_newest(&mut self.newest, &message);
                     let observer = message
                         .identity
                         .as_ref()
@@ -653,11 +702,11 @@ mod tests {
 
         fn states(&mut self, states: States) {
             for state in states.alone {
-                raise(&mut self.newest, &state.message);
+                record_newest(&mut self.newest, &state.message);
                 self.alone.push(state.message.message_id.parse().unwrap());
             }
             for message in states.waiting {
-                raise(&mut self.newest, &message);
+                record_newest(&mut self.newest, &message);
             }
         }
     }
@@ -718,11 +767,11 @@ mod tests {
                     Step::Push(numbered, padding) => {
                         let message = message(id, numbered, padding);
                         match waiting.queue(arrived(message.clone(), now)) {
-                            Ok(()) => raise(&mut taken_in, &message),
+                            Ok(()) => record_newest(&mut taken_in, &message),
                             Err(back) => {
                                 lost.insert(id);
                                 if waiting.keep_state(back) {
-                                    raise(&mut taken_in, &message);
+                                    record_newest(&mut taken_in, &message);
                                 }
                             }
                         }
@@ -735,7 +784,9 @@ mod tests {
                         }
                     }
                     Step::Take(size) => {
-                        waiting.take(size).into_iter().for_each(|batch| given.batch(batch));
+                        if let Some(batch) = waiting.take(size) {
+                            given.batch(batch);
+                        }
                     }
                     Step::States { fail: false } => given.states(waiting.states(LIMITS)),
                     Step::States { fail: true } => {
@@ -772,7 +823,8 @@ mod tests {
         ) {
             let now = clock::now();
             let mut waiting = Waiting::default();
-            let (mut peeked, mut pushed) = (Vec::new(), Vec::new());
+            let mut peeked = Vec::new();
+            let mut pushed = Vec::new();
             let (tickets, _settlements) = receipts();
             for (id, step) in steps.into_iter().enumerate() {
                 match step {
@@ -787,7 +839,7 @@ mod tests {
                     Step::Take(_) => {}
                     Step::States { fail: false } => {
                         let states = waiting.states(LIMITS).waiting;
-                        peeked.extend(states.iter().map(|m| m.message_id.parse::<usize>().unwrap()));
+                        peeked.extend(states.iter().map(id_of));
                     }
                     Step::States { fail: true } => {
                         let states = waiting.states(LIMITS);
@@ -796,7 +848,7 @@ mod tests {
                 }
             }
             let rest = waiting.states(LIMITS).waiting;
-            peeked.extend(rest.iter().map(|m| m.message_id.parse::<usize>().unwrap()));
+            peeked.extend(rest.iter().map(id_of));
             peeked.sort_unstable();
             prop_assert_eq!(peeked, pushed);
         }
@@ -866,7 +918,7 @@ mod tests {
         let late = start + STATE_AFTER;
         let mut waiting = filled(6, start);
         waiting.push_heartbeat(1);
-        assert_eq!(waiting.due(THINNED, false, late), Due::Batch);
+        assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::Batch);
         assert_eq!(
             waiting.take(4).unwrap().sign,
             None,
@@ -876,8 +928,8 @@ mod tests {
         let more = message(6, Some((9, 0, 2)), 0);
         waiting.queue(arrived(more, start)).unwrap();
         assert!(waiting.keep_state(arrived(message(7, Some((8, 0, 1)), 0), start)));
-        assert_eq!(waiting.due(THINNED, false, late), Due::States);
-        let states = waiting.states(THINNED);
+        assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::States);
+        let states = waiting.states(DOWNSAMPLED);
         assert_eq!((states.waiting.len(), states.alone.len()), (0, 1));
         assert_eq!(states.sign, None);
         assert_eq!(waiting.take(2).unwrap().sign, Some(1));
@@ -893,30 +945,33 @@ mod tests {
         for observer in 10..13 {
             assert!(waiting.keep_state(alone(observer)));
         }
-        assert_eq!(waiting.due(THINNED, false, late), Due::States);
-        assert_eq!(waiting.states(THINNED).alone.len(), 3);
+        assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::States);
+        assert_eq!(waiting.states(DOWNSAMPLED).alone.len(), 3);
         assert!(waiting.keep_state(alone(13)));
         for _ in 0..2 {
-            assert_eq!(waiting.due(THINNED, false, late), Due::Batch);
+            assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::Batch);
             waiting.take(2).unwrap();
         }
-        assert_eq!(waiting.due(THINNED, false, late), Due::States);
+        assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::States);
     }
 
     #[test]
     fn live_states_wait_for_at_most_one_backlog_batch() {
-        let (start, (tickets, _settlements)) = (clock::now(), receipts());
+        let start = clock::now();
+        let (tickets, _settlements) = receipts();
         let mut waiting = Waiting::default();
-        let of = |observer| message(0, Some((observer, 0, 1)), 0);
+        let message_of = |observer| message(0, Some((observer, 0, 1)), 0);
         for observer in 0..12 {
-            assert!(waiting.keep_state(arrived(of(observer), start)));
-            waiting.queue(kept(of(observer), start, &tickets)).unwrap();
+            assert!(waiting.keep_state(arrived(message_of(observer), start)));
+            waiting
+                .queue(kept(message_of(observer), start, &tickets))
+                .unwrap();
         }
-        assert_eq!(waiting.states(THINNED).alone.len(), 12);
-        assert!(waiting.keep_state(arrived(of(12), start)));
-        assert_eq!(waiting.due(THINNED, false, start), Due::Batch);
+        assert_eq!(waiting.states(DOWNSAMPLED).alone.len(), 12);
+        assert!(waiting.keep_state(arrived(message_of(12), start)));
+        assert_eq!(waiting.due(DOWNSAMPLED, false, start), Due::Batch);
         waiting.take(4).unwrap();
-        assert_eq!(waiting.due(THINNED, false, start), Due::States);
+        assert_eq!(waiting.due(DOWNSAMPLED, false, start), Due::States);
     }
 
     #[test]

@@ -30,19 +30,22 @@ impl Unacked {
 
     /// Returns the frames that settle exactly these deliveries, in the order in which they must be sent.
     pub(super) fn answer(&mut self, settled: &[Settled]) -> Vec<Ack> {
-        for one in settled {
-            self.0.remove(&one.delivery);
+        for settlement in settled {
+            self.0.remove(&settlement.delivery);
         }
-        let (mut answers, mut up_to) = (Vec::new(), None);
+        let mut answers = Vec::new();
+        let mut up_to = None;
         for &Settled { delivery, is_lost } in settled {
             if is_lost {
                 answers.push(Ack::Reject(delivery));
             } else if self.0.first().is_some_and(|oldest| *oldest < delivery) {
+                // An earlier delivery is still being stored, and a cumulative acknowledgement would include it.
                 answers.push(Ack::Acknowledge(delivery));
             } else {
                 up_to = up_to.max(Some(delivery));
             }
         }
+        // This frame comes last, because it would also acknowledge the deliveries that are to be rejected.
         answers.extend(up_to.map(Ack::AcknowledgeUpTo));
         answers
     }
@@ -68,27 +71,27 @@ mod tests {
     proptest! {
         #[test]
         fn acks_cover_exactly_the_settled_deliveries_in_any_order(
-            order in Just(Vec::from_iter(1..=8_u64)).prop_shuffle(),
+            order in Just((1..=8).collect::<Vec<u64>>()).prop_shuffle(),
             lost in prop::collection::btree_set(1..=8_u64, 0..3),
             at_once in 1..=8_usize,
         ) {
             let mut in_broker: BTreeSet<u64> = (1..=8).collect();
             let mut unacked = Unacked(in_broker.clone());
             for batch in order.chunks(at_once) {
-                let mut batch = Vec::from_iter(batch.iter().map(|one| settled(*one, lost.contains(one))));
+                let mut batch: Vec<Settled> = batch.iter().map(|tag| settled(*tag, lost.contains(tag))).collect();
                 let mut decoded = Vec::new();
                 for answer in unacked.answer(&batch) {
                     let (tags, is_lost) = match answer {
-                        Ack::Reject(one) => (one..=one, true),
-                        Ack::Acknowledge(one) => (one..=one, false),
+                        Ack::Reject(tag) => (tag..=tag, true),
+                        Ack::Acknowledge(tag) => (tag..=tag, false),
                         Ack::AcknowledgeUpTo(last) => (1..=last, false),
                     };
                     prop_assert!(in_broker.contains(tags.end()), "RabbitMQ would close the channel");
-                    let tags = tags.filter(|one| in_broker.remove(one));
-                    decoded.extend(tags.map(|one| settled(one, is_lost)));
+                    let tags = tags.filter(|tag| in_broker.remove(tag));
+                    decoded.extend(tags.map(|tag| settled(tag, is_lost)));
                 }
-                decoded.sort_by_key(|one| one.delivery);
-                batch.sort_by_key(|one| one.delivery);
+                decoded.sort_by_key(|settlement| settlement.delivery);
+                batch.sort_by_key(|settlement| settlement.delivery);
                 prop_assert_eq!(decoded, batch);
             }
         }

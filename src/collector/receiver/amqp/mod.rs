@@ -49,8 +49,10 @@ impl Consumer {
     ) {
         let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
         let queues = queues::of_topic(&self.topic);
+        // A session drops the inlet when it stops, so that the writer sees the queue close.
         let mut inlet = Some(inlet);
         let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+        // The clock offsets outlive a connection, so that messages that waited meanwhile can be dated.
         let mut delays = Delays::default();
         loop {
             let consuming = async {
@@ -59,11 +61,13 @@ impl Consumer {
                     () = stopped(&mut stop) => return Ok(()),
                     connected = broker.connect_and_declare(&self.settings.declared, &queues) => connected?,
                 };
-                let (consumer, link) = (self, &link);
-                let session = Session { consumer, link };
-                let (inlet, delays) = (&mut inlet, &mut delays);
-                let ended = session.run(inlet, delays, quarantine, &mut backoff, &mut stop);
-                let ended = ended.await;
+                let session = Session {
+                    consumer: self,
+                    link: &link,
+                };
+                let ended = session
+                    .run(&mut inlet, &mut delays, quarantine, &mut backoff, &mut stop)
+                    .await;
                 link.close().await;
                 ended
             };

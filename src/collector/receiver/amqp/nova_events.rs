@@ -94,28 +94,24 @@ impl NotificationListener {
                 ended = listening => ended,
             };
             let Err(error) = ended;
-            // Log a missing exchange only once. It can be permanent, because a copied ceilometer.conf also lists the
-            // virtual hosts of services other than Nova.
-            if is_missing_exchange(&error) {
-                if waiting_for_nova.is_none() {
+            if !is_missing_exchange(&error) {
+                waiting_for_nova = None;
+                if let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now()) {
                     tracing::warn!(
                         vhost,
-                        "no {exchange} exchange on this virtual host; waiting for Nova to create it"
+                        kept_back,
+                        "cannot consume Nova notifications: {}; retrying",
+                        Chain(&*error)
                     );
-                    waiting_for_nova = Some(Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT));
                 }
-            } else {
-                waiting_for_nova = None;
-            }
-            if waiting_for_nova.is_none()
-                && let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now())
-            {
+            } else if waiting_for_nova.is_none() {
+                // Log a missing exchange only once. It can be permanent, because a copied ceilometer.conf also lists
+                // the virtual hosts of services other than Nova.
                 tracing::warn!(
                     vhost,
-                    kept_back,
-                    "cannot consume Nova notifications: {}; retrying",
-                    Chain(&*error)
+                    "no {exchange} exchange on this virtual host; waiting for Nova to create it"
                 );
+                waiting_for_nova = Some(Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT));
             }
             let pause = waiting_for_nova.as_mut().unwrap_or(&mut backoff).pause();
             tokio::select! {
@@ -136,27 +132,28 @@ impl NotificationListener {
         E: Error + Send + Sync + 'static,
         F: Future<Output = Result<(), E>>,
     {
-        let mut from = Subscription::begin(link, queues::NOTIFICATIONS, PREFETCH).await?;
+        let mut subscription = Subscription::begin(link, queues::NOTIFICATIONS, PREFETCH).await?;
         tracing::info!(
             broker = link.member(),
             vhost = self.settings.virtual_host,
             "listening to Nova's notifications"
         );
         loop {
-            let first = from.next(link).await?;
+            let first = subscription.next(link).await?;
             let mut last = first.delivery_tag;
-            let mut kept = Vec::from_iter(read(&first));
+            let mut notifications = Vec::new();
+            notifications.extend(read(&first));
             // Store the deliveries that have already arrived in one batch.
-            for delivery in iter::from_fn(|| from.ready()).take(PREFETCH.into()) {
+            for delivery in iter::from_fn(|| subscription.ready()).take(PREFETCH.into()) {
                 last = delivery.delivery_tag;
-                kept.extend(read(&delivery));
+                notifications.extend(read(&delivery));
             }
-            let count = kept.len();
+            let count = notifications.len();
             if count > 0 {
-                store_with_retries(store, kept).await;
+                store_with_retries(store, notifications).await;
                 NOTIFICATIONS.add(&["stored"], count);
             }
-            from.acknowledge_up_to(last).await?;
+            subscription.acknowledge_up_to(last).await?;
             backoff.worked();
         }
     }
@@ -166,8 +163,10 @@ fn is_missing_exchange(error: &Interrupted) -> bool {
     let Some(BrokerError::Failed { source, .. }) = error.downcast_ref() else {
         return false;
     };
-    matches!(source.kind(), ErrorKind::ProtocolError(reply)
-        if reply.get_id() == NOT_FOUND && reply.get_message().as_str().contains("no exchange"))
+    let ErrorKind::ProtocolError(reply) = source.kind() else {
+        return false;
+    };
+    reply.get_id() == NOT_FOUND && reply.get_message().as_str().contains("no exchange")
 }
 
 /// Retries until the notifications are stored, and leaves them unacknowledged in the meantime. Returning them to the

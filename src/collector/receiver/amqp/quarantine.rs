@@ -61,17 +61,19 @@ impl<'a> Quarantine<'a> {
     pub(super) async fn keep(&mut self, delivery: &Delivery, reason: Refusal, receipt: Receipt) {
         let events = &self.consumer.events;
         let mut backoff = Backoff::up_to(PAUSE_LIMIT);
-        for last in (0..TRIES_MAX).rev() {
+        for attempt in 1..=TRIES_MAX {
             match self.publish(delivery, reason).await {
                 Ok(()) => {
                     events.quarantined(reason);
-                    return receipt.settle();
+                    receipt.settle();
+                    return;
                 }
                 Err(error) => {
                     self.connection = None;
-                    if last == 0 {
+                    if attempt == TRIES_MAX {
                         events.lost(reason, &error, clock::now());
-                        return receipt.lose();
+                        receipt.lose();
+                        return;
                     }
                 }
             }
@@ -107,13 +109,19 @@ impl<'a> Quarantine<'a> {
             mandatory: true,
             ..BasicPublishOptions::default()
         };
-        let (key, data) = (queue.as_str().into(), &delivery.data);
         let properties = properties.with_headers(headers);
-        let publishing = channel.basic_publish("".into(), key, options, data, properties);
-        let publishing = async { publishing.await?.await };
+        // The default exchange routes a message to the queue that its routing key names.
+        let routing_key = queue.as_str().into();
+        let publishing =
+            channel.basic_publish("".into(), routing_key, options, &delivery.data, properties);
+        let confirming = async {
+            let confirmation = publishing.await?;
+            confirmation.await
+        };
         let doing = format!("failed to publish to queue {queue}");
-        match in_time(doing, REPLY_LIMIT, publishing).await? {
+        match in_time(doing, REPLY_LIMIT, confirming).await? {
             Confirmation::Ack(None) => Ok(()),
+            // RabbitMQ returns a mandatory message that it could not route.
             Confirmation::Ack(Some(_)) => Err(QuarantineError::NoQueue(queue)),
             Confirmation::Nack(_) | Confirmation::NotRequested => {
                 Err(QuarantineError::Refused(queue))

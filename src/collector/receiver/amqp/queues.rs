@@ -85,19 +85,21 @@ pub(super) fn notifications(
             ("x-max-length-bytes", NOTIFICATIONS_BYTES_MAX),
         ],
     );
-    let keys = topics.iter();
-    let keys =
-        keys.flat_map(|topic| ["info", "error"].map(|priority| format!("{topic}.{priority}")));
-    let queue = |key| Queue {
-        name: NOTIFICATIONS.to_owned(),
-        routing_key: Some(key),
-        own: Some(own.clone()),
-    };
+    let mut queues = Vec::new();
+    for topic in topics {
+        for priority in ["info", "error"] {
+            queues.push(Queue {
+                name: NOTIFICATIONS.to_owned(),
+                routing_key: Some(format!("{topic}.{priority}")),
+                own: Some(own.clone()),
+            });
+        }
+    }
     let declared = Declared {
         exchange: exchange.to_owned(),
         ..declared.clone()
     };
-    (declared, keys.map(queue).collect())
+    (declared, queues)
 }
 
 /// The properties of a bounded queue with the configured durability and queue type.

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream::Fuse;
 use futures_util::{FutureExt, StreamExt};
-use ha_model::Standing;
+use ha_model::{Received, Standing, UtcTime, Value};
 use ha_support::clock;
 use ha_transport::broker::{Backoff, BrokerError, Link, REPLY_LIMIT, in_time};
-use ha_wire::{Refusal, Via, envelope};
+use ha_wire::{Refusal, Verifier, Via, envelope};
 use lapin::message::Delivery;
 use lapin::options::{
     BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicRejectOptions,
@@ -106,8 +106,9 @@ impl Subscription {
                 }
                 Ok(None) => return Err(self.cancelled(link)),
                 Err(_) => {
-                    let found = link.queue_state(&self.queue).await?;
-                    found.ok_or_else(|| self.cancelled(link))?;
+                    if link.queue_state(&self.queue).await?.is_none() {
+                        return Err(self.cancelled(link));
+                    }
                 }
             }
         }
@@ -115,7 +116,10 @@ impl Subscription {
 
     /// Returns the next delivery if it has already arrived.
     pub(super) fn ready(&mut self) -> Option<Delivery> {
-        self.deliveries.next().now_or_never()??.ok()
+        match self.deliveries.next().now_or_never() {
+            Some(Some(Ok(delivery))) => Some(delivery),
+            _ => None,
+        }
     }
 
     /// Acknowledges this delivery and all earlier ones.
@@ -142,7 +146,7 @@ impl Session<'_> {
         backoff: &mut Backoff,
         stop: &mut watch::Receiver<bool>,
     ) -> Result<(), ConsumeError> {
-        let Some(open) = inlet.as_ref() else {
+        let Some(open_inlet) = inlet.as_ref() else {
             return Ok(());
         };
         let events = &self.consumer.events;
@@ -153,19 +157,23 @@ impl Session<'_> {
         };
         events.connected(self.link.member());
         backoff.worked();
+
         let (tickets, settlements) = receipts();
         let unacked = Mutex::default();
         let channel = history.channel.clone();
         let mut acknowledging = pin!(self.acknowledge(&channel, settlements, &unacked));
-        let ended = tokio::select! {
+        let failure = tokio::select! {
             biased;
             () = stopped(stop) => None,
-            ended = &mut acknowledging => Some(ended.map_or_else(ConsumeError::from, |()| history.cancelled(self.link))),
-            ended = self.consume_live(&mut live, delays, open) => Some(ended),
-            ended = self.consume_history(&mut history, &tickets, &unacked, open, quarantine) => Some(ended),
+            result = &mut acknowledging => match result {
+                Ok(()) => Some(history.cancelled(self.link)),
+                Err(error) => Some(error.into()),
+            },
+            error = self.consume_live(&mut live, delays, open_inlet) => Some(error),
+            error = self.consume_history(&mut history, &tickets, &unacked, open_inlet, quarantine) => Some(error),
         };
-        let result = match ended {
-            Some(ended) => Err(ended),
+        let result = match failure {
+            Some(error) => Err(error),
             None => {
                 // Dropping the inlet and the tickets tells the writer and the acknowledging task that no more messages
                 // will arrive.
@@ -198,7 +206,7 @@ impl Session<'_> {
 
     async fn consume_history(
         &self,
-        from: &mut Subscription,
+        subscription: &mut Subscription,
         tickets: &Tickets,
         unacked: &Mutex<Unacked>,
         inlet: &Inlet,
@@ -208,19 +216,18 @@ impl Session<'_> {
         loop {
             // Yield while no delivery is in progress, so that other tasks run and shutdown can cancel this loop safely.
             tokio::task::yield_now().await;
-            match from.next(self.link).await {
-                Ok(delivery) => {
-                    unacked.lock().taken(delivery.delivery_tag);
-                    let ticket = tickets.open(delivery.delivery_tag);
-                    match self.process_delivery(&delivery, &ticket, inlet).await {
-                        Some(reason) => quarantine.keep(&delivery, reason, ticket).await,
-                        None => ticket.settle(),
-                    }
-                    if let Err(error) = self.rebind(&delivery, &mut rebind_from).await {
-                        return error.into();
-                    }
-                }
-                Err(ended) => return ended,
+            let delivery = match subscription.next(self.link).await {
+                Ok(delivery) => delivery,
+                Err(error) => return error,
+            };
+            unacked.lock().taken(delivery.delivery_tag);
+            let ticket = tickets.open(delivery.delivery_tag);
+            match self.process_delivery(&delivery, &ticket, inlet).await {
+                Some(reason) => quarantine.keep(&delivery, reason, ticket).await,
+                None => ticket.settle(),
+            }
+            if let Err(error) = self.rebind(&delivery, &mut rebind_from).await {
+                return error.into();
             }
         }
     }
@@ -256,7 +263,8 @@ impl Session<'_> {
         let Consumer { topic, events, .. } = self.consumer;
         let now = clock::now();
         events.delivered(delivery.data.len(), delivery.redelivered);
-        let (verifier, wall) = (self.consumer.verifier.get(), clock::utc());
+        let verifier = self.consumer.verifier.get();
+        let wall = clock::utc();
         let mut refusals = Vec::new();
         match envelope::open(&delivery.data) {
             Err(refusal) => refusals.push(refusal),
@@ -265,16 +273,8 @@ impl Session<'_> {
                 while messages.peek().is_some() {
                     let mut chunk = Vec::new();
                     for message in messages.by_ref().take(CHUNK_MAX) {
-                        let accepted = message.and_then(|message| {
-                            let mut message =
-                                ha_wire::accept(message, &verifier, Via::Topic(topic))?;
-                            // The message may have been queued for any length of time, so it must not update the
-                            // current state.
-                            if message.evidence.standing == Standing::Live {
-                                message.evidence.standing = Standing::Backlog;
-                            }
-                            verifier.judge(&mut message, wall).map(|()| message)
-                        });
+                        let accepted = message
+                            .and_then(|message| accept_as_history(message, &verifier, topic, wall));
                         match accepted {
                             Ok(message) => chunk.push((message, ticket.another())),
                             Err(refusal) => refusals.push(refusal),
@@ -289,7 +289,8 @@ impl Session<'_> {
                 }
             }
         }
-        for alike in refusals.chunk_by(|one, next| one == next) {
+        // A run of equal refusals is counted and logged in one step.
+        for alike in refusals.chunk_by(|refusal, next| refusal == next) {
             if let [refusal, ..] = alike {
                 events.refused(*refusal, alike.len(), now);
             }
@@ -301,25 +302,26 @@ impl Session<'_> {
     /// counted when it arrives as history.
     async fn consume_live(
         &self,
-        from: &mut Subscription,
+        subscription: &mut Subscription,
         delays: &mut Delays,
         inlet: &Inlet,
     ) -> ConsumeError {
         loop {
-            let mut delivery = match from.next(self.link).await {
+            let mut delivery = match subscription.next(self.link).await {
                 Ok(delivery) => delivery,
-                Err(ended) => return ended,
+                Err(error) => return error,
             };
             self.queue_states(&delivery, delays, inlet);
             let mut bytes = delivery.data.len();
+            // The deliveries that have already arrived share one acknowledgement.
             while bytes < LIVE_TURN_BYTES_MAX
-                && let Some(next) = from.ready()
+                && let Some(next) = subscription.ready()
             {
                 delivery = next;
                 self.queue_states(&delivery, delays, inlet);
                 bytes += delivery.data.len();
             }
-            if let Err(error) = from.acknowledge_up_to(delivery.delivery_tag).await {
+            if let Err(error) = subscription.acknowledge_up_to(delivery.delivery_tag).await {
                 return error.into();
             }
             tokio::task::yield_now().await;
@@ -333,6 +335,7 @@ impl Session<'_> {
         let verifier = self.consumer.verifier.get();
         let (messages, refusals) =
             ha_wire::receive_body(&delivery.data, &verifier, Via::Topic(topic));
+        // A host whose messages are all refused must not be mistaken for a silent one.
         if messages.is_empty()
             && let Some(why) = refusals.first()
             && let Ok(body) = envelope::open(&delivery.data)
@@ -343,11 +346,14 @@ impl Session<'_> {
         let messages = messages.into_iter().filter_map(|mut message| {
             let judged = verifier.judge(&mut message, wall);
             events.health.dated(&message, now);
-            judged.ok()?;
+            if judged.is_err() {
+                return None;
+            }
             delays.date(&mut message, now, wall);
             Some(message)
         });
-        DROPPED.add(&["state_lost"], inlet.show(messages, now));
+        let lost = inlet.show(messages, now);
+        DROPPED.add(&["state_lost"], lost);
     }
 
     /// Acknowledges or rejects settled deliveries, until the `Tickets` and all receipts are dropped.
@@ -363,12 +369,28 @@ impl Session<'_> {
             for answer in answers {
                 send_ack(channel, answer).await?;
             }
-            for one in settled.drain(..) {
-                self.consumer.events.answered(one.is_lost);
+            for settlement in settled.drain(..) {
+                self.consumer.events.answered(settlement.is_lost);
             }
         }
         Ok(())
     }
+}
+
+/// Verifies a message from the history queue. `wall` is the current wall-clock time.
+fn accept_as_history<K: AsRef<str>>(
+    message: Vec<(K, Value)>,
+    verifier: &Verifier,
+    topic: &str,
+    wall: UtcTime,
+) -> Result<Received, Refusal> {
+    let mut message = ha_wire::accept(message, verifier, Via::Topic(topic))?;
+    // The message may have been queued for any length of time, so it must not update the current state.
+    if message.evidence.standing == Standing::Live {
+        message.evidence.standing = Standing::Backlog;
+    }
+    verifier.judge(&mut message, wall)?;
+    Ok(message)
 }
 
 /// Sends an acknowledgement or rejection to the broker.

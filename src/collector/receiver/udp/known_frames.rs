@@ -77,7 +77,7 @@ impl KnownFrames {
         FrameKind { layout, key }
     }
 
-    /// Remembers a frame whose readings were all accepted.
+    /// Remembers a frame whose readings were all accepted. Returns `None` if the frame is not remembered.
     pub(super) fn learn(
         &mut self,
         kind: FrameKind,
@@ -85,11 +85,8 @@ impl KnownFrames {
         checked_in: u64,
         now: Instant,
     ) -> Option<()> {
-        if self.swept_at.is_none_or(|at| now >= at + KEPT_FOR) {
-            let is_recent = |known: &KnownFrame| now < known.last_at + known.gap_max + KEPT_FOR;
-            self.kinds.retain(|_, known| is_recent(known));
-            self.swept_at = Some(now);
-        }
+        self.forget_stale_kinds(now);
+
         let first = readings.first()?;
         let first_seq = first.identity.as_ref()?.seq;
         match self.kinds.get(&kind.key) {
@@ -98,7 +95,9 @@ impl KnownFrames {
             None if self.kinds.len() >= KINDS_MAX => return None,
             _ => {}
         }
-        let interval = declared_interval(entry(first.metadata.as_map()?, INTERVAL)?)?;
+
+        let metadata = first.metadata.as_map()?;
+        let interval = declared_interval(entry(metadata, INTERVAL)?)?;
         let gap_max = interval.min(INTERVAL_SECONDS_MAX) * INTERVALS_APART_MAX;
         let role = |reading: &Received| Role {
             is_state: meters::is_state(&reading.meter.name),
@@ -107,7 +106,7 @@ impl KnownFrames {
         let roles: Box<[Role]> = readings.iter().map(role).collect();
         let volumes = readings.iter().filter_map(|reading| reading.volume);
         let known = KnownFrame {
-            states: states(&self.hasher, &roles, volumes),
+            states: hash_states(&self.hasher, &roles, volumes),
             roles,
             first_seq,
             observed_at: first.timestamp?,
@@ -133,15 +132,25 @@ impl KnownFrames {
         measurements: &[Measurement],
     ) -> Option<&mut KnownFrame> {
         let known = self.kinds.get_mut(&kind.key)?;
-        let (first, volumes) = (
-            measurements.first()?,
-            measurements.iter().map(|it| it.volume),
-        );
-        let is_repeat = measurements.len() == known.roles.len()
-            && first.seq > known.first_seq
-            && first.observed_at.seconds_since(known.observed_at) <= known.timeout_seconds
-            && states(&self.hasher, &known.roles, volumes) == known.states;
-        is_repeat.then_some(known)
+        let first = measurements.first()?;
+        let is_newer = first.seq > known.first_seq;
+        let is_in_time =
+            first.observed_at.seconds_since(known.observed_at) <= known.timeout_seconds;
+        if !is_newer || !is_in_time || measurements.len() != known.roles.len() {
+            return None;
+        }
+        let volumes = measurements.iter().map(|measurement| measurement.volume);
+        let has_same_states = hash_states(&self.hasher, &known.roles, volumes) == known.states;
+        has_same_states.then_some(known)
+    }
+
+    /// Removes the kinds that have stopped arriving. This visits all kinds, so it is done once per [`KEPT_FOR`].
+    fn forget_stale_kinds(&mut self, now: Instant) {
+        if self.swept_at.is_none_or(|at| now >= at + KEPT_FOR) {
+            self.kinds
+                .retain(|_, known| now < known.last_at + known.gap_max + KEPT_FOR);
+            self.swept_at = Some(now);
+        }
     }
 }
 
@@ -151,12 +160,15 @@ impl KnownFrame {
         if now > self.last_at + self.gap_max {
             self.regular_since = now;
         }
-        (self.first_seq, self.observed_at, self.last_at) = (first.seq, first.observed_at, now);
+        self.first_seq = first.seq;
+        self.observed_at = first.observed_at;
+        self.last_at = now;
         now < self.regular_since + SETTLED_AFTER
     }
 }
 
-fn states(hasher: &RandomState, roles: &[Role], volumes: impl Iterator<Item = f64>) -> u64 {
+/// Hashes the volumes of the readings that report a state. Other volumes may differ in a repeated frame.
+fn hash_states(hasher: &RandomState, roles: &[Role], volumes: impl Iterator<Item = f64>) -> u64 {
     let mut hasher = hasher.build_hasher();
     for (_, volume) in roles.iter().zip(volumes).filter(|(role, _)| role.is_state) {
         hasher.write_u64(volume.to_bits());
@@ -187,10 +199,12 @@ mod tests {
                 sample(meters::STORAGE_CONNECTIVITY, storage),
                 sample(meters::GATEWAY_RTT, 100 + second),
             ];
-            let (signing, mut frames) = (Signing::new("test", Secret::new("secret")), Vec::new());
-            self.emitter.emit(Duration::from_secs(1), samples, |it| {
-                frames = ha_wire::frames(&it, "udp://test", &signing, 1200);
-            });
+            let signing = Signing::new("test", Secret::new("secret"));
+            let mut frames = Vec::new();
+            self.emitter
+                .emit(Duration::from_secs(1), samples, |readings| {
+                    frames = ha_wire::frames(&readings, "udp://test", &signing, 1200);
+                });
             frames.remove(0).bytes
         }
 

@@ -97,17 +97,21 @@ impl UdpReceiver {
         let mut buffer = vec![0; DATAGRAM_MAX];
         let mut pending = LoadShedder::new(out, health);
         let mut verifier = DatagramVerifier::new(verifier, out, health);
-        let mut deadline = None;
-        while deadline.is_none_or(|deadline| clock::now() < deadline) {
-            if deadline.is_none() && stop.load(Ordering::Relaxed) {
-                deadline = Some(clock::now() + DRAIN_MAX);
+        let mut drain_deadline = None;
+        while drain_deadline.is_none_or(|deadline| clock::now() < deadline) {
+            if drain_deadline.is_none() && stop.load(Ordering::Relaxed) {
+                drain_deadline = Some(clock::now() + DRAIN_MAX);
             }
+            let is_draining = drain_deadline.is_some();
             let now = clock::now();
-            let is_congested = deadline.is_none() && out.is_congested(now);
-            let (mut read, mut repeats) = (0, 0);
-            for n in 0..READ_AHEAD {
-                let has_time = pending.is_empty() || is_congested;
-                let flags = if n == 0 && has_time && deadline.is_none() {
+            let is_congested = !is_draining && out.is_congested(now);
+            // Wait for a datagram only if there is nothing to verify, or if verification is paused.
+            let may_block = !is_draining && (pending.is_empty() || is_congested);
+
+            let mut read = 0;
+            let mut repeats = 0;
+            while read < READ_AHEAD {
+                let flags = if read == 0 && may_block {
                     MsgFlags::empty()
                 } else {
                     MsgFlags::MSG_DONTWAIT
@@ -127,22 +131,28 @@ impl UdpReceiver {
                 }
                 read += 1;
             }
-            if repeats > 0 && read < READ_AHEAD && pending.is_empty() && deadline.is_none() {
+
+            // A pass ends early when the socket has nothing more to read.
+            let is_caught_up = read < READ_AHEAD && pending.is_empty();
+            if is_caught_up && is_draining {
+                return;
+            }
+            if is_caught_up && repeats > 0 {
                 #[allow(clippy::disallowed_methods)]
                 // The pause is harmless, because the kernel timestamps the datagrams that arrive during it.
                 std::thread::sleep(PAUSE_MAX.min(PAUSE_PER_REPEAT * repeats));
             }
-            if read < READ_AHEAD && pending.is_empty() && deadline.is_some() {
-                return;
-            }
+
             if !is_congested {
-                for (arrived, datagram) in
-                    std::iter::from_fn(|| pending.pop()).take(VERIFIED_AT_ONCE)
-                {
+                for _ in 0..VERIFIED_AT_ONCE {
+                    let Some((arrived, datagram)) = pending.pop() else {
+                        break;
+                    };
                     verifier.verify(&datagram, &arrived);
                 }
             }
         }
+
         let datagrams = pending.len();
         if datagrams > 0 {
             DROPPED.add(&[TRANSPORT], datagrams);

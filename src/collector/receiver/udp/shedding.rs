@@ -81,7 +81,8 @@ impl<'a> LoadShedder<'a> {
         let free = self.unread.free();
         // Shed load even if this datagram is small enough to fit. If there were only ever room for small datagrams,
         // every host would lose its larger storage readings.
-        if (free.count == 0 || free.bytes < USUAL_MAX) && !self.is_flooded_by(sender) {
+        let is_full = free.count == 0 || free.bytes < USUAL_MAX;
+        if is_full && !self.is_flooded_by(sender) {
             self.shed(arrived.read_at);
         }
         let kept = (arrived, datagram.to_vec());
@@ -89,11 +90,14 @@ impl<'a> LoadShedder<'a> {
             return;
         }
         if !self.is_flooded_by(sender) {
-            return self.dropped(1, arrived.read_at);
+            self.record_dropped(1, arrived.read_at);
+            return;
         }
+        // A flooding sender loses only its own datagrams, so this does not affect the collector's health.
         DROPPED.inc(&[TRANSPORT]);
-        let kept_back = now_and_then("over_share", "", arrived.read_at);
-        if let (Some(kept_back), Some(from)) = (kept_back, arrived.from) {
+        if let Some(kept_back) = now_and_then("over_share", "", arrived.read_at)
+            && let Some(from) = arrived.from
+        {
             tracing::warn!(
                 %from,
                 kept_back,
@@ -114,11 +118,11 @@ impl<'a> LoadShedder<'a> {
     /// loses one second of readings, which removes its load, and is seen again in the next second.
     fn shed(&mut self, now: Instant) {
         let datagrams = self.unread.drop_one();
-        self.dropped(datagrams, now);
+        self.record_dropped(datagrams, now);
     }
 
     /// Logs and counts datagrams dropped from a sender that is not flooding.
-    fn dropped(&self, datagrams: usize, now: Instant) {
+    fn record_dropped(&self, datagrams: usize, now: Instant) {
         DROPPED.add(&[TRANSPORT], datagrams);
         self.health.dropped_unread(now);
         if let Some(kept_back) = now_and_then("dropped_unread", "", now) {
@@ -161,10 +165,9 @@ mod tests {
         ] {
             let health = ReceiverHealth::default();
             let mut pending = LoadShedder::new(&inlet, &health);
-            let others = (1..=others).map(|_| (now, 1));
-            for (host, (read_at, datagrams)) in
-                (1..).zip([(read_at, datagrams)].into_iter().chain(others))
-            {
+            let mut hosts = vec![(read_at, datagrams)];
+            hosts.resize(1 + others, (now, 1));
+            for (host, (read_at, datagrams)) in (1..).zip(hosts) {
                 let from = (Ipv4Addr::new(192, 0, 2, host), 1).into();
                 let arrived = DatagramInfo {
                     length: 1,
@@ -174,7 +177,9 @@ mod tests {
                     at: None,
                     read_at,
                 };
-                (0..datagrams).for_each(|_| pending.push(&[0], arrived));
+                for _ in 0..datagrams {
+                    pending.push(&[0], arrived);
+                }
             }
             for _ in 0..super::super::VERIFIED_AT_ONCE {
                 pending.pop();
@@ -204,11 +209,19 @@ mod tests {
         assert_eq!(dropped, [20; 100]);
     }
 
+    /// Offers `count` datagrams of sender 1, and returns how many were queued.
+    fn flood(unread: &mut FairQueue<u64>, count: usize, bytes: usize) -> usize {
+        let results = (0..count).map(|_| unread.push(1, bytes, 1));
+        results.filter(Result::is_ok).count()
+    }
+
     #[test]
     fn flooding_sender_gets_limited_space_and_does_not_delay_other_senders() {
         let mut unread = unread();
-        let kept = (0..2 * UNREAD_MAX).filter(|_| unread.push(1, 100, 1).is_ok());
-        assert_eq!(kept.count(), UNREAD_MAX * 4 / 5 + 1);
+        assert_eq!(
+            flood(&mut unread, 2 * UNREAD_MAX, 100),
+            UNREAD_MAX * 4 / 5 + 1
+        );
         for sender in 2..1000 {
             assert!(unread.push(sender, 1000, sender).is_ok(), "{sender}");
         }
@@ -216,7 +229,7 @@ mod tests {
         assert_eq!(first.iter().filter(|sender| **sender == 1).count(), TURN);
         while unread.pop().is_some() {}
         assert!(unread.is_empty());
-        let large = (0..1000).filter(|_| unread.push(1, 65_000, 1).is_ok());
-        assert_eq!(large.count(), (UNREAD_BYTES_MAX * 4 / 5).div_ceil(65_000));
+        let large = flood(&mut unread, 1000, 65_000);
+        assert_eq!(large, (UNREAD_BYTES_MAX * 4 / 5).div_ceil(65_000));
     }
 }

@@ -25,7 +25,9 @@ const STOP_CHECK: Duration = Duration::from_millis(100);
 pub(super) struct Socket {
     socket: UdpSocket,
     local: SocketAddr,
+    /// The buffer for the control messages of a datagram.
     control: Vec<u8>,
+    /// The kernel's count of dropped datagrams, as of the last read.
     dropped: u32,
     /// The address of [`Socket::own_sender`].
     own: Option<SocketAddr>,
@@ -34,6 +36,7 @@ pub(super) struct Socket {
 impl Socket {
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
         let local = socket.local_addr()?;
+        // Forcing the size needs CAP_NET_ADMIN. The ordinary option is limited to `net.core.rmem_max`.
         if setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
             setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
         }
@@ -77,7 +80,8 @@ impl Socket {
     }
 
     pub(super) fn log_listening(&self) {
-        let (address, wanted_bytes) = (self.local, RECEIVE_BUFFER);
+        let address = self.local;
+        let wanted_bytes = RECEIVE_BUFFER;
         let buffer_bytes = getsockopt(&self.socket, sockopt::RcvBuf).unwrap_or(0);
         BUFFER.set(&[], buffer_bytes);
         tracing::info!(%address, buffer_bytes, "listening for UDP");
@@ -125,18 +129,8 @@ impl Socket {
         for control in message.cmsgs().into_iter().flatten() {
             match control {
                 ControlMessageOwned::RxqOvfl(total) if total != self.dropped => {
-                    let datagrams = total.wrapping_sub(self.dropped);
+                    record_kernel_drops(total.wrapping_sub(self.dropped), health);
                     self.dropped = total;
-                    DROPPED.add(&[TRANSPORT], datagrams);
-                    let now = clock::now();
-                    health.dropped_unread(now);
-                    if let Some(kept_back) = now_and_then("kernel_dropped", "", now) {
-                        tracing::warn!(
-                            datagrams,
-                            kept_back,
-                            "the kernel dropped datagrams: the receive buffer was full"
-                        );
-                    }
                 }
                 ControlMessageOwned::Ipv4PacketInfo(info) => {
                     to.set_ip(Ipv4Addr::from(info.ipi_addr.s_addr.to_ne_bytes()).into());
@@ -177,12 +171,30 @@ pub(super) struct DatagramInfo {
     pub(super) read_at: Instant,
 }
 
+impl DatagramInfo {
+    pub(super) fn source_ip(&self) -> Option<IpAddr> {
+        self.from.map(|from| from.ip())
+    }
+}
+
+/// Logs and counts datagrams for which the socket's buffer had no room.
+fn record_kernel_drops(datagrams: u32, health: &ReceiverHealth) {
+    DROPPED.add(&[TRANSPORT], datagrams);
+    let now = clock::now();
+    health.dropped_unread(now);
+    if let Some(kept_back) = now_and_then("kernel_dropped", "", now) {
+        tracing::warn!(
+            datagrams,
+            kept_back,
+            "the kernel dropped datagrams: the receive buffer was full"
+        );
+    }
+}
+
 fn address_of(address: &SockaddrStorage) -> Option<SocketAddr> {
-    let v4 = address
-        .as_sockaddr_in()
-        .map(|v4| SocketAddr::V4((*v4).into()));
-    let v6 = address
-        .as_sockaddr_in6()
-        .map(|v6| SocketAddr::V6((*v6).into()));
-    v4.or(v6)
+    if let Some(v4) = address.as_sockaddr_in() {
+        return Some(SocketAddr::V4((*v4).into()));
+    }
+    let v6 = address.as_sockaddr_in6()?;
+    Some(SocketAddr::V6((*v6).into()))
 }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use ha_model::{Identity, Received, Shared, Standing};
+use ha_model::{Identity, Received, Shared, Standing, UtcTime};
 use ha_support::clock;
-use ha_wire::{Frame, Refusal, RepeatedFrame, Verifier, Via};
+use ha_wire::{Frame, Measurement, Refusal, RepeatedFrame, Verifier, Via};
 
 use super::known_frames::KnownFrames;
 use super::socket::DatagramInfo;
 use super::{DATAGRAMS, TRANSPORT};
-use crate::receiver::delay::Delays;
+use crate::receiver::delay::{Delays, LiveReading};
 use crate::receiver::health::ReceiverHealth;
 use crate::receiver::intake::{Inlet, Lost};
 use crate::receiver::verdicts::Verdicts;
@@ -53,12 +53,15 @@ impl<'a> DatagramVerifier<'a> {
         if self.take_repeat(datagram, arrived) {
             return;
         }
+        // This is a collector heartbeat, which is neither counted nor stored as a reading.
         if arrived.is_own {
             let (messages, _) = ha_wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
-            let heartbeats = messages
-                .iter()
-                .filter_map(|message| message.identity.as_ref());
-            return heartbeats.for_each(|heartbeat| self.out.push_heartbeat(heartbeat.seq));
+            for message in &messages {
+                if let Some(heartbeat) = &message.identity {
+                    self.out.push_heartbeat(heartbeat.seq);
+                }
+            }
+            return;
         }
         self.count(datagram);
         let messages = self.decode(datagram, arrived);
@@ -69,14 +72,16 @@ impl<'a> DatagramVerifier<'a> {
     pub(super) fn take_repeat(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> bool {
         let verifier = self.configured.get();
         if !Arc::ptr_eq(&verifier, &self.verifier) {
-            (self.verifier, self.reloads) = (verifier, self.reloads + 1);
+            self.verifier = verifier;
+            self.reloads += 1;
         }
         let Some((frame, is_urgent)) = self.as_repeat(datagram, arrived) else {
             return false;
         };
         self.count(datagram);
         self.verdicts.accepted(frame.measurements.len());
-        let from = arrived.from.map(|from| from.ip());
+        let from = arrived.source_ip();
+        // A frame for which the repeat queue has no room is decoded, and goes to the ordinary queue.
         for without_room in self.out.push_repeat(frame, from, is_urgent, clock::now()) {
             self.push(without_room.readings(), arrived);
         }
@@ -89,8 +94,8 @@ impl<'a> DatagramVerifier<'a> {
     }
 
     fn push(&self, messages: Vec<Received>, arrived: &DatagramInfo) {
-        let (from, now) = (arrived.from.map(|from| from.ip()), clock::now());
-        let lost = self.out.push(messages, from, now);
+        let now = clock::now();
+        let lost = self.out.push(messages, arrived.source_ip(), now);
         if lost != Lost::default() {
             self.health.queue_full(lost.states, now);
             lost.record(now);
@@ -109,38 +114,54 @@ impl<'a> DatagramVerifier<'a> {
         let measurements = frame.measurements().ok()?;
         let known = self.known.repeated_by(kind, &measurements)?;
         let proof = frame.authenticate(&self.verifier).ok()?;
+        // A reload may have changed what the sender may report, so check the whole frame once more.
         if known.checked_in != self.reloads {
             let (_, refusals) = frame.receive(&self.verifier, Via::Udp(arrived.to));
-            known.checked_in = refusals.is_empty().then_some(self.reloads)?;
+            if !refusals.is_empty() {
+                return None;
+            }
+            known.checked_in = self.reloads;
         }
+
         // Read the wall clock before the monotonic clock. A stall between the two reads then only makes a reading
         // appear older, and doesn't distort a clock offset.
         let wall = clock::utc();
         let now = clock::now();
-        let mut times = measurements.iter().map(|it| it.observed_at);
-        if !times.all(|at| {
+        let received_at = arrived.at.unwrap_or(wall);
+        let are_all_live = measurements.iter().all(|measurement| {
             self.verifier
-                .is_live(frame.epoch, at, arrived.at.unwrap_or(wall))
-        }) {
+                .is_live(frame.epoch, measurement.observed_at, received_at)
+        });
+        if !are_all_live {
             return None;
         }
+
+        let first = measurements.first()?;
         let mut identity = Identity {
             observer: frame.observer.to_owned(),
             epoch: frame.epoch,
-            seq: measurements.first()?.seq,
+            seq: first.seq,
         };
-        let is_urgent = known.repeat(measurements.first()?, now);
+        let is_urgent = known.repeat(first, now);
         self.health.in_time(&identity, now);
-        let mut dated: Vec<(ha_wire::Measurement, _)> = Vec::with_capacity(measurements.len());
+
+        let mut dated: Vec<(Measurement, UtcTime)> = Vec::with_capacity(measurements.len());
         for (measurement, role) in measurements.into_iter().zip(&known.roles) {
-            let is_same_poll = |(it, _): &&(ha_wire::Measurement, _)| {
-                it.observed_at == measurement.observed_at && role.shows_clock.is_none()
+            // Readings of one poll share their arrival time, unless one of them updates the clock estimate.
+            let arrived_at = if let Some((previous, arrived_at)) = dated.last()
+                && previous.observed_at == measurement.observed_at
+                && role.shows_clock.is_none()
+            {
+                *arrived_at
+            } else {
+                identity.seq = measurement.seq;
+                let reading = LiveReading {
+                    identity: &identity,
+                    observed_at: measurement.observed_at,
+                    is_heartbeat: role.shows_clock,
+                };
+                self.delays.arrival(Some(reading), arrived.at, now, wall)
             };
-            let arrived_at = dated.last().filter(is_same_poll).map(|(_, at)| *at);
-            identity.seq = measurement.seq;
-            let reading = Some((&identity, measurement.observed_at, role.shows_clock));
-            let arrived_at =
-                arrived_at.unwrap_or_else(|| self.delays.arrival(reading, arrived.at, now, wall));
             dated.push((measurement, arrived_at));
         }
         let frame = RepeatedFrame {
@@ -175,34 +196,49 @@ impl<'a> DatagramVerifier<'a> {
                 Err(refusal) => refusals.push(refusal),
             }
         }
-        let frame = Frame::open(datagram).ok();
-        if let Some(frame) = frame.as_ref().filter(|_| !dated.is_empty()) {
-            // The host's earlier frames must be stored first.
-            for without_room in self
-                .out
-                .announce(&dated, arrived.from.map(|it| it.ip()), now)
-            {
-                self.push(without_room.readings(), arrived);
+
+        if !dated.is_empty() {
+            if let Ok(frame) = Frame::open(datagram) {
+                self.flush_earlier_frames(&frame, &dated, arrived, now);
+                // Repeats are not decoded, so remember only a frame whose readings were all accepted as live.
+                let is_live = |message: &Received| message.evidence.standing == Standing::Live;
+                if refusals.is_empty() && dated.iter().all(is_live) {
+                    let kind = self.known.kind_of(&frame, arrived.to);
+                    self.known.learn(kind, &dated, self.reloads, now);
+                }
             }
-            self.out.mark_urgent(frame.observer, now);
-            let is_live = |it: &Received| it.evidence.standing == Standing::Live;
-            if refusals.is_empty() && dated.iter().all(is_live) {
-                let kind = self.known.kind_of(frame, arrived.to);
-                self.known.learn(kind, &dated, self.reloads, now);
-            }
-        }
-        if let Some(why) = refusals.first().filter(|_| dated.is_empty()) {
-            if let Some(frame) = frame {
-                self.health.refused_host(frame.observer, *why, now);
-            } else if let Some(Ok(first)) = ha_wire::msgpack::messages(datagram).first() {
-                self.health.refused(first, *why, now);
-            }
+        } else if let Some(refusal) = refusals.first() {
+            self.record_refused_host(datagram, *refusal, now);
         }
         self.verdicts.accepted(dated.len());
         self.report(refusals, arrived, now);
         dated
     }
 
+    /// Queues the host's earlier frames as urgent, because they must be stored before the readings of a decoded frame.
+    fn flush_earlier_frames(
+        &self,
+        frame: &Frame<'_>,
+        readings: &[Received],
+        arrived: &DatagramInfo,
+        now: Instant,
+    ) {
+        for without_room in self.out.announce(readings, arrived.source_ip(), now) {
+            self.push(without_room.readings(), arrived);
+        }
+        self.out.mark_urgent(frame.observer, now);
+    }
+
+    /// Records the host that a wholly refused datagram names, so that the host is not mistaken for a silent one.
+    fn record_refused_host(&self, datagram: &[u8], refusal: Refusal, now: Instant) {
+        if let Ok(frame) = Frame::open(datagram) {
+            self.health.refused_host(frame.observer, refusal, now);
+        } else if let Some(Ok(first)) = ha_wire::msgpack::messages(datagram).first() {
+            self.health.refused(first, refusal, now);
+        }
+    }
+
+    /// Logs and counts refusals.
     fn report(&self, refusals: Vec<Refusal>, arrived: &DatagramInfo, now: Instant) {
         for refusal in refusals {
             if let Some(kept_back) = self.verdicts.refused(refusal, 1, now) {
