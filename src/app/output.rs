@@ -18,8 +18,9 @@ static IS_STALLED: AtomicBool = AtomicBool::new(false);
 pub fn write(text: &str) -> Result<(), DaemonError> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(DaemonError::Unread),
-        other => other.map_err(|error| DaemonError::failed("writing to stdout", error)),
+        Err(error) => Err(DaemonError::failed("writing to stdout", error)),
     }
 }
 

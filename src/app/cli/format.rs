@@ -51,8 +51,13 @@ pub fn table_options() -> TableOptions {
 }
 
 fn width() -> usize {
-    let columns = std::env::var("COLUMNS").ok();
-    let columns = columns.and_then(|columns| columns.parse().ok());
-    let terminal = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
-    columns.or_else(terminal).unwrap_or(WIDTH_DEFAULT)
+    if let Ok(columns) = std::env::var("COLUMNS")
+        && let Ok(columns) = columns.parse()
+    {
+        return columns;
+    }
+    match terminal_size::terminal_size() {
+        Some((width, _)) => usize::from(width.0),
+        None => WIDTH_DEFAULT,
+    }
 }

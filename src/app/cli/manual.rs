@@ -21,9 +21,9 @@ const SHELLS: [Shell; 3] = [Shell::Bash, Shell::Zsh, Shell::Fish];
 
 /// Parses the program's arguments, and exits on a usage error or a request for help.
 pub fn arguments<Arguments: Parser>() -> Arguments {
-    let words: Vec<_> = std::env::args_os().skip(1).collect();
-    if let [word, directory] = &words[..]
-        && word == GENERATE
+    let args: Vec<_> = std::env::args_os().skip(1).collect();
+    if let [flag, directory] = &args[..]
+        && flag == GENERATE
     {
         if let Err(error) = generate(Arguments::command(), Path::new(directory)) {
             let directory = directory.display();
@@ -46,19 +46,21 @@ fn generate(program: Command, directory: &Path) -> io::Result<()> {
     }
     fs::write(directory.join("ceilometer_ha.conf.5"), options_page())?;
     program.build();
-    pages(&program, directory)
+    write_pages(&program, directory)
 }
 
 /// Writes a manual page for the command and, recursively, for each subcommand.
-fn pages(command: &Command, directory: &Path) -> io::Result<()> {
+fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
     let page = Man::new(command.clone())
         .section("8")
         .manual("ceilometer-ha");
     let mut file = File::create(directory.join(page.get_filename()))?;
     page.render(&mut file)?;
     file.flush()?;
-    let mut subcommands = command.get_subcommands();
-    subcommands.try_for_each(|subcommand| pages(subcommand, directory))
+    for subcommand in command.get_subcommands() {
+        write_pages(subcommand, directory)?;
+    }
+    Ok(())
 }
 
 /// Renders the manual page of the configuration file, which lists every option.

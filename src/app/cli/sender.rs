@@ -61,29 +61,15 @@ impl CommandPublishers {
         settings: &Settings,
         signing: Signing,
     ) -> Result<Self, DaemonError> {
-        let (signing, sent) = (Shared::new(signing), Arc::<Mutex<Sent>>::default());
-        let transport = |publisher: &Publisher| match publisher {
-            Publisher::Udp(to) => Ok(Transport::Udp(UdpPublisher::to(to, &signing))),
-            Publisher::Notifier(target) => {
-                let (queue, mut workers) = (Arc::<Queue>::default(), Workers::default());
-                let statistics = Arc::clone(&sent);
-                let publisher = NotifierPublisher::new(
-                    target,
-                    &settings.host,
-                    (&files::usable_broker(settings)?, &signing),
-                    amqp::in_memory(target.policy),
-                    Arc::clone(&queue),
-                    Box::new(move |delivery: &Delivery<'_>| statistics.lock().note(delivery)),
-                );
-                workers.spawn(format!("publish {}", target.path), move || publisher.run())?;
-                Ok(Transport::Notifier(queue, workers))
-            }
-        };
-        let transports: Result<_, DaemonError> = publishers.iter().map(transport).collect();
-        let transports = transports?;
-        let paths = publishers.iter().map(Publisher::path);
+        let signing = Shared::new(signing);
+        let sent = Arc::<Mutex<Sent>>::default();
+        let mut transports = Vec::new();
+        for publisher in publishers {
+            transports.push(Transport::start(publisher, settings, &signing, &sent)?);
+        }
+        let paths: Vec<_> = publishers.iter().map(Publisher::path).collect();
         Ok(CommandPublishers {
-            path: Vec::from_iter(paths).join(" and "),
+            path: paths.join(" and "),
             signing,
             sent,
             transports,
@@ -121,9 +107,11 @@ impl CommandPublishers {
                     self.sent.lock().add(outcome);
                 }
                 Transport::Notifier(queue, _) => {
-                    while queue.len() >= WAITING_MAX
-                        && !stop.wait_until(clock::now() + QUEUE_POLL_INTERVAL)
-                    {
+                    while queue.len() >= WAITING_MAX {
+                        let is_stopping = stop.wait_until(clock::now() + QUEUE_POLL_INTERVAL);
+                        if is_stopping {
+                            break;
+                        }
                     }
                     for poll in polls {
                         queue.push(poll.clone());
@@ -146,7 +134,7 @@ impl CommandPublishers {
     pub fn send_frames(&mut self, frames: Vec<Vec<Datagram>>) {
         for (transport, frames) in self.transports.iter_mut().zip(frames) {
             if let Transport::Udp(publisher) = transport {
-                let given = frames.iter().map(|it| it.messages).sum::<usize>();
+                let given = frames.iter().map(|frame| frame.messages).sum::<usize>();
                 let outcome = publisher.send_all(frames);
                 let mut sent = self.sent.lock();
                 sent.given += given;
@@ -167,18 +155,47 @@ impl CommandPublishers {
     }
 }
 
+impl Transport {
+    /// Starts one publisher. A broker publisher adds the outcome of each delivery to `sent`.
+    fn start(
+        publisher: &Publisher,
+        settings: &Settings,
+        signing: &Shared<Signing>,
+        sent: &Arc<Mutex<Sent>>,
+    ) -> Result<Self, DaemonError> {
+        match publisher {
+            Publisher::Udp(target) => Ok(Transport::Udp(UdpPublisher::to(target, signing))),
+            Publisher::Notifier(target) => {
+                let queue = Arc::<Queue>::default();
+                let broker = files::usable_broker(settings)?;
+                let sent = Arc::clone(sent);
+                let publisher = NotifierPublisher::new(
+                    target,
+                    &settings.host,
+                    (&broker, signing),
+                    amqp::in_memory(target.policy),
+                    Arc::clone(&queue),
+                    Box::new(move |delivery: &Delivery<'_>| sent.lock().add_delivery(delivery)),
+                );
+                let mut workers = Workers::default();
+                workers.spawn(format!("publish {}", target.path), move || publisher.run())?;
+                Ok(Transport::Notifier(queue, workers))
+            }
+        }
+    }
+}
+
 impl Sent {
     fn add(&mut self, outcome: Outcome) {
         self.sent += outcome.sent;
         self.messages += outcome.datagrams;
         self.bytes += outcome.bytes;
-        let last_error = outcome.error.or(outcome.refused);
-        self.last_error = last_error
-            .map(|it| it.to_string())
-            .or(self.last_error.take());
+        if let Some(error) = outcome.error.or(outcome.refused) {
+            self.last_error = Some(error.to_string());
+        }
     }
 
-    fn note(&mut self, delivery: &Delivery<'_>) {
+    fn add_delivery(&mut self, delivery: &Delivery<'_>) {
         match delivery {
             Delivery::Confirmed {
                 readings,
@@ -194,6 +211,7 @@ impl Sent {
                 self.last_error = Some(format!("the broker is blocking publishers: {why}"));
             }
             Delivery::Undelivered { reason, .. } => {
+                // Keep an earlier error, such as a lost connection, because it may name the cause.
                 self.last_error.get_or_insert_with(|| {
                     format!("reading not delivered to the broker: {}", reason.as_str())
                 });

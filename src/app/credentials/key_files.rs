@@ -16,24 +16,28 @@ const OWNER_ONLY: u32 = 0o600;
 /// Appends a line to a keys file, creating the file if necessary. Writes and syncs a copy with the same mode and owner,
 /// and then renames it over the original.
 pub fn append(path: &Path, line: &str) -> io::Result<()> {
-    let (mut text, mode, owner) = match fs::metadata(path) {
-        Ok(found) => (
-            decode_text(fs::read(path)?).replace("\n\u{feff}", "\n"),
-            found.permissions().mode() & 0o7777,
-            Some((found.uid(), found.gid())),
-        ),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => (String::new(), OWNER_ONLY, None),
+    let mut text = String::new();
+    let mut mode = OWNER_ONLY;
+    let mut owner = None;
+    match fs::metadata(path) {
+        Ok(metadata) => {
+            // Concatenated files have a byte order mark at the start of each part.
+            text = decode_text(fs::read(path)?).replace("\n\u{feff}", "\n");
+            mode = metadata.permissions().mode() & 0o7777;
+            owner = Some((metadata.uid(), metadata.gid()));
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
-    };
+    }
+
     if !text.is_empty() && !text.ends_with('\n') {
         text.push('\n');
     }
     text.push_str(line);
     let text = with_version(&text);
     // Never replace the file with one that collectors would reject.
-    check_version(&text)
-        .and_then(|()| KeyRing::parse(&text))
-        .map_err(io::Error::other)?;
+    check_version(&text).map_err(io::Error::other)?;
+    KeyRing::parse(&text).map_err(io::Error::other)?;
     replace(path, &text, mode, owner)
 }
 
@@ -48,10 +52,13 @@ pub fn replace(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) ->
         let _ = fs::remove_file(&temporary);
     }
     written?;
-    let directory = path
-        .parent()
-        .filter(|directory| !directory.as_os_str().is_empty());
-    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+
+    // The rename survives a crash only once the directory is synced.
+    let directory = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    File::open(directory)?.sync_all()
 }
 
 /// Writes a host's key to a new file.
@@ -65,6 +72,7 @@ pub fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
 }
 
 fn write_new(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
+    // Create the file as private, and apply the requested mode only once it has its owner.
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)

@@ -36,6 +36,8 @@ pub(super) fn with_version(text: &str) -> String {
 /// Returns the declared versions with their line numbers. All lines are searched, because configuration management may
 /// add comments above the header.
 fn versions(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = (1..).zip(text.lines());
-    lines.filter_map(|(number, line)| Some((number, line.trim().strip_prefix(HEADER)?.trim())))
+    text.lines().enumerate().filter_map(|(index, line)| {
+        let version = line.trim().strip_prefix(HEADER)?;
+        Some((index + 1, version.trim()))
+    })
 }

@@ -33,8 +33,9 @@ impl Keys {
     /// not a generic name such as `localhost`.
     pub(crate) fn load(settings: &Settings, scope: Scope) -> Result<Self, DaemonError> {
         let mut keys = Keys::default();
-        let observes = matches!(scope, Scope::Agent | Scope::Everything);
-        if observes && !is_host_name(&settings.host) {
+        let has_agent = matches!(scope, Scope::Agent | Scope::Everything);
+        let has_collector = matches!(scope, Scope::Collector | Scope::Everything);
+        if has_agent && !is_host_name(&settings.host) {
             let message = format!(
                 "{:?} is not a valid, unique host name, and collectors would reject its readings; \
                  set it to this host's name in Nova",
@@ -44,14 +45,10 @@ impl Keys {
                 Problem::new(Severity::Error, message).about("[DEFAULT] host"),
             ));
         }
-        if let Some(path) = &settings.publisher.host_key_file
-            && observes
-        {
+        if has_agent && let Some(path) = &settings.publisher.host_key_file {
             keys.own = Some(load_host_key(path, &settings.host)?);
         }
-        if let Some(path) = &settings.collector.trust.host_keys_file
-            && matches!(scope, Scope::Collector | Scope::Everything)
-        {
+        if has_collector && let Some(path) = &settings.collector.trust.host_keys_file {
             keys.ring = ring(path)?;
         }
         Ok(keys)
@@ -86,12 +83,12 @@ fn read(path: &Path, option: &str, bytes_max: usize) -> Result<String, DaemonErr
             format!("failed to read the key file: {error}"),
         )
     };
-    let found = fs::metadata(path).map_err(failed)?;
+    let metadata = fs::metadata(path).map_err(failed)?;
     // Reading a FIFO could block forever.
-    if !found.is_file() {
+    if !metadata.is_file() {
         return Err(file_error(path, option, "not a regular file"));
     }
-    let mode = found.permissions().mode() & 0o7777;
+    let mode = metadata.permissions().mode() & 0o7777;
     if mode & GROUP_AND_OTHER_BITS != 0 {
         let message =
             format!("mode {mode:o} gives other users access to the key file; run chmod 600");

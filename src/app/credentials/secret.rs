@@ -47,13 +47,12 @@ pub fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
         let why = format!("{error}; [publisher] telemetry_secret is not set");
         DaemonError::failed(what(), why)
     })?;
-    match text.trim() {
-        "" => Err(DaemonError::failed(
-            what(),
-            "the file is empty; remove it to generate a new secret",
-        )),
-        text => Ok(Secret::new(text)),
+    let secret = text.trim();
+    if secret.is_empty() {
+        let why = "the file is empty; remove it to generate a new secret";
+        return Err(DaemonError::failed(what(), why));
     }
+    Ok(Secret::new(secret))
 }
 
 /// Generates a new telemetry secret, in hexadecimal.
@@ -90,6 +89,7 @@ fn create_if_missing(path: &Path) -> io::Result<()> {
     let linked = fs::hard_link(&temporary, path);
     fs::remove_file(&temporary)?;
     match linked {
+        // Another process created the secret first, and its secret applies.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => other,
     }

@@ -29,12 +29,14 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Binds as soon as the address exists and is free. Monitoring continues meanwhile.
 async fn bind(address: SocketAddr) -> TcpListener {
-    let mut logged = None;
+    let mut logged_kind = None;
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
             Err(error) => {
-                if logged.replace(error.kind()) != Some(error.kind()) {
+                // The attempt repeats every second, so log only when the error changes.
+                if logged_kind != Some(error.kind()) {
+                    logged_kind = Some(error.kind());
                     tracing::error!(%address, %error, "failed to bind the HTTP address; /healthz, /readyz and /metrics are unavailable; retrying");
                 }
             }

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -45,7 +45,8 @@ enum LockError {
 /// succeeds, because monitoring must continue.
 pub fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
     let path = state_path.join(format!("{role}.lock"));
-    let (file, deadline) = (path.clone(), clock::now() + PREDECESSOR_LIMIT);
+    let file = path.clone();
+    let deadline = clock::now() + PREDECESSOR_LIMIT;
     let claimed = within("instance", DISK_LIMIT, move || {
         // Leak the guard, so that the lock is held until the process exits.
         std::mem::forget(lock_until(&file, deadline)?);
@@ -76,11 +77,11 @@ pub fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
 /// Returns the PID of the process that holds this role's lock, if any. Does not take the lock, which could make a
 /// starting daemon fail.
 pub fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
-    use std::os::unix::fs::MetadataExt;
     let path = state_path.join(format!("{role}.lock"));
     let inode = match fs::metadata(&path) {
+        Ok(metadata) => metadata.ino(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        found => found?.ino(),
+        Err(error) => return Err(error),
     };
     let recorded_pid = fs::read_to_string(&path).unwrap_or_default();
     let locks = fs::read_to_string("/proc/locks")?;
@@ -91,23 +92,39 @@ pub fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
 /// a different inode number than `stat`. The fallback is therefore the PID recorded in the lock file, provided that
 /// this process holds any `flock`.
 fn holder_in(locks: &str, inode: u64, recorded_pid: &str) -> Option<u32> {
-    let held: Vec<(u32, u64)> = locks
-        .lines()
-        .filter_map(|line| {
-            let mut words = line.split_whitespace().skip(1);
-            let (kind, pid) = (words.next()?, words.nth(2)?.parse().ok()?);
-            let inode = words.next()?.rsplit(':').next()?.parse().ok()?;
-            (kind == "FLOCK").then_some((pid, inode))
-        })
-        .collect();
-    let recorded_pid: Option<u32> = recorded_pid.trim().parse().ok();
-    let by_inode = held.iter().find(|(_, other)| *other == inode);
-    let by_recorded_pid = || held.iter().find(|(pid, _)| Some(*pid) == recorded_pid);
-    by_inode.or_else(by_recorded_pid).map(|(pid, _)| *pid)
+    let held: Vec<HeldLock> = locks.lines().filter_map(parse_flock).collect();
+    if let Some(lock) = held.iter().find(|lock| lock.inode == inode) {
+        return Some(lock.pid);
+    }
+    let recorded_pid: u32 = recorded_pid.trim().parse().ok()?;
+    let holds_any = held.iter().any(|lock| lock.pid == recorded_pid);
+    holds_any.then_some(recorded_pid)
+}
+
+/// An `flock` that a process holds.
+struct HeldLock {
+    pid: u32,
+    inode: u64,
+}
+
+/// Parses a line of `/proc/locks`, such as `2: FLOCK ADVISORY WRITE 812 fe:00:78 0 EOF`. Returns `None` for other kinds
+/// of locks, and for waiting processes, whose lines have an arrow before the kind.
+fn parse_flock(line: &str) -> Option<HeldLock> {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let [_, "FLOCK", _, _, pid, file, ..] = words.as_slice() else {
+        return None;
+    };
+    // The file is given as MAJOR:MINOR:INODE.
+    let inode = file.rsplit(':').next()?;
+    Some(HeldLock {
+        pid: pid.parse().ok()?,
+        inode: inode.parse().ok()?,
+    })
 }
 
 /// Acquires the lock, retrying until `deadline` while another process holds it.
 fn lock_until(path: &Path, deadline: Instant) -> Result<Flock<File>, LockError> {
+    // This flag is never set; it only provides the timed wait.
     let pause = Stop::default();
     loop {
         match try_lock(path) {
@@ -141,14 +158,18 @@ fn open(path: &Path) -> io::Result<File> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    let mut options = OpenOptions::new();
-    let new = options.write(true).create(true).truncate(false);
-    new.mode(0o640).open(path)
+    OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o640)
+        .open(path)
 }
 
 /// Whether a process has exited except for threads that are blocked in the kernel and cannot be killed.
 fn is_exiting(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    // The state follows the name in parentheses, which may itself contain ") ". Z is a zombie, and X is dead.
     let after_name = stat.rsplit_once(") ");
     after_name.is_some_and(|(_, rest)| rest.starts_with(['Z', 'X']))
 }

@@ -83,9 +83,11 @@ fn lock_memory() {
 fn may_lock() -> bool {
     let is_unlimited =
         getrlimit(Resource::RLIMIT_MEMLOCK).is_ok_and(|(soft, _)| soft == RLIM_INFINITY);
-    is_unlimited
-        || fs::read_to_string("/proc/self/status")
-            .is_ok_and(|status| effective_capabilities(&status) & IPC_LOCK != 0)
+    if is_unlimited {
+        return true;
+    }
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    effective_capabilities(&status) & IPC_LOCK != 0
 }
 
 /// Parses the effective capabilities from the text of `/proc/PID/status`. Returns 0 if the line is missing.

@@ -51,7 +51,7 @@ pub fn measure(is_ready: bool) {
     RESIDENT.show(&[], resident.map(|kilobytes| kilobytes * 1024));
     THREADS.show(&[], number(&status, "Threads:"));
     // Exclude the descriptor that `read_dir` itself opens.
-    let open_fds = fs::read_dir("/proc/self/fd").map(|all| all.count().saturating_sub(1));
+    let open_fds = fs::read_dir("/proc/self/fd").map(|entries| entries.count().saturating_sub(1));
     OPEN_FDS.show(&[], open_fds.ok());
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map(|(soft, _)| soft);
     MAX_FDS.show(&[], limit.ok());

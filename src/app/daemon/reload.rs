@@ -10,12 +10,11 @@
 
 use std::error::Error;
 use std::future::Future;
-use std::iter;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use ha_config::{Change, Problem};
+use ha_config::Change;
 use ha_model::Secret;
 use ha_support::clock;
 use ha_support::log::Chain;
@@ -93,7 +92,7 @@ impl Reloads {
         service: &Arc<Service>,
         parts: Vec<Arc<dyn Part>>,
     ) -> Result<Self, DaemonError> {
-        accepted(0);
+        record_successful_load(0);
         let failure = Arc::default();
         // With a capacity of one, all requests that arrive during a reload are coalesced into one additional reload.
         let (requests, queue) = sync_channel(1);
@@ -152,7 +151,11 @@ struct Reloader {
 }
 
 /// The result of reading the configuration files for a reload.
-type Loaded = (Configuration, Change, Secret);
+struct Loaded {
+    configuration: Configuration,
+    change: Change,
+    secret: Secret,
+}
 
 impl Reloader {
     fn run(mut self) {
@@ -221,33 +224,38 @@ impl Reloader {
     }
 
     fn load(&mut self) -> Result<Loaded, DaemonError> {
-        let (reader, running) = (self.reader.clone(), self.configuration.clone());
+        let reader = self.reader.clone();
+        let running = self.configuration.clone();
         self.digest = None;
         let (digest, loaded) = self.within_limit(move || {
             // Take the digest before reading, so that the next check detects any later change.
             let digest = pipeline_digest(&running.settings);
-            let loaded = reader.read_again(&running).and_then(|(new, change)| {
-                let secret = reader.secret(&new.settings)?;
-                Ok((new, change, secret))
-            });
-            (digest, loaded)
+            (digest, read_files(&reader, &running))
         })?;
-        self.digest = loaded.as_ref().map_or(digest, |(new, _, _)| new.digest);
+        self.digest = match &loaded {
+            Ok(loaded) => loaded.configuration.digest,
+            // Remember a rejected file too, so that it is not loaded again until it changes.
+            Err(_) => digest,
+        };
         loaded
     }
 
     fn apply(&mut self, loaded: Loaded) -> Result<Change, DaemonError> {
-        let (configuration, change, secret) = loaded;
+        let Loaded {
+            configuration,
+            change,
+            secret,
+        } = loaded;
         for part in &self.parts {
             part.reload(&configuration, &secret)?;
         }
         if let Some(log) = self.log.upgrade() {
             log.set_level(&configuration.settings.log);
         }
-        let previous_warnings = &self.configuration.warnings;
-        let is_new = |problem: &&Problem| !previous_warnings.contains(problem);
-        for problem in configuration.warnings.iter().filter(is_new) {
-            tracing::warn!("configuration: {problem}");
+        for problem in &configuration.warnings {
+            if !self.configuration.warnings.contains(problem) {
+                tracing::warn!("configuration: {problem}");
+            }
         }
         self.configuration = configuration;
         Ok(change)
@@ -272,7 +280,8 @@ impl Reloader {
                 "{LOADERS_MAX} earlier attempts are still blocked"
             )));
         }
-        let (requests, alive) = (self.requests.clone(), Arc::clone(&self.alive));
+        let requests = self.requests.clone();
+        let alive = Arc::clone(&self.alive);
         let begun = clock::now();
         let answer = within("config-load", LOAD_LIMIT, move || {
             let done = work();
@@ -288,12 +297,26 @@ impl Reloader {
     }
 }
 
+fn read_files(reader: &Reader, running: &Configuration) -> Result<Loaded, DaemonError> {
+    let (configuration, change) = reader.read_again(running)?;
+    let secret = reader.secret(&configuration.settings)?;
+    Ok(Loaded {
+        configuration,
+        change,
+        secret,
+    })
+}
+
 /// Logs and counts a successful reload. `changes` lists the applied changes to options and the pipeline, and `pending`
 /// the options that need a restart.
 fn report_success(changes: &[String], pending: &[String]) {
-    let is_unchanged = changes.is_empty();
-    RELOADS.inc(&[if is_unchanged { "unchanged" } else { "applied" }]);
-    accepted(pending.len());
+    let result = if changes.is_empty() {
+        "unchanged"
+    } else {
+        "applied"
+    };
+    RELOADS.inc(&[result]);
+    record_successful_load(pending.len());
     for what in changes {
         tracing::info!(what, "configuration changed");
     }
@@ -307,7 +330,7 @@ fn report_success(changes: &[String], pending: &[String]) {
     );
 }
 
-fn accepted(pending: usize) {
+fn record_successful_load(pending: usize) {
     LAST_SUCCESS.set(&[], clock::wall().as_secs());
     IS_SUCCESSFUL.set(&[], true);
     PENDING.set(&[], pending);
@@ -320,7 +343,7 @@ fn unreadable(why: impl Into<Box<dyn Error + Send + Sync>>) -> DaemonError {
 fn problems_of(error: &DaemonError) -> Vec<String> {
     match error {
         DaemonError::Config(problems) => problems.errors().map(ToString::to_string).collect(),
-        other => iter::once(Chain(other).to_string()).collect(),
+        other => vec![Chain(other).to_string()],
     }
 }
 
@@ -336,9 +359,9 @@ impl Health for HealthWithReloads {
     }
 
     fn not_ready(&self) -> Vec<String> {
-        let mut all = self.daemon.not_ready();
-        all.extend(self.failure.lock().as_ref().map(FailedReload::message));
-        all
+        let mut problems = self.daemon.not_ready();
+        problems.extend(self.failure.lock().as_ref().map(FailedReload::message));
+        problems
     }
 
     fn metrics(&self, is_ready: bool) -> String {

@@ -41,7 +41,8 @@ impl Service {
         };
         service.notify("READY=1\nSTATUS=running");
         if service.notifier.is_some() {
-            let (notifier, stop) = (Arc::clone(&service.notifier), service.stop.clone());
+            let notifier = Arc::clone(&service.notifier);
+            let stop = service.stop.clone();
             let spawned = Workers::default().spawn("watchdog".into(), move || {
                 if let Some(notifier) = notifier.as_ref() {
                     watch(notifier, &health, watchdog_interval(), &stop);
@@ -93,16 +94,17 @@ pub fn keep(socket: &UdpSocket) {
 
 /// Pings the watchdog at the given interval while no component is stuck, and updates the status line.
 fn watch(notifier: &Notifier, health: &[Arc<dyn Health>], interval: Option<Duration>, stop: &Stop) {
-    let mut was_stuck = Vec::new();
+    let mut was_stuck = false;
     loop {
         let stuck: Vec<String> = health.iter().flat_map(|part| part.stuck()).collect();
-        if stuck.is_empty() && interval.is_some() {
+        let is_stuck = !stuck.is_empty();
+        if !is_stuck && interval.is_some() {
             notifier.notify("WATCHDOG=1");
         }
-        if stuck.is_empty() != was_stuck.is_empty() {
+        if is_stuck != was_stuck {
             notifier.notify(&format!("STATUS={}", status(&stuck)));
         }
-        was_stuck = stuck;
+        was_stuck = is_stuck;
         if stop.wait_until(clock::now() + interval.unwrap_or(HEALTH_CHECK_INTERVAL)) {
             return;
         }
@@ -120,11 +122,12 @@ fn status(stuck: &[String]) -> String {
 /// Returns half of systemd's watchdog timeout, or `None` if the watchdog is not enabled for this process.
 fn watchdog_interval() -> Option<Duration> {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
-    let is_for_this_process = match std::env::var_os("WATCHDOG_PID") {
-        None => true,
-        Some(_) => number("WATCHDOG_PID") == Some(std::process::id().into()),
-    };
-    let timeout = number("WATCHDOG_USEC").filter(|timeout| is_for_this_process && *timeout > 0)?;
+    // The process ID is optional, but if it is set, it must be this process's.
+    let has_pid = std::env::var_os("WATCHDOG_PID").is_some();
+    if has_pid && number("WATCHDOG_PID") != Some(std::process::id().into()) {
+        return None;
+    }
+    let timeout = number("WATCHDOG_USEC").filter(|timeout| *timeout > 0)?;
     Some(Duration::from_micros(timeout / 2).max(PING_INTERVAL_MIN))
 }
 
@@ -143,11 +146,13 @@ struct Notifier {
 impl Notifier {
     fn from_environment() -> Option<Self> {
         let name = std::env::var_os("NOTIFY_SOCKET")?;
-        let made = Notifier::new(name.as_bytes());
-        if let Err(error) = &made {
-            tracing::warn!(%error, "failed to open $NOTIFY_SOCKET; systemd notifications are disabled");
+        match Notifier::new(name.as_bytes()) {
+            Ok(notifier) => Some(notifier),
+            Err(error) => {
+                tracing::warn!(%error, "failed to open $NOTIFY_SOCKET; systemd notifications are disabled");
+                None
+            }
         }
-        made.ok()
     }
 
     /// Creates a notifier for a socket path, or for an abstract socket name prefixed with `@`.
@@ -165,22 +170,24 @@ impl Notifier {
         })
     }
 
-    fn send_with_fd(&self, words: &str, fd: RawFd) -> io::Result<()> {
+    fn send_with_fd(&self, message: &str, fd: RawFd) -> io::Result<()> {
         let socket = UnixDatagram::unbound()?;
         socket.set_write_timeout(Some(SEND_LIMIT))?;
         socket.connect_addr(&self.address)?;
-        let words = [IoSlice::new(words.as_bytes())];
+        let payload = [IoSlice::new(message.as_bytes())];
         let fds = [ControlMessage::ScmRights(&[fd])];
-        sendmsg::<()>(socket.as_raw_fd(), &words, &fds, MsgFlags::empty(), None)?;
+        sendmsg::<()>(socket.as_raw_fd(), &payload, &fds, MsgFlags::empty(), None)?;
         Ok(())
     }
 
     /// Sends a notification. Logs only the first of consecutive failures, because watchdog pings may fail for hours.
-    fn notify(&self, words: &str) {
-        let sent = self.socket.send_to_addr(words.as_bytes(), &self.address);
+    fn notify(&self, message: &str) {
+        let sent = self.socket.send_to_addr(message.as_bytes(), &self.address);
         let was_failing = self.is_failing.swap(sent.is_err(), Ordering::Relaxed);
-        if let (Err(error), false) = (sent, was_failing) {
-            tracing::warn!(%error, words, "sd_notify failed");
+        if let Err(error) = sent
+            && !was_failing
+        {
+            tracing::warn!(%error, words = message, "sd_notify failed");
         }
     }
 }
@@ -219,8 +226,11 @@ mod tests {
 
     impl Health for Daemon {
         fn stuck(&self) -> Vec<String> {
-            let is_stuck = self.is_stuck.load(Ordering::SeqCst);
-            is_stuck.then(|| "a round".to_owned()).into_iter().collect()
+            if self.is_stuck.load(Ordering::SeqCst) {
+                vec!["a round".to_owned()]
+            } else {
+                Vec::new()
+            }
         }
 
         fn not_ready(&self) -> Vec<String> {
@@ -244,7 +254,8 @@ mod tests {
         };
         let notifier = Notifier::new(path.as_os_str().as_bytes()).unwrap();
         let daemon = Arc::new(Daemon::default());
-        let (health, stop) = (Arc::clone(&daemon) as Arc<dyn Health>, Stop::default());
+        let health = Arc::clone(&daemon) as Arc<dyn Health>;
+        let stop = Stop::default();
         let stopping = stop.clone();
         let watching = std::thread::spawn(move || {
             watch(&notifier, &[health], Some(PING_INTERVAL_MIN), &stopping);

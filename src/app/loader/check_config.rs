@@ -1,13 +1,9 @@
 //! Prints the parts of the `--check-config` report that all programs share: database, secret, logging and changed options.
 
-use ha_config::DatabaseSettings;
-use ha_config::SetOption;
-use ha_config::{Loaded, Scope};
-use ha_config::{LogSettings, Settings};
+use ha_config::{DatabaseSettings, Loaded, LogSettings, Scope, SetOption, Settings};
 
 use super::files;
-use crate::ConfigArgs;
-use crate::{DaemonError, output};
+use crate::{ConfigArgs, DaemonError, output};
 
 /// Loads the configuration of a command that uses the database. With `--check-config`, prints the report and returns
 /// `None`.
@@ -46,10 +42,12 @@ fn print_secret(settings: &Settings) -> Result<(), DaemonError> {
 
 /// Prints the log level and destinations.
 pub fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
-    let level = match (settings.debug, settings.verbose) {
-        (true, _) => "debug",
-        (false, true) => "info",
-        (false, false) => "warning",
+    let level = if settings.debug {
+        "debug"
+    } else if settings.verbose {
+        "info"
+    } else {
+        "warning"
     };
     let form = if settings.use_json { " as JSON" } else { "" };
     let mut destinations: Vec<String> = Vec::new();

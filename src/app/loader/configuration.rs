@@ -130,6 +130,7 @@ impl Reader {
     pub fn read(&self) -> Result<Configuration, DaemonError> {
         let loaded = files::load(&self.args, self.scope, self.environment)?;
         files::print(&loaded.warnings);
+        // Loading the other files appends further warnings, which are printed if that succeeds.
         let printed = loaded.warnings.len();
         let configuration = self.complete(loaded)?;
         files::print(configuration.warnings.iter().skip(printed));
@@ -168,16 +169,19 @@ impl Reader {
         let keys = Keys::load(&settings, self.scope)?;
         let has_agent = matches!(self.scope, Scope::Agent | Scope::Everything);
         // Only an agent has a pipeline file to watch.
-        settings.refresh_pipeline_cfg &= has_agent;
+        if !has_agent {
+            settings.refresh_pipeline_cfg = false;
+        }
         // Take the digest before reading, so that the next check detects any later change.
         let digest = pipeline_digest(&settings);
         let settings = Arc::new(AllSettings::new(settings, &texts));
         let pipeline = (self.load_pipeline)(&settings, self.args.strict, &mut warnings)?;
-        let files = self
-            .load_files
-            .map(|load| load(&settings, &texts, &mut warnings));
+        let files = match self.load_files {
+            Some(load) => Some(load(&settings, &texts, &mut warnings)?),
+            None => None,
+        };
         Ok(Configuration {
-            files: files.transpose()?,
+            files,
             settings,
             pipeline,
             options,

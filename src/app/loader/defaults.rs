@@ -26,6 +26,7 @@ pub(super) fn text(path: &Path) -> Option<io::Result<String>> {
 pub fn user_state_path() -> io::Result<String> {
     let xdg = env::var_os("XDG_STATE_HOME").map(PathBuf::from);
     let home = env::home_dir().map(|home| home.join(".local/state"));
+    // The specification says to ignore a relative path.
     let base = xdg.into_iter().chain(home).find(|base| base.is_absolute());
     let base = base.ok_or_else(|| {
         io::Error::other("no home directory; set XDG_STATE_HOME to an absolute path")

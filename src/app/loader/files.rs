@@ -58,26 +58,26 @@ fn load_as(
     account: Account,
 ) -> Result<Loaded, DaemonError> {
     let files = texts(args)?;
-    let is_read = environment == Environment::Read;
-    let environment: Vec<(String, String)> = std::env::vars_os()
-        .filter(|_| is_read)
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect();
-    let credentials = match std::env::var_os(CREDENTIALS).filter(|_| is_read) {
-        Some(directory) => sorted(Path::new(&directory))?
-            .iter()
-            .map(|path| secret(path))
-            .collect(),
-        None => Vec::new(),
-    };
+    let mut variables = Vec::new();
+    let mut credentials = Vec::new();
+    if environment == Environment::Read {
+        variables = unicode_variables();
+        if let Some(directory) = std::env::var_os(CREDENTIALS) {
+            for path in sorted_entries(Path::new(&directory))? {
+                credentials.push(read_secret(&path));
+            }
+        }
+    }
     let inputs = Inputs {
         files: &files,
         credentials: &credentials,
-        environment: &environment,
+        environment: &variables,
         strict: args.strict,
     };
+
     let mut draft = Draft::read(scope, &inputs);
-    if let Some(file) = draft.account_file(account).map(|path| secret(&path)) {
+    if let Some(path) = draft.account_file(account) {
+        let file = read_secret(&path);
         // The dashboard and unprivileged users cannot read the decider's file, and use the shared account.
         if file.found.is_ok() || scope != Scope::Operator {
             draft.use_account(&file);
@@ -86,11 +86,18 @@ fn load_as(
     let secrets: Vec<SecretText> = draft
         .secret_files()
         .iter()
-        .map(|path| secret(path))
+        .map(|path| read_secret(path))
         .collect();
     draft
         .check(&host_name(), &secrets)
         .map_err(DaemonError::Config)
+}
+
+/// The environment variables whose names and values are valid Unicode. `std::env::vars` would panic on the others.
+fn unicode_variables() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
 }
 
 /// Reads the configuration files, in increasing order of precedence.
@@ -152,11 +159,11 @@ pub fn read(path: &Path) -> Result<ConfigText, DaemonError> {
 }
 
 /// Reads a file that holds the value of one option.
-fn secret(path: &Path) -> SecretText {
+fn read_secret(path: &Path) -> SecretText {
     let metadata = fs::metadata(path);
     let is_public = metadata
         .as_ref()
-        .is_ok_and(|found| found.permissions().mode() & READ_BY_OTHERS != 0);
+        .is_ok_and(|metadata| metadata.permissions().mode() & READ_BY_OTHERS != 0);
     let found = metadata.and_then(|metadata| {
         // Reading a FIFO could block forever.
         if metadata.is_file() {
@@ -181,7 +188,7 @@ pub(super) fn print<'p>(problems: impl IntoIterator<Item = &'p Problem>) {
 
 /// Lists a directory's `*.conf` files in name order. Hidden files, such as editor backups, are skipped.
 fn files_in(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
-    let mut paths = sorted(directory)?;
+    let mut paths = sorted_entries(directory)?;
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         name.ends_with(".conf") && !name.starts_with('.')
@@ -189,7 +196,7 @@ fn files_in(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
     Ok(paths)
 }
 
-fn sorted(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
+fn sorted_entries(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
     let entries = fs::read_dir(directory).map_err(|error| read_error(directory, error))?;
     let mut paths = entries
         .map(|entry| entry.map(|entry| entry.path()))

@@ -38,9 +38,11 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    let mut options = OpenOptions::new();
-    let appending = options.create(true).append(true);
-    appending.mode(MODE).open(path)
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(MODE)
+        .open(path)
 }
 
 #[cfg(test)]
@@ -56,10 +58,8 @@ mod tests {
     #[test]
     fn logging_continues_after_rename_truncation_or_deletion() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, moved) = (
-            directory.path().join("a/log"),
-            directory.path().join("log.1"),
-        );
+        let path = directory.path().join("a/log");
+        let moved = directory.path().join("log.1");
         let mut log = LogFile::new(&path, Form::Text);
         let record = Record::lost(1, UtcTime::from_unix_micros(0));
         log.write(&record).unwrap();

@@ -40,9 +40,11 @@ fn entry(record: &Record, program: &str, bytes: usize, has_fields: bool) -> Vec<
     put(&mut entry, "PRIORITY", &record.severity().to_string());
     put(&mut entry, "SYSLOG_IDENTIFIER", program);
     put(&mut entry, "SYSLOG_PID", &std::process::id().to_string());
-    for (name, value) in record.fields.iter().filter(|_| has_fields) {
-        if let Some(name) = field_name(name) {
-            put(&mut entry, &name, &value.raw());
+    if has_fields {
+        for (name, value) in &record.fields {
+            if let Some(name) = field_name(name) {
+                put(&mut entry, &name, &value.raw());
+            }
         }
     }
     entry
@@ -53,18 +55,26 @@ fn entry(record: &Record, program: &str, bytes: usize, has_fields: bool) -> Vec<
 fn field_name(name: &str) -> Option<String> {
     let name: String = name
         .chars()
-        .map(|c| match c.to_ascii_uppercase() {
-            c if c.is_ascii_alphanumeric() => c,
-            _ => '_',
+        .map(|c| {
+            if c.is_ascii_alphanumeric() {
+                c.to_ascii_uppercase()
+            } else {
+                '_'
+            }
         })
         .collect();
-    let is_good = name.starts_with(|c: char| c.is_ascii_uppercase());
-    (is_good && !RESERVED.contains(&name.as_str())).then_some(name)
+    let starts_with_letter = name.starts_with(|c: char| c.is_ascii_uppercase());
+    if !starts_with_letter || RESERVED.contains(&name.as_str()) {
+        return None;
+    }
+    Some(name)
 }
 
+/// Appends a field to a journal entry.
 fn put(entry: &mut Vec<u8>, name: &str, value: &str) {
     entry.extend(name.as_bytes());
     if value.contains('\n') {
+        // A value with a newline needs the binary form: the name, a newline, the length and then the value.
         entry.push(b'\n');
         let length = u64::try_from(value.len()).unwrap_or(u64::MAX);
         entry.extend(length.to_le_bytes());

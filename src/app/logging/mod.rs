@@ -58,8 +58,11 @@ pub(super) fn start(
 ) -> Result<LogGuard, DaemonError> {
     let mut queues = Vec::new();
     let file = settings.file.as_deref().or(instead_of_stderr);
-    let mut to_stderr = instead_of_stderr.is_none()
-        && add_syslog_and_journal(&mut queues, settings, file.is_some())?;
+    let may_use_stderr = instead_of_stderr.is_none();
+    let mut to_stderr = false;
+    if may_use_stderr {
+        to_stderr = add_syslog_and_journal(&mut queues, settings, file.is_some())?;
+    }
     let form = if settings.use_json {
         Form::Json
     } else {
@@ -71,11 +74,14 @@ pub(super) fn start(
         add(&mut queues, "file", move |record| file.write(record))?;
     }
     // Fall back to stderr if the log file cannot be opened.
-    to_stderr |= open_error.is_some() && instead_of_stderr.is_none();
+    if open_error.is_some() && may_use_stderr {
+        to_stderr = true;
+    }
     if to_stderr {
         let mut stderr = Stderr::new(form);
         add(&mut queues, "stderr", move |record| stderr.write(record))?;
     }
+
     let (filter, level) = reload::Layer::new(level_of(settings));
     let recorder = Recorder {
         queues: queues.clone(),
@@ -83,7 +89,10 @@ pub(super) fn start(
     let subscriber = Registry::default().with(filter).with(recorder);
     tracing::subscriber::set_global_default(subscriber)
         .map_err(|error| DaemonError::failed("initializing logging", error))?;
-    if let (Some(path), Some(why)) = (file, open_error) {
+    // The failure can be logged only now that the subscriber is installed.
+    if let Some(path) = file
+        && let Some(why) = open_error
+    {
         report_open_failure(path, &why, to_stderr);
     }
     abort_on_panic(queues.clone(), to_stderr);
@@ -100,7 +109,10 @@ pub fn start_for_command(settings: &LogSettings) -> Result<Option<LogGuard>, Dae
     };
     let has_destination =
         settings.file.is_some() || settings.syslog_facility.is_some() || settings.use_journal;
-    has_destination.then(|| start(&settings, None)).transpose()
+    if !has_destination {
+        return Ok(None);
+    }
+    start(&settings, None).map(Some)
 }
 
 impl LogGuard {
@@ -129,20 +141,22 @@ fn add_syslog_and_journal(
         let syslog = Syslog::new(facility);
         add(queues, "syslog", move |record| syslog.write(record))?;
     }
-    let has_journal = settings.use_journal && journal::is_available();
-    if has_journal {
-        add(queues, "journal", journal::write)?;
-    } else if settings.use_journal {
+    if settings.use_journal {
+        if journal::is_available() {
+            add(queues, "journal", journal::write)?;
+            return Ok(false);
+        }
         output::print_to_stderr(format_args!(
             "warning: [DEFAULT] use_journal: journald is not listening on {}; logging to standard error",
             journal::SOCKET
         ));
     }
-    let has_other = has_file || has_journal || settings.syslog_facility.is_some();
+    let has_other = has_file || settings.syslog_facility.is_some();
     let is_requested = settings.use_stderr || settings.use_journal;
-    Ok(!has_journal && (is_requested || !has_other))
+    Ok(is_requested || !has_other)
 }
 
+/// Starts the writer thread of a destination, and adds its queue to `queues`.
 fn add(
     queues: &mut Vec<Arc<Queue>>,
     name: &'static str,
@@ -178,10 +192,12 @@ impl<S: Subscriber> Layer<S> for Recorder {
 }
 
 fn level_of(settings: &LogSettings) -> LevelFilter {
-    match (settings.debug, settings.verbose) {
-        (true, _) => LevelFilter::DEBUG,
-        (false, true) => LevelFilter::INFO,
-        (false, false) => LevelFilter::WARN,
+    if settings.debug {
+        LevelFilter::DEBUG
+    } else if settings.verbose {
+        LevelFilter::INFO
+    } else {
+        LevelFilter::WARN
     }
 }
 

@@ -63,6 +63,7 @@ impl Queue {
             self.changed.notify_all();
             return;
         }
+        // Consecutive losses share one marker, so the queue exceeds its limit by at most one entry.
         match inner.entries.back_mut() {
             Some(Entry::Lost(lines)) => *lines += 1,
             _ => inner.entries.push_back(Entry::Lost(1)),
@@ -75,7 +76,9 @@ impl Queue {
     /// written.
     pub(super) fn next(&self, until: Instant) -> Option<Entry> {
         let mut inner = self.inner.lock();
-        if std::mem::take(&mut inner.is_writing) {
+        if inner.is_writing {
+            // The writer retries an entry until it succeeds, so the destination works again.
+            inner.is_writing = false;
             inner.is_failing = false;
         }
         self.changed.notify_all();
@@ -88,7 +91,8 @@ impl Queue {
     /// Marks the destination as failing. Returns true if it was not failing before.
     pub(super) fn mark_failing(&self) -> bool {
         self.changed.notify_all();
-        !std::mem::replace(&mut self.inner.lock().is_failing, true)
+        let was_failing = std::mem::replace(&mut self.inner.lock().is_failing, true);
+        !was_failing
     }
 
     /// Waits until all lines are written, the destination fails, or `deadline` passes.

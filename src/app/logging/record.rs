@@ -99,10 +99,12 @@ impl Record {
     }
 
     fn json(&self) -> String {
-        let fields = self.fields.iter();
-        let mut map: Map<String, Value> = fields
+        let mut map: Map<String, Value> = self
+            .fields
+            .iter()
             .map(|(name, value)| ((*name).to_owned(), value.as_json()))
             .collect();
+        // These come last, so that a field of the same name cannot replace them.
         map.insert("timestamp".into(), format!("{}Z", self.time).into());
         map.insert("level".into(), self.level.as_str().into());
         map.insert("message".into(), self.message.as_str().into());
@@ -174,9 +176,7 @@ impl Visit for Record {
 
 /// Truncates `text` to at most `bytes`, at a character boundary.
 pub(super) fn cut(mut text: String, bytes: usize) -> String {
-    let mut ends = (0..=bytes.min(text.len())).rev();
-    let end = ends.find(|end| text.is_char_boundary(*end));
-    text.truncate(end.unwrap_or(0));
+    text.truncate(text.floor_char_boundary(bytes));
     text
 }
 

@@ -12,7 +12,8 @@ pub(super) const SEND_LIMIT: Duration = Duration::from_secs(1);
 pub(super) fn send(message: &[u8], path: &str) -> io::Result<()> {
     let socket = UnixDatagram::unbound()?;
     socket.set_write_timeout(Some(SEND_LIMIT))?;
-    socket.send_to(message, path).map(drop)
+    socket.send_to(message, path)?;
+    Ok(())
 }
 
 /// Returns the program's name, from `argv[0]`.

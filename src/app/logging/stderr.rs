@@ -33,12 +33,16 @@ impl Stderr {
 
     pub(super) fn write(&mut self, record: &Record) -> io::Result<()> {
         let to = self.to.as_mut().ok_or(io::ErrorKind::NotFound)?;
-        let (form, is_journal) = (self.form, self.is_journal);
-        self.stream.write(to, || match (is_journal, form) {
-            (false, form) => record.line(form),
-            // The journal records the time and level itself.
-            (true, Form::Text) => format!("<{}>{}", record.severity(), record.text()),
-            (true, Form::Json) => format!("<{}>{}", record.severity(), record.line(form)),
+        self.stream.write(to, || {
+            if !self.is_journal {
+                return record.line(self.form);
+            }
+            let line = match self.form {
+                // The journal records the time and level itself.
+                Form::Text => record.text(),
+                Form::Json => record.line(Form::Json),
+            };
+            format!("<{}>{line}", record.severity())
         })
     }
 }
@@ -49,5 +53,5 @@ fn is_journal(file: &File) -> bool {
     let Ok(named) = std::env::var("JOURNAL_STREAM") else {
         return false;
     };
-    fstat(file).is_ok_and(|is| named == format!("{}:{}", is.st_dev, is.st_ino))
+    fstat(file).is_ok_and(|stat| named == format!("{}:{}", stat.st_dev, stat.st_ino))
 }

@@ -23,7 +23,9 @@ impl Stream {
         while !self.rest.is_empty() {
             match to.write(&self.rest) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => drop(self.rest.drain(..written.min(self.rest.len()))),
+                Ok(written) => {
+                    self.rest.drain(..written.min(self.rest.len()));
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -61,7 +63,8 @@ mod tests {
 
     #[test]
     fn partially_written_lines_are_completed_on_retry() {
-        let (mut stream, mut full) = (Stream::default(), Full::default());
+        let mut stream = Stream::default();
+        let mut full = Full::default();
         for line in ["first line", "second"] {
             while stream.write(&mut full, || line.to_owned()).is_err() {}
         }

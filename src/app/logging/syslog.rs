@@ -20,8 +20,11 @@ pub(super) struct Syslog(u8);
 impl Syslog {
     /// Creates the destination for a facility name such as `LOG_DAEMON`.
     pub(super) fn new(facility: &str) -> Self {
-        let is_match = |name: &&str| facility.strip_prefix("LOG_") == Some(*name);
-        let known = (0..).zip(FACILITIES).find(|(_, name)| is_match(name));
+        let wanted = facility.strip_prefix("LOG_");
+        // A facility's number is its position in the list.
+        let known = (0..)
+            .zip(FACILITIES)
+            .find(|(_, name)| wanted == Some(*name));
         Syslog(known.map_or(FACILITY_DEFAULT, |(number, _)| number))
     }
 
@@ -31,7 +34,9 @@ impl Syslog {
 
     fn message(&self, record: &Record) -> String {
         let priority = self.0 * 8 + record.severity();
-        let (program, pid, text) = (program(), std::process::id(), record.text());
+        let program = program();
+        let pid = std::process::id();
+        let text = record.text();
         let message = format!("<{priority}>{program}[{pid}]: {text}");
         cut(message, MESSAGE_BYTES_MAX)
     }

@@ -39,5 +39,6 @@ pub(super) fn start(
         }
     };
     let thread = std::thread::Builder::new().name(format!("log {name}"));
-    thread.spawn(serve).map(drop)
+    thread.spawn(serve)?;
+    Ok(())
 }

@@ -42,10 +42,11 @@ impl ShutdownSignals {
 /// Returns a [`Stop`] flag that is set on SIGTERM or SIGINT. Intended for programs that use threads instead of async
 /// tasks.
 pub fn stop_on_signal(runtime: &Runtime) -> Result<Stop, DaemonError> {
-    let (end, stop) = (ShutdownSignals::listen(runtime)?, Stop::default());
+    let signals = ShutdownSignals::listen(runtime)?;
+    let stop = Stop::default();
     let on_signal = stop.clone();
     runtime.spawn(async move {
-        end.wait().await;
+        signals.wait().await;
         on_signal.stop();
     });
     Ok(stop)

@@ -35,6 +35,7 @@ pub enum Woken {
 impl Stop {
     /// Requests shutdown and wakes all sleeping threads.
     pub fn stop(&self) {
+        // Hold the lock, so that no thread misses the wake-up between checking the flag and starting to wait.
         let _guard = self.inner.lock.lock();
         self.inner.since.get_or_init(clock::now);
         self.inner.flag.store(true, Ordering::SeqCst);
@@ -99,11 +100,13 @@ mod tests {
 
     #[test]
     fn wake_up_is_remembered_until_the_next_wait_and_delivered_once() {
-        let (stop, rung) = (Stop::default(), Arc::new(AtomicBool::new(false)));
+        let stop = Stop::default();
+        let rung = Arc::new(AtomicBool::new(false));
         stop.ring(&rung);
         assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Rung);
         assert_eq!(stop.wait_until_or(clock::now(), &rung), Woken::Due);
-        let (other, flag) = (stop.clone(), Arc::clone(&rung));
+        let other = stop.clone();
+        let flag = Arc::clone(&rung);
         let ringer = std::thread::spawn(move || other.ring(&flag));
         assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Rung);
         ringer.join().unwrap();
@@ -111,7 +114,8 @@ mod tests {
 
     #[test]
     fn shutdown_and_deadline_take_priority_over_a_wake_up() {
-        let (stop, rung) = (Stop::default(), AtomicBool::new(true));
+        let stop = Stop::default();
+        let rung = AtomicBool::new(true);
         assert_eq!(stop.wait_until_or(clock::now(), &rung), Woken::Due);
         stop.stop();
         assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Stop);

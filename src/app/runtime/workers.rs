@@ -45,8 +45,8 @@ impl Workers {
         work: impl FnOnce() + Send + 'static,
     ) -> Result<(), DaemonError> {
         // Reloads start and stop threads, so remove those that have exited.
-        let runs = |end: &Receiver<()>| end.try_recv() == Err(TryRecvError::Empty);
-        self.0.retain(|(_, end)| runs(end));
+        let is_running = |end: &Receiver<()>| end.try_recv() == Err(TryRecvError::Empty);
+        self.0.retain(|(_, end)| is_running(end));
         let end = begin(&name, work)
             .map_err(|error| DaemonError::failed(format!("starting thread {name}"), error))?;
         self.0.push((name, end));
@@ -56,11 +56,13 @@ impl Workers {
     /// Waits at most `limit` for all threads, and returns the names of those still running.
     pub fn join(self, limit: Duration) -> Vec<String> {
         let deadline = clock::now() + limit;
-        let is_busy = |(_, end): &(String, Receiver<()>)| {
+        let mut busy = Vec::new();
+        for (name, end) in self.0 {
             let left = deadline.saturating_duration_since(clock::now());
-            end.recv_timeout(left) == Err(RecvTimeoutError::Timeout)
-        };
-        let busy = self.0.into_iter().filter(is_busy);
-        busy.map(|(name, _)| name).collect()
+            if end.recv_timeout(left) == Err(RecvTimeoutError::Timeout) {
+                busy.push(name);
+            }
+        }
+        busy
     }
 }
