@@ -65,9 +65,10 @@ impl From<&CredentialSettings> for Credentials {
         }
         let reference = |name: &str, domain: &Option<String>, domain_id: &str| Reference::Name {
             name: name.to_owned(),
-            domain: domain
-                .clone()
-                .map_or_else(|| Named::Id(domain_id.to_owned()), Named::Name),
+            domain: match domain {
+                Some(domain) => Named::Name(domain.clone()),
+                None => Named::Id(domain_id.to_owned()),
+            },
         };
         Credentials::Password {
             user: reference(
@@ -135,18 +136,25 @@ pub(super) fn project(token: &Value) -> Option<Project> {
 }
 
 pub(super) fn has_role(token: &Value, name: &str) -> bool {
-    let roles = token.pointer("/token/roles").and_then(Value::as_array);
-    let mut names = roles.into_iter().flatten().filter_map(|it| it.get("name"));
-    names.any(|it| it == name)
+    let Some(roles) = token.pointer("/token/roles").and_then(Value::as_array) else {
+        return false;
+    };
+    roles
+        .iter()
+        .any(|role| role.get("name").and_then(Value::as_str) == Some(name))
 }
 
 /// Returns how long to use a token. Both timestamps come from Keystone, so local clock skew does not matter.
 pub(super) fn usable_for(token: &Value) -> Duration {
     let time = |path| UtcTime::parse(token.pointer(path)?.as_str()?).ok();
-    let times = time("/token/expires_at").zip(time("/token/issued_at"));
-    let lifetime = times.map_or(ASSUMED_LIFETIME_SECONDS, |(end, start)| {
-        end.seconds_since(start)
-    });
+    let lifetime = if let Some(issued_at) = time("/token/issued_at")
+        && let Some(expires_at) = time("/token/expires_at")
+    {
+        expires_at.seconds_since(issued_at)
+    } else {
+        ASSUMED_LIFETIME_SECONDS
+    };
+    // A negative lifetime gives zero, so that the token is not reused.
     Duration::try_from_secs_f64(lifetime * RENEW_AFTER).unwrap_or_default()
 }
 

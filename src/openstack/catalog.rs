@@ -37,37 +37,47 @@ pub enum CatalogError {
 
 /// The URL of the service for the configured interface and region.
 pub(super) fn find<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, CatalogError> {
-    let services = list(token.pointer("/token/catalog"));
-    let services = services.filter(|service| text(service, "type") == wanted.service);
-    let all = services.flat_map(|service| list(service.get("endpoints")));
-    let interface = wanted.interface.to_ascii_lowercase();
-    let mut matching = all.clone().filter(|endpoint| {
-        let name = wanted.region.as_deref();
-        text(endpoint, "interface") == interface.trim_end_matches("url")
-            && name.is_none_or(|name| name == region(endpoint))
-    });
-    match (matching.next(), all.clone().next()) {
-        (_, None) => Err(CatalogError::NoService(wanted.service, wanted.url_option)),
-        (None, _) => Err(CatalogError::NoMatch(wanted.service, describe(all))),
-        (Some(first), _) if matching.any(|other| region(other) != region(first)) => {
-            Err(CatalogError::SeveralRegions(wanted.service, describe(all)))
-        }
-        (Some(first), _) => Ok(text(first, "url")),
+    let endpoints: Vec<&Value> = list(token.pointer("/token/catalog"))
+        .filter(|service| text(service, "type") == wanted.service)
+        .flat_map(|service| list(service.get("endpoints")))
+        .collect();
+    if endpoints.is_empty() {
+        return Err(CatalogError::NoService(wanted.service, wanted.url_option));
     }
+
+    // The configuration may use Keystone v2's names, such as `internalURL` for `internal`.
+    let interface = wanted.interface.to_ascii_lowercase();
+    let interface = interface.trim_end_matches("url");
+    let wanted_region = wanted.region.as_deref();
+    let mut matching = endpoints.iter().copied().filter(|endpoint| {
+        text(endpoint, "interface") == interface
+            && wanted_region.is_none_or(|name| name == region(endpoint))
+    });
+    let Some(first) = matching.next() else {
+        return Err(CatalogError::NoMatch(wanted.service, describe(&endpoints)));
+    };
+    if matching.any(|other| region(other) != region(first)) {
+        return Err(CatalogError::SeveralRegions(
+            wanted.service,
+            describe(&endpoints),
+        ));
+    }
+    Ok(text(first, "url"))
 }
 
 /// The endpoint URLs by service type.
 pub(super) fn urls(token: &Value) -> BTreeMap<String, BTreeSet<String>> {
     let mut urls: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for service in list(token.pointer("/token/catalog")) {
-        let endpoints = list(service.get("endpoints")).map(|it| text(it, "url").to_owned());
-        urls.entry(text(service, "type").to_owned())
-            .or_default()
-            .extend(endpoints);
+        let of_service = urls.entry(text(service, "type").to_owned()).or_default();
+        for endpoint in list(service.get("endpoints")) {
+            of_service.insert(text(endpoint, "url").to_owned());
+        }
     }
     urls
 }
 
+/// The elements of a JSON array. Anything else counts as empty.
 fn list(value: Option<&Value>) -> std::slice::Iter<'_, Value> {
     let items = value.and_then(Value::as_array);
     items.map(|items| items.iter()).unwrap_or_default()
@@ -85,10 +95,14 @@ fn region(endpoint: &Value) -> &str {
     }
 }
 
-fn describe<'a>(endpoints: impl Iterator<Item = &'a Value>) -> String {
-    let names = endpoints.map(|it| format!("{} in {:?}", text(it, "interface"), region(it)));
-    let names = BTreeSet::from_iter(names).into_iter().take(LISTED_MAX);
-    Vec::from_iter(names).join(", ")
+/// Lists the distinct interfaces and regions of these endpoints, for an error message.
+fn describe(endpoints: &[&Value]) -> String {
+    let names: BTreeSet<String> = endpoints
+        .iter()
+        .map(|endpoint| format!("{} in {:?}", text(endpoint, "interface"), region(endpoint)))
+        .collect();
+    let listed: Vec<String> = names.into_iter().take(LISTED_MAX).collect();
+    listed.join(", ")
 }
 
 #[cfg(test)]
@@ -122,7 +136,7 @@ mod tests {
             ("admin", Some("a"), "it has internal in \"b\""),
         ] {
             let wanted = wanted(interface, region);
-            let found = find(&token, &wanted).map_or_else(|it| it.to_string(), str::to_owned);
+            let found = find(&token, &wanted).map_or_else(|error| error.to_string(), str::to_owned);
             assert!(found.contains(expected), "{found}");
         }
         let none = find(&Value::Null, &wanted("public", None));

@@ -179,13 +179,8 @@ impl Client {
 
     /// The service types in the token's catalog.
     pub async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
-        Ok(self
-            .session(deadline)
-            .await?
-            .catalog
-            .keys()
-            .cloned()
-            .collect())
+        let session = self.session(deadline).await?;
+        Ok(session.catalog.keys().cloned().collect())
     }
 
     /// The endpoint URLs in the token's catalog, by service type.
@@ -202,7 +197,8 @@ impl Client {
         let keystone = &self.session(deadline).await?.keystone;
         let url = keystone.url(&[], &[]);
         let sending = keystone.send(Method::GET, url, HeaderMap::new(), None, deadline);
-        sending.await.map(drop)
+        sending.await?;
+        Ok(())
     }
 
     async fn send(
@@ -219,7 +215,8 @@ impl Client {
         if let Some(version) = call.microversion {
             headers.insert(MICROVERSION_HEADER, HeaderValue::from_static(version));
         }
-        let (api, method) = (&session.service, call.method.clone());
+        let api = &session.service;
+        let method = call.method.clone();
         let url = api.url(call.path, call.query);
         let result = api
             .send_raw(method, url, headers, call.body, deadline)
@@ -235,6 +232,7 @@ impl Client {
             // anyway.
             let locking = tokio::time::timeout_at(deadline.into(), self.session.lock());
             if let Ok(mut current) = locking.await {
+                // Another call may already have logged in again, and its session must stay.
                 current.take_if(|current| Arc::ptr_eq(current, session));
             }
         }
@@ -246,8 +244,9 @@ impl Client {
     async fn session(&self, deadline: Instant) -> Result<Arc<Session>, Error> {
         let getting = async {
             let mut current = self.session.lock().await;
-            let is_usable = |it: &&Arc<Session>| clock::now() - it.started_at < it.usable_for;
-            if let Some(session) = current.as_ref().filter(is_usable) {
+            if let Some(session) = current.as_ref()
+                && clock::now() - session.started_at < session.usable_for
+            {
                 return Ok(Arc::clone(session));
             }
             let session = Arc::new(self.login(deadline).await?);
@@ -269,16 +268,20 @@ impl Client {
         // The connect timeout is shorter than the time that remains after a login. An unreachable server therefore
         // causes a connect error, which shows that the request was not sent.
         let connect_timeout = self.timeout / 3;
+
         let root = with_version(parse_url(auth_url, "auth_url")?, "v3");
         let keystone = Api::open(root, tls, connect_timeout).await?;
         let url = keystone.url(&["auth", "tokens"], &[]);
         let body = credentials.request();
         let sending = keystone.send(Method::POST, url, HeaderMap::new(), Some(&body), deadline);
         let mut response = sending.await.map_err(login_error)?;
-        let token = response.headers.remove("x-subject-token");
-        let mut token = token
-            .ok_or_else(|| Error::Login("the response has no token; check auth_url".into()))?;
+        let Some(mut token) = response.headers.remove("x-subject-token") else {
+            return Err(Error::Login(
+                "the response has no token; check auth_url".into(),
+            ));
+        };
         token.set_sensitive(true);
+
         let root = match &endpoint.url {
             Some(url) => parse_url(url, endpoint.url_option)?,
             None => parse_url(

@@ -54,11 +54,17 @@ impl Error {
 /// Extracts the error message from a response body. Nova nests its message in an object named after the error, and
 /// Barbican uses the field `description`. Other bodies are quoted as JSON.
 fn quote(body: &Value) -> String {
-    let mut values = body.as_object().into_iter().flat_map(|it| it.values());
-    let message = values.find_map(|value| value.get("message")?.as_str());
-    let text = match message.or_else(|| body.get("description")?.as_str()) {
+    if body.is_null() {
+        return String::new();
+    }
+    let nested = body.as_object().and_then(|fields| {
+        fields
+            .values()
+            .find_map(|field| field.get("message")?.as_str())
+    });
+    let description = body.get("description").and_then(Value::as_str);
+    let text = match nested.or(description) {
         Some(message) => message.to_owned(),
-        None if body.is_null() => return String::new(),
         None => body.to_string(),
     };
     format!(": {}", one_line(&text))
@@ -66,6 +72,6 @@ fn quote(body: &Value) -> String {
 
 /// Joins the lines of a service's message into one line, and truncates it.
 pub fn one_line(text: &str) -> String {
-    let words = Vec::from_iter(text.split_whitespace()).join(" ");
-    sanitize(&format!("{words:.QUOTED_CHARS_MAX$}"))
+    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    sanitize(&format!("{line:.QUOTED_CHARS_MAX$}"))
 }

@@ -35,13 +35,14 @@ pub(super) struct Api {
 
 /// Parses the root URL of an API. `name` identifies it in the error.
 pub(super) fn parse_url(text: &str, name: &'static str) -> Result<Url, Error> {
-    let is_plain = |url: &Url| {
-        matches!(url.scheme(), "http" | "https")
-            && url.username().is_empty()
-            && url.password().or(url.query()).or(url.fragment()).is_none()
-    };
-    let url = Url::parse(text).ok().filter(is_plain);
-    url.ok_or(Error::Url(name))
+    let url = Url::parse(text).map_err(|_| Error::Url(name))?;
+    let is_http = matches!(url.scheme(), "http" | "https");
+    let has_credentials = !url.username().is_empty() || url.password().is_some();
+    let has_suffix = url.query().is_some() || url.fragment().is_some();
+    if !is_http || has_credentials || has_suffix {
+        return Err(Error::Url(name));
+    }
+    Ok(url)
 }
 
 /// Appends `version` to the URL's path. An existing version segment, such as `v2.0`, and everything after it are
@@ -51,7 +52,11 @@ pub fn with_version(mut url: Url, version: &str) -> Url {
         let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
         !number.is_empty() && number.chars().all(|c| c.is_ascii_digit() || c == '.')
     };
-    let mut segments = Vec::from_iter(url.path().split('/').filter(|it| !it.is_empty()));
+    let mut segments: Vec<&str> = url
+        .path()
+        .split('/')
+        .filter(|segment| !segment.is_empty())
+        .collect();
     if let Some(last) = segments.iter().rposition(is_version) {
         segments.truncate(last);
     }
@@ -139,6 +144,7 @@ impl Api {
         let url = url.to_string();
         let mut response = match request.send().await {
             Ok(response) => response,
+            // Only a failure to connect shows that the request was not sent.
             Err(error) if error.is_connect() => {
                 let source = cause(&error);
                 return Err(Error::Connect { url, source });

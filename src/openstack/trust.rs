@@ -59,7 +59,7 @@ impl ServerCertVerifier for Trust {
             ocsp_response,
             now,
         );
-        let is_trusted = self.trusted.iter().any(|it| it == certificate);
+        let is_trusted = self.trusted.iter().any(|trusted| trusted == certificate);
         // webpki checks the validity period first, then the CA flag, and then the name. After a CA flag error, only the
         // name remains to be checked.
         let result = match result {
@@ -69,12 +69,13 @@ impl ServerCertVerifier for Trust {
             Err(error) if is_ca_flag_error(&error) => Err(CertificateError::UnknownIssuer.into()),
             result => result.map(drop),
         };
-        match result {
-            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
-                presented,
-                ..
-            })) if presented.is_empty() && is_trusted && has_common_name(certificate, name) => {}
-            result => result?,
+        if let Err(error) = result {
+            let is_named_in_subject = is_trusted
+                && has_no_alternative_names(&error)
+                && has_common_name(certificate, name);
+            if !is_named_in_subject {
+                return Err(error);
+            }
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -114,19 +115,33 @@ fn is_ca_flag_error(error: &Error) -> bool {
     )
 }
 
+/// Whether the error is a name mismatch of a certificate that presents no names at all.
+fn has_no_alternative_names(error: &Error) -> bool {
+    let Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) =
+        error
+    else {
+        return false;
+    };
+    presented.is_empty()
+}
+
+/// Whether the certificate's subject has `name` as a common name.
 fn has_common_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     let Ok(certificate) = webpki::EndEntityCert::try_from(certificate) else {
         return false;
     };
-    let (subject, name) = (certificate.subject(), name.to_str());
-    (0..subject.len()).any(|start| {
-        let field = subject
-            .get(start..)
-            .and_then(|it| it.strip_prefix(&COMMON_NAME));
-        let Some([_string_type, length, rest @ ..]) = field else {
-            return false;
-        };
-        let value = rest.get(..usize::from(*length));
-        value.is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()))
-    })
+    let subject = certificate.subject();
+    let name = name.to_str();
+    (0..subject.len())
+        .filter_map(|start| common_name_at(subject, start))
+        .any(|common_name| common_name.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// The value of the common name attribute that begins at this offset of a DER-encoded subject, if there is one.
+fn common_name_at(subject: &[u8], start: usize) -> Option<&[u8]> {
+    let attribute = subject.get(start..)?.strip_prefix(&COMMON_NAME)?;
+    let [_string_type, length, rest @ ..] = attribute else {
+        return None;
+    };
+    rest.get(..usize::from(*length))
 }

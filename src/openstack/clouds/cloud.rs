@@ -35,11 +35,17 @@ const SERVICE_SUFFIXES: &str = "_api_version _endpoint _endpoint_override _endpo
 #[derive(Default, Clone)]
 pub(super) struct Cloud {
     values: BTreeMap<String, String>,
-    /// The regions, each with its region-specific values.
-    pub(super) regions: Vec<(String, Cloud)>,
+    pub(super) regions: Vec<Region>,
     unknown_keys: BTreeSet<String>,
     /// Whether the keys are an `openrc` file's variables, which messages then name.
     is_openrc: bool,
+}
+
+/// A region of a cloud, with the values that apply only there.
+#[derive(Default, Clone)]
+pub(super) struct Region {
+    pub(super) name: String,
+    pub(super) values: Cloud,
 }
 
 impl Cloud {
@@ -68,11 +74,19 @@ impl Cloud {
 
     /// Stores a value. For a key that the decider does not read, the value may be None and is ignored.
     pub(super) fn set(&mut self, key: String, value: Option<String>) {
-        let is_of_a_service = SERVICE_SUFFIXES.split(' ').any(|it| key.ends_with(it));
         if Cloud::reads(&key) {
-            self.values
-                .extend(value.filter(|it| !it.is_empty()).map(|it| (key, it)));
-        } else if !is_of_a_service && !UNUSED_KEYS.split(' ').any(|known| known == key) {
+            if let Some(value) = value
+                && !value.is_empty()
+            {
+                self.values.insert(key, value);
+            }
+            return;
+        }
+        let is_of_a_service = SERVICE_SUFFIXES
+            .split(' ')
+            .any(|suffix| key.ends_with(suffix));
+        let is_unused = UNUSED_KEYS.split(' ').any(|known| known == key);
+        if !is_of_a_service && !is_unused {
             self.unknown_keys.insert(key);
         }
     }
@@ -90,11 +104,13 @@ impl Cloud {
     /// Applies the settings of the region named by `region_name`. If `region_name` is not set, the first region is
     /// used.
     pub(super) fn enter_region(&mut self) {
-        let named = self.get(&["region_name"]);
+        let wanted = self.get(&["region_name"]);
         let mut regions = std::mem::take(&mut self.regions).into_iter();
-        if let Some((name, values)) =
-            regions.find(|it| named.as_ref().is_none_or(|name| *name == it.0))
-        {
+        let region = match wanted {
+            Some(wanted) => regions.find(|region| region.name == wanted),
+            None => regions.next(),
+        };
+        if let Some(Region { name, values }) = region {
             self.merge(values);
             self.set("region_name".to_owned(), Some(name));
         }
@@ -104,12 +120,19 @@ impl Cloud {
     /// a password to be parsed as a key.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.unknown_keys.iter().map(|key| {
-            let is_word =
-                key.len() <= 64 && key.bytes().all(|it| it.is_ascii_alphabetic() || it == b'_');
-            let sections = ["auth", "regions"].into_iter().filter(|_| !self.is_openrc);
-            let meant = nearest(key, KEYS.split(' ').chain(sections));
+            let is_word = key.len() <= 64
+                && key
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphabetic() || byte == b'_');
+            // An openrc file has no sections to suggest.
+            let sections: &[&str] = if self.is_openrc {
+                &[]
+            } else {
+                &["auth", "regions"]
+            };
+            let meant = nearest(key, KEYS.split(' ').chain(sections.iter().copied()));
             let key = self.spelled(key);
-            match meant.map(|it| self.spelled(it)) {
+            match meant.map(|meant| self.spelled(meant)) {
                 Some(meant) => format!("ignoring the unknown key {key:?}; did you mean {meant}?"),
                 None if is_word => format!("ignoring the unknown key {key:?}"),
                 None => "ignoring an unknown key".to_owned(),
@@ -163,21 +186,23 @@ impl Cloud {
 
     fn application_credential(&self) -> Result<Credentials, String> {
         let secret = Secret::new(self.require("application_credential_secret")?);
-        let id = self.require("application_credential_id");
-        match (id, self.get(&["application_credential_name"])) {
-            (Err(_), Some(name)) => {
-                let user = self.user()?;
-                Ok(Credentials::NamedApplication { name, user, secret })
-            }
-            (id, _) => Ok(Credentials::Application { id: id?, secret }),
+        // A name needs its user, so it is used only if there is no ID.
+        if self.get(&["application_credential_id"]).is_none()
+            && let Some(name) = self.get(&["application_credential_name"])
+        {
+            let user = self.user()?;
+            return Ok(Credentials::NamedApplication { name, user, secret });
         }
+        let id = self.require("application_credential_id")?;
+        Ok(Credentials::Application { id, secret })
     }
 
     fn user(&self) -> Result<Reference, String> {
         if let Some(id) = self.get(&["user_id"]) {
             return Ok(Reference::Id(id));
         }
-        let (name, domain) = (self.require("username")?, self.domain("user"));
+        let name = self.require("username")?;
+        let domain = self.domain("user");
         Ok(Reference::Name { name, domain })
     }
 
@@ -192,17 +217,18 @@ impl Cloud {
         Ok(Reference::Name { name, domain })
     }
 
+    /// The domain of the user or the project. Its own keys take precedence over those that both share.
     fn domain(&self, owner: &str) -> Named {
-        let with_prefix = |prefix: &str| {
-            let id = self.get(&[&format!("{prefix}domain_id")]).map(Named::Id);
-            id.or_else(|| {
-                self.get(&[&format!("{prefix}domain_name")])
-                    .map(Named::Name)
-            })
-        };
+        for prefix in [format!("{owner}_"), String::new()] {
+            if let Some(id) = self.get(&[&format!("{prefix}domain_id")]) {
+                return Named::Id(id);
+            }
+            if let Some(name) = self.get(&[&format!("{prefix}domain_name")]) {
+                return Named::Name(name);
+            }
+        }
         let default = self.get(&["default_domain"]);
-        let domain = with_prefix(&format!("{owner}_")).or_else(|| with_prefix(""));
-        domain.unwrap_or_else(|| Named::Id(default.unwrap_or_else(|| "default".to_owned())))
+        Named::Id(default.unwrap_or_else(|| "default".to_owned()))
     }
 
     fn endpoint(&self) -> Result<Endpoint, String> {
@@ -233,11 +259,13 @@ impl Cloud {
 
     /// Returns the TLS file paths. The files are also checked, so that a wrong path is reported at startup.
     fn tls(&self, directory: &Path) -> Result<TlsFiles, String> {
-        let is = |key, words: [&str; 3]| {
+        let is_one_of = |key, words: [&str; 3]| {
             let value = self.get(&[key]).unwrap_or_default();
             words.contains(&value.to_ascii_lowercase().as_str())
         };
-        if is("verify", ["false", "no", "off"]) || is("insecure", ["true", "yes", "on"]) {
+        if is_one_of("verify", ["false", "no", "off"])
+            || is_one_of("insecure", ["true", "yes", "on"])
+        {
             return Err(format!(
                 "certificate verification cannot be disabled; set {} instead",
                 self.spelled("cacert")
@@ -246,6 +274,7 @@ impl Cloud {
         let file = |keys: &[&str]| self.get(keys).map(|name| locate(directory, &name));
         let files = TlsFiles {
             ca: file(&["cacert"]),
+            // Without `key`, the certificate file also holds the key.
             identity: file(&["cert"]).zip(file(&["key", "cert"])),
         };
         if files != TlsFiles::default() {
@@ -258,8 +287,10 @@ impl Cloud {
 /// Resolves a path relative to the configuration file's directory. A path that starts with `~/` is relative to the
 /// user's home directory.
 fn locate(directory: &Path, name: &str) -> PathBuf {
-    match name.strip_prefix("~/").zip(std::env::home_dir()) {
-        Some((rest, home)) => home.join(rest),
-        None => directory.join(name),
+    if let Some(rest) = name.strip_prefix("~/")
+        && let Some(home) = std::env::home_dir()
+    {
+        return home.join(rest);
     }
+    directory.join(name)
 }

@@ -49,24 +49,29 @@ pub fn load(path: &Path, name: Option<&str>) -> Result<(Settings, Vec<String>), 
         clouds.entry(name).or_default().merge(cloud);
     }
     let (name, own) = select(&clouds, name).map_err(error)?;
-    let (mut cloud, mut warnings) = (Cloud::default(), Vec::new());
+
+    // The profile supplies defaults, which the cloud's own keys and then those of its region override.
+    let mut cloud = Cloud::default();
+    let mut warnings = Vec::new();
     if let Some(profile) = own.get(&["profile"]) {
         match read_beside(path, "clouds-public")?.remove(&profile) {
-            Some(found) => cloud = found,
+            Some(defaults) => cloud = defaults,
             None => warnings.push(format!("ignoring the profile {profile:?}, which no clouds-public.yaml beside the file defines")),
         }
     }
     cloud.merge(own.clone());
     cloud.enter_region();
     warnings.extend(cloud.warnings().take(LISTED_MAX));
+
     match cloud.settings(path.parent().unwrap_or(path)) {
         Ok(settings) => {
             let located = warnings
                 .iter()
-                .map(|it| format!("{}: cloud {name:?}: {it}", path.display()));
+                .map(|warning| format!("{}: cloud {name:?}: {warning}", path.display()));
             Ok((settings, located.collect()))
         }
         Err(problem) => {
+            // A misspelt key may be the cause, so the error includes the warnings.
             let problems = [vec![problem], warnings].concat().join("; ");
             Err(error(format!("cloud {name:?}: {problems}")))
         }
@@ -76,8 +81,9 @@ pub fn load(path: &Path, name: Option<&str>) -> Result<(Settings, Vec<String>), 
 /// Reads the YAML or JSON file with this stem from the directory of `main`, if one exists. If there are several, only
 /// the first is read.
 fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
-    let paths = ["yaml", "yml", "json"].map(|it| main.with_file_name(format!("{stem}.{it}")));
-    let Some(path) = paths.into_iter().find(|it| it != main && it.exists()) else {
+    let paths =
+        ["yaml", "yml", "json"].map(|extension| main.with_file_name(format!("{stem}.{extension}")));
+    let Some(path) = paths.into_iter().find(|path| path != main && path.exists()) else {
         return Ok(Clouds::new());
     };
     read(&path, None).map_err(|problem| CloudsError { path, problem })
@@ -85,17 +91,16 @@ fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
 
 /// Reads the clouds that one file defines. An `openrc` file defines a single cloud, which is given the name `name`.
 fn read(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
-    let reading = || -> io::Result<(u32, Vec<u8>)> {
-        let file = File::open(path)?;
-        let mode = file.metadata()?.permissions().mode();
-        Ok((mode, read_whole(file, FILE_BYTES_MAX)?))
+    let (mode, bytes) =
+        read_with_mode(path).map_err(|error| format!("cannot read the file: {error}"))?;
+    let text = match str::from_utf8(&bytes) {
+        Ok(text) if !text.contains('\0') => text,
+        _ => return Err("the file is not UTF-8 text".to_owned()),
     };
-    let (mode, bytes) = reading().map_err(|error| format!("cannot read the file: {error}"))?;
-    let text = str::from_utf8(&bytes).ok().filter(|it| !it.contains('\0'));
-    let text = text
-        .ok_or("the file is not UTF-8 text")?
-        .trim_start_matches('\u{feff}');
+    // Editors on other systems add a byte order mark, and end lines differently.
+    let text = text.trim_start_matches('\u{feff}');
     let text = &text.replace("\r\n", "\n").replace('\r', "\n");
+
     let clouds = if openrc::is_script(text) {
         Clouds::from([(name.unwrap_or("openrc").to_owned(), openrc::parse(text)?)])
     } else {
@@ -110,14 +115,24 @@ fn read(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
     Ok(clouds)
 }
 
+/// Returns a file's mode and contents.
+fn read_with_mode(path: &Path) -> io::Result<(u32, Vec<u8>)> {
+    let file = File::open(path)?;
+    let mode = file.metadata()?.permissions().mode();
+    Ok((mode, read_whole(file, FILE_BYTES_MAX)?))
+}
+
+/// Returns the cloud with this name, or the only cloud if no name is given.
 fn select<'a>(clouds: &'a Clouds, name: Option<&str>) -> Result<(&'a String, &'a Cloud), String> {
-    let names = Vec::from_iter(clouds.keys().take(LISTED_MAX));
-    match (name, clouds.first_key_value()) {
-        (_, None) => Err("no cloud is defined under the key \"clouds\"".to_owned()),
-        (None, Some(only)) if clouds.len() == 1 => Ok(only),
-        (None, _) => Err(format!("several clouds are defined; name one of {names:?}")),
-        (Some(name), _) => clouds
+    let Some(first) = clouds.first_key_value() else {
+        return Err("no cloud is defined under the key \"clouds\"".to_owned());
+    };
+    let names: Vec<&String> = clouds.keys().take(LISTED_MAX).collect();
+    match name {
+        Some(name) => clouds
             .get_key_value(name)
             .ok_or_else(|| format!("cloud {name:?} is not defined; the file has {names:?}")),
+        None if clouds.len() == 1 => Ok(first),
+        None => Err(format!("several clouds are defined; name one of {names:?}")),
     }
 }

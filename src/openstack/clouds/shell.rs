@@ -10,10 +10,20 @@ use std::str::Chars;
 /// Maximum length of a value. It keeps repeated variable expansion from exhausting memory.
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// Maps each variable name to the line that last set it and to its value. The value is None if it cannot be determined
-/// statically.
-pub(super) type Variables = BTreeMap<String, (usize, Option<String>)>;
+/// The characters that end an unquoted word.
+const WORD_ENDS: &str = " \t\n;&|";
 
+/// The last assignment to a variable.
+pub(super) struct Variable {
+    pub(super) line: usize,
+    /// `None` if the value cannot be determined statically.
+    pub(super) value: Option<String>,
+}
+
+/// The variables by name.
+pub(super) type Variables = BTreeMap<String, Variable>;
+
+/// Returns the variables that are set at the end of the script.
 pub(super) fn variables(script: &str) -> Result<Variables, String> {
     let mut reader = Reader {
         chars: script.chars().peekable(),
@@ -28,17 +38,31 @@ pub(super) fn variables(script: &str) -> Result<Variables, String> {
             .command()
             .ok_or(format!("line {line}: a quote or bracket is not closed"))?;
         reader.apply(&words, line, is_conditional)?;
-        is_conditional = matches!(end, Some('&' | '|')) || is_conditional && words.is_empty();
+
+        // A command after `&&` or `||` may not run. Empty commands, such as a line break after the operator, pass that
+        // on to the next one.
+        let ends_with_operator = matches!(end, Some('&' | '|'));
+        is_conditional = ends_with_operator || (is_conditional && words.is_empty());
     }
     Ok(reader.variables)
 }
 
+/// A word of a command, with its quotes removed and its variables expanded.
 #[derive(Default)]
 struct Word {
     text: String,
+    /// Whether a part of the word is known only when the script runs.
     is_uncertain: bool,
 }
 
+/// The result of the expansion that a dollar sign starts.
+enum Expansion {
+    Known(String),
+    /// The value cannot be determined statically.
+    Unknown,
+}
+
+/// Reads a script command by command. Its parsing methods return `None` if the script ends within a word.
 struct Reader<'a> {
     chars: Peekable<Chars<'a>>,
     line: usize,
@@ -48,151 +72,233 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn apply(
-        &mut self,
-        mut words: &[Word],
-        line: usize,
-        is_conditional: bool,
-    ) -> Result<(), String> {
+    /// Applies a command's effect on the variables. `is_conditional` means that it follows `&&` or `||`.
+    fn apply(&mut self, words: &[Word], line: usize, is_conditional: bool) -> Result<(), String> {
+        let words = self.skip_keywords(words);
+        let [command, arguments @ ..] = words else {
+            return Ok(());
+        };
+        let is_certain = self.depth == 0 && !is_conditional;
+        match command.text.as_str() {
+            "export" | "declare" | "typeset" | "readonly" => {
+                self.assign(arguments, line, is_certain)?;
+            }
+            text if text.contains('=') => self.assign(words, line, is_certain)?,
+            "unset" if is_certain => {
+                for name in arguments {
+                    self.variables.remove(&name.text);
+                }
+            }
+            "read" => {
+                for name in arguments.iter().filter(|word| is_name(&word.text)) {
+                    self.variables
+                        .insert(name.text.clone(), Variable { line, value: None });
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the words after any leading keywords, function headers and `case` patterns, and tracks the nesting.
+    fn skip_keywords<'w>(&mut self, mut words: &'w [Word]) -> &'w [Word] {
         while let [first, rest @ ..] = words {
             match first.text.as_str() {
                 "if" | "case" | "for" | "while" | "until" | "{" => self.depth += 1,
                 "fi" | "esac" | "done" | "}" => self.depth = self.depth.saturating_sub(1),
                 "then" | "do" | "else" | "function" => {}
-                name if name.ends_with("(){") => self.depth += 1,
-                name if name.ends_with(')') && !name.contains('=') => {}
-                _ if rest
-                    .first()
-                    .is_some_and(|it| it.text == "{" || it.text == "()") => {}
-                _ => break,
+                text if text.ends_with("(){") => self.depth += 1,
+                text => {
+                    // `pattern)` in a `case`, or `name()` before a function's body.
+                    let is_label = text.ends_with(')') && !text.contains('=');
+                    let is_function_name = rest
+                        .first()
+                        .is_some_and(|next| next.text == "{" || next.text == "()");
+                    if !is_label && !is_function_name {
+                        break;
+                    }
+                }
             }
             words = rest;
         }
-        let is_certain = self.depth == 0 && !is_conditional;
-        let [command, arguments @ ..] = words else {
-            return Ok(());
-        };
-        let assignments = match command.text.as_str() {
-            "export" | "declare" | "typeset" | "readonly" => arguments,
-            name if name.contains('=') => words,
-            "unset" if is_certain => {
-                arguments
-                    .iter()
-                    .for_each(|it| drop(self.variables.remove(&it.text)));
-                return Ok(());
-            }
-            "read" => {
-                let names = arguments.iter().filter(|it| is_name(&it.text));
-                self.variables
-                    .extend(names.map(|it| (it.text.clone(), (line, None))));
-                return Ok(());
-            }
-            _ => return Ok(()),
-        };
-        let mut has_assigned = false;
-        for word in assignments {
-            match word.text.split_once('=') {
+        words
+    }
+
+    /// Records the `NAME=value` words of a command. Unless the command `is_certain` to run, their values are unknown.
+    ///
+    /// A stray word beside an `OS_` variable is an error, because it suggests an unquoted space in the assignment.
+    fn assign(&mut self, words: &[Word], line: usize, is_certain: bool) -> Result<(), String> {
+        let is_os_word = |word: &Word| word.text.starts_with("OS_");
+        let mut has_set_os_variable = false;
+        for word in words {
+            let is_stray = match word.text.split_once('=') {
                 Some((name, value)) if is_name(name) => {
-                    let value = (is_certain && !word.is_uncertain).then(|| value.to_owned());
-                    self.variables.insert(name.to_owned(), (line, value));
-                    has_assigned |= name.starts_with("OS_");
+                    let is_known = is_certain && !word.is_uncertain;
+                    let value = is_known.then(|| value.to_owned());
+                    self.variables
+                        .insert(name.to_owned(), Variable { line, value });
+                    has_set_os_variable |= name.starts_with("OS_");
+                    false
                 }
-                None if !has_assigned || word.text.starts_with("OS_") => {}
-                _ if has_assigned || assignments.iter().any(|it| it.text.starts_with("OS_")) => {
-                    return Err(format!(
-                        "line {line}: write NAME='value', with no space outside the quotes"
-                    ));
-                }
-                _ => {}
+                // For example, the `=` in `export OS_PASSWORD = secret`.
+                Some(_) => has_set_os_variable || words.iter().any(is_os_word),
+                // For example, `words` in `export OS_PASSWORD=two words`.
+                None => has_set_os_variable && !is_os_word(word),
+            };
+            if is_stray {
+                return Err(format!(
+                    "line {line}: write NAME='value', with no space outside the quotes"
+                ));
             }
         }
         Ok(())
     }
 
-    /// The words of the next command, and the character that ends it. None if the script ends within a word.
+    /// The words of the next command, and the character that ends it.
     fn command(&mut self) -> Option<(Vec<Word>, Option<char>)> {
         let mut words = Vec::new();
         loop {
             match self.chars.peek() {
-                Some(' ' | '\t') => drop(self.next()),
-                Some('#') => while self.chars.next_if(|it| *it != '\n').is_some() {},
+                Some(' ' | '\t') => {
+                    self.next();
+                }
+                Some('#') => self.skip_comment(),
                 None | Some('\n' | ';' | '&' | '|') => return Some((words, self.next())),
-                Some(_) => words
-                    .extend(Some(self.word()?).filter(|it| it.is_uncertain || !it.text.is_empty())),
+                Some(_) => {
+                    let word = self.word()?;
+                    if word.is_uncertain || !word.text.is_empty() {
+                        words.push(word);
+                    }
+                }
             }
         }
     }
 
+    /// Skips to the end of the line, and leaves the line break to end the command.
+    fn skip_comment(&mut self) {
+        while self.chars.next_if(|c| *c != '\n').is_some() {}
+    }
+
     fn word(&mut self) -> Option<Word> {
-        let (mut word, mut quote) = (Word::default(), None);
-        while quote.is_some()
-            || self
-                .chars
-                .peek()
-                .is_some_and(|it| !" \t\n;&|".contains(*it))
-        {
-            match (self.next()?, quote) {
-                (next, Some(open)) if next == open => quote = None,
-                (next, Some('\'')) => word.text.push(next),
-                (next @ ('\'' | '"'), None) => quote = Some(next),
-                ('\\', _) => match self.next()? {
-                    '\n' => {}
-                    next if quote.is_none() || "$`\"\\".contains(next) => word.text.push(next),
-                    next => word.text.extend(['\\', next]),
-                },
-                ('`', _) => word.is_uncertain |= self.until('`', '`').map(|_| true)?,
-                ('$', _) => match self.expansion(quote.is_some())? {
-                    Some(value) if word.text.len() <= VALUE_BYTES_MAX => word.text += &value,
+        let mut word = Word::default();
+        // The quotation mark that is open, if any.
+        let mut quote = None;
+        while quote.is_some() || !self.is_at_word_end() {
+            let next = self.next()?;
+            match next {
+                _ if quote == Some(next) => quote = None,
+                // Nothing is special within single quotes.
+                _ if quote == Some('\'') => word.text.push(next),
+                '\'' | '"' if quote.is_none() => quote = Some(next),
+                '\\' => self.escape(&mut word, quote.is_some())?,
+                '`' => {
+                    self.until_closed('`', '`')?;
+                    word.is_uncertain = true;
+                }
+                '$' => match self.expansion(quote.is_some())? {
+                    Expansion::Known(value) if word.text.len() <= VALUE_BYTES_MAX => {
+                        word.text += &value;
+                    }
                     _ => word.is_uncertain = true,
                 },
-                (next, _) => {
-                    word.is_uncertain |= quote.is_none() && "<>()".contains(next);
+                // The shell would take these as a redirection or a subshell.
+                '<' | '>' | '(' | ')' if quote.is_none() => {
+                    word.is_uncertain = true;
                     word.text.push(next);
                 }
+                _ => word.text.push(next),
             }
         }
         Some(word)
     }
 
-    /// Parses the expansion after a dollar sign. The inner Option is None if the value cannot be determined statically.
-    fn expansion(&mut self, is_quoted: bool) -> Option<Option<String>> {
-        let name = match self.chars.next_if(|it| "({".contains(*it)) {
-            Some('(') => return self.until('(', ')').map(|_| None),
-            Some(_) => self.until('{', '}')?,
-            None => std::iter::from_fn(|| self.chars.next_if(|it| is_name_char(*it))).collect(),
-        };
-        if name.is_empty() {
-            let special = if is_quoted { "$!?#*@-" } else { "$!?#*@-'\"[" };
-            let is_special = self.chars.peek().is_some_and(|it| special.contains(*it));
-            return Some((!is_special).then(|| "$".to_owned()));
+    fn is_at_word_end(&mut self) -> bool {
+        self.chars.peek().is_none_or(|c| WORD_ENDS.contains(*c))
+    }
+
+    /// Reads the character after a backslash into `word`.
+    fn escape(&mut self, word: &mut Word, is_quoted: bool) -> Option<()> {
+        match self.next()? {
+            // The word continues on the next line.
+            '\n' => {}
+            // Within double quotes, a backslash escapes only a few characters, and is otherwise kept.
+            next if is_quoted && !"$`\"\\".contains(next) => word.text.extend(['\\', next]),
+            next => word.text.push(next),
         }
-        let (name, default) = name
-            .split_once(":-")
-            .map_or((&*name, None), |it| (it.0, Some(it.1)));
-        let default = default.filter(|it| !it.contains(['$', '`', '"', '\'', '\\']));
-        Some(match self.variables.get(name) {
-            Some((_, value)) if value.as_deref() != Some("") || default.is_none() => value.clone(),
-            _ => default.map(str::to_owned),
-        })
+        Some(())
+    }
+
+    /// Parses the expansion after a dollar sign.
+    fn expansion(&mut self, is_quoted: bool) -> Option<Expansion> {
+        if self.chars.next_if_eq(&'(').is_some() {
+            self.until_closed('(', ')')?;
+            return Some(Expansion::Unknown);
+        }
+        let parameter = if self.chars.next_if_eq(&'{').is_some() {
+            self.until_closed('{', '}')?
+        } else {
+            std::iter::from_fn(|| self.chars.next_if(|c| is_name_char(*c))).collect()
+        };
+        if !parameter.is_empty() {
+            return Some(
+                self.look_up(&parameter)
+                    .map_or(Expansion::Unknown, Expansion::Known),
+            );
+        }
+
+        // Without a name, the dollar sign is literal, unless it starts something like `$?` or `$'…'`.
+        let special = if is_quoted { "$!?#*@-" } else { "$!?#*@-'\"[" };
+        if self.chars.peek().is_some_and(|c| special.contains(*c)) {
+            Some(Expansion::Unknown)
+        } else {
+            Some(Expansion::Known("$".to_owned()))
+        }
+    }
+
+    /// The value of `NAME` or `NAME:-default`, if it is known.
+    fn look_up(&self, parameter: &str) -> Option<String> {
+        let (name, default) = match parameter.split_once(":-") {
+            // A default that would itself need expanding is not used.
+            Some((name, default)) if default.contains(['$', '`', '"', '\'', '\\']) => (name, None),
+            Some((name, default)) => (name, Some(default)),
+            None => (parameter, None),
+        };
+        let Some(variable) = self.variables.get(name) else {
+            return default.map(str::to_owned);
+        };
+        // The default also replaces an empty value.
+        if variable.value.as_deref() == Some("")
+            && let Some(default) = default
+        {
+            return Some(default.to_owned());
+        }
+        variable.value.clone()
     }
 
     /// The text up to the matching bracket.
-    fn until(&mut self, open: char, close: char) -> Option<String> {
-        let (mut text, mut depth) = (String::new(), 0_usize);
+    fn until_closed(&mut self, open: char, close: char) -> Option<String> {
+        let mut text = String::new();
+        let mut depth = 0_usize;
         loop {
-            match self.next()? {
-                next if next == close && depth == 0 => return Some(text),
-                next => {
-                    depth = depth + usize::from(next == open) - usize::from(next == close);
-                    text.push(next);
+            let next = self.next()?;
+            if next == close {
+                if depth == 0 {
+                    return Some(text);
                 }
+                depth -= 1;
+            } else if next == open {
+                depth += 1;
             }
+            text.push(next);
         }
     }
 
+    /// Consumes a character, and counts lines.
     fn next(&mut self) -> Option<char> {
         let next = self.chars.next();
-        self.line += usize::from(next == Some('\n'));
+        if next == Some('\n') {
+            self.line += 1;
+        }
         next
     }
 }

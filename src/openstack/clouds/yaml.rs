@@ -6,7 +6,7 @@ use std::fmt;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 
-use super::cloud::Cloud;
+use super::cloud::{Cloud, Region};
 
 /// Maximum nesting depth, which limits the parser's stack use. Real files have six levels.
 const DEPTH_MAX: usize = 16;
@@ -22,7 +22,9 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Cloud>, String> {
         with_snippet: false,
     };
     match serde_saphyr::from_str_with_options::<Option<Document>>(text, options) {
-        Ok(document) => Ok(document.and_then(|it| it.clouds).unwrap_or_default()),
+        Ok(document) => Ok(document
+            .and_then(|document| document.clouds)
+            .unwrap_or_default()),
         // Report only the location, because the parser's own message may quote a password.
         Err(error) => {
             let place = error.location().map_or(String::new(), |at| {
@@ -56,22 +58,23 @@ impl<'de> Visitor<'de> for Cloud {
             match key.as_str() {
                 "auth" => auth = map.next_value::<Option<Cloud>>()?,
                 "regions" => {
-                    let regions = map.next_value::<Option<Vec<Region>>>()?.unwrap_or_default();
-                    self.regions = Vec::from_iter(regions.into_iter().map(|it| (it.0, it.1)));
+                    self.regions = map.next_value::<Option<Vec<Region>>>()?.unwrap_or_default();
                 }
                 _ if Cloud::reads(&key) => self.set(key, map.next_value()?),
-                _ => self.set(key, map.next_value::<IgnoredAny>().map(|_| None)?),
+                _ => {
+                    // The value of any other key may have any shape.
+                    map.next_value::<IgnoredAny>()?;
+                    self.set(key, None);
+                }
             }
         }
+        // The keys of the `auth` section take precedence, wherever it appears in the entry.
         self.merge(auth.unwrap_or_default());
         Ok(self)
     }
 }
 
 /// An entry of `regions`: either a region name, or a map with `name` and `values`.
-#[derive(Default)]
-struct Region(String, Cloud);
-
 impl<'de> Deserialize<'de> for Region {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(Region::default())
@@ -86,7 +89,10 @@ impl<'de> Visitor<'de> for Region {
     }
 
     fn visit_str<E: Error>(self, name: &str) -> Result<Region, E> {
-        Ok(Region(name.to_owned(), self.1))
+        Ok(Region {
+            name: name.to_owned(),
+            ..self
+        })
     }
 
     fn visit_u64<E: Error>(self, name: u64) -> Result<Region, E> {
@@ -96,11 +102,12 @@ impl<'de> Visitor<'de> for Region {
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Region, A::Error> {
         while let Some(key) = map.next_key::<String>()? {
             match key.as_str() {
-                "name" => self.0 = map.next_value()?,
-                "values" => self.1 = map.next_value::<Option<Cloud>>()?.unwrap_or_default(),
-                _ => self
-                    .1
-                    .set(key, map.next_value::<IgnoredAny>().map(|_| None)?),
+                "name" => self.name = map.next_value()?,
+                "values" => self.values = map.next_value::<Option<Cloud>>()?.unwrap_or_default(),
+                _ => {
+                    map.next_value::<IgnoredAny>()?;
+                    self.values.set(key, None);
+                }
             }
         }
         Ok(self)
