@@ -52,7 +52,8 @@ fn main() -> ExitCode {
 }
 
 fn loopback_address(text: &str) -> Result<SocketAddr, &'static str> {
-    let address = text.parse::<SocketAddr>().ok();
-    let address = address.filter(|address| address.ip().is_loopback() && address.port() != 0);
-    address.ok_or("expected a loopback address and a port, such as 127.0.0.1:8780")
+    match text.parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_loopback() && address.port() != 0 => Ok(address),
+        _ => Err("expected a loopback address and a port, such as 127.0.0.1:8780"),
+    }
 }

@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use ha_agent::doctor as node;
-use ha_agent::once;
+use ha_agent::{doctor, once};
 use ha_app::{ConfigArgs, Format};
 
 /// Probe this node's storage gateways and publish signed readings.
@@ -41,7 +40,7 @@ fn main() -> ExitCode {
     ha_app::exit(if args.once {
         once::run(&args.config, args.publish, args.format)
     } else if args.check {
-        node::run(&args.config, args.format)
+        doctor::run(&args.config, args.format)
     } else {
         ha_agent::run(&args.config)
     })

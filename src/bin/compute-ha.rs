@@ -10,8 +10,7 @@ use ha_operator::cli::{
     migrate_from_original, quarantine, reset_identity, send_sample, setup, setup_database,
     simulate_fleet, status,
 };
-use ha_operator::dashboard;
-use ha_operator::doctor as controller;
+use ha_operator::{dashboard, doctor};
 
 /// Monitor compute nodes, fence failed ones and evacuate their instances.
 ///
@@ -206,7 +205,7 @@ fn help_template() -> String {
     let all = Command::augment_subcommands(clap::Command::new(""));
     let section = |(heading, names): (&'static str, &[&str])| {
         let commands = names.iter().filter_map(|name| all.find_subcommand(name));
-        let commands = commands.map(|it| it.clone().display_order(None));
+        let commands = commands.map(|command| command.clone().display_order(None));
         let mut task = clap::Command::new("")
             .subcommands(commands)
             .subcommand_help_heading(heading)
@@ -215,7 +214,8 @@ fn help_template() -> String {
             .help_template("{all-args}");
         format!("{}\n", task.render_help().ansi())
     };
-    let (tasks, header) = (TASKS.map(section).concat(), all.get_styles().get_header());
+    let tasks = TASKS.map(section).concat();
+    let header = all.get_styles().get_header();
     format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{tasks}{header}Options:{header:#}\n{{options}}"
     )
@@ -239,7 +239,7 @@ fn main() -> ExitCode {
         Command::Status(args) => status::run(&config, &args),
         Command::Events(args) => events::run(&config, &args),
         Command::Serve => dashboard::run(&config),
-        Command::Doctor { format } => controller::run(&config, format),
+        Command::Doctor { format } => doctor::run(&config, format),
         Command::Maintenance(args) => maintenance::run(&config, &args),
         Command::Decide => daemon::run(&config),
         Command::TestNotification => daemon::test_notification(&config),
@@ -277,12 +277,17 @@ mod tests {
     #[test]
     fn help_lists_every_command_once_under_its_task() {
         let mut program = Args::command();
-        let mut names =
-            Vec::from_iter(program.get_subcommands().map(|it| it.get_name().to_owned()));
+        let mut names: Vec<String> = program
+            .get_subcommands()
+            .map(|command| command.get_name().to_owned())
+            .collect();
         let help = program.render_help().to_string();
-        let lines = help.lines().take_while(|line| *line != "Options:");
-        let listed = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-        let mut listed = Vec::from_iter(listed.filter(|name| !name.is_empty()));
+        let mut listed: Vec<&str> = help
+            .lines()
+            .take_while(|line| *line != "Options:")
+            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+            .filter(|name| !name.is_empty())
+            .collect();
         assert!(
             help.contains("\nHandle an incident:\n  incidents "),
             "{help}"

@@ -19,12 +19,12 @@ use ha_app::reload::{Part, Reader, Reloads};
 use ha_app::signals::{Hangups, ShutdownSignals};
 use ha_app::systemd::Service;
 use ha_app::{
-    ConfigArgs, DaemonError, check_config, defaults, http, output, process, secret, signals,
+    ConfigArgs, Configuration, DaemonError, check_config, defaults, http, output, process, secret,
+    signals,
 };
 use ha_collector::Collector;
 use ha_config::{LibvirtSettings, Scope, Settings};
-use ha_decider::daemon::DeciderFiles;
-use ha_decider::daemon::{self, Decider};
+use ha_decider::daemon::{self, Decider, DeciderFiles};
 use ha_operator::cli::status;
 use ha_operator::dashboard::Dashboard;
 use ha_status::table::render_status;
@@ -61,20 +61,21 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
-        ha_agent::plan::print_part(&settings, &configuration.pipeline)?;
-        ha_collector::plan::print_part(&settings.collector)?;
-        daemon::print_plan(&configuration)?;
-        check_config::print_connection(&settings.database)?;
-        return check_config::print_daemon(&settings, &configuration.options);
+        return print_plan(&configuration);
     }
-    let end = ShutdownSignals::listen(&runtime)?;
+
+    let shutdown = ShutdownSignals::listen(&runtime)?;
     // On a terminal, log to a file so that log lines do not disturb the status table.
-    let log = settings.state_path.join(LOG);
-    let log = is_terminal.then_some(log.as_path());
-    let log = process::begin(&settings, log, &[Role::Agent, Role::Collector])?;
+    let log_file = is_terminal.then(|| settings.state_path.join(LOG));
+    let log = process::begin(
+        &settings,
+        log_file.as_deref(),
+        &[Role::Agent, Role::Collector],
+    )?;
     raw_sockets.log_outcome();
     let log = Arc::new(log);
     let secret = secret::telemetry_secret(&settings)?;
+
     runtime.block_on(async {
         let collector = Collector::start(&configuration, &secret).await?;
         let agent = Agent::start(&configuration, &secret)?;
@@ -93,29 +94,53 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
             settings.collector.http_listen,
             reloads.watch(collector.health()),
         ));
-        tokio::spawn(http::serve(decider_address, reloads.watch(decider.health())));
+        tokio::spawn(http::serve(
+            decider_address,
+            reloads.watch(decider.health()),
+        ));
         let dashboard = serve_dashboard(&settings).await;
         if let Some(hangups) = hangups {
             tokio::spawn(reloads.at(hangups));
         }
+
+        let hints = hints(args, &settings, dashboard, decider_address);
         tokio::select! {
-            () = end.wait() => {}
-            never = show(&settings, hints(args, &settings, dashboard, decider_address), is_terminal) => match never {},
+            () = shutdown.wait() => {}
+            never = show(&settings, hints, is_terminal) => match never {},
         }
         service.stopping();
-        // Stop the decider concurrently with the other components, so that their shutdown timeouts do not add up on a
-        // slow disk.
-        let decider_ended = tokio::spawn(decider.stop());
-        // Stop the agent before the collector, so that its final readings are stored.
-        let agent_ended = tokio::task::spawn_blocking(move || agent.stop()).await;
-        collector.stop().await;
-        decider_ended
-            .await
-            .map_err(|error| DaemonError::failed("stopping the decider", error))?;
-        agent_ended.map_err(|error| DaemonError::failed("stopping the agent", error))
+        stop_all(agent, collector, decider).await
     })?;
     runtime.shutdown_background();
     Ok(())
+}
+
+/// Prints the effective configuration of all components, for `--check-config`.
+fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
+    let settings = &configuration.settings;
+    ha_agent::plan::print_part(settings, &configuration.pipeline)?;
+    ha_collector::plan::print_part(&settings.collector)?;
+    daemon::print_plan(configuration)?;
+    check_config::print_connection(&settings.database)?;
+    check_config::print_daemon(settings, &configuration.options)
+}
+
+/// Stops all components, and waits for them.
+async fn stop_all(
+    agent: Arc<Agent>,
+    collector: Collector,
+    decider: Decider,
+) -> Result<(), DaemonError> {
+    // Stop the decider concurrently with the other components, so that their shutdown timeouts do not add up on a slow
+    // disk.
+    let decider_ended = tokio::spawn(decider.stop());
+    // Stop the agent before the collector, so that its final readings are stored.
+    let agent_ended = tokio::task::spawn_blocking(move || agent.stop()).await;
+    collector.stop().await;
+    decider_ended
+        .await
+        .map_err(|error| DaemonError::failed("stopping the decider", error))?;
+    agent_ended.map_err(|error| DaemonError::failed("stopping the agent", error))
 }
 
 /// Serves the dashboard until the runtime shuts down, and returns its address. A failure to bind is only logged.

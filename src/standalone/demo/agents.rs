@@ -51,8 +51,10 @@ pub(super) fn poll(cloud: &Cloud, host: &Host) -> [Vec<Sample>; 4] {
 fn liveness(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let sample = |meter: Meter, volume| Sample::of_host(meter, volume, &host.name, cloud.now);
     let boot_id = stable_uuid(&format!("{} {}", host.name, host.booted_at.unix_micros()));
-    let addresses = [MANAGEMENT, STORAGE].map(|it| format!("{}/24", address(it, host)).into());
-    let (mut heartbeat, mut info) = (sample(meters::HEARTBEAT, 0), sample(meters::HOST, 1));
+    let addresses =
+        [MANAGEMENT, STORAGE].map(|network| format!("{}/24", address(network, host)).into());
+    let mut heartbeat = sample(meters::HEARTBEAT, 0);
+    let mut info = sample(meters::HOST, 1);
     heartbeat.metadata.extend(metadata([
         ("boot_id", boot_id.as_str().into()),
         ("version", env!("CARGO_PKG_VERSION").into()),
@@ -65,12 +67,15 @@ fn liveness(cloud: &Cloud, host: &Host) -> Vec<Sample> {
 }
 
 fn storage(cloud: &Cloud, host: &Host) -> Vec<Sample> {
-    let status = match (host.has_storage_link, cloud.is_storage_down) {
-        (false, _) => GatewayStatus::LocalPathLost,
-        (true, true) => GatewayStatus::Silent,
-        (true, false) => GatewayStatus::Answered,
+    let status = if !host.has_storage_link {
+        GatewayStatus::LocalPathLost
+    } else if cloud.is_storage_down {
+        GatewayStatus::Silent
+    } else {
+        GatewayStatus::Answered
     };
-    let (name, now) = (host.name.as_str(), cloud.now);
+    let name = host.name.as_str();
+    let now = cloud.now;
     let is_up = status == GatewayStatus::Answered;
     let verdict = Sample::of_host(meters::STORAGE_CONNECTIVITY, is_up.into(), name, now);
     let mut samples = vec![verdict];
@@ -80,16 +85,20 @@ fn storage(cloud: &Cloud, host: &Host) -> Vec<Sample> {
             Sample::new(meter, volume, format!("{name}/{gateway}"), now, about)
         };
         let loss = Volume::ratio(if is_up { 0.0 } else { 1.0 });
-        let rtt = Volume::Int(150 + now.unix_micros() % 61);
         samples.push(sample(meters::GATEWAY_STATUS, Volume::Int(status.code())));
         samples.push(sample(meters::GATEWAY_LOSS_RATIO, loss));
-        samples.extend(is_up.then(|| sample(meters::GATEWAY_RTT, rtt)));
+        if is_up {
+            // The time stands in for random jitter.
+            let rtt = Volume::Int(150 + now.unix_micros() % 61);
+            samples.push(sample(meters::GATEWAY_RTT, rtt));
+        }
     }
     samples
 }
 
 fn instances(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let sample = |instance: &Instance| {
+        // These are libvirt's domain states: 1 is running, and 5 is shut off.
         let (state, reason) = match instance.vm_state {
             "active" => (1, "booted"),
             _ => (5, "shutdown"),
@@ -103,10 +112,11 @@ fn instances(cloud: &Cloud, host: &Host) -> Vec<Sample> {
             ("disks", Value::List(vec![instance.disk.into()])),
             ("nova_storage", Value::List(vec![instance.disk.into()])),
         ]);
-        let (meter, id) = (meters::INSTANCE_STATE, instance.id.as_str());
+        let meter = meters::INSTANCE_STATE;
+        let id = instance.id.as_str();
         Sample::new(meter, Volume::Int(state), id, cloud.now, about)
     };
-    let mut samples = Vec::from_iter(cloud.instances_on(host).map(sample));
+    let mut samples: Vec<Sample> = cloud.instances_on(host).map(sample).collect();
     let count = i64::try_from(samples.len()).unwrap_or(i64::MAX);
     let meter = meters::INSTANCE_ROUND;
     let mut round = Sample::of_host(meter, count, &host.name, cloud.now);
@@ -117,41 +127,56 @@ fn instances(cloud: &Cloud, host: &Host) -> Vec<Sample> {
 }
 
 fn external_probes(cloud: &Cloud, observer: &Host) -> Vec<Sample> {
-    let is_probed = |host: &&Host| observer.number <= OBSERVERS && host.number != observer.number;
+    if observer.number > OBSERVERS {
+        return Vec::new();
+    }
     let mut samples = Vec::new();
-    for host in cloud.hosts.iter().filter(is_probed) {
-        let (name, now) = (host.name.as_str(), cloud.now);
+    for host in cloud
+        .hosts
+        .iter()
+        .filter(|host| host.number != observer.number)
+    {
         let is_up = host.is_running();
         // An observer without its storage link has no result on that network, so it cannot report a host as down.
         if is_up || observer.has_storage_link {
             let meter = meters::HOST_CONNECTIVITY;
-            samples.push(Sample::of_host(meter, is_up.into(), name, now));
+            samples.push(Sample::of_host(meter, is_up.into(), &host.name, cloud.now));
         }
-        let storage = (STORAGE, is_up && host.has_storage_link);
-        let storage = observer.has_storage_link.then_some(storage);
-        for (network, is_up) in [(MANAGEMENT, is_up)].into_iter().chain(storage) {
-            let status = if is_up {
-                GatewayStatus::Answered
-            } else {
-                GatewayStatus::Silent
-            };
-            let about = metadata([
-                ("node", name.into()),
-                ("network", network.name.into()),
-                ("address", address(network, host).into()),
-            ]);
-            let sample = |(meter, volume)| {
-                let resource = format!("{name}/{}", network.name);
-                Sample::new(meter, Volume::Int(volume), resource, now, about.clone())
-            };
-            let volumes = [
-                (meters::HOST_NETWORK_CONNECTIVITY, is_up.into()),
-                (meters::HOST_NETWORK_STATUS, status.code()),
-            ];
-            samples.extend(volumes.map(sample));
+        samples.extend(network_probe(cloud, host, MANAGEMENT, is_up));
+        if observer.has_storage_link {
+            let is_reachable = is_up && host.has_storage_link;
+            samples.extend(network_probe(cloud, host, STORAGE, is_reachable));
         }
     }
     samples
+}
+
+/// The result of probing a host on one network.
+fn network_probe(cloud: &Cloud, host: &Host, network: Network, is_up: bool) -> [Sample; 2] {
+    let status = if is_up {
+        GatewayStatus::Answered
+    } else {
+        GatewayStatus::Silent
+    };
+    let about = metadata([
+        ("node", host.name.as_str().into()),
+        ("network", network.name.into()),
+        ("address", address(network, host).into()),
+    ]);
+    let sample = |meter, volume| {
+        let resource = format!("{}/{}", host.name, network.name);
+        Sample::new(
+            meter,
+            Volume::Int(volume),
+            resource,
+            cloud.now,
+            about.clone(),
+        )
+    };
+    [
+        sample(meters::HOST_NETWORK_CONNECTIVITY, is_up.into()),
+        sample(meters::HOST_NETWORK_STATUS, status.code()),
+    ]
 }
 
 fn address(network: Network, host: &Host) -> String {

@@ -143,11 +143,11 @@ impl Cloud {
     pub fn set_power(&mut self, name: &str, is_on: bool) {
         let since = self.now;
         if let Some(host) = self.host_mut(name) {
-            host.power = match (host.power, is_on) {
-                (_, false) => Power::Off,
-                (Power::Off, true) => Power::Booting { since },
-                (power, true) => power,
-            };
+            if !is_on {
+                host.power = Power::Off;
+            } else if host.power == Power::Off {
+                host.power = Power::Booting { since };
+            }
         }
     }
 
@@ -160,15 +160,19 @@ impl Cloud {
     }
 
     pub(super) fn instances_on(&self, host: &Host) -> impl Iterator<Item = &Instance> {
-        self.instances.iter().filter(|it| it.host == host.name)
+        self.instances
+            .iter()
+            .filter(|instance| instance.host == host.name)
     }
 
     pub(super) fn migrations_of(&self, id: &str) -> impl Iterator<Item = &Migration> {
-        self.migrations.iter().filter(move |it| it.instance == id)
+        self.migrations
+            .iter()
+            .filter(move |migration| migration.instance == id)
     }
 
     pub(super) fn instance(&self, id: &str) -> Result<&Instance, Refusal> {
-        let instance = self.instances.iter().find(|it| it.id == id);
+        let instance = self.instances.iter().find(|instance| instance.id == id);
         instance.ok_or_else(|| Refusal::NotFound(format!("Instance {id} could not be found.")))
     }
 
@@ -190,19 +194,29 @@ impl Cloud {
         self.now = now;
         let mut booted = Vec::new();
         for host in &mut self.hosts {
-            if matches!(host.power, Power::Booting { since } if now.seconds_since(since) >= BOOT_SECONDS)
+            if let Power::Booting { since } = host.power
+                && now.seconds_since(since) >= BOOT_SECONDS
             {
-                (host.power, host.booted_at) = (Power::Running, now);
-                (host.agent_started_at, host.has_storage_link) = (Some(now), true);
+                host.power = Power::Running;
+                host.booted_at = now;
+                host.agent_started_at = Some(now);
+                host.has_storage_link = true;
                 booted.push(host.name.clone());
             }
             if host.is_running() && now.seconds_since(host.service.updated_at) >= REPORT_SECONDS {
                 host.service.updated_at = now;
             }
         }
-        booted.iter().for_each(|host| self.start_compute(host));
+        for host in &booted {
+            self.start_compute(host);
+        }
+
+        // Take the list out, because finishing a migration changes the rest of the cloud.
         let mut migrations = std::mem::take(&mut self.migrations);
-        for migration in migrations.iter_mut().filter(|it| it.is_open()) {
+        for migration in migrations
+            .iter_mut()
+            .filter(|migration| migration.is_open())
+        {
             if now.seconds_since(migration.started_at) >= migration.seconds {
                 self.finish(migration);
             }
@@ -217,7 +231,10 @@ impl Cloud {
             let message = "The target host can't be the same one.";
             return Err(Refusal::BadRequest(message.to_owned()));
         }
-        if self.host(&source).is_some_and(|it| self.is_up(&it.service)) {
+        if self
+            .host(&source)
+            .is_some_and(|host| self.is_up(&host.service))
+        {
             let message = format!("Compute service of {source} is still in use.");
             return Err(Refusal::BadRequest(message));
         }
@@ -238,7 +255,11 @@ impl Cloud {
     }
 
     fn add_migration(&mut self, id: &str, source: String, is_live: bool) {
-        let queued = self.migrations.iter().filter(|it| it.is_open()).count();
+        let queued = self
+            .migrations
+            .iter()
+            .filter(|migration| migration.is_open())
+            .count();
         self.migrations.push(Migration {
             instance: id.to_owned(),
             source,
@@ -257,8 +278,11 @@ impl Cloud {
             let message = format!("Cannot 'start' instance {id} while it is in vm_state {state}");
             return Err(Refusal::Conflict(message));
         }
-        let instances = self.instances.iter_mut().filter(|it| it.id == id);
-        instances.for_each(|instance| instance.vm_state = "active");
+        for instance in &mut self.instances {
+            if instance.id == id {
+                instance.vm_state = "active";
+            }
+        }
         Ok(())
     }
 
@@ -277,32 +301,44 @@ impl Cloud {
         }
     }
 
-    /// Moves the instance to the available host with the fewest instances.
+    /// Ends a migration, and moves its instance if there is a destination.
     fn finish(&mut self, migration: &mut Migration) {
-        let available = self.hosts.iter().filter(|host| {
-            host.is_running() && host.service.is_enabled && self.is_up(&host.service)
-        });
-        let target = available.min_by_key(|host| self.instances_on(host).count());
-        let has_source = self.host(&migration.source).is_some_and(Host::is_running);
-        let target = target.filter(|_| has_source || !migration.is_live);
-        let success = if migration.is_live {
+        migration.destination = self.destination_of(migration).map(|host| host.name.clone());
+        migration.status = if migration.destination.is_none() {
+            "error"
+        } else if migration.is_live {
             "completed"
         } else {
+            // An evacuation is completed only when its source host has started again.
             "done"
         };
-        migration.destination = target.map(|host| host.name.clone());
-        migration.status = target.map_or("error", |_| success);
-        let instances = self.instances.iter_mut();
-        for instance in instances.filter(|it| it.id == migration.instance) {
-            match &migration.destination {
-                Some(host) => instance.host = host.clone(),
-                None if migration.is_live => {}
-                None => instance.vm_state = "error",
+        for instance in &mut self.instances {
+            if instance.id != migration.instance {
+                continue;
             }
-            if migration.destination.is_some() && instance.vm_state == "error" {
-                instance.vm_state = "active";
+            if let Some(destination) = &migration.destination {
+                instance.host = destination.clone();
+                if instance.vm_state == "error" {
+                    instance.vm_state = "active";
+                }
+            } else if !migration.is_live {
+                instance.vm_state = "error";
             }
         }
+    }
+
+    /// The available host with the fewest instances. A live migration also needs its source host to be running.
+    fn destination_of(&self, migration: &Migration) -> Option<&Host> {
+        let is_source_running = self.host(&migration.source).is_some_and(Host::is_running);
+        if migration.is_live && !is_source_running {
+            return None;
+        }
+        self.hosts
+            .iter()
+            .filter(|host| {
+                host.is_running() && host.service.is_enabled && self.is_up(&host.service)
+            })
+            .min_by_key(|host| self.instances_on(host).count())
     }
 }
 

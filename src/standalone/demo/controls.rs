@@ -57,6 +57,7 @@ async fn handle(
     headers: HeaderMap,
     form: String,
 ) -> Response {
+    // Browsers set this header, so a page of another site cannot press the buttons. Other clients omit it.
     let site = headers.get("sec-fetch-site");
     if site.is_some_and(|site| site != "same-origin") {
         return (StatusCode::FORBIDDEN, "Cross-site request rejected.\n").into_response();
@@ -66,7 +67,9 @@ async fn handle(
         let (_, value) = fields.find(|(key, _)| key == name).unwrap_or_default();
         value.into_owned()
     };
-    let (action, name, mut cloud) = (field("action"), field("host"), cloud.lock());
+    let action = field("action");
+    let name = field("host");
+    let mut cloud = cloud.lock();
     match (action.as_str(), cloud.host_mut(&name)) {
         ("cut-storage", Some(host)) => host.has_storage_link = false,
         ("stop-agent", Some(host)) => host.agent_started_at = None,
@@ -76,11 +79,14 @@ async fn handle(
                 return (StatusCode::INTERNAL_SERVER_ERROR, message).into_response();
             }
         }
-        ("drain", Some(host)) => drop(tokio::spawn(scenario::drain(journal, host.name.clone()))),
+        ("drain", Some(host)) => {
+            tokio::spawn(scenario::drain(journal, host.name.clone()));
+        }
         ("cut-all-storage", _) => cloud.is_storage_down = true,
         ("repair", _) => cloud.repair(),
         _ => {
-            let (actions, hosts) = (ACTIONS.map(|it| it.0).join(", "), HOSTS.join(", "));
+            let actions = ACTIONS.map(|(action, _)| action).join(", ");
+            let hosts = HOSTS.join(", ");
             let message = format!("action must be one of {actions}, and host one of {hosts}.\n");
             return (StatusCode::BAD_REQUEST, message).into_response();
         }

@@ -4,7 +4,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{env, path};
 
 use ha_app::secret;
@@ -37,6 +37,7 @@ impl Directory {
     pub(super) fn create(listen: SocketAddr, clouds_yaml: &str) -> io::Result<Self> {
         let suffix = base16ct::lower::encode_string(&secret::random::<3>()?);
         let path = path::absolute(env::temp_dir())?.join(format!("ha-demo-{suffix}"));
+        // A JSON string is also a quoted YAML value, whatever characters the path has.
         let agent = serde_json::to_string(&path.join("fence_demo"))?;
         DirBuilder::new().mode(0o700).create(&path)?;
         let directory = Directory(path);
@@ -76,7 +77,7 @@ impl Drop for Directory {
 
 impl Switches {
     pub(super) fn is_on(&self, host: &str) -> bool {
-        !Path::exists(&self.0.join(host))
+        !self.0.join(host).exists()
     }
 
     pub(super) fn switch_off(&self, host: &str) -> io::Result<()> {
@@ -90,7 +91,11 @@ fn configuration(listen: SocketAddr) -> io::Result<String> {
     let free_port = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?
         .port();
-    let observers = Vec::from_iter(HOSTS.into_iter().take(OBSERVERS.into())).join(", ");
+    let observers = HOSTS
+        .into_iter()
+        .take(OBSERVERS.into())
+        .collect::<Vec<_>>()
+        .join(", ");
     Ok(format!(
         "[DEFAULT]\n\
          host = demo-controller\n\

@@ -29,8 +29,7 @@ use ha_app::{Configuration, DRAIN_LIMIT, DaemonError, Stop, output, process, sec
 use ha_collector::Collector;
 use ha_config::pipeline::{Emitter, Publisher};
 use ha_config::{Scope, Settings};
-use ha_decider::daemon::Decider;
-use ha_decider::daemon::DeciderFiles;
+use ha_decider::daemon::{Decider, DeciderFiles};
 use ha_decider::journal::Journal;
 use ha_model::Secret;
 use ha_operator::dashboard::Dashboard;
@@ -62,19 +61,19 @@ impl SharedCloud {
 /// Runs the demo, with its dashboard at `listen`, until SIGTERM, SIGINT or SIGHUP.
 pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
     let runtime = signals::runtime()?;
-    let (end, mut hangups) = (
-        ShutdownSignals::listen(&runtime)?,
-        Hangups::listen(&runtime)?,
-    );
+    let shutdown = ShutdownSignals::listen(&runtime)?;
+    let mut hangups = Hangups::listen(&runtime)?;
     let cloud = SharedCloud::new(scenario::cloud(clock::utc()));
     let clouds_yaml = runtime
         .block_on(nova::serve(cloud.clone()))
         .map_err(|error| DaemonError::failed("starting the simulated Nova", error))?;
     let directory = Directory::create(listen, &clouds_yaml)
         .map_err(|error| DaemonError::failed("creating the demo's files in TMPDIR", error))?;
-    let read = |scope| Reader::for_file_only(directory.config_file(), scope);
-    let for_collector = read(Scope::Collector).read()?;
-    let for_decider = read(Scope::Decider).with_files(DeciderFiles::load).read()?;
+    let reader = |scope| Reader::for_file_only(directory.config_file(), scope);
+    let for_collector = reader(Scope::Collector).read()?;
+    let for_decider = reader(Scope::Decider)
+        .with_files(DeciderFiles::load)
+        .read()?;
     let settings = Arc::clone(&for_collector.settings);
     let _log = process::begin(&settings, None, &[])?;
     let secret = secret::telemetry_secret(&settings)?;
@@ -88,7 +87,7 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
         tokio::spawn(scenario::play(journal(&for_decider)?, cloud));
         print_hints(listen, &directory)?;
         tokio::select! {
-            () = end.wait() => {}
+            () = shutdown.wait() => {}
             _ = hangups.next() => {}
         }
         stop.stop();
@@ -118,49 +117,83 @@ fn start_hosts(
     let publisher = Publisher::read(&url, &settings.publisher_notifier.metering_topic)
         .map_err(|error| DaemonError::failed("starting the simulated hosts", error))?;
     let signing = Signing::new(&settings.sample_source, secret);
-    let mut sending = CommandPublishers::start(&[publisher], settings, signing.clone())?;
-    let (mut workers, stop) = (Workers::default(), Stop::default());
-    let (cloud, stopped) = (cloud.clone(), stop.clone());
-    workers.spawn("simulated hosts".to_owned(), move || {
-        let (mut emitters, mut due) = (BTreeMap::new(), clock::now());
-        while !stopped.wait_until(due) {
-            due = clock::now().max(due + agents::INTERVAL);
-            let mut cloud = cloud.lock();
-            for host in scenario::HOSTS {
-                cloud.set_power(host, switches.is_on(host));
-            }
-            for host in cloud.hosts.iter().filter(|host| host.is_running()) {
-                let Some(epoch) = host.agent_started_at.map(|at| at.unix_millis()) else {
-                    continue;
-                };
-                let emitter = emitters
-                    .entry(host.number)
-                    .or_insert_with(|| Emitter::new(&host.name, epoch, agents::tags(host)));
-                if emitter.epoch() != epoch {
-                    emitter.begin(epoch);
-                }
-                sending.pretend(&signing, Ipv4Addr::new(127, 64, 0, host.number));
-                for samples in agents::poll(&cloud, host) {
-                    emitter.emit(agents::INTERVAL, samples, |readings| {
-                        sending.send(&readings.into(), &stopped);
-                    });
-                }
-            }
-        }
-    })?;
+    let publishers = CommandPublishers::start(&[publisher], settings, signing.clone())?;
+    let stop = Stop::default();
+    let hosts = SimulatedHosts {
+        cloud: cloud.clone(),
+        switches,
+        signing,
+        publishers,
+        emitters: BTreeMap::new(),
+        stop: stop.clone(),
+    };
+    let mut workers = Workers::default();
+    workers.spawn("simulated hosts".to_owned(), move || hosts.run())?;
     Ok((workers, stop))
 }
 
+/// The state of the thread that simulates the hosts.
+struct SimulatedHosts {
+    cloud: SharedCloud,
+    switches: Switches,
+    signing: Signing,
+    publishers: CommandPublishers,
+    /// Each agent's emitter, by host number.
+    emitters: BTreeMap<u8, Emitter>,
+    stop: Stop,
+}
+
+impl SimulatedHosts {
+    fn run(mut self) {
+        let mut due = clock::now();
+        while !self.stop.wait_until(due) {
+            due = clock::now().max(due + agents::INTERVAL);
+            self.poll();
+        }
+    }
+
+    fn poll(&mut self) {
+        let mut cloud = self.cloud.lock();
+        for host in scenario::HOSTS {
+            cloud.set_power(host, self.switches.is_on(host));
+        }
+        for host in cloud.hosts.iter().filter(|host| host.is_running()) {
+            let Some(started_at) = host.agent_started_at else {
+                continue;
+            };
+            // An agent that was restarted begins a new epoch.
+            let epoch = started_at.unix_millis();
+            let emitter = self
+                .emitters
+                .entry(host.number)
+                .or_insert_with(|| Emitter::new(&host.name, epoch, agents::tags(host)));
+            if emitter.epoch() != epoch {
+                emitter.begin(epoch);
+            }
+            // The collector tells senders apart by their address, so each host has its own.
+            let source = Ipv4Addr::new(127, 64, 0, host.number);
+            self.publishers.pretend(&self.signing, source);
+            for samples in agents::poll(&cloud, host) {
+                emitter.emit(agents::INTERVAL, samples, |readings| {
+                    self.publishers.send(&readings.into(), &self.stop);
+                });
+            }
+        }
+    }
+}
+
 fn print_hints(listen: SocketAddr, directory: &Directory) -> Result<(), DaemonError> {
-    let (host, seconds) = (scenario::FAILING_HOST, scenario::FAIL_AFTER.as_secs());
+    let host = scenario::FAILING_HOST;
+    let seconds = scenario::FAIL_AFTER.as_secs();
+    // The path is printed in single quotes for a shell, so escape those that it contains.
+    let file = directory
+        .config_file()
+        .to_string_lossy()
+        .replace('\'', r"'\''");
     output::print_line!(
         "Demo: the hosts, their power and Nova are simulated. {host} will lose its storage in {seconds} s.\n\
          dashboard http://{listen}/\n\
-         CLI       compute-ha --config-file '{}' incidents\n\
-         Press Ctrl-C to stop\n",
-        directory
-            .config_file()
-            .to_string_lossy()
-            .replace('\'', r"'\''")
+         CLI       compute-ha --config-file '{file}' incidents\n\
+         Press Ctrl-C to stop\n"
     )
 }

@@ -80,7 +80,10 @@ pub async fn serve(cloud: SharedCloud) -> io::Result<String> {
 }
 
 fn token(url: &str) -> Value {
-    let service = |kind: &str, path: &str| json!({"type": kind, "endpoints": [{"interface": "public", "url": format!("{url}/{path}")}]});
+    let service = |kind: &str, path: &str| {
+        let endpoint = json!({"interface": "public", "url": format!("{url}/{path}")});
+        json!({"type": kind, "endpoints": [endpoint]})
+    };
     let catalog = [
         service("compute", "v2.1"),
         service("placement", "placement"),
@@ -102,7 +105,8 @@ async fn services(State(cloud): State<SharedCloud>) -> Json {
             "updated_at": time(service.updated_at),
         })
     };
-    Json(json!({"services": Vec::from_iter(cloud.hosts.iter().map(service))}))
+    let services: Vec<Value> = cloud.hosts.iter().map(service).collect();
+    Json(json!({"services": services}))
 }
 
 async fn update_service(
@@ -123,8 +127,11 @@ fn apply(cloud: &mut Cloud, id: &str, update: &ServiceUpdate) -> Result<bool, Re
     let host = cloud.hosts.iter().find(|host| host.service.id == id);
     let host = host.ok_or_else(|| Refusal::NotFound(format!("Service {id} not found.")))?;
     let is_unanswered = update.status.is_some() && !host.is_running() && cloud.is_up(&host.service);
-    let mut evacuations = cloud.migrations.iter().filter(|it| it.source == host.name);
-    if update.forced_down == Some(false) && evacuations.any(|it| it.status == "done") {
+    let has_done_evacuation = cloud
+        .migrations
+        .iter()
+        .any(|migration| migration.source == host.name && migration.status == "done");
+    if update.forced_down == Some(false) && has_done_evacuation {
         let message = "Unable to force up the host as `done` evacuation migration records remain.";
         return Err(Refusal::BadRequest(message.to_owned()));
     }
@@ -134,52 +141,75 @@ fn apply(cloud: &mut Cloud, id: &str, update: &ServiceUpdate) -> Result<bool, Re
             service.is_enabled = status == "enabled";
             service.disabled_reason = update.disabled_reason.clone();
         }
-        service.is_forced_down = update.forced_down.unwrap_or(service.is_forced_down);
+        if let Some(is_forced_down) = update.forced_down {
+            service.is_forced_down = is_forced_down;
+        }
     }
     Ok(is_unanswered)
 }
 
 async fn migrations(State(cloud): State<SharedCloud>, Query(filters): Filters) -> Json {
     let cloud = cloud.lock();
-    let matches = |(_, row): &(u64, &Migration)| {
-        let involves =
-            |host: &String| *host == row.source || Some(host) == row.destination.as_ref();
-        filters.get("host").is_none_or(involves)
-            && filters
-                .get("instance_uuid")
-                .is_none_or(|it| *it == row.instance)
-            && filters.get("status").is_none_or(|it| it == row.status)
-    };
-    let rows = (1..).zip(&cloud.migrations).filter(matches);
-    let rows = rows.map(|(id, row)| {
-        json!({
+    let mut rows = Vec::new();
+    for (id, migration) in (1_u64..).zip(&cloud.migrations) {
+        if !matches_filters(migration, &filters) {
+            continue;
+        }
+        rows.push(json!({
             "id": id,
-            "instance_uuid": row.instance,
-            "migration_type": if row.is_live { "live-migration" } else { "evacuation" },
-            "status": row.status,
-            "source_compute": row.source,
-            "dest_compute": row.destination,
-        })
+            "instance_uuid": migration.instance,
+            "migration_type": if migration.is_live { "live-migration" } else { "evacuation" },
+            "status": migration.status,
+            "source_compute": migration.source,
+            "dest_compute": migration.destination,
+        }));
+    }
+    Json(json!({"migrations": rows}))
+}
+
+/// Whether a migration passes those of the filters `host`, `instance_uuid` and `status` that are given.
+fn matches_filters(migration: &Migration, filters: &BTreeMap<String, String>) -> bool {
+    let involves_host = filters.get("host").is_none_or(|host| {
+        *host == migration.source || Some(host) == migration.destination.as_ref()
     });
-    Json(json!({"migrations": Vec::from_iter(rows)}))
+    let has_instance = filters
+        .get("instance_uuid")
+        .is_none_or(|id| *id == migration.instance);
+    let has_status = filters
+        .get("status")
+        .is_none_or(|status| status == migration.status);
+    involves_host && has_instance && has_status
 }
 
 async fn servers(State(cloud): State<SharedCloud>, Query(filters): Filters) -> Json {
     let cloud = cloud.lock();
-    let instances = cloud.instances.iter();
-    let instances = instances.filter(|it| filters.get("host").is_none_or(|host| *host == it.host));
-    Json(json!({"servers": Vec::from_iter(instances.map(|it| describe(&cloud, it)))}))
+    let host = filters.get("host");
+    let servers: Vec<Value> = cloud
+        .instances
+        .iter()
+        .filter(|instance| host.is_none_or(|host| *host == instance.host))
+        .map(|instance| describe(&cloud, instance))
+        .collect();
+    Json(json!({"servers": servers}))
 }
 
 async fn server(State(cloud): State<SharedCloud>, Path(id): Path<String>) -> Result<Json, Refusal> {
     let cloud = cloud.lock();
-    Ok(Json(
-        json!({"server": describe(&cloud, cloud.instance(&id)?)}),
-    ))
+    let server = describe(&cloud, cloud.instance(&id)?);
+    Ok(Json(json!({"server": server})))
 }
 
 fn describe(cloud: &Cloud, instance: &Instance) -> Value {
-    let moving = cloud.migrations_of(&instance.id).find(|it| it.is_open());
+    let task_state = cloud
+        .migrations_of(&instance.id)
+        .find(|migration| migration.is_open())
+        .map(|migration| {
+            if migration.is_live {
+                "migrating"
+            } else {
+                "rebuilding"
+            }
+        });
     json!({
         "id": instance.id,
         "name": instance.name,
@@ -187,7 +217,7 @@ fn describe(cloud: &Cloud, instance: &Instance) -> Value {
         "flavor": {"vcpus": VCPUS, "ram": MEMORY_MB, "extra_specs": {}},
         "OS-EXT-SRV-ATTR:host": instance.host,
         "OS-EXT-STS:vm_state": instance.vm_state,
-        "OS-EXT-STS:task_state": moving.map(|it| if it.is_live { "migrating" } else { "rebuilding" }),
+        "OS-EXT-STS:task_state": task_state,
         "OS-SRV-USG:launched_at": cloud.host(&instance.host).map(|host| time(host.booted_at)),
     })
 }
@@ -197,37 +227,45 @@ async fn act(
     Path(id): Path<String>,
     body: String,
 ) -> Result<StatusCode, Refusal> {
-    let (action, mut cloud) = (parse::<Value>(&body)?, cloud.lock());
-    let migration = action.get("os-migrateLive");
-    match (action.get("evacuate").or(migration), action.get("os-start")) {
-        (Some(options), _) if options.get("force").is_some() => Err(Refusal::BadRequest(
-            "Can't force to a non-provided destination".to_owned(),
-        )),
-        _ if migration.is_some() => cloud.migrate(&id).map(|()| StatusCode::ACCEPTED),
-        (Some(evacuation), _) => {
-            let target = evacuation.get("host").and_then(Value::as_str);
-            cloud.evacuate(&id, target).map(|()| StatusCode::OK)
-        }
-        (None, Some(_)) => cloud.start(&id).map(|()| StatusCode::ACCEPTED),
-        (None, None) => Err(Refusal::BadRequest("Unsupported action.".to_owned())),
+    let action: Value = parse(&body)?;
+    let mut cloud = cloud.lock();
+    let evacuation = action.get("evacuate");
+    let live_migration = action.get("os-migrateLive");
+    if let Some(options) = evacuation.or(live_migration)
+        && options.get("force").is_some()
+    {
+        let message = "Can't force to a non-provided destination";
+        return Err(Refusal::BadRequest(message.to_owned()));
+    }
+
+    if live_migration.is_some() {
+        cloud.migrate(&id)?;
+        Ok(StatusCode::ACCEPTED)
+    } else if let Some(options) = evacuation {
+        let target = options.get("host").and_then(Value::as_str);
+        cloud.evacuate(&id, target)?;
+        Ok(StatusCode::OK)
+    } else if action.get("os-start").is_some() {
+        cloud.start(&id)?;
+        Ok(StatusCode::ACCEPTED)
+    } else {
+        Err(Refusal::BadRequest("Unsupported action.".to_owned()))
     }
 }
 
 async fn actions(State(cloud): State<SharedCloud>, Path(id): Path<String>) -> Json {
-    let action = |it: &Migration| json!({"action": "evacuate", "start_time": time(it.started_at)});
-    let actions = Vec::from_iter(
-        cloud
-            .lock()
-            .migrations_of(&id)
-            .filter(|it| !it.is_live)
-            .map(action),
-    );
+    let actions: Vec<Value> = cloud
+        .lock()
+        .migrations_of(&id)
+        .filter(|migration| !migration.is_live)
+        .map(|evacuation| json!({"action": "evacuate", "start_time": time(evacuation.started_at)}))
+        .collect();
     Json(json!({"instanceActions": actions}))
 }
 
 async fn providers(State(cloud): State<SharedCloud>) -> Json {
     let provider = |host: &Host| json!({"uuid": host.service.id, "name": host.name});
-    let providers = Vec::from_iter(cloud.lock().hosts.iter().map(provider));
+    let providers: Vec<Value> = cloud.lock().hosts.iter().map(provider).collect();
     Json(json!({"resource_providers": providers}))
 }
 
@@ -239,7 +277,7 @@ async fn candidates(State(cloud): State<SharedCloud>) -> Json {
         let resources = json!({"VCPU": usage(VCPUS), "MEMORY_MB": usage(MEMORY_MB)});
         (host.service.id.clone(), json!({"resources": resources}))
     };
-    let summaries = BTreeMap::from_iter(cloud.hosts.iter().map(summary));
+    let summaries: BTreeMap<String, Value> = cloud.hosts.iter().map(summary).collect();
     Json(json!({"provider_summaries": summaries}))
 }
 

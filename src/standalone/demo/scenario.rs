@@ -31,20 +31,23 @@ const RETRY: Duration = Duration::from_millis(250);
 /// Builds the demo's cloud. It has three instances on each host, plus one instance that its owner has excluded from
 /// failover.
 pub(super) fn cloud(now: UtcTime) -> Cloud {
-    let on_host = |(number, host): (u8, &str)| {
-        ["db", "web", "worker"].map(|role| {
+    let mut instances = Vec::new();
+    for (number, host) in (1..).zip(HOSTS) {
+        for role in ["db", "web", "worker"] {
             let mut instance = Instance::new(&format!("{role}-{number}"), host);
-            let priority = (role == "db").then(|| ("ha_priority".to_owned(), "10".to_owned()));
-            instance.metadata.extend(priority);
-            instance
-        })
-    };
-    let excluded = Instance {
+            if role == "db" {
+                instance
+                    .metadata
+                    .insert("ha_priority".to_owned(), "10".to_owned());
+            }
+            instances.push(instance);
+        }
+    }
+    instances.push(Instance {
         metadata: [("HA_Enabled".to_owned(), "false".to_owned())].into(),
         ..Instance::new("ci-runner", FAILING_HOST)
-    };
-    let instances = (1..).zip(HOSTS).flat_map(on_host).chain([excluded]);
-    Cloud::new(&HOSTS, instances.collect(), now)
+    });
+    Cloud::new(&HOSTS, instances, now)
 }
 
 /// Confirms that each power switch belongs to its host, and then cuts one host's storage.
@@ -72,7 +75,10 @@ pub(super) async fn drain(journal: Arc<Journal>, host: String) {
     loop {
         match send(&journal, order.clone()).await {
             Ok(Response::Pending) => {}
-            Ok(Response::Refused(why)) => return tracing::warn!("the drain was refused: {why}"),
+            Ok(Response::Refused(why)) => {
+                tracing::warn!("the drain was refused: {why}");
+                return;
+            }
             _ => return,
         }
     }
@@ -85,6 +91,7 @@ async fn carry_out(journal: &Journal, order: Order) {
     }
 }
 
+/// Submits an order and waits for the response, which is `Pending` if the decider gives none in time.
 async fn send(journal: &Journal, order: Order) -> Result<Response, JournalError> {
     let ticket = Ticket::random();
     journal.submit(ticket, "demo", "", order).await?;
