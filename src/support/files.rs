@@ -7,6 +7,7 @@ use std::path::Path;
 /// Reads a whole file. A file of more than `bytes_max` bytes, a whole number of MiB, is an error and is never cut short.
 pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
+    // Allow one more byte than the limit, to tell a file of exactly that size from a larger one.
     let mut limited = file.take(bytes_max + 1);
     limited.read_to_end(&mut bytes)?;
     if limited.limit() == 0 {
@@ -35,21 +36,17 @@ pub fn decode_text(bytes: Vec<u8>) -> String {
 
 /// Converts UTF-16 to UTF-8 and strips a byte order mark, for files saved on Windows.
 pub fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
-    let unit: fn([u8; 2]) -> u16 = match bytes.get(..2) {
-        Some([0xff, 0xfe]) => u16::from_le_bytes,
-        Some([0xfe, 0xff]) => u16::from_be_bytes,
-        _ => {
-            return bytes
-                .strip_prefix(b"\xef\xbb\xbf")
-                .map(<[u8]>::to_vec)
-                .unwrap_or(bytes);
-        }
-    };
-    let pairs = bytes.chunks_exact(2).skip(1);
-    let units: Vec<u16> = pairs
-        .filter_map(|pair| pair.try_into().ok())
-        .map(unit)
-        .collect();
+    match bytes.as_slice() {
+        [0xff, 0xfe, utf16 @ ..] => utf16_to_utf8(utf16, u16::from_le_bytes),
+        [0xfe, 0xff, utf16 @ ..] => utf16_to_utf8(utf16, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, utf8 @ ..] => utf8.to_vec(),
+        _ => bytes,
+    }
+}
+
+fn utf16_to_utf8(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> Vec<u8> {
+    let (pairs, _odd_byte) = bytes.as_chunks::<2>();
+    let units: Vec<u16> = pairs.iter().copied().map(read_unit).collect();
     String::from_utf16_lossy(&units).into_bytes()
 }
 

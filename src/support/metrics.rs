@@ -29,6 +29,14 @@ pub struct Age(Gauge);
 pub type Metrics = &'static [&'static dyn Metric];
 
 /// Declares a static for each metric, and a static list of all of them.
+///
+/// ```text
+/// metrics! {
+///     /// The documentation of the list.
+///     METRICS:
+///     SENT = Counter::new("sent_total", &["publisher"], "The help text");
+/// }
+/// ```
 #[macro_export]
 macro_rules! metrics {
     (
@@ -121,8 +129,10 @@ impl Gauge {
             return;
         };
         self.forget_if(|labels| {
-            let is_shown = |last| series.iter().any(|(shown, _)| shown == last);
-            labels.get(first_name) == Some(&first) && !labels.get(last_name).is_some_and(is_shown)
+            let is_shown = labels
+                .get(last_name)
+                .is_some_and(|last| series.iter().any(|(shown, _)| shown == last));
+            labels.get(first_name) == Some(&first) && !is_shown
         });
     }
 
@@ -161,8 +171,10 @@ impl Age {
 /// Converts an instant to seconds relative to a process-wide reference. The result may be negative.
 fn seconds_at(time: Instant) -> f64 {
     static ZERO: LazyLock<Instant> = LazyLock::new(clock::now);
-    let since = time.saturating_duration_since(*ZERO).as_secs_f64();
-    since - ZERO.saturating_duration_since(time).as_secs_f64()
+    // A `Duration` cannot be negative, so measure both directions. At least one of them is zero.
+    let after = time.saturating_duration_since(*ZERO).as_secs_f64();
+    let before = ZERO.saturating_duration_since(time).as_secs_f64();
+    after - before
 }
 
 impl Histogram {
@@ -178,24 +190,46 @@ pub trait Amount {
     fn amount(self) -> f64;
 }
 
-macro_rules! amounts {
-    ($($of:ty: $amount:expr;)+) => {
-        $(impl Amount for $of {
-            fn amount(self) -> f64 {
-                $amount(self)
-            }
-        })+
-    };
+impl Amount for f64 {
+    fn amount(self) -> f64 {
+        self
+    }
 }
 
-amounts! {
-    f64: f64::from;
-    bool: f64::from;
-    u32: f64::from;
-    u64: |number| number as f64;
-    i64: |number| number as f64;
-    usize: |number| number as f64;
-    Duration: |time: Duration| time.as_secs_f64();
+impl Amount for bool {
+    fn amount(self) -> f64 {
+        f64::from(self)
+    }
+}
+
+impl Amount for u32 {
+    fn amount(self) -> f64 {
+        f64::from(self)
+    }
+}
+
+impl Amount for u64 {
+    fn amount(self) -> f64 {
+        self as f64
+    }
+}
+
+impl Amount for i64 {
+    fn amount(self) -> f64 {
+        self as f64
+    }
+}
+
+impl Amount for usize {
+    fn amount(self) -> f64 {
+        self as f64
+    }
+}
+
+impl Amount for Duration {
+    fn amount(self) -> f64 {
+        self.as_secs_f64()
+    }
 }
 
 /// Operations common to all metric types.
@@ -248,7 +282,7 @@ where
 
     /// Removes every series whose labels satisfy the predicate.
     fn forget_if(&self, should_remove: impl Fn(&HashMap<&str, &str>) -> bool) {
-        self.each(|labels, _| {
+        self.for_each_series(|labels, _| {
             if should_remove(labels) {
                 // Another thread may have removed the series already.
                 let _ = self.series().remove(labels);
@@ -257,11 +291,14 @@ where
     }
 
     /// Calls `visit` with the labels of each series and, for gauges, its value.
-    fn each(&self, mut visit: impl FnMut(&HashMap<&str, &str>, f64)) {
+    fn for_each_series(&self, mut visit: impl FnMut(&HashMap<&str, &str>, f64)) {
         let families = self.series().collect();
         for metric in families.iter().flat_map(|family| family.get_metric()) {
-            let labels = metric.get_label().iter();
-            let labels = labels.map(|label| (label.name(), label.value())).collect();
+            let labels = metric
+                .get_label()
+                .iter()
+                .map(|label| (label.name(), label.value()))
+                .collect();
             visit(&labels, metric.get_gauge().get_value());
         }
     }
@@ -276,26 +313,34 @@ where
     }
 
     fn begin(&self, labels: &[(&str, &str)]) {
-        let (names, values): (Vec<&str>, Vec<&str>) = labels.iter().copied().unzip();
+        // A gauge stays absent until its value is known.
         if MetricVec::<B>::KIND == GaugeVec::KIND {
             return;
         }
-        let left = self.declared.labels.strip_prefix(&*names);
-        match (left, self.declared.last_label_is) {
-            (Some([]), _) => drop(self.one(&values)),
-            (Some([_]), Some(one_of)) => {
-                for last in one_of() {
-                    self.one(&[&*values, &[last]].concat());
-                }
+        let (names, values): (Vec<&str>, Vec<&str>) = labels.iter().copied().unzip();
+        // The given labels must be the first ones that the metric declares.
+        let Some(missing) = self.declared.labels.strip_prefix(names.as_slice()) else {
+            return;
+        };
+        // Looking up a series creates it with the value 0.
+        if missing.is_empty() {
+            self.one(&values);
+        } else if missing.len() == 1
+            && let Some(possible_values) = self.declared.last_label_is
+        {
+            for last in possible_values() {
+                let mut all_values = values.clone();
+                all_values.push(last);
+                self.one(&all_values);
             }
-            _ => {}
         }
     }
 
     fn forget(&self, labels: &[(&str, &str)]) {
         self.forget_if(|series| {
-            let has = |(name, value): &(&str, &str)| series.get(name) == Some(value);
-            labels.iter().all(has)
+            labels
+                .iter()
+                .all(|(name, value)| series.get(name) == Some(value))
         });
     }
 
@@ -322,9 +367,10 @@ impl Metric for Age {
     }
 
     fn collector(&self, now: Instant) -> Box<dyn Collector> {
+        // The stored gauge holds the times of the events, so each scrape gets a temporary gauge with their ages.
         let declared = &self.0.declared;
         let ages = Gauge::new(declared.name, declared.labels, declared.help);
-        self.0.each(|labels, at| {
+        self.0.for_each_series(|labels, at| {
             // Round to milliseconds.
             let age = ((seconds_at(now) - at) * 1e3).round() / 1e3;
             ages.series().with(labels).set(age.max(0.0));
@@ -364,15 +410,17 @@ impl Kind for HistogramVec {
 
 /// Initialises the series of a component that is starting. For the daemon itself, `labels` is empty.
 pub fn begin(lists: &[Metrics], labels: &[(&str, &str)]) {
-    let all = lists.iter().copied().flatten();
-    all.for_each(|metric| metric.begin(labels));
+    for metric in lists.iter().copied().flatten() {
+        metric.begin(labels);
+    }
 }
 
 /// Removes the series of a component that no longer exists, so that names from earlier configurations do not
 /// accumulate.
 pub fn forget(lists: &[Metrics], labels: &[(&str, &str)]) {
-    let all = lists.iter().copied().flatten();
-    all.for_each(|metric| metric.forget(labels));
+    for metric in lists.iter().copied().flatten() {
+        metric.forget(labels);
+    }
 }
 
 /// This lock is held while metrics are rendered or updated as a group. It is global because two daemons in one process

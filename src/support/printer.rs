@@ -29,14 +29,13 @@ pub enum Tone {
 
 /// Makes each span in backticks unbreakable, so that a command stays on one line and can be copied.
 pub fn tie_code(text: &str) -> String {
-    let mut parts = Vec::from_iter(text.split('`').map(str::to_owned));
-    for span in parts
-        .iter_mut()
-        .skip(1)
-        .step_by(2)
-        .take(text.matches('`').count() / 2)
-    {
-        *span = span.replace(' ', NO_BREAK_SPACE);
+    let mut parts: Vec<String> = text.split('`').map(str::to_owned).collect();
+    let last = parts.len() - 1;
+    for (index, part) in parts.iter_mut().enumerate() {
+        // Every second part follows an opening backtick, but the last part has no closing one.
+        if index % 2 == 1 && index != last {
+            *part = unbreakable(part);
+        }
     }
     parts.join("`")
 }
@@ -84,9 +83,9 @@ impl Printer {
 
     /// Colours the text, if colours are enabled.
     pub fn paint(&self, text: &str, tone: Option<Tone>) -> String {
-        match tone.filter(|_| self.colour) {
-            Some(tone) => format!("\x1b[{}m{text}\x1b[0m", tone as u8),
-            None => text.to_owned(),
+        match tone {
+            Some(tone) if self.colour => format!("\x1b[{}m{text}\x1b[0m", tone as u8),
+            _ => text.to_owned(),
         }
     }
 }

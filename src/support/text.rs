@@ -60,6 +60,7 @@ pub fn escaped(json: &str) -> String {
             text.push(character);
             continue;
         }
+        // A JSON escape holds one UTF-16 code unit, so some characters need two.
         for unit in character.encode_utf16(&mut [0; 2]) {
             text.push_str(&format!("\\u{unit:04x}"));
         }
@@ -75,9 +76,12 @@ pub fn counted<N: Copy + fmt::Display + PartialEq + From<u8>>(count: N, noun: &s
 
 /// Formats an age compactly: `0.4 s`, `12 s`, `3 min`, `2 h`, `5 d`.
 pub fn age(seconds: f64) -> String {
+    // A negative age that rounds to zero gets no sign.
     let sign = if seconds <= -0.05 { "-" } else { "" };
     let seconds = seconds.abs();
-    let (minutes, hours, days) = (seconds / 60.0, seconds / 3600.0, seconds / 86_400.0);
+    let minutes = seconds / 60.0;
+    let hours = seconds / 3600.0;
+    let days = seconds / 86_400.0;
     // Each threshold is just below a round number, so that a value that would round up to it uses the next format.
     let amount = if seconds < 9.95 {
         format!("{seconds:.1} s")
@@ -116,21 +120,27 @@ pub fn is_unprintable(character: char) -> bool {
 pub fn paste_hint(file: &str) -> String {
     let fence = find_line(file, "```", |line| line.starts_with("```"));
     let space = find_line(file, "\u{a0}", |_| true);
-    let found = [
-        (fence, "a Markdown code fence"),
-        (space, "a no-break space"),
-    ];
-    let found = found.into_iter().filter_map(|it| Some((it.0?, it.1))).min();
-    found.map_or(String::new(), |(number, what)| {
-        format!("; line {number} has {what}")
-    })
+    // Name only the artefact that comes first.
+    if let Some(line) = fence
+        && space.is_none_or(|space| line <= space)
+    {
+        format!("; line {line} has a Markdown code fence")
+    } else if let Some(line) = space {
+        format!("; line {line} has a no-break space")
+    } else {
+        String::new()
+    }
 }
 
 /// The number of the first line that contains `part` and meets the condition. Most files lack `part`, and are then not
 /// split into lines, which is slow for millions of them.
 pub fn find_line(file: &str, part: &str, condition: impl Fn(&str) -> bool) -> Option<usize> {
-    let mut lines = file.contains(part).then(|| file.lines())?;
-    let index = lines.position(|line| line.contains(part) && condition(line))?;
+    if !file.contains(part) {
+        return None;
+    }
+    let index = file
+        .lines()
+        .position(|line| line.contains(part) && condition(line))?;
     Some(index + 1)
 }
 
