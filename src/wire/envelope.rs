@@ -65,6 +65,7 @@ pub struct Body<'a>(Cow<'a, str>);
 
 /// Removes the envelope from a body and extracts its payload.
 pub fn open(body: &[u8]) -> Result<Body<'_>, Refusal> {
+    // Unescaping an enveloped notification makes a temporary copy, from which the payload cannot be borrowed.
     let payload = match notification(body)? {
         Cow::Borrowed(text) => payload(text)?.map(Cow::Borrowed),
         Cow::Owned(text) => payload(&text)?.map(|payload| Cow::Owned(payload.to_owned())),
@@ -78,52 +79,60 @@ pub(super) fn notification(body: &[u8]) -> Result<Cow<'_, str>, Refusal> {
         return Err(Refusal::TooLarge);
     }
     let text = std::str::from_utf8(body).map_err(|_| Refusal::BadText)?;
-    let [Some(message), Some(version)] = parts(text, ["oslo.message", "oslo.version"])? else {
+    let [Some(message), Some(version)] = named_members(text, ["oslo.message", "oslo.version"])?
+    else {
         return Ok(Cow::Borrowed(text));
     };
     // Minor versions are backward compatible.
     let version = json::string(version)?;
     let is_supported = version.is_some_and(|text| text.split('.').next() == Some("2"));
-    let message = json::string(message)?.filter(|_| is_supported);
-    message
-        .map(|text| Cow::Owned(text.into_owned()))
-        .ok_or(Refusal::NotAnEnvelope)
+    match json::string(message)? {
+        Some(text) if is_supported => Ok(Cow::Owned(text.into_owned())),
+        _ => Err(Refusal::NotAnEnvelope),
+    }
 }
 
 impl Body<'_> {
     /// Decodes the messages lazily, without verifying them. An invalid message does not affect the others. Only one
     /// decoded message is in memory at a time, unless the caller keeps them.
     pub fn messages(&self) -> impl Iterator<Item = Result<Decoded<'_>, Refusal>> {
-        let messages = json::messages(&self.0)
+        // Take one message more than allowed, so that all of the excess counts as one rejection.
+        json::messages(&self.0)
             .take(BODY_MESSAGES_MAX + 1)
-            .enumerate();
-        messages.map(|(index, message)| match index {
-            BODY_MESSAGES_MAX => Err(Refusal::TooManyMessages),
-            _ => message,
-        })
+            .enumerate()
+            .map(|(index, message)| {
+                if index == BODY_MESSAGES_MAX {
+                    Err(Refusal::TooManyMessages)
+                } else {
+                    message
+                }
+            })
     }
 }
 
 /// Returns the JSON text of a notification's payload.
 fn payload(notification: &str) -> Result<Option<&str>, Refusal> {
-    let [payload] = parts(notification, ["payload"])?;
+    let [payload] = named_members(notification, ["payload"])?;
     Ok(payload)
 }
 
 /// Returns the JSON texts of the named members of an object.
-fn parts<'a, const N: usize>(
+fn named_members<'a, const N: usize>(
     text: &'a str,
     names: [&str; N],
 ) -> Result<[Option<&'a str>; N], Refusal> {
-    let mut parts = [None; N];
+    let mut members = [None; N];
     json::members(text, |key, value| {
-        let part = parts.iter_mut().zip(names).find(|(_, name)| *name == key);
-        match part.and_then(|(part, _)| part.replace(value)) {
-            Some(_) => Err(Refusal::DuplicateKey),
-            None => Ok(()),
+        let Some((member, _)) = members.iter_mut().zip(names).find(|(_, name)| *name == key) else {
+            return Ok(());
+        };
+        if member.is_some() {
+            return Err(Refusal::DuplicateKey);
         }
+        *member = Some(value);
+        Ok(())
     })?;
-    Ok(parts)
+    Ok(members)
 }
 
 /// A notification, with its fields in the order in which oslo.messaging writes them.
@@ -140,12 +149,16 @@ struct Inner<'a, K> {
     unique_id: String,
 }
 
+/// Serialises a message's entries as a JSON object.
 struct Message<'a, K>(&'a [(K, Value)]);
 
 impl<K: AsRef<str>> Serialize for Message<'_, K> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let entries = self.0.iter();
-        serializer.collect_map(entries.map(|(key, value)| (key.as_ref(), Json(value))))
+        let entries = self
+            .0
+            .iter()
+            .map(|(key, value)| (key.as_ref(), Json(value)));
+        serializer.collect_map(entries)
     }
 }
 

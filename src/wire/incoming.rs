@@ -49,10 +49,11 @@ fn accept_each<K: AsRef<str>>(
     for message in messages {
         match message.and_then(|message| accept(message, verifier, via)) {
             Ok(mut message) => {
-                if let Some(before) = received.last()
-                    && before.metadata == message.metadata
+                // Neighbouring messages with equal metadata share one copy of it.
+                if let Some(previous) = received.last()
+                    && previous.metadata == message.metadata
                 {
-                    message.metadata = Arc::clone(&before.metadata);
+                    message.metadata = Arc::clone(&previous.metadata);
                 }
                 received.push(message);
             }

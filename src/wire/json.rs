@@ -28,6 +28,7 @@ pub(super) fn members<'a>(
     if is_map {
         reader.members(|key, reader| each(&key, reader.raw(1)?))?;
     } else {
+        // Check the syntax anyway, to tell invalid JSON from valid JSON of the wrong type.
         reader.raw(0)?;
     }
     reader.skip_whitespace();
@@ -104,7 +105,7 @@ impl<'a> Reader<'a> {
         match self.peek() {
             Some(b'"') => Ok(Value::Text(self.string()?.into_owned())),
             Some(b'[') => {
-                enter(depth, DEPTH_MAX)?;
+                check_depth(depth, DEPTH_MAX)?;
                 let mut items = Vec::new();
                 self.elements(b']', |reader| {
                     reader.charge_entry()?;
@@ -122,7 +123,7 @@ impl<'a> Reader<'a> {
     where
         K: From<Cow<'a, str>> + Ord,
     {
-        enter(depth, DEPTH_MAX)?;
+        check_depth(depth, DEPTH_MAX)?;
         let mut entries = Vec::new();
         self.members(|key, reader| {
             reader.charge_entry()?;
@@ -135,15 +136,18 @@ impl<'a> Reader<'a> {
         Ok(entries)
     }
 
+    /// Counts one more value against the message's limit.
     fn charge_entry(&mut self) -> Result<(), Refusal> {
-        let left = self.entries_left.checked_sub(1);
-        self.entries_left = left.ok_or(Refusal::TooManyEntries)?;
+        self.entries_left = self
+            .entries_left
+            .checked_sub(1)
+            .ok_or(Refusal::TooManyEntries)?;
         Ok(())
     }
 
     /// Skips the next value, checking its syntax, and returns its raw text.
     fn raw(&mut self, depth: usize) -> Result<&'a str, Refusal> {
-        enter(depth, BODY_DEPTH_MAX + 1)?;
+        check_depth(depth, BODY_DEPTH_MAX + 1)?;
         self.skip_whitespace();
         let start = self.at;
         match self.peek() {
@@ -198,27 +202,37 @@ impl<'a> Reader<'a> {
             return Ok(Cow::Owned(text));
         }
         // A lone UTF-16 surrogate is valid in a Python string but not in UTF-8.
-        self.skip_string().and(Err(Refusal::BadText))
+        self.skip_string()?;
+        Err(Refusal::BadText)
     }
 
     fn skip_string(&mut self) -> Result<(), Refusal> {
         let is_string =
             self.plain_string().is_some() || self.escaped_string::<IgnoredAny>().is_some();
-        is_string.then_some(()).ok_or(Refusal::NotJson)
+        if is_string {
+            Ok(())
+        } else {
+            Err(Refusal::NotJson)
+        }
     }
 
     /// Reads the string at the cursor if it has no escapes. Otherwise leaves the cursor unchanged.
     fn plain_string(&mut self) -> Option<&'a str> {
         let inside = self.rest().strip_prefix('"')?;
         let is_special = |byte: u8| matches!(byte, b'"' | b'\\' | 0..=0x1f);
-        let (text, after) = inside.split_at_checked(inside.bytes().position(is_special)?)?;
-        self.at = self.text.len() - after.strip_prefix('"')?.len();
+        let end = inside.bytes().position(is_special)?;
+        let (text, rest) = inside.split_at_checked(end)?;
+        // Anything but the closing quote is an escape or a control character.
+        let after_string = rest.strip_prefix('"')?;
+        self.at = self.text.len() - after_string.len();
         Some(text)
     }
 
     /// Reads a string with escapes in one pass. An enveloped notification is such a string, with every quote escaped.
     fn escaped_string<T: Deserialize<'a>>(&mut self) -> Option<T> {
-        self.rest().strip_prefix('"')?;
+        if !self.rest().starts_with('"') {
+            return None;
+        }
         let mut values = serde_json::Deserializer::from_str(self.rest()).into_iter();
         let string = values.next()?.ok()?;
         self.at += values.byte_offset();
@@ -238,30 +252,25 @@ impl<'a> Reader<'a> {
             "NaN" => Value::Float(f64::NAN),
             "Infinity" => Value::Float(f64::INFINITY),
             "-Infinity" => Value::Float(f64::NEG_INFINITY),
-            number => {
-                check_number(number)?;
-                match number.parse() {
-                    Ok(number) => Value::Int(number),
-                    Err(_) if number.contains(['.', 'e', 'E']) => {
-                        Value::Float(number.parse().map_err(|_| Refusal::NotJson)?)
-                    }
-                    // An integer too large for any database is kept as text. The signature is the same for the text as
-                    // for the number.
-                    Err(_) => Value::from(number),
-                }
-            }
+            number => parse_number(number)?,
         })
     }
 
     /// Consumes `byte` if it is next, and returns whether it was.
     fn consume(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
-        self.at += usize::from(is_next);
+        if is_next {
+            self.at += 1;
+        }
         is_next
     }
 
     fn expect(&mut self, byte: u8) -> Result<(), Refusal> {
-        self.consume(byte).then_some(()).ok_or(Refusal::NotJson)
+        if self.consume(byte) {
+            Ok(())
+        } else {
+            Err(Refusal::NotJson)
+        }
     }
 
     fn next_is(&mut self, byte: u8) -> bool {
@@ -284,12 +293,24 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn enter(depth: usize, limit: usize) -> Result<(), Refusal> {
-    (depth < limit).then_some(()).ok_or(Refusal::TooDeep)
+fn check_depth(depth: usize, limit: usize) -> Result<(), Refusal> {
+    if depth < limit {
+        Ok(())
+    } else {
+        Err(Refusal::TooDeep)
+    }
 }
 
-/// Checks that `text` is a valid JSON number.
-fn check_number(text: &str) -> Result<(), Refusal> {
-    let read: Result<IgnoredAny, _> = serde_json::from_str(text);
-    read.map(drop).map_err(|_| Refusal::NotJson)
+fn parse_number(text: &str) -> Result<Value, Refusal> {
+    // Check the syntax first, because Rust also parses forms that JSON forbids, such as `+1` and `inf`.
+    serde_json::from_str::<IgnoredAny>(text).map_err(|_| Refusal::NotJson)?;
+    match text.parse() {
+        Ok(number) => Ok(Value::Int(number)),
+        Err(_) if text.contains(['.', 'e', 'E']) => {
+            text.parse().map(Value::Float).map_err(|_| Refusal::NotJson)
+        }
+        // An integer too large for any database is kept as text. The signature is the same for the text as for the
+        // number.
+        Err(_) => Ok(Value::from(text)),
+    }
 }

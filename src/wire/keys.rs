@@ -60,7 +60,10 @@ impl HostKey {
     /// empty.
     pub(super) fn shared(secret: &Secret, host: &str) -> Option<Self> {
         let master = secret.expose().as_bytes();
-        let secret = derive(master, host, SHARED).filter(|_| !master.is_empty())?;
+        if master.is_empty() {
+            return None;
+        }
+        let secret = derive(master, host, SHARED)?;
         Some(HostKey::new(host, SHARED, secret))
     }
 
@@ -68,21 +71,27 @@ impl HostKey {
     pub fn parse(text: &str) -> Result<Self, KeysError> {
         const EXPECTED: &str =
             "expected one line HOST NUMBER KEY, as `compute-ha key issue` writes it";
-        let lines: Vec<(usize, Vec<&str>)> = lines(text).take(2).collect();
-        let (line, key) = match lines.as_slice() {
-            [] => (1, Err("found no key".to_owned())),
-            [(line, words)] => match words.as_slice() {
-                [host, number, secret] => (*line, Ok((host, number, secret))),
-                words => (*line, Err(format!("found {} words", words.len()))),
-            },
-            [_, (line, _), ..] => (*line, Err("found a second line".to_owned())),
+        let wrong_format = |line, found: &str| KeysError {
+            line,
+            message: format!("{found}, {EXPECTED}"),
         };
-        let key = key.map_err(|found| format!("{found}, {EXPECTED}"));
-        let key = key.and_then(|(host, number, secret)| {
-            let (host, number) = (read_host(host)?, issued_number(number)?);
-            Ok(HostKey::new(host, number, read_secret(secret)?))
-        });
-        key.map_err(|message| KeysError { line, message })
+
+        let mut lines = lines(text);
+        let Some((line, words)) = lines.next() else {
+            return Err(wrong_format(1, "found no key"));
+        };
+        if let Some((second_line, _)) = lines.next() {
+            return Err(wrong_format(second_line, "found a second line"));
+        }
+        let [host, number, secret] = words.as_slice() else {
+            return Err(wrong_format(line, &format!("found {} words", words.len())));
+        };
+
+        let invalid = |message| KeysError { line, message };
+        let host = read_host(host).map_err(invalid)?;
+        let number = issued_number(number).map_err(invalid)?;
+        let secret = read_secret(secret).map_err(invalid)?;
+        Ok(HostKey::new(host, number, secret))
     }
 
     /// Returns the host that owns the key.
@@ -108,8 +117,8 @@ impl HostKey {
 
 impl PartialEq for HostKey {
     fn eq(&self, other: &Self) -> bool {
-        let all = |key: &Self| (key.number, key.secret);
-        all(self) == all(other) && self.host == other.host
+        // `mac` is computed from the secret, so it need not be compared.
+        self.number == other.number && self.secret == other.secret && self.host == other.host
     }
 }
 
@@ -146,8 +155,8 @@ impl KeyRing {
     pub fn parse(text: &str) -> Result<Self, KeysError> {
         let mut ring = KeyRing::default();
         for (line, words) in lines(text) {
-            let added = ring.add_line(&words);
-            added.map_err(|message| KeysError { line, message })?;
+            ring.add_line(&words)
+                .map_err(|message| KeysError { line, message })?;
         }
         Ok(ring)
     }
@@ -155,19 +164,24 @@ impl KeyRing {
     fn add_line(&mut self, words: &[&str]) -> Result<(), String> {
         let is_new = match words {
             ["master", number, secret] => {
-                let (number, secret) = (issued_number(number)?, read_secret(secret)?);
+                let number = issued_number(number)?;
+                let secret = read_secret(secret)?;
                 self.masters.insert(number, secret).is_none()
             }
             ["key", host, number, secret] => {
-                let (number, secret) = (issued_number(number)?, read_secret(secret)?);
-                let keys = self.keys.entry(read_host(host)?.to_owned());
-                keys.or_default().insert(number, secret).is_none()
+                let number = issued_number(number)?;
+                let secret = read_secret(secret)?;
+                let keys = self.keys.entry(read_host(host)?.to_owned()).or_default();
+                keys.insert(number, secret).is_none()
             }
             ["retired", number] => self.retired.insert(issued_number(number)?),
             ["retired", number, host] => {
                 let number = issued_number(number)?;
-                let retired = self.retired_of.entry(read_host(host)?.to_owned());
-                retired.or_default().insert(number)
+                let retired = self
+                    .retired_of
+                    .entry(read_host(host)?.to_owned())
+                    .or_default();
+                retired.insert(number)
             }
             _ => {
                 return Err("found an unrecognised line, expected master N KEY, key HOST N KEY, retired N or retired N HOST".to_owned());
@@ -200,38 +214,52 @@ impl KeyRing {
     /// Returns a host's key if its number is known and not retired. An explicit `key` line takes precedence over the
     /// master with that number.
     pub fn find(&self, host: &str, number: u32) -> Option<HostKey> {
-        let own = self.keys.get(host).and_then(|keys| keys.get(&number));
-        let own = own.copied().or_else(|| {
-            let master = self.masters.get(&number)?;
-            derive(master, host, number)
-        });
-        let secret = own.filter(|_| !self.is_retired(host, number))?;
+        if self.is_retired(host, number) {
+            return None;
+        }
+        let secret = match self.keys.get(host).and_then(|keys| keys.get(&number)) {
+            Some(secret) => *secret,
+            None => derive(self.masters.get(&number)?, host, number)?,
+        };
         Some(HostKey::new(host, number, secret))
     }
 
     /// Returns the host's key under the newest master secret whose number is not retired for that host.
     pub fn newest(&self, host: &str) -> Option<HostKey> {
-        let mut numbers = self.masters.keys().rev();
-        numbers.find_map(|number| self.find(host, *number))
+        self.masters
+            .keys()
+            .rev()
+            .find_map(|number| self.find(host, *number))
     }
 
     /// Returns the number for the next master, or `None` if the numbers are exhausted.
     pub fn next_number(&self) -> Option<u32> {
-        let of_hosts = self.keys.values().flat_map(BTreeMap::keys);
-        let all = self.masters.keys().chain(of_hosts).chain(&self.retired);
-        all.max().map_or(Some(1), |last| last.checked_add(1))
+        let host_key_numbers = self.keys.values().flat_map(BTreeMap::keys);
+        // Retired numbers count too, because a new master with such a number would be retired from the start.
+        let used = self
+            .masters
+            .keys()
+            .chain(host_key_numbers)
+            .chain(&self.retired);
+        match used.max() {
+            Some(highest) => highest.checked_add(1),
+            None => Some(1),
+        }
     }
 
     /// Returns each master's number and whether it is retired.
     pub fn masters(&self) -> impl Iterator<Item = (u32, bool)> + '_ {
-        let numbers = self.masters.keys().copied();
-        numbers.map(|number| (number, self.retired.contains(&number)))
+        self.masters
+            .keys()
+            .copied()
+            .map(|number| (number, self.retired.contains(&number)))
     }
 
     /// Returns the host and number of each explicit host key.
     pub fn keys(&self) -> impl Iterator<Item = (&str, u32)> {
-        let hosts = self.keys.iter();
-        hosts.flat_map(|(host, keys)| keys.keys().map(|number| (host.as_str(), *number)))
+        self.keys
+            .iter()
+            .flat_map(|(host, keys)| keys.keys().map(|number| (host.as_str(), *number)))
     }
 }
 
@@ -267,15 +295,14 @@ fn derive(master: &[u8], host: &str, number: u32) -> Option<[u8; 32]> {
     let length = u32::try_from(host.len()).ok()?.to_be_bytes();
     let info = [&length[..], host.as_bytes(), &number.to_be_bytes()].concat();
     let mut secret = [0; 32];
-    let master = Hkdf::<Sha256>::new(Some(SALT), master);
-    master.expand(&info, &mut secret).ok()?;
+    let hkdf = Hkdf::<Sha256>::new(Some(SALT), master);
+    hkdf.expand(&info, &mut secret).ok()?;
     Some(secret)
 }
 
 /// Returns the line number and words of each line that is not blank or a comment.
 fn lines(text: &str) -> impl Iterator<Item = (usize, Vec<&str>)> {
-    let lines = (1..).zip(text.lines());
-    lines.filter_map(|(number, line)| {
+    (1..).zip(text.lines()).filter_map(|(number, line)| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         let has_content = words.first().is_some_and(|word| !word.starts_with('#'));
         has_content.then_some((number, words))
@@ -288,8 +315,11 @@ fn issued_number(word: &str) -> Result<u32, String> {
 }
 
 fn read_host(word: &str) -> Result<&str, String> {
-    let host = Some(word).filter(|word| is_host_name(word));
-    host.ok_or_else(|| "found an invalid host name".to_owned())
+    if is_host_name(word) {
+        Ok(word)
+    } else {
+        Err("found an invalid host name".to_owned())
+    }
 }
 
 fn read_secret(word: &str) -> Result<[u8; 32], String> {
@@ -302,7 +332,7 @@ fn read_secret(word: &str) -> Result<[u8; 32], String> {
 /// Parses the number of an issued key: at least 1, digits only, no leading zeros.
 pub(super) fn read_number(text: &str) -> Option<u32> {
     let is_plain = text.bytes().all(|digit| digit.is_ascii_digit()) && !text.starts_with('0');
-    text.parse().ok().filter(|_| is_plain)
+    if is_plain { text.parse().ok() } else { None }
 }
 
 #[cfg(test)]

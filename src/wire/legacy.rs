@@ -23,8 +23,9 @@ impl LegacyHosts {
     /// the verifier, so it may still list a host that has just authenticated.
     pub fn load(&self, hosts: &[String]) {
         let mut current = self.0.write();
-        let is_left = |host: &&String| current.as_ref().is_none_or(|set| set.contains(*host));
-        *current = Some(hosts.iter().filter(is_left).cloned().collect());
+        let is_still_listed =
+            |host: &&String| current.as_ref().is_none_or(|set| set.contains(*host));
+        *current = Some(hosts.iter().filter(is_still_listed).cloned().collect());
     }
 
     pub(super) fn contains(&self, host: &str) -> bool {
@@ -64,6 +65,7 @@ fn write_value(mac: &mut HmacSha256, value: &Value) {
         Value::Bool(true) => mac.update(b"t"),
         Value::Int(number) => write_text(mac, b"i", &number.to_string()),
         Value::Float(number) => {
+            // Normalise NaN, because JSON does not preserve its bit pattern.
             let number = if number.is_nan() { f64::NAN } else { *number };
             mac.update(b"d");
             mac.update(&number.to_be_bytes());
@@ -71,7 +73,9 @@ fn write_value(mac: &mut HmacSha256, value: &Value) {
         Value::Text(text) => write_text(mac, b"s", text),
         Value::List(items) => {
             write_header(mac, b"l", items.len());
-            items.iter().for_each(|item| write_value(mac, item));
+            for item in items {
+                write_value(mac, item);
+            }
         }
         Value::Map(entries) => {
             let entries = entries.iter().map(|(key, value)| (key.as_str(), value));

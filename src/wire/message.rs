@@ -95,18 +95,21 @@ impl Signing {
         &self.source
     }
 
+    /// Returns the key for an observer's MACs: the host's own key, or else one derived from the shared secret.
     pub(super) fn key_of(&self, observer: &str) -> Option<Cow<'_, HostKey>> {
+        if let Some(key) = &self.own {
+            return Some(Cow::Borrowed(key));
+        }
         let derive = || HostKey::shared(&self.secret, observer);
-        let ready = self.own.as_ref().or_else(|| {
-            let first = self.shared.get_or_init(derive).as_ref();
-            first.filter(|key| key.host() == observer)
-        });
-        ready
-            .map(Cow::Borrowed)
-            .or_else(|| derive().map(Cow::Owned))
+        match self.shared.get_or_init(derive) {
+            Some(key) if key.host() == observer => Some(Cow::Borrowed(key)),
+            // The cache holds no key for this observer.
+            _ => derive().map(Cow::Owned),
+        }
     }
 }
 
+/// Sets a message's entry, adding it if it is missing.
 fn put<K: AsRef<str> + From<&'static str>>(
     message: &mut Vec<(K, Value)>,
     key: &'static str,
@@ -135,10 +138,12 @@ pub fn pack(messages: Vec<Vec<u8>>, limit: usize) -> Vec<Datagram> {
             }),
         }
     }
-    let lists = datagrams.iter_mut().filter(|one| one.messages > 1);
-    for list in lists {
-        let head = msgpack::list_head(list.messages);
-        list.bytes.splice(..0, head);
+    // A list's header holds its length, so it can only be prepended once the datagram is complete.
+    for datagram in &mut datagrams {
+        if datagram.messages > 1 {
+            let head = msgpack::list_head(datagram.messages);
+            datagram.bytes.splice(..0, head);
+        }
     }
     datagrams
 }
@@ -239,8 +244,9 @@ fn portable_value(value: &Value) -> Value {
     match value {
         Value::Float(number) => portable_float(*number),
         Value::Map(entries) => {
-            let entries = entries.iter();
-            let entries = entries.map(|(key, value)| (key.clone(), portable_value(value)));
+            let entries = entries
+                .iter()
+                .map(|(key, value)| (key.clone(), portable_value(value)));
             Value::Map(entries.collect())
         }
         other => other.clone(),
@@ -251,10 +257,12 @@ fn portable_value(value: &Value) -> Value {
 /// significant digits. A float from 1e11 up to 1e16 is converted to an integer, because Python 2 would write `1e+11`
 /// where Python 3 writes `100000000000.0`.
 pub(super) fn portable_float(number: f64) -> Value {
+    // Small whole numbers are the common case, and both dialects format them identically.
     if as_count(number).is_some() {
         return Value::Float(number);
     }
     let millionths = (number * 1e6).round() / 1e6;
+    // The multiplication overflows for huge numbers, which have no decimal places to round anyway.
     let rounded = if millionths.is_finite() {
         millionths
     } else {
@@ -268,6 +276,7 @@ pub(super) fn portable_float(number: f64) -> Value {
     if text(Dialect::Old) == text(Dialect::Current) {
         return Value::Float(rounded);
     }
+    // The dialects disagree, so keep only the twelve significant digits that Python 2 prints.
     let shorter: f64 = format!("{rounded:.11e}").parse().unwrap_or(rounded);
     match format!("{shorter:.0}").parse() {
         // From 1e16, both dialects use scientific notation.
@@ -314,10 +323,14 @@ impl<K: AsRef<str>> Fields<K> {
 
     /// Moves a value out of the message. Each name is requested only once.
     fn take(&mut self, name: &str) -> Option<Value> {
+        // Search from `next` to the end, and then wrap around.
         let (before, after) = self.entries.split_at_mut_checked(self.next)?;
-        let mut entries = (self.next..).zip(after).chain((0..).zip(before));
-        let (at, (_, value)) = entries.find(|(_, (key, _))| key.as_ref() == name)?;
-        self.next = at + 1;
+        let after = (self.next..).zip(after);
+        let before = (0..).zip(before);
+        let (index, (_, value)) = after
+            .chain(before)
+            .find(|(_, (key, _))| key.as_ref() == name)?;
+        self.next = index + 1;
         Some(std::mem::replace(value, Value::Null))
     }
 
@@ -345,9 +358,9 @@ impl<K: AsRef<str>> Fields<K> {
         if !is_host_name(&observer) {
             return Err(Refusal::NotAHost);
         }
-        let (Some(epoch), Some(seq @ 1..)) = (epoch, seq) else {
-            return Err(Refusal::BadIdentity);
-        };
+        let epoch = epoch.ok_or(Refusal::BadIdentity)?;
+        // Sequence numbers start at 1.
+        let seq = seq.filter(|seq| *seq > 0).ok_or(Refusal::BadIdentity)?;
         Ok(Some(Identity {
             observer,
             epoch,

@@ -68,6 +68,7 @@ pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
 /// signature.
 pub fn write(out: &mut ByteBuf, value: &Value) {
     match value {
+        // Writing to a `ByteBuf` cannot fail, so these patterns are irrefutable.
         Value::Null => {
             let Ok(()) = encode::write_nil(out);
         }
@@ -83,7 +84,9 @@ pub fn write(out: &mut ByteBuf, value: &Value) {
         }
         Value::List(items) => {
             let Ok(_) = encode::write_array_len(out, length(items.len()));
-            items.iter().for_each(|item| write(out, item));
+            for item in items {
+                write(out, item);
+            }
         }
         Value::Map(entries) => write_map(out, entries),
     }
@@ -164,6 +167,7 @@ impl<'a> Decoder<'a> {
             Head::Map(count) => self.entries(count, 0),
             _ => Err(Refusal::NotAMap),
         };
+        // Decoding stopped somewhere inside the message, so find its end by skipping it from the start.
         if message.is_err() {
             self.rest = start;
             self.skip()?;
@@ -228,11 +232,14 @@ impl<'a> Decoder<'a> {
         if depth >= DEPTH_MAX {
             return Err(Refusal::TooDeep);
         }
+        // Each value takes at least one byte.
         if count > self.rest.len() {
             return Err(Refusal::NotMsgpack);
         }
-        let left = self.entries_left.checked_sub(count);
-        self.entries_left = left.ok_or(Refusal::TooManyEntries)?;
+        self.entries_left = self
+            .entries_left
+            .checked_sub(count)
+            .ok_or(Refusal::TooManyEntries)?;
         Ok(())
     }
 
@@ -254,6 +261,7 @@ impl<'a> Decoder<'a> {
     /// Fast path for a string of up to 31 bytes, which covers four out of five keys and values.
     #[inline]
     fn short_string(&mut self) -> Option<&'a [u8]> {
+        // These are the markers of `fixstr`, whose low five bits are the length.
         let (marker @ 0xa0..=0xbf, rest) = self.rest.split_first()? else {
             return None;
         };
@@ -306,8 +314,10 @@ impl<'a> Decoder<'a> {
     }
 
     fn take(&mut self, length: u32) -> Result<&'a [u8], Refusal> {
-        let parts = self.rest.split_at_checked(size(length));
-        let (taken, rest) = parts.ok_or(Refusal::NotMsgpack)?;
+        let (taken, rest) = self
+            .rest
+            .split_at_checked(size(length))
+            .ok_or(Refusal::NotMsgpack)?;
         self.rest = rest;
         Ok(taken)
     }
@@ -335,6 +345,7 @@ pub(super) fn has_duplicate_keys<K: Ord>(entries: &[(K, Value)]) -> bool {
     }
     let mut keys: Vec<&K> = entries.iter().map(|(key, _)| key).collect();
     keys.sort_unstable();
+    // Sorted keys are strictly increasing unless two are equal.
     !keys.is_sorted_by(|left, right| left < right)
 }
 
@@ -347,12 +358,10 @@ mod tests {
     /// Decodes a datagram into messages with owned keys.
     fn owned(datagram: &[u8]) -> Vec<Result<Value, Refusal>> {
         let own = |message: Message<'_>| {
-            let entries = message.into_iter();
-            Value::Map(
-                entries
-                    .map(|(key, value)| (key.into_owned(), value))
-                    .collect(),
-            )
+            let entries = message
+                .into_iter()
+                .map(|(key, value)| (key.into_owned(), value));
+            Value::Map(entries.collect())
         };
         let messages = messages(datagram).into_iter();
         messages.map(|message| message.map(own)).collect()
@@ -440,7 +449,7 @@ mod tests {
 
     #[test]
     fn invalid_message_does_not_affect_others_in_the_datagram() {
-        let one = b"\x81\xa1a\x01".as_slice();
+        let valid = b"\x81\xa1a\x01".as_slice();
         let good = || Ok(Value::Map(vec![("a".to_owned(), Value::Int(1))]));
         let nested = [b"\x81\xa1k".to_vec(), vec![0x91; DEPTH_MAX], vec![0xc0]].concat();
         for (bad, refusal) in [
@@ -449,12 +458,12 @@ mod tests {
             (b"\x82\xa1a\x01\xa1a\x01", Refusal::DuplicateKey),
             (&nested, Refusal::TooDeep),
         ] {
-            let datagram = [b"\x93", one, bad, one].concat();
+            let datagram = [b"\x93", valid, bad, valid].concat();
             assert_eq!(owned(&datagram), [good(), Err(refusal), good()]);
         }
-        let cut = [b"\x93", one, b"\x82\xa1a"].concat();
+        let cut = [b"\x93", valid, b"\x82\xa1a"].concat();
         assert_eq!(owned(&cut), [good(), Err(Refusal::NotMsgpack)]);
-        let with_more = [one, b"\xc0"].concat();
+        let with_more = [valid, b"\xc0"].concat();
         assert_eq!(owned(&with_more), [good(), Err(Refusal::NotMsgpack)]);
         assert_eq!(owned(b"\x90"), []);
     }
@@ -524,11 +533,11 @@ mod tests {
                 items.capacity() * size_of::<Value>() + items.iter().map(heap_bytes).sum::<usize>()
             }
             Value::Map(entries) => {
-                let inner = entries.iter();
-                entries.capacity() * size_of::<(String, Value)>()
-                    + inner
-                        .map(|(key, value)| key.capacity() + heap_bytes(value))
-                        .sum::<usize>()
+                let contents: usize = entries
+                    .iter()
+                    .map(|(key, value)| key.capacity() + heap_bytes(value))
+                    .sum();
+                entries.capacity() * size_of::<(String, Value)>() + contents
             }
             _ => 0,
         }

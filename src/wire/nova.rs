@@ -6,6 +6,7 @@
 
 use ha_model::{NovaChange, NovaChangeKind as Kind, NovaNotification, UtcTime, Value};
 
+use super::msgpack::Message;
 use super::{Refusal, entry, envelope, json};
 
 /// Maximum number of characters kept of a string. This is the width of the database column, and Nova's strings never
@@ -16,46 +17,24 @@ const TEXT_CHARS_MAX: usize = 255;
 pub fn read(body: &[u8]) -> Result<Option<NovaNotification>, Refusal> {
     let text = envelope::notification(body)?;
     let entries = json::message(&text)?;
-    let payload = entry(&entries, "payload").and_then(Value::as_map);
-    let payload = payload.unwrap_or_default();
-    let versioned = entry(payload, "nova_object.data").and_then(Value::as_map);
-    let head = |name: &str| text_of(entry(&entries, name));
-    Ok(relevant_event(head, versioned.unwrap_or(payload)).map(NovaNotification::from))
+    let payload = entry(&entries, "payload")
+        .and_then(Value::as_map)
+        .unwrap_or_default();
+    // A versioned notification wraps its fields in an object.
+    let fields = entry(payload, "nova_object.data")
+        .and_then(Value::as_map)
+        .unwrap_or(payload);
+    Ok(relevant_event(&entries, fields).map(NovaNotification::from))
 }
 
-fn relevant_event(
-    head: impl Fn(&str) -> Option<String>,
-    payload: &[(String, Value)],
-) -> Option<NovaChange> {
+fn relevant_event(notification: &Message<'_>, payload: &[(String, Value)]) -> Option<NovaChange> {
+    let header = |name| text_of(entry(notification, name));
     let text = |name| text_of(entry(payload, name));
-    let is = |name| entry(payload, name) == Some(&Value::Bool(true));
-    let name = head("event_type")?;
-    if name.starts_with("service.") && text("binary")? != "nova-compute" {
-        return None;
-    }
-    let event = match name.as_str() {
-        "service.update" | "service.create" => match (is("forced_down"), is("disabled")) {
-            (true, true) if text("disabled_reason").is_none() => Kind::ForcedDownAndDisabled,
-            (true, _) => Kind::ForcedDown,
-            (false, true) => Kind::Disabled,
-            (false, false) => Kind::Enabled,
-        },
-        name => {
-            let name = normalized(name);
-            match Kind::ALL
-                .into_iter()
-                .find(|it| normalized(it.as_str()) == name)?
-            {
-                // A `create.end` notification with priority ERROR means that the build failed.
-                Kind::Created if head("priority").as_deref() == Some("ERROR") => Kind::CreateFailed,
-                kind => kind,
-            }
-        }
-    };
+    let event = event_kind(notification, payload)?;
     // The publisher ID is `nova-compute:HOST`, or `compute.HOST` in the unversioned format.
-    let publisher = head("publisher_id")?;
-    let publisher = publisher.split_once([':', '.']);
-    let publisher = publisher.map(|(_, host)| host.to_owned());
+    let publisher = header("publisher_id")?
+        .split_once([':', '.'])
+        .map(|(_, host)| host.to_owned());
     // When an instance moves, the notification's publisher is one of the two hosts, and the payload names the other
     // host.
     let (host, destination) = match event {
@@ -71,20 +50,70 @@ fn relevant_event(
         return None;
     }
     // A service's payload also has a `uuid`, which is not an instance ID.
-    let ids: &[&str] = match text("binary") {
-        Some(_) => &[],
-        None => &["instance_id", "instance_uuid", "uuid"],
+    let is_service = text("binary").is_some();
+    let instance_id = if is_service {
+        None
+    } else {
+        ["instance_id", "instance_uuid", "uuid"]
+            .into_iter()
+            .find_map(text)
+    };
+    let reason = if is_true(payload, "disabled") {
+        text("disabled_reason")
+    } else {
+        None
     };
     Some(NovaChange {
-        message_id: head("message_id")?,
-        sent_at: UtcTime::parse(&head("timestamp")?).ok()?,
+        message_id: header("message_id")?,
+        sent_at: UtcTime::parse(&header("timestamp")?).ok()?,
         event,
         host,
         destination,
-        instance_id: ids.iter().copied().find_map(text),
+        instance_id,
         display_name: text("display_name"),
-        reason: text("disabled_reason").filter(|_| is("disabled")),
+        reason,
     })
+}
+
+/// Classifies a notification by its event type. Returns `None` if it is irrelevant.
+fn event_kind(notification: &Message<'_>, payload: &[(String, Value)]) -> Option<Kind> {
+    let event_type = text_of(entry(notification, "event_type"))?;
+    if event_type.starts_with("service.") && text_of(entry(payload, "binary"))? != "nova-compute" {
+        return None;
+    }
+    if event_type == "service.update" || event_type == "service.create" {
+        return Some(service_state(payload));
+    }
+
+    let event_type = normalized(&event_type);
+    let kind = Kind::ALL
+        .into_iter()
+        .find(|kind| normalized(kind.as_str()) == event_type)?;
+    // A `create.end` notification with priority ERROR means that the build failed.
+    if kind == Kind::Created && text_of(entry(notification, "priority")).as_deref() == Some("ERROR")
+    {
+        return Some(Kind::CreateFailed);
+    }
+    Some(kind)
+}
+
+fn service_state(payload: &[(String, Value)]) -> Kind {
+    match (
+        is_true(payload, "forced_down"),
+        is_true(payload, "disabled"),
+    ) {
+        // With a reason, `ForcedDown` is enough, because the reason shows that the service is also disabled.
+        (true, true) if text_of(entry(payload, "disabled_reason")).is_none() => {
+            Kind::ForcedDownAndDisabled
+        }
+        (true, _) => Kind::ForcedDown,
+        (false, true) => Kind::Disabled,
+        (false, false) => Kind::Enabled,
+    }
+}
+
+fn is_true(payload: &[(String, Value)], name: &str) -> bool {
+    entry(payload, name) == Some(&Value::Bool(true))
 }
 
 /// Normalises an event type so that both formats compare equal. For example,
@@ -97,7 +126,10 @@ fn normalized(name: &str) -> String {
 
 fn text_of(value: Option<&Value>) -> Option<String> {
     let text = value?.as_str()?;
-    Some(text.chars().take(TEXT_CHARS_MAX).collect()).filter(|text: &String| !text.is_empty())
+    if text.is_empty() {
+        return None;
+    }
+    Some(text.chars().take(TEXT_CHARS_MAX).collect())
 }
 
 #[cfg(test)]
@@ -114,13 +146,18 @@ mod tests {
         for line in RECORDED.lines() {
             let line: serde_json::Value = serde_json::from_str(line).unwrap();
             let body = line["body"].as_str().unwrap();
-            let Some(one) = read(body.as_bytes()).unwrap() else {
+            let Some(notification) = read(body.as_bytes()).unwrap() else {
                 continue;
             };
-            let about = one.display_name.or(one.instance_id);
-            let texts = [about, one.host, one.destination, one.reason];
+            let about = notification.display_name.or(notification.instance_id);
+            let texts = [
+                about,
+                notification.host,
+                notification.destination,
+                notification.reason,
+            ];
             let texts: Vec<String> = texts.into_iter().flatten().collect();
-            events.push(format!("{:?} {}", one.event, texts.join(" ")));
+            events.push(format!("{:?} {}", notification.event, texts.join(" ")));
         }
         assert_eq!(events.len(), 15);
         // Instance events arrive in both formats, service events only in the versioned one.

@@ -30,18 +30,21 @@ pub(super) fn may_report(observer: &str, received: &Received, probers: &BTreeSet
     // A case-insensitive database treats `Storage_Connectivity` as the same meter.
     let meter = received.meter.name.to_ascii_lowercase();
     let resource = received.resource_id.as_str();
-    let host = |key: &str| entry(received.metadata.as_map().unwrap_or_default(), key);
+    let metadata = |key: &str| entry(received.metadata.as_map().unwrap_or_default(), key);
     match meter_properties::of(&meter).resource {
         Resource::OwnHost => belongs_to(observer, resource, '/'),
         Resource::OwnSensor => belongs_to(observer, resource, '-'),
-        Resource::OwnInstance => host("host").and_then(Value::as_str) == Some(observer),
+        Resource::OwnInstance => metadata("host").and_then(Value::as_str) == Some(observer),
         Resource::ProbedHost | Resource::ProbedNetwork => {
             belongs_to(observer, resource, '/') || probers.contains(observer)
         }
-        Resource::Other => host(INSTANCE_HOST).is_none_or(|host| host.as_str() == Some(observer)),
+        Resource::Other => {
+            metadata(INSTANCE_HOST).is_none_or(|host| host.as_str() == Some(observer))
+        }
     }
 }
 
+/// Whether a resource ID is the observer's name, alone or followed by `separator` and more.
 fn belongs_to(observer: &str, resource: &str, separator: char) -> bool {
     let rest = resource.strip_prefix(observer);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(separator))
@@ -65,13 +68,15 @@ pub(super) fn path_matches(path: Option<&str>, via: Via<'_>, accepted: &BTreeSet
 fn names_address(path: &str, local: SocketAddr) -> bool {
     let authority = path.strip_prefix("udp://").unwrap_or_default();
     if let Ok(named) = authority.parse::<SocketAddr>() {
-        let [named, local] = [named, local].map(|at| (at.ip().to_canonical(), at.port()));
-        return named == local;
+        // A dual-stack socket reports an IPv4 address in its IPv6-mapped form.
+        return named.ip().to_canonical() == local.ip().to_canonical()
+            && named.port() == local.port();
     }
-    let authority = authority.rsplit_once(':');
-    authority.is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains(['[', ':']) && port.parse() == Ok(local.port())
-    })
+    let Some((host, port)) = authority.rsplit_once(':') else {
+        return false;
+    };
+    let is_name = !host.is_empty() && !host.contains(['[', ':']);
+    is_name && port.parse() == Ok(local.port())
 }
 
 #[cfg(test)]
@@ -81,8 +86,9 @@ mod tests {
     use super::*;
 
     fn received(meter: &str, resource_id: &str, metadata: &[(&str, &str)]) -> Received {
-        let metadata = metadata.iter();
-        let metadata = metadata.map(|(key, value)| ((*key).to_owned(), Value::from(*value)));
+        let metadata = metadata
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), Value::from(*value)));
         Received {
             identity: None,
             path: None,

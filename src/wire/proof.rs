@@ -70,6 +70,7 @@ impl Claimed {
     }
 }
 
+/// Returns the entries that the MAC covers.
 fn covered<K: AsRef<str>>(message: &[(K, Value)]) -> Vec<(&str, &Value)> {
     let entries = message.iter().map(|(key, value)| (key.as_ref(), value));
     let mut covered: Vec<(&str, &Value)> = entries.collect();
@@ -101,7 +102,9 @@ fn write(out: &mut ByteBuf, value: &Value) {
         }
         Value::List(items) => {
             let Ok(_) = encode::write_array_len(out, msgpack::length(items.len()));
-            items.iter().for_each(|item| write(out, item));
+            for item in items {
+                write(out, item);
+            }
         }
         // Normalise NaN, because JSON does not preserve its bit pattern.
         Value::Float(number) if number.is_nan() => msgpack::write(out, &Value::Float(f64::NAN)),
@@ -174,8 +177,8 @@ mod tests {
             vec![("a", Value::List(vec![text("12")]))],
         ];
         let proofs: Vec<String> = messages.iter().map(|message| proof(message)).collect();
-        for (index, one) in proofs.iter().enumerate() {
-            let first = proofs.iter().position(|other| other == one);
+        for (index, mac) in proofs.iter().enumerate() {
+            let first = proofs.iter().position(|other| other == mac);
             assert_eq!(first, Some(index), "{:?}", messages[index]);
         }
     }
@@ -187,9 +190,9 @@ mod tests {
             ("y".to_owned(), Value::Null),
         ];
         let reversed = inner.iter().rev().cloned().collect();
-        let one = [("a", Value::Map(inner)), ("b", Value::Int(2))];
-        let other = [("b", Value::Int(2)), ("a", Value::Map(reversed))];
-        assert_eq!(proof(&one), proof(&other));
+        let sorted = [("a", Value::Map(inner)), ("b", Value::Int(2))];
+        let unsorted = [("b", Value::Int(2)), ("a", Value::Map(reversed))];
+        assert_eq!(proof(&sorted), proof(&unsorted));
     }
 
     #[test]

@@ -103,6 +103,7 @@ fn write_byte_literal(out: &mut String, text: &str, dialect: Dialect) {
     if dialect == Dialect::Current {
         out.push('b');
     }
+    // Python prefers single quotes, and switches only if that avoids all escaping of quotes.
     let quote = if text.contains('\'') && !text.contains('"') {
         '"'
     } else {
@@ -134,10 +135,11 @@ const SCIENTIFIC_BELOW: i32 = -4;
 /// Appends Python 2's `str(float)`: `%.12g`, with `.0` after a whole number.
 fn write_float_of_12_digits(out: &mut String, number: f64) {
     let text = format!("{number:.11e}");
-    let (mantissa, exponent) = parts(&text);
+    let (mantissa, exponent) = split_scientific(&text);
     if !number.is_finite() || (SCIENTIFIC_BELOW..SCIENTIFIC_FROM_OLD).contains(&exponent) {
         // A float parsed from twelve digits has those digits as its shortest representation.
-        return write_shortest_float(out, text.parse().unwrap_or(number));
+        write_shortest_float(out, text.parse().unwrap_or(number));
+        return;
     }
     let mantissa = if keeps_zeros(number, exponent) {
         mantissa
@@ -151,25 +153,29 @@ fn write_float_of_12_digits(out: &mut String, number: f64) {
 /// differs only in the format of the exponent.
 fn write_shortest_float(out: &mut String, number: f64) {
     if number.is_nan() {
-        return out.push_str("nan");
+        out.push_str("nan");
+        return;
     }
     // Fast path for whole numbers, such as intervals and loss ratios of 0 or 1. They are the common case, and all
     // Python versions format them identically.
     if let Some(whole) = as_count(number) {
-        return write(out, format_args!("{whole}.0"));
+        write(out, format_args!("{whole}.0"));
+        return;
     }
     let start = out.len();
     write(out, format_args!("{number:?}"));
-    if number == 0.0 || (1e-4..1e16).contains(&number.abs()) || number.is_infinite() {
+    let is_positional = number == 0.0 || (1e-4..1e16).contains(&number.abs());
+    if is_positional || number.is_infinite() {
         return;
     }
+    // Python writes the exponent with a sign and at least two digits.
     let text = out.split_off(start);
-    let (mantissa, exponent) = parts(&text);
+    let (mantissa, exponent) = split_scientific(&text);
     write(out, format_args!("{mantissa}e{exponent:+03}"));
 }
 
 /// Mantissa and exponent of Rust's scientific form, such as `1.25e-7`.
-fn parts(scientific: &str) -> (&str, i32) {
+fn split_scientific(scientific: &str) -> (&str, i32) {
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((scientific, "0"));
     (mantissa, exponent.parse().unwrap_or(0))
 }
@@ -182,8 +188,9 @@ fn keeps_zeros(number: f64, exponent: i32) -> bool {
         return false;
     }
     let whole = format!("{:.0}", number.abs());
-    let parts = whole.split_at_checked(12);
-    parts.is_some_and(|(kept, rest)| kept.ends_with('0') && rest.trim_end_matches('0') == "5")
+    whole
+        .split_at_checked(12)
+        .is_some_and(|(kept, rest)| kept.ends_with('0') && rest.trim_end_matches('0') == "5")
 }
 
 /// Formats into a `String`, which cannot fail.
@@ -242,12 +249,10 @@ mod tests {
     fn values_format_as_in_python_2_and_3() {
         let strings = |texts: &[&str]| texts.iter().map(|text| Value::from(*text)).collect();
         let map = |entries: &[(&str, i128)]| {
-            let entries = entries.iter();
-            Value::Map(
-                entries
-                    .map(|(key, number)| ((*key).to_owned(), Value::Int(*number)))
-                    .collect(),
-            )
+            let entries = entries
+                .iter()
+                .map(|(key, number)| ((*key).to_owned(), Value::Int(*number)));
+            Value::Map(entries.collect())
         };
         let cases = [
             (Value::Null, "None", "None"),

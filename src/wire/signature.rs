@@ -41,10 +41,13 @@ const TYPICAL_PATH_BYTES: usize = 64;
 /// empty, as in Ceilometer. It is also empty if the signed text exceeds its limit (see [`SIGNED_BYTES_MAX`]), because
 /// no collector would accept that message.
 pub fn sign<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> String {
-    let text = signed_text(message, Dialect::Current).ok();
-    let sum = text.and_then(|text| Some(keyed(secret)?.chain_update(text)));
-    sum.map(|sum| base16ct::lower::encode_string(&sum.finalize().into_bytes()))
-        .unwrap_or_default()
+    let Ok(text) = signed_text(message, Dialect::Current) else {
+        return String::new();
+    };
+    let Some(mac) = keyed(secret) else {
+        return String::new();
+    };
+    base16ct::lower::encode_string(&mac.chain_update(text).finalize().into_bytes())
 }
 
 /// Verifies a message's signature, accepting the formats of both Python 3 and Python 2 senders. If the secret is empty,
@@ -72,6 +75,7 @@ fn claimed<K: AsRef<str>>(message: &[(K, Value)]) -> Result<[u8; 32], Refusal> {
     }
 }
 
+/// Returns an HMAC keyed with the secret, or `None` if the secret is empty.
 fn keyed(secret: &Secret) -> Option<HmacSha256> {
     if secret.is_empty() {
         return None;
@@ -97,11 +101,12 @@ fn write<K: AsRef<str>>(
     dialect: Dialect,
     limit: usize,
 ) -> Result<(), Refusal> {
-    let entries = entries.iter();
-    let mut sorted: Vec<(&str, &Value)> =
-        entries.map(|(key, value)| (key.as_ref(), value)).collect();
+    let mut sorted: Vec<(&str, &Value)> = entries
+        .iter()
+        .map(|(key, value)| (key.as_ref(), value))
+        .collect();
     sorted.sort_unstable_by_key(|(key, _)| *key);
-    let parent = path.len();
+    let parent_length = path.len();
     for (key, value) in sorted {
         path.push_str(key);
         match value {
@@ -109,13 +114,14 @@ fn write<K: AsRef<str>>(
                 path.push(':');
                 write(text, inner, path, dialect, limit)?;
             }
+            // Only the top-level signature is left out, because a nested key has a longer path.
             _ if path == KEY => {}
             _ => {
                 text.push_str(path);
                 pytext::write_str(text, value, dialect);
             }
         }
-        path.truncate(parent);
+        path.truncate(parent_length);
         if text.len() > limit {
             return Err(Refusal::TooLarge);
         }
@@ -125,8 +131,10 @@ fn write<K: AsRef<str>>(
 
 /// Returns the total size of all keys and values in bytes.
 fn bytes_in<K: AsRef<str>>(entries: &[(K, Value)]) -> usize {
-    let bytes = |(key, value): &(K, Value)| key.as_ref().len() + bytes_of(value);
-    entries.iter().map(bytes).sum()
+    entries
+        .iter()
+        .map(|(key, value)| key.as_ref().len() + bytes_of(value))
+        .sum()
 }
 
 fn bytes_of(value: &Value) -> usize {
@@ -184,8 +192,8 @@ mod tests {
     }
 
     fn hex(text: &str) -> Vec<u8> {
-        let pairs = text.as_bytes().chunks(2);
-        pairs
+        text.as_bytes()
+            .chunks(2)
             .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap())
             .collect()
     }

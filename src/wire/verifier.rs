@@ -103,17 +103,16 @@ impl Verifier {
 
     /// Returns the secret that signed the message.
     fn signer<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<&SharedSecret, Refusal> {
-        match (
-            signature::verify(message, &self.primary.secret),
-            &self.secondary,
-        ) {
-            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
-                signature::verify(message, &secondary.secret)?;
-                on_use(entry(message, "ha_observer").and_then(Value::as_str));
-                Ok(secondary)
-            }
-            (result, _) => result.map(|()| &self.primary),
+        let result = signature::verify(message, &self.primary.secret);
+        if result == Err(Refusal::BadSignature)
+            && let Some((secondary, on_use)) = &self.secondary
+        {
+            signature::verify(message, &secondary.secret)?;
+            on_use(entry(message, "ha_observer").and_then(Value::as_str));
+            return Ok(secondary);
         }
+        result?;
+        Ok(&self.primary)
     }
 
     /// Authenticates a message and returns how it was authenticated.
@@ -125,12 +124,14 @@ impl Verifier {
     /// between a message's entries are moved.
     pub(super) fn check<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<Proof, Refusal> {
         let signer = self.signer(message)?;
+        // A plain Ceilometer message names no observer, and has only the signature.
         let Some(observer) = entry(message, "ha_observer") else {
             return Ok(Proof::SharedSecret);
         };
         let observer = observer.as_str().ok_or(Refusal::BadIdentity)?;
         let text = entry(message, proof::KEY).and_then(Value::as_str);
         let Some(text) = text.filter(|text| !text.is_empty()) else {
+            // An agent of release 0.1 sends no MAC unless it has a host key.
             return if self.has_own_key(observer) {
                 Err(Refusal::NoProof)
             } else {
@@ -140,10 +141,11 @@ impl Verifier {
         let claimed = Claimed::read(text).ok_or(Refusal::BadProof)?;
         let is_valid_for = |key: &HostKey| claimed.is_valid_for(key, message);
         match self.check_claim(signer, observer, claimed.number, is_valid_for) {
-            Err(Refusal::BadProof) => return self.check_legacy_claim(observer, &claimed, message),
-            result => result?,
+            Ok(()) => self.admit(observer, claimed.number),
+            // The MAC may still be valid in the format of release 0.1.
+            Err(Refusal::BadProof) => self.check_legacy_claim(observer, &claimed, message),
+            Err(refusal) => Err(refusal),
         }
-        self.admit(observer, claimed.number)
     }
 
     /// Authenticates a compact frame. `is_valid_for` checks the frame's MAC against a key. A wrong MAC under the shared
@@ -159,12 +161,14 @@ impl Verifier {
             Err(Refusal::BadProof) if number == keys::SHARED => Err(Refusal::BadSignature),
             result => result,
         };
-        match (check(&self.primary), &self.secondary) {
-            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
-                check(secondary)?;
-                on_use(Some(observer));
-            }
-            (result, _) => result?,
+        let result = check(&self.primary);
+        if result == Err(Refusal::BadSignature)
+            && let Some((secondary, on_use)) = &self.secondary
+        {
+            check(secondary)?;
+            on_use(Some(observer));
+        } else {
+            result?;
         }
         self.admit(observer, number)
     }
@@ -177,10 +181,12 @@ impl Verifier {
             keys::SHARED => Proof::SharedSecret,
             number => Proof::HostKey(number),
         };
+        // The host has sent a current MAC, so it no longer needs the exemption for release 0.1.
         self.legacy_hosts.remove(observer);
         Ok(proof)
     }
 
+    /// Verifies a MAC in the format of release 0.1, which only issued host keys use.
     fn check_legacy_claim<K: AsRef<str>>(
         &self,
         observer: &str,
@@ -195,14 +201,20 @@ impl Verifier {
         self.admit_legacy(observer)
     }
 
+    /// Accepts a message from an agent of release 0.1, if this host may still run one.
     fn admit_legacy(&self, observer: &str) -> Result<Proof, Refusal> {
-        let is_listed = || self.legacy_hosts.contains(observer);
-        let is_accepted = self.accept_legacy.unwrap_or_else(is_listed);
-        is_accepted
-            .then_some(Authentication::Legacy.into())
-            .ok_or(Refusal::NoProof)
+        let is_accepted = match self.accept_legacy {
+            Some(accepts_all) => accepts_all,
+            None => self.legacy_hosts.contains(observer),
+        };
+        if is_accepted {
+            Ok(Authentication::Legacy.into())
+        } else {
+            Err(Refusal::NoProof)
+        }
     }
 
+    /// Verifies a MAC with the observer's key of this number.
     fn check_claim(
         &self,
         signer: &SharedSecret,
@@ -214,7 +226,11 @@ impl Verifier {
             return Err(Refusal::ExpiredKey);
         }
         if let Some(is_valid) = signer.check_with_cached_key(observer, number, &is_valid_for) {
-            return is_valid.then_some(()).ok_or(Refusal::BadProof);
+            return if is_valid {
+                Ok(())
+            } else {
+                Err(Refusal::BadProof)
+            };
         }
         let key = match number {
             keys::SHARED => HostKey::shared(&signer.secret, observer).ok_or(Refusal::BadProof)?,
@@ -227,6 +243,7 @@ impl Verifier {
         if !is_valid_for(&key) {
             return Err(Refusal::BadProof);
         }
+        // Remember nothing about the sender until its MAC has been verified.
         if number != keys::SHARED {
             self.owners.add([observer]);
         }
@@ -238,8 +255,8 @@ impl Verifier {
     /// one.
     fn has_own_key(&self, observer: &str) -> bool {
         let policy = &*self.policy;
-        let is_known = policy.keys.is_empty() || self.owners.are_loaded();
-        policy.require_proof || !is_known || self.owners.contains_host(observer)
+        let are_owners_unknown = !policy.keys.is_empty() && !self.owners.are_loaded();
+        policy.require_proof || are_owners_unknown || self.owners.contains_host(observer)
     }
 
     /// Checks that a decoded message arrived on its declared path and that its sender is authorised to report it.
@@ -250,8 +267,8 @@ impl Verifier {
         };
         // Allow only printable ASCII in meter names. With other characters, a database's collation could treat the name
         // as equal to the name of a protected meter.
-        let mut name = received.meter.name.bytes();
-        if !name.all(|byte| byte.is_ascii_graphic()) {
+        let name = &received.meter.name;
+        if !name.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Refusal::BadField("counter_name"));
         }
         let policy = &*self.policy;
@@ -287,8 +304,9 @@ impl Verifier {
             received.evidence.standing = Standing::Future;
             return Err(Refusal::EpochAhead);
         }
-        if let (Some(_), Some(at), Standing::Live) =
-            (epoch, received.timestamp, received.evidence.standing)
+        if received.identity.is_some()
+            && received.evidence.standing == Standing::Live
+            && let Some(at) = received.timestamp
         {
             received.evidence.standing = standing(at, now, tolerance);
         }
@@ -313,7 +331,10 @@ impl SharedSecret {
     ) -> Option<bool> {
         let key_cache = self.key_cache.read();
         let key = key_cache.get(observer)?;
-        (key.number() == number).then(|| is_valid_for(key))
+        if key.number() != number {
+            return None;
+        }
+        Some(is_valid_for(key))
     }
 
     fn cache_key(&self, key: HostKey) {
@@ -325,15 +346,16 @@ impl SharedSecret {
     }
 }
 
+/// Whether an epoch, which is the agent's start in Unix milliseconds, is more than `tolerance` in the future.
 fn is_ahead(epoch: u64, now: UtcTime, tolerance: Duration) -> bool {
     u128::from(epoch.saturating_sub(now.unix_millis())) > tolerance.as_millis()
 }
 
 fn standing(at: UtcTime, now: UtcTime, tolerance: Duration) -> Standing {
-    let off = at.unix_micros().saturating_sub(now.unix_micros());
-    if u128::from(off.unsigned_abs()) <= tolerance.as_micros() {
+    let offset_micros = at.unix_micros().saturating_sub(now.unix_micros());
+    if u128::from(offset_micros.unsigned_abs()) <= tolerance.as_micros() {
         Standing::Live
-    } else if off > 0 {
+    } else if offset_micros > 0 {
         Standing::Future
     } else {
         Standing::Ancient
@@ -435,10 +457,8 @@ mod tests {
     fn accept_legacy_option_overrides_the_list_of_legacy_hosts() {
         let hosts = LegacyHosts::default();
         hosts.load(&["listed".to_owned()]);
-        let (accepted, refused) = (
-            Ok(Proof::from(Authentication::Legacy)),
-            Err(Refusal::NoProof),
-        );
+        let accepted = Ok(Proof::from(Authentication::Legacy));
+        let refused = Err(Refusal::NoProof);
         for (option, expected) in [
             (None, [accepted, refused]),
             (Some(true), [accepted, accepted]),
@@ -452,7 +472,8 @@ mod tests {
 
     #[test]
     fn legacy_host_must_use_its_key_and_is_refused_after_it_has_sent_a_current_mac() {
-        let (hosts, listed) = (LegacyHosts::default(), ["a".to_owned()]);
+        let hosts = LegacyHosts::default();
+        let listed = ["a".to_owned()];
         hosts.load(&listed);
         let verifier = verifier(&format!("key a 1 {}", hex(1))).accepting_legacy(None, &hosts);
         verifier.owners.load(["a"]);

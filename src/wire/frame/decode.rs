@@ -46,14 +46,18 @@ impl<'a> Frame<'a> {
         };
         let mut input = Input(rest);
         let key_number = input.number()?.try_into().map_err(|_| MALFORMED)?;
-        let (observer, epoch, path) = (input.literal()?, input.number()?, input.literal()?);
-        let length = input.number()?;
+        let observer = input.literal()?;
+        let epoch = input.number()?;
+        let path = input.literal()?;
+        let layout_length = input.number()?;
+        let layout = input.bytes(layout_length)?;
         Ok(Frame {
             observer,
             epoch,
             path,
             key_number,
-            layout: input.bytes(length)?,
+            layout,
+            // The measurements have no length field, and extend up to the MAC.
             measurements: input.0,
             covered,
             mac,
@@ -84,10 +88,12 @@ impl<'a> Frame<'a> {
             Err(refusal) => return (Vec::new(), vec![refusal]),
         };
         let mut refusals = Vec::new();
-        readings.retain(|reading| {
-            let refusal = verifier.check_origin(reading, via).err();
-            refusals.extend(refusal);
-            refusal.is_none()
+        readings.retain(|reading| match verifier.check_origin(reading, via) {
+            Ok(()) => true,
+            Err(refusal) => {
+                refusals.push(refusal);
+                false
+            }
         });
         (readings, refusals)
     }
@@ -100,37 +106,38 @@ impl<'a> Frame<'a> {
     /// Decodes the changing part of each reading.
     pub fn measurements(&self) -> Result<Vec<Measurement>, Refusal> {
         let mut input = Input(self.measurements);
-        let (mut seq, mut micros) = (0_u64, time_base(self.epoch));
-        let mut all = Vec::with_capacity(16);
+        let mut seq = 0_u64;
+        let mut micros = time_base(self.epoch);
+        let mut measurements = Vec::with_capacity(16);
         while !input.0.is_empty() {
-            let [steps] = input.fixed()?;
-            if steps & !(step::SEQ | step::TIMESTAMP) != 0 {
+            let [flags] = input.fixed()?;
+            if flags & !(step::SEQ | step::TIMESTAMP) != 0 {
                 return Err(MALFORMED);
             }
-            if all.len() == READINGS_MAX {
+            if measurements.len() == READINGS_MAX {
                 return Err(Refusal::TooManyMessages);
             }
-            seq = match steps & step::SEQ {
-                0 => seq.wrapping_add(1),
-                _ => input.number()?,
+            seq = if flags & step::SEQ != 0 {
+                input.number()?
+            } else {
+                seq.wrapping_add(1)
             };
+            // Sequence numbers start at 1.
             if seq == 0 {
                 return Err(Refusal::BadIdentity);
             }
-            if steps & step::TIMESTAMP != 0 {
-                let zigzag = input.number()?;
-                let step = (zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed();
-                micros = micros.wrapping_add(step);
+            if flags & step::TIMESTAMP != 0 {
+                micros = micros.wrapping_add(from_zigzag(input.number()?));
             }
             let head = input.head()?;
             let volume = input.scalar(head)?.and_then(|volume| volume.as_f64());
-            all.push(Measurement {
+            measurements.push(Measurement {
                 seq,
                 observed_at: UtcTime::from_unix_micros(micros),
                 volume: volume.ok_or(Refusal::BadField("counter_volume"))?,
             });
         }
-        Ok(all)
+        Ok(measurements)
     }
 
     /// Decodes the readings without checking the MAC.
@@ -139,8 +146,9 @@ impl<'a> Frame<'a> {
             return Err(Refusal::NotAHost);
         }
         let mut layout = LayoutReader::new(self.layout, self.observer, self.path)?;
+        // A frame has no Ceilometer signature, so its MAC is stored in that field.
         let signature = base16ct::lower::encode_string(self.mac);
-        let reading = |measurement: Measurement| {
+        let next_reading = |measurement: Measurement| {
             let (series, message_id) = layout.next_series()?;
             let identity = Identity {
                 observer: self.observer.to_owned(),
@@ -167,8 +175,17 @@ impl<'a> Frame<'a> {
                 metadata: series.metadata,
             })
         };
-        let readings = self.measurements()?.into_iter().map(reading);
+        let readings = self.measurements()?.into_iter().map(next_reading);
         let readings = readings.collect::<Result<_, Refusal>>()?;
-        layout.is_finished().then_some(readings).ok_or(MALFORMED)
+        // The layout must have exactly one series for each measurement.
+        if !layout.is_finished() {
+            return Err(MALFORMED);
+        }
+        Ok(readings)
     }
+}
+
+/// Decodes a zigzag number, whose lowest bit is the sign: 0, 1, 2, 3 stand for 0, -1, 1, -2.
+fn from_zigzag(number: u64) -> i64 {
+    (number >> 1).cast_signed() ^ -(number & 1).cast_signed()
 }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use ha_model::{Identity, Reading, Sample, Value};
 use hmac::Mac;
 
-use super::output::Output;
+use super::output::{Output, Position};
 use super::tags::{self, WORDS, special};
 use super::{MAC_BYTES, MARKER, READINGS_MAX, VERSION, field, mac};
 use crate::keys::{HostKey, SHARED};
@@ -38,11 +38,12 @@ pub fn frames<'r>(
         let key = signing.key_of(&first.identity.observer);
         let key = key.as_deref();
         let mut frame = FrameWriter::new(&first.identity, key, path, signing.source());
-        frame.reading(first);
-        while readings
-            .next_if(|next| frame.try_add(next, limit))
-            .is_some()
-        {}
+        frame.write_reading(first);
+        while let Some(&next) = readings.peek()
+            && frame.try_add(next, limit)
+        {
+            readings.next();
+        }
         frames.push(frame.seal(key));
     }
     frames
@@ -51,13 +52,16 @@ pub fn frames<'r>(
 /// Returns a copy of a frame with different measurements, as if the same readings had been encoded with them.
 pub fn with_measurements(
     frame: &super::Frame<'_>,
-    measurements: impl Iterator<Item = (super::output::Position, ha_model::Volume)>,
+    measurements: impl Iterator<Item = (Position, ha_model::Volume)>,
     signing: &Signing,
 ) -> Datagram {
-    let (mut out, mut previous, mut messages) = (Output(Vec::with_capacity(512)), None, 0);
+    let mut out = Output(Vec::with_capacity(512));
+    let mut previous = None;
+    let mut messages = 0;
     out.0.extend(frame.before_measurements());
     for (position, volume) in measurements {
-        out.measurement(frame.epoch, (previous.replace(position), position), volume);
+        out.measurement(frame.epoch, previous, position, volume);
+        previous = Some(position);
         messages += 1;
     }
     let mut bytes = out.0;
@@ -65,18 +69,22 @@ pub fn with_measurements(
     Datagram { bytes, messages }
 }
 
+/// Appends the truncated MAC of `bytes`, or zeros if there is no key.
 fn append_mac(bytes: &mut Vec<u8>, key: Option<&HostKey>) {
     let sum = key.map(|key| mac(key, bytes).finalize().into_bytes());
     bytes.extend(sum.unwrap_or_default().iter().take(MAC_BYTES));
 }
 
+/// Builds one frame. Its three parts grow in separate buffers until the frame is sealed.
 struct FrameWriter<'a> {
     header: Output,
     layout: Output,
     measurements: Output,
+    /// The identity of the first reading, whose observer and epoch all readings of the frame share.
     first: &'a Identity,
     previous: Option<&'a Reading>,
     readings: usize,
+    /// The actual size of the first measurement; see [`FIRST_STEP_BYTES_MAX`].
     first_step_bytes: usize,
     /// The strings and metadata entries written so far, for back-references.
     texts: Vec<&'a str>,
@@ -102,8 +110,9 @@ impl<'a> FrameWriter<'a> {
             texts: Vec::with_capacity(32),
             entries: Vec::with_capacity(32),
         };
+        // The format makes the observer the first known text after the dictionary.
         frame.texts.push(&first.observer);
-        frame.text(source);
+        frame.write_text(source);
         frame
     }
 
@@ -116,14 +125,16 @@ impl<'a> FrameWriter<'a> {
         if !is_same_run || self.readings == READINGS_MAX {
             return false;
         }
-        let (layout, measurements) = (self.layout.0.len(), self.measurements.0.len());
-        self.reading(reading);
+        // The encoded size is known only after writing, so write the reading and take it back if it does not fit.
+        let layout_length = self.layout.0.len();
+        let measurements_length = self.measurements.0.len();
+        self.write_reading(reading);
         let varying = self.measurements.0.len() - self.first_step_bytes + FIRST_STEP_BYTES_MAX;
         let fixed = self.header.0.len() + LENGTH_BYTES_MAX + self.layout.0.len() + MAC_BYTES;
         let fits = fixed + varying <= limit;
         if !fits {
-            self.layout.0.truncate(layout);
-            self.measurements.0.truncate(measurements);
+            self.layout.0.truncate(layout_length);
+            self.measurements.0.truncate(measurements_length);
             self.readings -= 1;
         }
         fits
@@ -142,13 +153,15 @@ impl<'a> FrameWriter<'a> {
         }
     }
 
-    fn reading(&mut self, reading: &'a Reading) {
+    fn write_reading(&mut self, reading: &'a Reading) {
         let previous = self.previous.replace(reading);
-        self.series(reading, previous.map(|it| &it.sample));
-        let position = |it: &Reading| (it.identity.seq, it.sample.timestamp);
-        let positions = (previous.map(position), position(reading));
-        self.measurements
-            .measurement(self.first.epoch, positions, reading.sample.volume);
+        self.write_series(reading, previous.map(|previous| &previous.sample));
+        self.measurements.measurement(
+            self.first.epoch,
+            previous.map(position_of),
+            position_of(reading),
+            reading.sample.volume,
+        );
         if previous.is_none() {
             self.first_step_bytes = self.measurements.0.len();
         }
@@ -156,7 +169,7 @@ impl<'a> FrameWriter<'a> {
     }
 
     /// Writes a reading's layout entry. Destructures without `..`, so that a new field must be handled here.
-    fn series(&mut self, reading: &'a Reading, before: Option<&Sample>) {
+    fn write_series(&mut self, reading: &'a Reading, previous: Option<&Sample>) {
         let Sample {
             meter,
             volume: _,
@@ -166,59 +179,73 @@ impl<'a> FrameWriter<'a> {
             timestamp: _,
             metadata,
         } = &reading.sample;
-        let (start, mut fields) = (self.layout.0.len(), 0);
-        let mut has = |field: u8, differs: bool| {
-            fields |= if differs { field } else { 0 };
-            differs
+
+        // The first reading is compared with the format's defaults: no meter, the observer as the resource, no owner
+        // and no metadata.
+        let mut fields = 0;
+        if previous.is_none_or(|previous| previous.meter != *meter) {
+            fields |= field::METER;
+        }
+        let previous_resource =
+            previous.map_or(&self.first.observer, |previous| &previous.resource_id);
+        if previous_resource != resource_id {
+            fields |= field::RESOURCE;
+        }
+        let is_same_owner = match previous {
+            Some(previous) => previous.user_id == *user_id && previous.project_id == *project_id,
+            None => user_id.is_none() && project_id.is_none(),
         };
-        self.layout.0.push(0);
-        if has(field::METER, before.map(|it| &it.meter) != Some(meter)) {
-            self.text(&meter.name);
-            self.text(meter.kind.as_str());
-            self.text(&meter.unit);
+        if !is_same_owner {
+            fields |= field::OWNER;
         }
-        let resource = before.map_or(&self.first.observer, |it| &it.resource_id);
-        if has(field::RESOURCE, resource != resource_id) {
-            self.text(resource_id);
+        let is_same_metadata = previous.map_or(metadata.is_empty(), |previous| {
+            previous.metadata == *metadata
+        });
+        if !is_same_metadata {
+            fields |= field::METADATA;
         }
-        let owner = before.map_or((&None, &None), |it| (&it.user_id, &it.project_id));
-        if has(field::OWNER, owner != (user_id, project_id)) {
-            for id in [user_id, project_id] {
-                match id {
-                    Some(id) => self.text(id),
-                    None => self.layout.head(tags::SPECIAL, special::NULL),
-                }
-            }
+        if reading.message_id != reading.identity.message_id() {
+            fields |= field::MESSAGE_ID;
         }
-        let is_same = before.map_or(metadata.is_empty(), |it| it.metadata == *metadata);
-        if has(field::METADATA, !is_same) {
+        self.layout.0.push(fields);
+
+        let has = |field: u8| fields & field != 0;
+        if has(field::METER) {
+            self.write_text(&meter.name);
+            self.write_text(meter.kind.as_str());
+            self.write_text(&meter.unit);
+        }
+        if has(field::RESOURCE) {
+            self.write_text(resource_id);
+        }
+        if has(field::OWNER) {
+            self.write_optional_text(user_id.as_deref());
+            self.write_optional_text(project_id.as_deref());
+        }
+        if has(field::METADATA) {
             self.layout.count(tags::MAP, metadata.len());
             for (key, value) in metadata {
-                self.entry(key, value);
+                self.write_entry(key, value);
             }
         }
-        let is_derived = reading.message_id == reading.identity.message_id();
-        if has(field::MESSAGE_ID, !is_derived) {
-            self.text(&reading.message_id);
-        }
-        if let Some(byte) = self.layout.0.get_mut(start) {
-            *byte = fields;
+        if has(field::MESSAGE_ID) {
+            self.write_text(&reading.message_id);
         }
     }
 
-    fn entry(&mut self, key: &'a str, value: &'a Value) {
-        match self.entries.iter().position(|it| *it == (key, value)) {
+    fn write_entry(&mut self, key: &'a str, value: &'a Value) {
+        match self.entries.iter().position(|known| *known == (key, value)) {
             Some(index) => self.layout.count(tags::KNOWN_ENTRY, index),
             None => {
-                self.text(key);
-                self.value(value, true);
+                self.write_text(key);
+                self.write_value(value, true);
                 self.entries.push((key, value));
             }
         }
     }
 
     /// Writes a metadata value. `rounds` is false inside lists, where Ceilometer's format does not round floats.
-    fn value(&mut self, value: &'a Value, rounds: bool) {
+    fn write_value(&mut self, value: &'a Value, rounds: bool) {
         match value {
             Value::Null => self.layout.head(tags::SPECIAL, special::NULL),
             Value::Bool(false) => self.layout.head(tags::SPECIAL, special::FALSE),
@@ -233,28 +260,40 @@ impl<'a> FrameWriter<'a> {
             }
             Value::Float(number) if rounds => self.layout.rounded(*number),
             Value::Float(number) => self.layout.float(*number),
-            Value::Text(text) => self.text(text),
+            Value::Text(text) => self.write_text(text),
             Value::List(items) => {
                 self.layout.count(tags::LIST, items.len());
-                items.iter().for_each(|item| self.value(item, false));
+                for item in items {
+                    self.write_value(item, false);
+                }
             }
             Value::Map(entries) => {
                 self.layout.count(tags::MAP, entries.len());
                 for (key, value) in entries {
-                    self.text(key);
-                    self.value(value, rounds);
+                    self.write_text(key);
+                    self.write_value(value, rounds);
                 }
             }
         }
     }
 
-    fn text(&mut self, text: &'a str) {
-        let mut known = WORDS.iter().chain(&self.texts);
-        if let Some(index) = known.position(|it| *it == text) {
-            return self.layout.count(tags::KNOWN_TEXT, index);
+    fn write_optional_text(&mut self, text: Option<&'a str>) {
+        match text {
+            Some(text) => self.write_text(text),
+            None => self.layout.head(tags::SPECIAL, special::NULL),
         }
-        let below = text.strip_prefix(self.first.observer.as_str());
-        if let Some(rest) = below.and_then(|rest| rest.strip_prefix('/')) {
+    }
+
+    /// Writes a string in its shortest form. The receiver builds the same string table, so each new string is added.
+    fn write_text(&mut self, text: &'a str) {
+        let mut known = WORDS.iter().chain(&self.texts);
+        if let Some(index) = known.position(|known| *known == text) {
+            self.layout.count(tags::KNOWN_TEXT, index);
+            return;
+        }
+        if let Some(rest) = text.strip_prefix(self.first.observer.as_str())
+            && let Some(rest) = rest.strip_prefix('/')
+        {
             self.layout.head(tags::SPECIAL, special::BELOW_OBSERVER);
             self.layout.literal(rest);
             self.texts.push(rest);
@@ -267,16 +306,26 @@ impl<'a> FrameWriter<'a> {
     }
 }
 
+fn position_of(reading: &Reading) -> Position {
+    (reading.identity.seq, reading.sample.timestamp)
+}
+
 /// Parses a UUID in canonical form. Returns `None` for any other string.
 fn uuid_bits(text: &str) -> Option<u128> {
     if text.len() != 36 {
         return None;
     }
-    let mut digits = text.bytes().enumerate();
-    digits.try_fold(0, |bits: u128, (at, byte)| match (at, byte) {
-        (8 | 13 | 18 | 23, _) => (byte == b'-').then_some(bits),
-        (_, b'0'..=b'9') => Some(bits << 4 | u128::from(byte - b'0')),
-        (_, b'a'..=b'f') => Some(bits << 4 | u128::from(byte - b'a' + 10)),
-        _ => None,
-    })
+    let mut bits: u128 = 0;
+    for (index, byte) in text.bytes().enumerate() {
+        let digit = match (index, byte) {
+            (8 | 13 | 18 | 23, b'-') => continue,
+            (8 | 13 | 18 | 23, _) => return None,
+            // Upper case is not accepted, because the receiver restores the text in lower case.
+            (_, b'0'..=b'9') => byte - b'0',
+            (_, b'a'..=b'f') => byte - b'a' + 10,
+            _ => return None,
+        };
+        bits = (bits << 4) | u128::from(digit);
+    }
+    Some(bits)
 }

@@ -19,7 +19,9 @@ impl<'a> Input<'a> {
     /// Reads a value's tag and argument.
     pub(super) fn head(&mut self) -> Result<(u64, u64), Refusal> {
         let head = self.number()?;
-        Ok((head & ((1 << TAG_BITS) - 1), head >> TAG_BITS))
+        let tag = head & ((1 << TAG_BITS) - 1);
+        let argument = head >> TAG_BITS;
+        Ok((tag, argument))
     }
 
     pub(super) fn fixed<const N: usize>(&mut self) -> Result<[u8; N], Refusal> {
@@ -30,8 +32,10 @@ impl<'a> Input<'a> {
 
     /// Validates an item count against the remaining input. Each item needs at least one byte.
     pub(super) fn count(&self, argument: u64) -> Result<usize, Refusal> {
-        let count = usize::try_from(argument).ok();
-        count.filter(|it| *it <= self.0.len()).ok_or(MALFORMED)
+        match usize::try_from(argument) {
+            Ok(count) if count <= self.0.len() => Ok(count),
+            _ => Err(MALFORMED),
+        }
     }
 
     pub(super) fn bytes(&mut self, length: u64) -> Result<&'a [u8], Refusal> {
@@ -53,7 +57,7 @@ impl<'a> Input<'a> {
 
     /// Reads the value that begins with `head`, if it is null, a boolean or a number.
     pub(super) fn scalar(&mut self, head: (u64, u64)) -> Result<Option<Value>, Refusal> {
-        Ok(Some(match head {
+        let value = match head {
             (tags::INTEGER, number) => number.into(),
             (tags::WHOLE_FLOAT, number) => Value::Float(number as f64),
             (tags::SPECIAL, special::NULL) => Value::Null,
@@ -65,6 +69,7 @@ impl<'a> Input<'a> {
             }
             (tags::SPECIAL, special::UNSIGNED) => u64::from_be_bytes(self.fixed()?).into(),
             _ => return Ok(None),
-        }))
+        };
+        Ok(Some(value))
     }
 }

@@ -14,7 +14,7 @@ use super::input::Input;
 use super::tags::{self, WORDS, special};
 use super::{MALFORMED, field};
 use crate::Refusal;
-use crate::msgpack::{DEPTH_MAX, ENTRIES_MAX};
+use crate::msgpack::{DEPTH_MAX, ENTRIES_MAX, has_duplicate_keys};
 
 /// Maximum memory for one frame's decoded strings and values, the same as for a msgpack datagram. A frame that needs
 /// more is rejected entirely.
@@ -31,18 +31,32 @@ pub(super) struct Series {
     pub(super) metadata: Arc<Value>,
 }
 
+impl Series {
+    /// Returns the size of all strings outside the metadata.
+    fn text_bytes(&self) -> usize {
+        let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
+        let meter_bytes =
+            self.meter.name.len() + length(&self.meter.kind) + length(&self.meter.unit);
+        let owner_bytes = length(&self.user_id) + length(&self.project_id);
+        self.source.len() + self.resource_id.len() + meter_bytes + owner_bytes
+    }
+}
+
+/// Reads a layout, one series at a time.
 pub(super) struct LayoutReader<'a> {
     input: Input<'a>,
     observer: &'a str,
+    /// The strings defined so far. Their indexes follow those of [`WORDS`].
     texts: Vec<Cow<'a, str>>,
     /// The metadata entries defined so far, each with the bytes charged for it.
     entries: Vec<((String, Value), usize)>,
     /// The previous reading's fields, which the next reading inherits unless it overrides them.
     previous: Series,
-    /// The bytes charged to the memory budget so far. The next two fields hold the sizes of the current metadata and of
-    /// the header's strings.
+    /// The bytes charged to the memory budget so far.
     charged: usize,
+    /// The size of the current metadata.
     metadata_bytes: usize,
+    /// The size of the header's strings.
     header_bytes: usize,
 }
 
@@ -83,6 +97,7 @@ impl<'a> LayoutReader<'a> {
     pub(super) fn next_series(&mut self) -> Result<(Series, Option<String>), Refusal> {
         let [fields] = self.input.fixed()?;
         let has = |field: u8| fields & field != 0;
+        // The first reading has no meter to inherit.
         let lacks_meter = self.previous.meter.kind.is_none() && !has(field::METER);
         if has(field::RESERVED) || lacks_meter {
             return Err(MALFORMED);
@@ -106,21 +121,14 @@ impl<'a> LayoutReader<'a> {
             self.previous.metadata = Arc::new(self.metadata()?);
             self.metadata_bytes = self.charged - before;
         }
-        let message_id = has(field::MESSAGE_ID).then(|| self.text()).transpose()?;
+        let message_id = if has(field::MESSAGE_ID) {
+            Some(self.text()?)
+        } else {
+            None
+        };
         // Charge inherited fields again for each reading, because each reading gets its own copy of the strings and its
         // metadata is processed separately.
-        let (series, meter) = (&self.previous, &self.previous.meter);
-        let optional = [
-            &meter.kind,
-            &meter.unit,
-            &series.user_id,
-            &series.project_id,
-        ];
-        let texts = optional.into_iter().flatten();
-        let texts = texts.chain([&series.source, &meter.name, &series.resource_id]);
-        self.charge(
-            texts.map(String::len).sum::<usize>() + self.metadata_bytes + self.header_bytes,
-        )?;
+        self.charge(self.previous.text_bytes() + self.metadata_bytes + self.header_bytes)?;
         Ok((self.previous.clone(), message_id))
     }
 
@@ -128,59 +136,64 @@ impl<'a> LayoutReader<'a> {
         let (tags::MAP, count) = self.input.head()? else {
             return Err(Refusal::BadField("resource_metadata"));
         };
-        self.map(count, |reader| match reader.input.head()? {
+        self.map(count, Self::metadata_entry)
+    }
+
+    /// Reads a top-level metadata entry, which may refer to an earlier one.
+    fn metadata_entry(&mut self) -> Result<(String, Value), Refusal> {
+        match self.input.head()? {
             (tags::KNOWN_ENTRY, index) => {
-                let index = usize::try_from(index).ok();
-                let known = index.and_then(|index| reader.entries.get(index));
-                let (entry, bytes) = known.cloned().ok_or(MALFORMED)?;
-                reader.charge(bytes).map(|()| entry)
-            }
-            head => {
-                let before = reader.charged;
-                let entry = (reader.text_after(head)?, reader.value(DEPTH_MAX - 2)?);
-                let bytes = reader.charged - before;
-                reader.entries.push((entry.clone(), bytes));
+                let index = usize::try_from(index).map_err(|_| MALFORMED)?;
+                let (entry, bytes) = self.entries.get(index).cloned().ok_or(MALFORMED)?;
+                self.charge(bytes)?;
                 Ok(entry)
             }
-        })
+            head => {
+                let before = self.charged;
+                let key = self.text_after(head)?;
+                // As in msgpack, the message and its metadata map count as two levels.
+                let value = self.value(DEPTH_MAX - 2)?;
+                let entry = (key, value);
+                self.entries.push((entry.clone(), self.charged - before));
+                Ok(entry)
+            }
+        }
     }
 
     fn map(
         &mut self,
         count: u64,
-        mut entry: impl FnMut(&mut Self) -> Result<(String, Value), Refusal>,
+        mut read_entry: impl FnMut(&mut Self) -> Result<(String, Value), Refusal>,
     ) -> Result<Value, Refusal> {
         let count = self.reserve(count, size_of::<(String, Value)>())?;
         let mut entries: Vec<(String, Value)> = Vec::with_capacity(count);
         for _ in 0..count {
-            entries.push(entry(self)?);
+            entries.push(read_entry(self)?);
         }
-        if !entries.is_sorted_by(|a, b| a.0 < b.0) {
-            let mut keys: Vec<&str> = entries.iter().map(|(key, _)| key.as_str()).collect();
-            keys.sort_unstable();
-            if !keys.is_sorted_by(|a, b| a < b) {
-                return Err(Refusal::DuplicateKey);
-            }
+        if has_duplicate_keys(&entries) {
+            return Err(Refusal::DuplicateKey);
         }
         Ok(Value::Map(entries))
     }
 
     /// Reads a value that may contain `depth` levels of lists and maps.
     fn value(&mut self, depth: usize) -> Result<Value, Refusal> {
-        let below = depth.checked_sub(1).ok_or(Refusal::TooDeep);
         let head = self.input.head()?;
         if let Some(scalar) = self.input.scalar(head)? {
             return Ok(scalar);
         }
         Ok(match head {
             (tags::LIST, count) => {
-                let (below, count) = (below?, self.reserve(count, size_of::<Value>())?);
-                let items = (0..count).map(|_| self.value(below));
+                let inner_depth = depth.checked_sub(1).ok_or(Refusal::TooDeep)?;
+                let count = self.reserve(count, size_of::<Value>())?;
+                let items = (0..count).map(|_| self.value(inner_depth));
                 Value::List(items.collect::<Result<_, _>>()?)
             }
             (tags::MAP, count) => {
-                let below = below?;
-                self.map(count, |reader| Ok((reader.text()?, reader.value(below)?)))?
+                let inner_depth = depth.checked_sub(1).ok_or(Refusal::TooDeep)?;
+                self.map(count, |reader| {
+                    Ok((reader.text()?, reader.value(inner_depth)?))
+                })?
             }
             head => Value::Text(self.text_after(head)?),
         })
@@ -198,6 +211,7 @@ impl<'a> LayoutReader<'a> {
         self.text_after(head)
     }
 
+    /// Reads the string that begins with `head`, and adds a new string to the table.
     fn text_after(&mut self, head: (u64, u64)) -> Result<String, Refusal> {
         let literal_text: Cow<'a, str> = match head {
             (tags::KNOWN_TEXT, index) => {
@@ -207,7 +221,8 @@ impl<'a> LayoutReader<'a> {
                     None => WORDS.get(index).copied(),
                 };
                 let text = known.ok_or(MALFORMED)?.to_owned();
-                return self.charge(text.len()).map(|()| text);
+                self.charge(text.len())?;
+                return Ok(text);
             }
             (tags::TEXT, length) => self.input.utf8(length)?.into(),
             (tags::SPECIAL, special::UUID) => {
@@ -215,6 +230,7 @@ impl<'a> LayoutReader<'a> {
             }
             (tags::SPECIAL, special::BELOW_OBSERVER) => {
                 let rest = self.input.literal()?;
+                // The inner text takes an index of its own, before the whole text does.
                 self.texts.push(rest.into());
                 [self.observer, rest].join("/").into()
             }
@@ -222,7 +238,8 @@ impl<'a> LayoutReader<'a> {
         };
         let text = literal_text.as_ref().to_owned();
         self.texts.push(literal_text);
-        self.charge(text.len()).map(|()| text)
+        self.charge(text.len())?;
+        Ok(text)
     }
 
     /// Charges the memory budget for the items of a list or map, and returns their count.
@@ -231,7 +248,8 @@ impl<'a> LayoutReader<'a> {
         if count > ENTRIES_MAX {
             return Err(Refusal::TooManyEntries);
         }
-        self.charge(count * bytes_each).map(|()| count)
+        self.charge(count * bytes_each)?;
+        Ok(count)
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Refusal> {

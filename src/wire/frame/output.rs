@@ -19,20 +19,33 @@ impl Output {
     pub(super) fn measurement(
         &mut self,
         epoch: u64,
-        (previous, (seq, at)): (Option<Position>, Position),
+        previous: Option<Position>,
+        (seq, at): Position,
         volume: Volume,
     ) {
-        let jumps = previous.map_or(Some(1), |(seq, _)| seq.checked_add(1)) != Some(seq);
-        let base = previous.map_or(time_base(epoch), |(_, at)| at.unix_micros());
-        let micros = at.unix_micros().wrapping_sub(base);
-        let steps = (u8::from(jumps) * step::SEQ) | (u8::from(micros != 0) * step::TIMESTAMP);
-        self.0.push(steps);
-        if jumps {
+        let (implied_seq, base_micros) = match previous {
+            Some((previous_seq, previous_at)) => {
+                (previous_seq.checked_add(1), previous_at.unix_micros())
+            }
+            None => (Some(1), time_base(epoch)),
+        };
+        let is_seq_explicit = implied_seq != Some(seq);
+        let delta_micros = at.unix_micros().wrapping_sub(base_micros);
+
+        let mut flags = 0;
+        if is_seq_explicit {
+            flags |= step::SEQ;
+        }
+        if delta_micros != 0 {
+            flags |= step::TIMESTAMP;
+        }
+        self.0.push(flags);
+        if is_seq_explicit {
             self.number(seq);
         }
-        if micros != 0 {
+        if delta_micros != 0 {
             // Zigzag encoding keeps small negative deltas short.
-            self.number(((micros << 1) ^ (micros >> 63)).cast_unsigned());
+            self.number(((delta_micros << 1) ^ (delta_micros >> 63)).cast_unsigned());
         }
         match volume {
             Volume::Int(number) => self.integer(number.into()),
@@ -57,18 +70,24 @@ impl Output {
 
     /// Writes an integer that fits 64 bits, signed or unsigned.
     pub(super) fn integer(&mut self, number: i128) {
-        match (u64::try_from(number), i64::try_from(number)) {
-            (Ok(small), _) if small.leading_zeros() >= TAG_BITS => self.head(tags::INTEGER, small),
-            (Ok(large), _) => self.fixed(special::UNSIGNED, &large.to_be_bytes()),
-            (_, signed) => self.fixed(special::SIGNED, &signed.unwrap_or_default().to_be_bytes()),
+        match u64::try_from(number) {
+            // A number that leaves room for the tag is stored in the head itself.
+            Ok(small) if small.leading_zeros() >= TAG_BITS => self.head(tags::INTEGER, small),
+            Ok(large) => self.fixed(special::UNSIGNED, &large.to_be_bytes()),
+            Err(_) => {
+                let negative = i64::try_from(number).unwrap_or_default();
+                self.fixed(special::SIGNED, &negative.to_be_bytes());
+            }
         }
     }
 
+    /// Writes a string in full, as opposed to a back-reference.
     pub(super) fn literal(&mut self, text: &str) {
         self.count(tags::TEXT, text.len());
         self.0.extend_from_slice(text.as_bytes());
     }
 
+    /// Writes one of the [`special`] values that are followed by a fixed number of bytes.
     pub(super) fn fixed(&mut self, kind: u64, bytes: &[u8]) {
         self.head(tags::SPECIAL, kind);
         self.0.extend_from_slice(bytes);
@@ -78,8 +97,9 @@ impl Output {
         self.head(tag, count as u64);
     }
 
+    /// Writes a value's tag and argument.
     pub(super) fn head(&mut self, tag: u64, argument: u64) {
-        self.number(argument << TAG_BITS | tag);
+        self.number((argument << TAG_BITS) | tag);
     }
 
     pub(super) fn number(&mut self, number: u64) {

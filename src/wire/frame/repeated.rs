@@ -23,9 +23,9 @@ pub struct RepeatedFrame {
 impl RepeatedFrame {
     /// Decodes all readings. This cannot fail, because the layout and the measurements have been decoded before.
     pub fn readings(&self) -> Vec<Received> {
-        let frame = Frame::open(&self.datagram);
-        let readings = frame.and_then(|frame| frame.readings(self.proof));
-        let mut readings = readings.unwrap_or_default();
+        let mut readings = Frame::open(&self.datagram)
+            .and_then(|frame| frame.readings(self.proof))
+            .unwrap_or_default();
         for (reading, (_, arrived_at)) in readings.iter_mut().zip(&self.measurements) {
             reading.arrived_at = Some(*arrived_at);
         }
