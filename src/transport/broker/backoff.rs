@@ -36,8 +36,10 @@ impl Backoff {
         let step = self.next;
         self.next = (step * 2).min(self.longest);
         self.tries += 1;
-        let jitter = self.random.hash_one(self.tries) % 1000;
-        step / 2 + step / 2 * u32::try_from(jitter).unwrap_or(0) / 1000
+        // The hasher has random keys, so hashing a counter yields jitter without a random number generator.
+        let permille = u32::try_from(self.random.hash_one(self.tries) % 1000).unwrap_or(0);
+        let half = step / 2;
+        half + half * permille / 1000
     }
 
     /// Resets the delay to its initial value after a success.

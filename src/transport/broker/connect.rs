@@ -18,7 +18,7 @@ use lapin::{Channel, Connection, ConnectionProperties, Consumer};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::error::{ACCESS_REFUSED, NOT_ALLOWED, reply_code};
+use super::error::{ACCESS_REFUSED, NOT_ALLOWED, REPLY_SUCCESS, reply_code};
 use super::socket::{self, ShutdownGuard, Stream};
 use super::{BrokerError, reactor, tls};
 
@@ -94,9 +94,9 @@ impl Broker {
         let (stream, guard) = timeout(CONNECT_LIMIT, opening)
             .await
             .map_err(|_| timed_out("connect to"))??;
-        let left = deadline.saturating_duration_since(clock::now());
+        let time_left = deadline.saturating_duration_since(clock::now());
         // A failure drops `guard`, which ends the thread that waits for the broker's reply.
-        let connection = timeout(left, self.log_in(member, stream))
+        let connection = timeout(time_left, self.log_in(member, stream))
             .await
             .map_err(|_| timed_out("log in to"))??;
         Ok(Link {
@@ -120,8 +120,7 @@ impl Broker {
         // lapin requests the stream only once, because its reconnection is not used.
         let stream = Mutex::new(Some(stream));
         let hand_over = async move |_, _| {
-            let mut stream = stream.lock();
-            let stream = stream.take();
+            let stream = stream.lock().take();
             stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected).into())
         };
         Connection::connector(self.uri(member), reactor::runtime(), hand_over, properties)
@@ -133,9 +132,12 @@ impl Broker {
     fn login_error(&self, member: &BrokerMember, source: lapin::Error) -> BrokerError {
         let user = member.user.clone();
         let member_name = member.to_string();
-        let closed = || tls::closed(&source).filter(|_| self.settings.tls.is_some());
-        let about_tls = tls::reason(&source, &member.host).or_else(closed);
-        match (reply_code(&source), about_tls) {
+        let mut tls_reason = tls::reason(&source, &member.host);
+        // A plain disconnect points to the client certificate only if TLS is in use.
+        if tls_reason.is_none() && self.settings.tls.is_some() {
+            tls_reason = tls::explain_disconnect(&source);
+        }
+        match (reply_code(&source), tls_reason) {
             (Some(ACCESS_REFUSED), _) => BrokerError::Login {
                 member: member_name,
                 user,
@@ -160,6 +162,7 @@ impl Broker {
     }
 
     fn uri(&self, member: &BrokerMember) -> AMQPUri {
+        // In AMQP, a heartbeat interval of 0 disables heartbeats.
         let heartbeat = self.settings.heartbeat.map_or(0, |time| time.as_secs());
         AMQPUri {
             // TLS, if enabled, is handled by the underlying stream.
@@ -231,8 +234,13 @@ impl Link {
         arguments: FieldTable,
     ) -> Result<(Channel, Consumer), BrokerError> {
         let channel = self.channel().await?;
-        let bounding = channel.basic_qos(prefetch, BasicQosOptions::default());
-        in_time("failed to set the prefetch count", REPLY_LIMIT, bounding).await?;
+        let set_prefetch = channel.basic_qos(prefetch, BasicQosOptions::default());
+        in_time(
+            "failed to set the prefetch count",
+            REPLY_LIMIT,
+            set_prefetch,
+        )
+        .await?;
         let consuming = channel.basic_consume(queue.into(), "".into(), options, arguments);
         let doing = format!("failed to consume from queue {queue}");
         let deliveries = in_time(doing, REPLY_LIMIT, consuming).await?;
@@ -254,7 +262,7 @@ impl Link {
 
     /// Closes the connection gracefully, waiting at most [`REPLY_LIMIT`].
     pub async fn close(&self) {
-        let closing = self.connection.close(200, "bye".into());
+        let closing = self.connection.close(REPLY_SUCCESS, "bye".into());
         // The connection is abandoned anyway, so an error or timeout doesn't matter.
         let _ = in_time(
             "failed to close the RabbitMQ connection",

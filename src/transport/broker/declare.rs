@@ -104,13 +104,16 @@ impl Link {
         let outcomes = self.ensure_queues(declared, queues).await?;
         let has_defaults = !declared.durable
             && !declared.auto_delete
-            && outcomes.iter().all(|it| *it == Outcome::AsConfigured);
+            && outcomes
+                .iter()
+                .all(|outcome| *outcome == Outcome::AsConfigured);
         let keys: Vec<&str> = queues
             .iter()
-            .filter_map(|it| it.routing_key.as_deref())
+            .filter_map(|queue| queue.routing_key.as_deref())
             .collect();
         let mut differing = differing_queues(queues, &outcomes);
-        if self.ensure_exchange(declared, has_defaults, &keys).await? {
+        let exchange_differs = self.ensure_exchange(declared, has_defaults, &keys).await?;
+        if exchange_differs {
             differing.insert(0, declared.exchange.clone());
         }
         self.bind_queues(self.exchange(declared), queues).await?;
@@ -156,6 +159,7 @@ impl Link {
         let is_refused = is_transient && self.refuses_transient_queues.load(Ordering::Relaxed);
         let configured = (Outcome::AsConfigured, (options, arguments.clone()));
         let replaced = (Outcome::Replaced, as_quorum(arguments));
+        // The declarations to try, in order of preference.
         let candidates = if is_refused {
             vec![replaced]
         } else if !is_transient || queue.own.is_none() {
@@ -173,6 +177,7 @@ impl Link {
                 return Ok(outcome);
             }
         }
+        // The queue exists with other properties. A passive declaration only checks that it is there.
         let passive = QueueDeclareOptions {
             passive: true,
             ..options
@@ -198,7 +203,8 @@ impl Link {
             );
         }
         // A refusal closes the channel, so each declaration uses a new channel.
-        let (channel, name) = (self.channel().await?, queue.name.as_str());
+        let channel = self.channel().await?;
+        let name = queue.name.as_str();
         let declaring = channel.queue_declare(name.into(), options, arguments);
         let result = in_time(
             format!("failed to declare queue {name}"),
@@ -206,9 +212,8 @@ impl Link {
             declaring,
         )
         .await;
-        if result
-            .as_ref()
-            .is_err_and(BrokerError::is_transient_queue_refusal)
+        if let Err(error) = &result
+            && error.is_transient_queue_refusal()
         {
             self.refuses_transient_queues.store(true, Ordering::Relaxed);
         }
@@ -216,11 +221,11 @@ impl Link {
     }
 
     async fn bind_queues(&self, exchange: &str, queues: &[Queue]) -> Result<(), BrokerError> {
-        for Queue {
-            name, routing_key, ..
-        } in queues
-        {
-            let Some(key) = routing_key else { continue };
+        for queue in queues {
+            let Some(key) = &queue.routing_key else {
+                continue;
+            };
+            let name = &queue.name;
             let channel = self.channel().await?;
             let binding = channel.queue_bind(
                 name.as_str().into(),
@@ -236,9 +241,12 @@ impl Link {
 }
 
 fn differing_queues(queues: &[Queue], outcomes: &[Outcome]) -> Vec<String> {
-    let pairs = queues.iter().zip(outcomes);
-    let differing = pairs.filter(|(_, outcome)| **outcome == Outcome::Different);
-    differing.map(|(queue, _)| queue.name.clone()).collect()
+    queues
+        .iter()
+        .zip(outcomes)
+        .filter(|(_, outcome)| **outcome == Outcome::Different)
+        .map(|(queue, _)| queue.name.clone())
+        .collect()
 }
 
 /// The properties of the quorum queue that replaces a transient queue. A durable classic queue is not suitable, because
@@ -261,11 +269,14 @@ fn quorum() -> AMQPValue {
 fn warn_differing(names: &[String]) {
     static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut logged = LOGGED.lock();
-    for name in names.iter().filter(|name| logged.insert((*name).clone())) {
-        tracing::warn!(
-            name,
-            "RabbitMQ queue or exchange already exists with different properties; using it unchanged"
-        );
+    for name in names {
+        let is_new = logged.insert(name.clone());
+        if is_new {
+            tracing::warn!(
+                name,
+                "RabbitMQ queue or exchange already exists with different properties; using it unchanged"
+            );
+        }
     }
 }
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use lapin::ErrorKind;
 
+/// AMQP reply code: a normal close.
+pub(super) const REPLY_SUCCESS: u16 = 200;
 /// AMQP reply code: wrong credentials or a missing permission.
 pub(super) const ACCESS_REFUSED: u16 = 403;
 /// AMQP reply code: no such queue or exchange.
@@ -91,7 +93,12 @@ impl BrokerError {
     /// Whether RabbitMQ refused a transient, non-exclusive queue, as 4.3 does by default. The reply code is the
     /// generic 541, so only the name of the deprecated feature identifies the cause.
     pub(super) fn is_transient_queue_refusal(&self) -> bool {
-        matches!(self, BrokerError::Failed { source, .. } if source.to_string().contains("transient_nonexcl_queues"))
+        match self {
+            BrokerError::Failed { source, .. } => {
+                source.to_string().contains("transient_nonexcl_queues")
+            }
+            _ => false,
+        }
     }
 }
 

@@ -53,6 +53,7 @@ impl Link {
         keys: &[&str],
     ) -> Result<bool, BrokerError> {
         self.uses_fallback.store(false, Ordering::Relaxed);
+        // Only the shared exchange needs care, and only if we would create it with non-default properties.
         if declared.exchange != SHARED || has_defaults {
             return self.declare_configured(declared).await;
         }
@@ -65,7 +66,8 @@ impl Link {
             }
             return Ok(false);
         }
-        if unless_refused(ACCESS_REFUSED, self.declare_fallback().await)?.is_none() {
+        let has_fallback = unless_refused(ACCESS_REFUSED, self.declare_fallback().await)?.is_some();
+        if !has_fallback {
             tracing::warn!(
                 "no permission to declare the RabbitMQ exchanges {FALLBACK} and {FORWARD}; creating {SHARED} instead, \
                  which breaks a Ceilometer with different queue durability settings"
@@ -132,7 +134,8 @@ impl Link {
 
     async fn bind_exchange(&self, from: &str, to: &str, key: &str) -> Result<(), BrokerError> {
         let channel = self.channel().await?;
-        let (options, arguments) = (ExchangeBindOptions::default(), FieldTable::default());
+        let options = ExchangeBindOptions::default();
+        let arguments = FieldTable::default();
         let binding = channel.exchange_bind(to.into(), from.into(), key.into(), options, arguments);
         in_time(
             format!("failed to bind exchange {to} to {from}"),

@@ -48,6 +48,7 @@ impl Link {
     /// publish, so this sends unroutable messages, which the broker returns without storing them. It sends two, because
     /// the broker may accept the first and block only the second.
     pub async fn why_blocked(&self) -> Result<Option<String>, BrokerError> {
+        // Listen before publishing, so that no notification is missed.
         let mut events = pin!(self.connection().events_listener());
         let channel = self.confirming_channel().await?;
         for _ in 0..2 {
@@ -79,7 +80,8 @@ async fn publish_unroutable(channel: &Channel) -> Result<(), BrokerError> {
         let properties = BasicProperties::default();
         let sent =
             channel.basic_publish("".into(), UNROUTABLE_KEY.into(), options, &[], properties);
-        sent.await?.await
+        let confirm = sent.await?;
+        confirm.await
     };
     let doing = "failed to publish a test message";
     in_time(doing, HANDED_BACK_LIMIT, publishing)

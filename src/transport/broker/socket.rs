@@ -41,7 +41,9 @@ pub(super) async fn open(
         source,
     };
     let socket = connect_tcp(member, limit).await.map_err(failed)?;
-    let guard = ShutdownGuard(socket.as_fd().try_clone_to_owned().map_err(failed)?.into());
+    // The AMQP client takes the socket, so the guard needs a descriptor of its own.
+    let duplicate = socket.as_fd().try_clone_to_owned().map_err(failed)?;
+    let guard = ShutdownGuard(duplicate.into());
     let plain = Compat::new(socket);
     let Some(connector) = connector else {
         return Ok((Stream::Plain(Box::new(plain)), guard));
@@ -55,6 +57,7 @@ pub(super) async fn open(
         },
         None => failed(error),
     })?;
+    // To lapin the stream is plain, because the encryption happens inside it.
     Ok((Stream::Plain(Box::new(secured)), guard))
 }
 
@@ -75,20 +78,20 @@ async fn connector(settings: Option<&BrokerTls>) -> Result<Option<RustlsConnecto
 async fn connect_tcp(member: &BrokerMember, limit: Duration) -> io::Result<TcpStream> {
     let found = lookup_host((member.host.as_str(), member.port)).await?;
     let addresses: Vec<SocketAddr> = found.collect();
-    let share = limit / u32::try_from(addresses.len()).unwrap_or(1).max(1);
-    let mut last = io::Error::new(
+    let limit_per_address = limit / u32::try_from(addresses.len()).unwrap_or(1).max(1);
+    let mut last_error = io::Error::new(
         io::ErrorKind::NotFound,
         "the host name resolves to no address",
     );
     for address in addresses {
-        match tokio::time::timeout(share, TcpStream::connect(address)).await {
+        match tokio::time::timeout(limit_per_address, TcpStream::connect(address)).await {
             Ok(Ok(socket)) => {
                 socket.set_nodelay(true)?;
                 return Ok(socket);
             }
-            Ok(Err(error)) => last = error,
-            Err(_) => last = io::ErrorKind::TimedOut.into(),
+            Ok(Err(error)) => last_error = error,
+            Err(_) => last_error = io::ErrorKind::TimedOut.into(),
         }
     }
-    Err(last)
+    Err(last_error)
 }

@@ -37,18 +37,18 @@ pub(super) fn connector(tls: &BrokerTls) -> Result<RustlsConnector, BrokerError>
             .connector_with_no_client_auth()
             .map_err(|error| unusable(tls.ca.as_deref().unwrap_or(Path::new("")), error));
     };
-    let own = certificates(certificate)?;
+    let chain = certificates(certificate)?;
     let key = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| unusable(key, error))?;
     trusted
-        .connector_with_single_cert(own, key)
+        .connector_with_single_cert(chain, key)
         .map_err(|error| unusable(certificate, error))
 }
 
 /// Returns a readable explanation of a TLS error, naming the broker's host or the option to check. Returns `None` for
 /// errors unrelated to TLS.
 pub(super) fn reason(error: &(dyn Error + 'static), host: &str) -> Option<String> {
-    let mut causes = causes(error);
-    Some(match causes.find_map(|error| error.downcast_ref::<TlsError>())? {
+    let tls_error = causes(error).find_map(|error| error.downcast_ref::<TlsError>())?;
+    let reason = match tls_error {
         TlsError::InvalidCertificate(problem) => match problem {
             CertificateError::UnknownIssuer => {
                 "the server certificate is not signed by a trusted CA; check [oslo_messaging_rabbit] ssl_ca_file"
@@ -70,27 +70,34 @@ pub(super) fn reason(error: &(dyn Error + 'static), host: &str) -> Option<String
         }
         TlsError::InvalidMessage(_) => "the server does not use TLS on this port".to_owned(),
         _ => "TLS handshake failed".to_owned(),
-    })
+    };
+    Some(reason)
 }
 
 /// Returns an explanation if the server closed the connection right after the TLS handshake. The server checks the
 /// client certificate only at that point, and the TLS alert that reports a rejection may never reach the client.
-pub(super) fn closed(error: &(dyn Error + 'static)) -> Option<String> {
-    let is_disconnect = |kind| {
-        matches!(
-            kind,
-            io::ErrorKind::ConnectionReset
-                | io::ErrorKind::ConnectionAborted
-                | io::ErrorKind::BrokenPipe
-                | io::ErrorKind::UnexpectedEof
-        )
-    };
-    let mut io_errors = causes(error).filter_map(|error| error.downcast_ref::<io::Error>());
-    io_errors.any(|error| is_disconnect(error.kind())).then(|| {
+pub(super) fn explain_disconnect(error: &(dyn Error + 'static)) -> Option<String> {
+    let was_disconnected = causes(error)
+        .filter_map(|error| error.downcast_ref::<io::Error>())
+        .any(is_disconnect);
+    if !was_disconnected {
+        return None;
+    }
+    Some(
         "the server closed the connection, probably because the client certificate is missing or was rejected; \
          check [oslo_messaging_rabbit] ssl_cert_file"
-            .to_owned()
-    })
+            .to_owned(),
+    )
+}
+
+fn is_disconnect(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionReset
+            | io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::BrokenPipe
+            | io::ErrorKind::UnexpectedEof
+    )
 }
 
 fn is_client_certificate_alert(alert: AlertDescription) -> bool {
@@ -114,20 +121,22 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
         let wrapped = error
             .downcast_ref::<io::Error>()
             .and_then(io::Error::get_ref);
-        wrapped.map_or_else(|| error.source(), |wrapped| Some(wrapped))
+        match wrapped {
+            Some(wrapped) => Some(wrapped),
+            None => error.source(),
+        }
     })
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, BrokerError> {
     let pem = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match found {
-        Ok(found) if found.is_empty() => {
-            Err(unusable(path, "the file contains no PEM certificate"))
-        }
-        Ok(found) => Ok(found),
-        Err(error) => Err(unusable(path, error)),
+    let certificates = CertificateDer::pem_slice_iter(&pem)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| unusable(path, error))?;
+    if certificates.is_empty() {
+        return Err(unusable(path, "the file contains no PEM certificate"));
     }
+    Ok(certificates)
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, BrokerError> {

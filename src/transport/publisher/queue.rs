@@ -23,7 +23,9 @@ pub type Batch = Arc<[Reading]>;
 #[derive(Debug, Default)]
 pub struct Queue {
     inner: Mutex<Inner>,
+    /// Wakes a blocking consumer.
     arrived: Condvar,
+    /// Wakes an async consumer.
     changed: Notify,
 }
 
@@ -67,15 +69,19 @@ impl Queue {
     #[doc(hidden)]
     pub fn pop_together(&self, linger: std::time::Duration) -> Option<Vec<Batch>> {
         let mut inner = self.inner.lock();
-        self.arrived
-            .wait_while(&mut inner, |it| it.batches.is_empty() && !it.closed);
+        self.arrived.wait_while(&mut inner, |inner| {
+            inner.batches.is_empty() && !inner.closed
+        });
         let (arrived_at, first) = inner.batches.pop_front()?;
+        // The wait counts from the arrival of the first round, so a consumer that is behind adds no delay.
         let deadline = arrived_at + linger;
         self.arrived
-            .wait_while_until(&mut inner, |it| !it.closed, deadline);
-        let others = inner.batches.partition_point(|(at, _)| *at < deadline);
-        let others = inner.batches.drain(..others).map(|(_, batch)| batch);
-        Some([first].into_iter().chain(others).collect())
+            .wait_while_until(&mut inner, |inner| !inner.closed, deadline);
+        let count = inner.batches.partition_point(|(at, _)| *at < deadline);
+        let mut batches = Vec::with_capacity(1 + count);
+        batches.push(first);
+        batches.extend(inner.batches.drain(..count).map(|(_, batch)| batch));
+        Some(batches)
     }
 
     /// Removes and returns the next round, if any, without blocking.
@@ -87,10 +93,10 @@ impl Queue {
     /// Removes and returns the next round if it arrived before `than`.
     pub fn take_older(&self, than: Instant) -> Option<Batch> {
         let mut inner = self.inner.lock();
-        inner
-            .batches
-            .front()
-            .filter(|(arrived_at, _)| *arrived_at < than)?;
+        let (arrived_at, _) = inner.batches.front()?;
+        if *arrived_at >= than {
+            return None;
+        }
         inner.batches.pop_front().map(|(_, batch)| batch)
     }
 

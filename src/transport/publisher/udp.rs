@@ -19,6 +19,7 @@ use super::{PUBLISHED, SENT_AGE, SENT_BYTES};
 /// Maximum payload of one datagram, in bytes. It fits IPv6's minimum MTU, so readings still arrive when a switch or
 /// tunnel silently drops packets that the local MTU allows.
 const PAYLOAD_MAX: usize = 1200;
+/// The size of the IPv4 and UDP headers in bytes.
 const IPV4_AND_UDP: usize = 28;
 
 /// How long the publisher waits after a poll for other polls that can share the same compact frame. A source's
@@ -138,10 +139,12 @@ impl UdpPublisher {
     #[doc(hidden)]
     pub fn endpoints(&self) -> Option<(IpAddr, IpAddr)> {
         let socket = &self.connection.as_ref()?.socket;
-        let ip = |address: io::Result<SocketAddr>| Some(address.ok()?.ip().to_canonical());
-        ip(socket.local_addr()).zip(ip(socket.peer_addr()))
+        let source = socket.local_addr().ok()?.ip().to_canonical();
+        let destination = socket.peer_addr().ok()?.ip().to_canonical();
+        Some((source, destination))
     }
 
+    /// Returns the connection, opening it first if necessary.
     fn connection(&mut self) -> io::Result<&Connection> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
@@ -188,11 +191,10 @@ impl UdpPublisher {
     /// Encodes these polls as compact frames. Returns `None` for Ceilometer's format, and while no socket is open.
     #[doc(hidden)]
     pub fn frames(&self, polls: &[impl AsRef<[Reading]>]) -> Option<Vec<Datagram>> {
-        let limit = self
-            .connection
-            .as_ref()
-            .filter(|_| self.is_compact)?
-            .payload_max;
+        if !self.is_compact {
+            return None;
+        }
+        let limit = self.connection.as_ref()?.payload_max;
         let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
         Some(self.datagrams(&polls, limit))
     }
@@ -218,47 +220,57 @@ impl UdpPublisher {
     }
 
     fn datagrams(&self, polls: &[&[Reading]], limit: usize) -> Vec<Datagram> {
-        let (path, signing) = (&self.path, self.signing.get());
-        if !self.is_compact {
-            let pack = |poll: &&[Reading]| {
-                let messages = poll.iter().map(|it| ha_wire::encode(it, path, &signing));
-                ha_wire::pack(messages.collect(), limit)
-            };
-            return polls.iter().flat_map(pack).collect();
+        let signing = self.signing.get();
+        let mut datagrams = Vec::new();
+        if self.is_compact {
+            // Polls share a frame only if they have the same interval. A host whose state is unchanged then keeps
+            // sending frames with the same content.
+            for group in polls.chunk_by(|a, b| interval_of(a) == interval_of(b)) {
+                let mut group = group.to_vec();
+                group.sort_by_key(|poll| rank_in_frame(poll));
+                let readings = group.into_iter().flatten();
+                datagrams.extend(ha_wire::frames(readings, &self.path, &signing, limit));
+            }
+        } else {
+            for poll in polls {
+                let messages = poll
+                    .iter()
+                    .map(|reading| ha_wire::encode(reading, &self.path, &signing))
+                    .collect();
+                datagrams.extend(ha_wire::pack(messages, limit));
+            }
         }
-        // Polls share a frame only if they have the same interval. A host whose state is unchanged then keeps sending
-        // frames with the same content.
-        let interval = |poll: &[Reading]| poll.first()?.sample.metadata.get(INTERVAL)?.as_f64();
-        let groups = polls.chunk_by(|a, b| interval(a) == interval(b));
-        let pack = |group: &[&[Reading]]| {
-            // Pollsters finish in any order. Always put these two meters last, so that the content of the frames stays
-            // the same from poll to poll.
-            let mut group = group.to_vec();
-            let last = [meters::HEARTBEAT, meters::HYPERVISOR_CONNECTIVITY];
-            let rank = |poll: &[Reading]| {
-                last.iter()
-                    .position(|it| poll.first().is_some_and(|first| first.sample.meter == *it))
-            };
-            group.sort_by_key(|poll| rank(poll));
-            ha_wire::frames(group.into_iter().flatten(), path, &signing, limit)
-        };
-        groups.flat_map(pack).collect()
+        datagrams
+    }
+}
+
+fn interval_of(poll: &[Reading]) -> Option<f64> {
+    poll.first()?.sample.metadata.get(INTERVAL)?.as_f64()
+}
+
+/// Returns a poll's sort key within a frame. Pollsters finish in any order. The heartbeat and libvirt's connectivity
+/// always come last, so that the content of the frames stays the same from poll to poll.
+fn rank_in_frame(poll: &[Reading]) -> u8 {
+    match poll.first() {
+        Some(first) if first.sample.meter == meters::HEARTBEAT => 1,
+        Some(first) if first.sample.meter == meters::HYPERVISOR_CONNECTIVITY => 2,
+        _ => 0,
     }
 }
 
 impl Connection {
     fn open(host: &str, port: u16) -> io::Result<Self> {
-        let mut last = io::Error::new(
+        let mut last_error = io::Error::new(
             io::ErrorKind::NotFound,
             format!("{host} resolves to no address"),
         );
         for address in (host, port).to_socket_addrs()? {
             match Connection::to(address) {
                 Ok(connection) => return Ok(connection),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     fn to(address: SocketAddr) -> io::Result<Self> {
@@ -272,19 +284,25 @@ impl Connection {
     }
 
     fn send(&self, datagram: &[u8], source: Option<Ipv4Addr>) -> io::Result<()> {
-        let Some(source) = source.filter(|_| self.is_loopback_v4) else {
-            return self.socket.send(datagram).map(drop);
-        };
-        let from = libc::in_pktinfo {
+        match source {
+            Some(source) if self.is_loopback_v4 => self.send_from(datagram, source),
+            _ => self.socket.send(datagram).map(drop),
+        }
+    }
+
+    /// Sends a datagram with this source address instead of the socket's own.
+    fn send_from(&self, datagram: &[u8], source: Ipv4Addr) -> io::Result<()> {
+        let packet_info = libc::in_pktinfo {
             ipi_ifindex: 0,
             ipi_spec_dst: libc::in_addr {
                 s_addr: u32::from_ne_bytes(source.octets()),
             },
             ipi_addr: libc::in_addr { s_addr: 0 },
         };
-        let (fd, parts) = (self.socket.as_raw_fd(), [IoSlice::new(datagram)]);
-        let from = [ControlMessage::Ipv4PacketInfo(&from)];
-        sendmsg::<SockaddrStorage>(fd, &parts, &from, MsgFlags::empty(), None)?;
+        let fd = self.socket.as_raw_fd();
+        let parts = [IoSlice::new(datagram)];
+        let control = [ControlMessage::Ipv4PacketInfo(&packet_info)];
+        sendmsg::<SockaddrStorage>(fd, &parts, &control, MsgFlags::empty(), None)?;
         Ok(())
     }
 }
@@ -305,16 +323,15 @@ pub fn connected(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
+/// Returns the payload limit for a destination: [`PAYLOAD_MAX`], or less if the IPv4 path MTU is known to be smaller.
 fn payload_max(socket: &UdpSocket, address: SocketAddr) -> usize {
-    let mtu = if address.is_ipv4() {
-        getsockopt(socket, sockopt::IpMtu).ok()
+    if address.is_ipv4()
+        && let Ok(mtu) = getsockopt(socket, sockopt::IpMtu)
+        && let Ok(mtu) = usize::try_from(mtu)
+    {
+        mtu.saturating_sub(IPV4_AND_UDP)
+            .clamp(PAYLOAD_MAX / 2, PAYLOAD_MAX)
     } else {
-        None
-    };
-    let known = mtu
-        .and_then(|mtu| usize::try_from(mtu).ok())
-        .map(|mtu| mtu.saturating_sub(IPV4_AND_UDP));
-    known
-        .unwrap_or(PAYLOAD_MAX)
-        .clamp(PAYLOAD_MAX / 2, PAYLOAD_MAX)
+        PAYLOAD_MAX
+    }
 }

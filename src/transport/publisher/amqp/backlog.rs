@@ -76,13 +76,18 @@ impl Memory {
 
     /// Drops rounds that exceed the retry limit or the capacity. Returns the number of readings dropped.
     fn enforce_limits(&mut self) -> usize {
-        let rounds = std::mem::take(&mut self.rounds).into_iter();
-        let is_kept =
-            |(_, round): &(u64, Undelivered)| self.tries_max.is_none_or(|most| round.tries < most);
-        let (kept, given_up): (_, VecDeque<_>) = rounds.partition(is_kept);
-        self.rounds = kept;
+        let mut dropped = 0;
+        if let Some(tries_max) = self.tries_max {
+            self.rounds.retain(|(_, round)| {
+                let may_retry = round.tries < tries_max;
+                if !may_retry {
+                    dropped += round.batch.len();
+                }
+                may_retry
+            });
+        }
         let surplus = self.rounds.len().saturating_sub(self.rounds_max);
-        readings(given_up) + readings(self.rounds.drain(..surplus))
+        dropped + count_readings(self.rounds.drain(..surplus))
     }
 }
 
@@ -98,7 +103,8 @@ impl Backlog for Memory {
     }
 
     fn sent(&mut self, number: u64) {
-        self.rounds.retain(|(of_round, _)| *of_round > number);
+        self.rounds
+            .retain(|(round_number, _)| *round_number > number);
     }
 
     fn tried(&mut self) -> usize {
@@ -113,12 +119,11 @@ impl Backlog for Memory {
     }
 
     fn close(&mut self) -> usize {
-        readings(self.rounds.drain(..))
+        count_readings(self.rounds.drain(..))
     }
 }
 
-fn readings(rounds: impl IntoIterator<Item = (u64, Undelivered)>) -> usize {
-    let rounds = rounds.into_iter();
+fn count_readings(rounds: impl Iterator<Item = (u64, Undelivered)>) -> usize {
     rounds.map(|(_, round)| round.batch.len()).sum()
 }
 
@@ -155,8 +160,10 @@ mod tests {
     }
 
     fn seqs(rounds: &[(u64, Undelivered)]) -> Vec<u64> {
-        let of = |(_, round): &(u64, Undelivered)| round.batch[0].identity.seq;
-        rounds.iter().map(of).collect()
+        rounds
+            .iter()
+            .map(|(_, round)| round.batch[0].identity.seq)
+            .collect()
     }
 
     #[derive(Debug, Clone)]
@@ -183,7 +190,10 @@ mod tests {
         ) {
             let now = clock::now();
             let mut memory = Memory::new(rounds_max, tries_max);
-            let (mut given, mut lost, mut sent, mut last) = (0, 0, 0, None);
+            let mut given = 0;
+            let mut lost = 0;
+            let mut sent = 0;
+            let mut last = None;
             for (seq, step) in (0u64..).zip(steps) {
                 match step {
                     Step::Put(readings) => {

@@ -42,18 +42,20 @@ impl BodyEncoder<'_> {
     /// Encodes a polling round in order, splitting it into batches that each fit one body.
     pub(super) fn encode_batches(&self, batch: &Batch, at: UtcTime) -> Vec<EncodedBatch> {
         let mut batches = Vec::new();
-        let mut rest = vec![Batch::clone(batch)];
-        while let Some(batch) = rest.pop() {
-            let is_small = batch.len() <= READINGS_MAX;
-            let bodies = is_small.then(|| self.bodies(&batch, at)).flatten();
-            if let Some(bodies) = bodies {
+        // A stack of the parts that remain to be encoded, with the earliest on top.
+        let mut pending = vec![Batch::clone(batch)];
+        while let Some(batch) = pending.pop() {
+            if batch.len() <= READINGS_MAX
+                && let Some(bodies) = self.bodies(&batch, at)
+            {
                 batches.push(EncodedBatch { batch, bodies });
             } else if batch.len() == 1 {
+                // A single reading cannot be split further, so it is too large to be sent.
                 let bodies = Vec::new();
                 batches.push(EncodedBatch { batch, bodies });
             } else {
                 let size = batch.len().div_ceil(2).min(READINGS_MAX);
-                rest.extend(batch.chunks(size).rev().map(Batch::from));
+                pending.extend(batch.chunks(size).rev().map(Batch::from));
             }
         }
         batches.retain(|encoded| !encoded.batch.is_empty());
@@ -67,7 +69,7 @@ impl BodyEncoder<'_> {
         let mut bodies = vec![self.body(&self.target.topic, &messages, at)?];
         if self.target.per_meter {
             messages.sort_by_cached_key(meter);
-            for of_meter in messages.chunk_by(|one, next| meter(one) == meter(next)) {
+            for of_meter in messages.chunk_by(|a, b| meter(a) == meter(b)) {
                 let name = of_meter.first().map(meter).unwrap_or_default();
                 let topic = format!("{}.{name}", self.target.topic);
                 bodies.push(self.body(&topic, of_meter, at)?);
@@ -77,11 +79,12 @@ impl BodyEncoder<'_> {
     }
 
     fn body(&self, event_type: &str, messages: &[Message], at: UtcTime) -> Option<Vec<u8>> {
+        // Each `RandomState` has different keys, so each call yields 64 new bits.
         let random = || u128::from(RandomState::new().hash_one(0));
         let notification = Notification {
             host: self.host,
             event_type,
-            id: random() << 64 | random(),
+            id: (random() << 64) | random(),
             at,
         };
         ha_wire::envelope::encode(&notification, messages)
@@ -150,8 +153,7 @@ mod tests {
         let outer: Json = serde_json::from_slice(body).unwrap();
         let inner: Json = serde_json::from_str(outer["oslo.message"].as_str().unwrap()).unwrap();
         let text = |value: &Json| value.as_str().unwrap().to_owned();
-        let messages = inner["payload"].as_array().unwrap().iter();
-        let messages = messages.map(|message| {
+        let messages = inner["payload"].as_array().unwrap().iter().map(|message| {
             assert_eq!(message["ha_path"], "notifier://?topic=t");
             (text(&message["message_id"]), text(&message["counter_name"]))
         });

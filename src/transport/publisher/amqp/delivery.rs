@@ -89,13 +89,13 @@ impl Delivery<'_> {
         match self {
             Delivery::Connected { member } => {
                 CONNECTED.set(&[publisher], true);
-                was_connected(publisher, true);
+                swap_connected(publisher, true);
                 tracing::info!(publisher, member, "connected to RabbitMQ");
             }
             Delivery::Disconnected { why } => {
                 CONNECTED.set(&[publisher], false);
                 BLOCKED.set(&[publisher], false);
-                match was_connected(publisher, false) {
+                match swap_connected(publisher, false) {
                     // During an outage, log repeated attempts only at debug level.
                     Some(false) => {
                         tracing::debug!(publisher, why, "RabbitMQ is still unavailable");
@@ -127,7 +127,7 @@ impl Delivery<'_> {
                 messages,
                 bytes,
             } => {
-                accepted(publisher, readings);
+                log_accepted(publisher, readings);
                 PUBLISHED.add(&[publisher, "sent"], readings.len());
                 MESSAGES.add(&[publisher], *messages);
                 SENT_BYTES.add(&[publisher], *bytes);
@@ -152,7 +152,7 @@ impl Delivery<'_> {
 }
 
 /// Records a publisher's connection state and returns the previous one, if any.
-fn was_connected(publisher: &str, is_connected: bool) -> Option<bool> {
+fn swap_connected(publisher: &str, is_connected: bool) -> Option<bool> {
     static STATES: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
     let mut states = STATES.lock();
     states.insert(publisher.to_owned(), is_connected)
@@ -160,9 +160,13 @@ fn was_connected(publisher: &str, is_connected: bool) -> Option<bool> {
 
 /// Logs the range of readings that RabbitMQ or the spool has accepted. These readings survive an agent crash. This log
 /// line is the starting point for tracing a missing reading.
-pub(in crate::publisher) fn accepted(publisher: &str, readings: &[Reading]) {
-    if let (Some(first), Some(last)) = (readings.first(), readings.last()) {
-        let (epoch, first, last) = (first.identity.epoch, first.identity.seq, last.identity.seq);
+pub(in crate::publisher) fn log_accepted(publisher: &str, readings: &[Reading]) {
+    if let Some(first) = readings.first()
+        && let Some(last) = readings.last()
+    {
+        let epoch = first.identity.epoch;
+        let first = first.identity.seq;
+        let last = last.identity.seq;
         tracing::debug!(publisher, epoch, first, last, "readings accepted");
     }
 }

@@ -56,7 +56,7 @@ pub struct NotifierPublisher {
     on_event: Tell,
     backoff: Backoff,
     /// When shutdown was first noticed.
-    closed: Option<Instant>,
+    shutdown_since: Option<Instant>,
     /// The last reported backlog size, in rounds.
     reported_backlog: usize,
 }
@@ -115,7 +115,7 @@ impl NotifierPublisher {
             queue,
             on_event,
             backoff: Backoff::up_to(PAUSE_LIMIT),
-            closed: None,
+            shutdown_since: None,
             reported_backlog: 0,
         }
     }
@@ -125,17 +125,18 @@ impl NotifierPublisher {
         let mut pause = Duration::ZERO;
         while let Err(ConnectionLost { why, .. }) = self.run_connection(pause) {
             (self.on_event)(&Delivery::Disconnected { why: &why });
-            self.tried();
-            if self.closed().is_some() {
+            self.count_failed_attempt();
+            if self.shutdown_since().is_some() {
                 break;
             }
             pause = self.backoff.pause();
         }
+        // Pass the unsent rounds to the backlog, which either persists them or counts them as lost.
         while let Some(batch) = self.queue.take() {
             self.move_to_backlog(batch, Undeliverable::Disconnected, 0);
         }
         let lost = self.backlog.close();
-        self.lost(lost);
+        self.report_lost(lost);
     }
 
     /// Waits for `pause`, then connects and publishes until the connection is lost or shutdown is complete.
@@ -146,13 +147,15 @@ impl NotifierPublisher {
             .map_err(|error| {
                 ConnectionLost::new(&format_args!("failed to start the async runtime: {error}"))
             })?;
-        let end = runtime.block_on(self.connected(pause));
+        let result = runtime.block_on(self.connect_and_publish(pause));
         runtime.shutdown_background();
-        end
+        result
     }
 
-    async fn connected(&mut self, pause: Duration) -> Result<(), ConnectionLost> {
-        let (queue, broker) = (Arc::clone(&self.queue), Arc::clone(&self.broker));
+    async fn connect_and_publish(&mut self, pause: Duration) -> Result<(), ConnectionLost> {
+        // `wait_for` borrows `self` mutably, so the future needs its own handles.
+        let queue = Arc::clone(&self.queue);
+        let broker = Arc::clone(&self.broker);
         let topic = self.target.topic.clone();
         let connecting = async {
             // Shutdown ends the pause early, for one last attempt.
@@ -182,31 +185,32 @@ impl NotifierPublisher {
                 return Some(output);
             }
             self.expire_stale_rounds();
-            if self.is_over() {
+            if self.is_finished() {
                 return None;
             }
         }
     }
 
     /// Returns when shutdown was first noticed, or `None` while the queue is open.
-    fn closed(&mut self) -> Option<Instant> {
+    fn shutdown_since(&mut self) -> Option<Instant> {
         if self.queue.is_closed() {
-            self.closed.get_or_insert_with(clock::now);
+            self.shutdown_since.get_or_insert_with(clock::now);
         }
-        self.closed
+        self.shutdown_since
     }
 
     /// Whether shutdown is complete: the queue is closed, and either nothing is left to send or [`DRAIN_LIMIT`] has
     /// expired.
-    fn is_over(&mut self) -> bool {
-        let has_nothing =
+    fn is_finished(&mut self) -> bool {
+        // A persistent backlog survives the shutdown, so it need not be sent first.
+        let is_drained =
             self.queue.is_empty() && (self.backlog.is_empty() || self.backlog.is_kept());
-        self.closed().is_some() && (has_nothing || !self.has_time())
+        self.shutdown_since().is_some() && (is_drained || self.is_past_drain_limit())
     }
 
-    fn has_time(&mut self) -> bool {
-        let closed = self.closed();
-        closed.is_none_or(|closed| clock::now() < closed + DRAIN_LIMIT)
+    fn is_past_drain_limit(&mut self) -> bool {
+        self.shutdown_since()
+            .is_some_and(|since| clock::now() >= since + DRAIN_LIMIT)
     }
 
     /// Moves rounds older than [`LIVE_LIMIT`] to the backlog, because they are no longer current state.
@@ -224,18 +228,18 @@ impl NotifierPublisher {
         let readings = batch.len();
         (self.on_event)(&Delivery::Undelivered { reason, readings });
         let lost = self.backlog.put(Undelivered { batch, tries }, clock::now());
-        self.lost(lost);
+        self.report_lost(lost);
         self.report_backlog();
     }
 
     /// Counts a failed or lost connection as one attempt for each round in the backlog.
-    fn tried(&mut self) {
+    fn count_failed_attempt(&mut self) {
         let lost = self.backlog.tried();
-        self.lost(lost);
+        self.report_lost(lost);
         self.report_backlog();
     }
 
-    fn lost(&self, readings: usize) {
+    fn report_lost(&self, readings: usize) {
         if readings > 0 {
             (self.on_event)(&Delivery::Lost { readings });
         }

@@ -35,7 +35,7 @@ pub(super) struct Session<'a> {
     link: &'a Link,
     channel: Channel,
     /// The earliest time to retry the backlog.
-    backlog_from: Instant,
+    retry_backlog_at: Instant,
     is_blocked: bool,
 }
 
@@ -43,6 +43,7 @@ pub(super) struct Session<'a> {
 struct InFlight {
     encoded: EncodedBatch,
     tries: u32,
+    /// Whether the batch is sent as current state, as opposed to coming from the backlog.
     is_live: bool,
 }
 
@@ -73,7 +74,7 @@ impl<'a> Session<'a> {
             publisher,
             link,
             channel,
-            backlog_from: clock::now(),
+            retry_backlog_at: clock::now(),
             is_blocked: false,
         };
         session.run().await
@@ -81,14 +82,14 @@ impl<'a> Session<'a> {
 
     async fn run(mut self) -> Result<(), ConnectionLost> {
         let mut events = self.link.connection().events_listener();
-        let rounds = Arc::clone(&self.publisher.queue);
-        while !self.publisher.is_over() {
+        let queue = Arc::clone(&self.publisher.queue);
+        while !self.publisher.is_finished() {
             self.publisher.expire_stale_rounds();
-            let (mut group, last) = self.next_group();
-            if group.is_empty() && last.is_none() {
+            let (mut group, last_backlog_round) = self.next_group();
+            if group.is_empty() && last_backlog_round.is_none() {
                 tokio::select! {
                     event = events.next() => self.handle_event(event)?,
-                    () = rounds.changed() => {}
+                    () = queue.changed() => {}
                     () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
                 continue;
@@ -97,8 +98,8 @@ impl<'a> Session<'a> {
                 self.give_up(group, lost.reason);
                 return Err(lost);
             }
-            if let Some(last) = last {
-                self.publisher.backlog.sent(last);
+            if let Some(number) = last_backlog_round {
+                self.publisher.backlog.sent(number);
                 self.publisher.report_backlog();
             }
         }
@@ -108,33 +109,36 @@ impl<'a> Session<'a> {
     /// Builds the next group: fresh rounds first, then backlog rounds. Also returns the number of the last backlog
     /// round.
     fn next_group(&mut self) -> (Vec<InFlight>, Option<u64>) {
-        let (mut group, mut last) = (Vec::new(), None);
         if self.is_blocked {
-            return (group, last);
+            return (Vec::new(), None);
         }
+        let mut group = Vec::new();
         while group.len() < GROUP_MAX
             && let Some(batch) = self.publisher.queue.take()
         {
             self.add(&mut group, &Undelivered { batch, tries: 0 }, true);
         }
+        let mut last_backlog_round = None;
         let now = clock::now();
-        if now >= self.backlog_from {
+        if now >= self.retry_backlog_at {
             let room = GROUP_MAX.saturating_sub(group.len());
             for (number, round) in self.publisher.backlog.peek(room, now) {
                 self.add(&mut group, &round, false);
-                last = Some(number);
+                last_backlog_round = Some(number);
             }
         }
-        (group, last)
+        (group, last_backlog_round)
     }
 
+    /// Encodes a round and adds its batches to the group.
     fn add(&self, group: &mut Vec<InFlight>, round: &Undelivered, is_live: bool) {
         for encoded in self.publisher.encode_batches(&round.batch) {
             if encoded.bodies.is_empty() {
                 // The reading is too large, so retrying is pointless.
-                let (reason, readings) = (Undeliverable::TooLarge, encoded.batch.len());
+                let reason = Undeliverable::TooLarge;
+                let readings = encoded.batch.len();
                 (self.publisher.on_event)(&Delivery::Undelivered { reason, readings });
-                self.publisher.lost(readings);
+                self.publisher.report_lost(readings);
                 continue;
             }
             group.push(InFlight {
@@ -190,12 +194,13 @@ impl<'a> Session<'a> {
             if flight.is_among(&returned) {
                 group.push(flight);
             } else if flight.is_among(&refused) {
-                let (batch, tries) = (flight.encoded.batch, flight.tries.saturating_add(1));
+                let batch = flight.encoded.batch;
+                let tries = flight.tries.saturating_add(1);
                 self.publisher
                     .move_to_backlog(batch, Undeliverable::Refused, tries);
-                self.backlog_from = clock::now() + REFUSED_PAUSE;
+                self.retry_backlog_at = clock::now() + REFUSED_PAUSE;
             } else {
-                self.confirmed(&flight.encoded);
+                self.report_confirmed(&flight.encoded);
             }
         }
         Ok(())
@@ -212,7 +217,7 @@ impl<'a> Session<'a> {
         let queue = Queue::of_topic(&self.publisher.target.topic).name;
         let channel = self.channel.clone();
         let mut publishing = pin!(publish(&channel, &exchange, &queue, group));
-        let mut since = clock::now();
+        let mut waiting_since = clock::now();
         loop {
             tokio::select! {
                 unconfirmed = &mut publishing => return Ok(unconfirmed?),
@@ -223,16 +228,17 @@ impl<'a> Session<'a> {
             let now = clock::now();
             if self.is_blocked {
                 // The confirm timeout doesn't run while the broker blocks publishing.
-                since = now;
+                waiting_since = now;
             }
-            if now.saturating_duration_since(since) >= CONFIRM_LIMIT {
-                let (member, seconds) = (self.link.member(), CONFIRM_LIMIT.as_secs());
+            if now.saturating_duration_since(waiting_since) >= CONFIRM_LIMIT {
+                let member = self.link.member();
+                let seconds = CONFIRM_LIMIT.as_secs();
                 return Err(ConnectionLost {
                     why: format!("RabbitMQ at {member} sent no publisher confirm for {seconds} s"),
                     reason: Undeliverable::Late,
                 });
             }
-            if !self.publisher.has_time() {
+            if self.publisher.is_past_drain_limit() {
                 return Err(ConnectionLost::new(
                     &"shutdown timed out while waiting for publisher confirms",
                 ));
@@ -240,7 +246,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn confirmed(&mut self, encoded: &EncodedBatch) {
+    fn report_confirmed(&mut self, encoded: &EncodedBatch) {
         self.publisher.backoff.worked();
         let EncodedBatch { batch, bodies } = encoded;
         let bytes: usize = bodies.iter().map(Vec::len).sum();
@@ -301,8 +307,8 @@ async fn publish(
         // current state.
         let exchange = if flight.is_live { exchange } else { "" };
         for body in &flight.encoded.bodies {
-            let (exchange, key) = (exchange.into(), queue.into());
-            let publishing = channel.basic_publish(exchange, key, options, body, properties());
+            let publishing =
+                channel.basic_publish(exchange.into(), queue.into(), options, body, properties());
             sent.push((body, publishing.await?));
         }
     }
@@ -312,9 +318,9 @@ async fn publish(
         if !confirm.is_ack() {
             unconfirmed.refused.push(body.clone());
         }
-        let returned = confirm.take_message();
-        let returned = returned.map(|message| message.delivery.data);
-        unconfirmed.returned.extend(returned);
+        if let Some(returned) = confirm.take_message() {
+            unconfirmed.returned.push(returned.delivery.data);
+        }
     }
     Ok(unconfirmed)
 }

@@ -2,6 +2,7 @@
 //!
 //! An exclusive `flock` keeps other publishers out; the kernel releases it when the process exits.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
@@ -62,10 +63,7 @@ pub fn used(dir: &Path) -> io::Result<Used> {
     let mut used = Used::default();
     for entry in entries {
         let path = entry?.path();
-        match path
-            .extension()
-            .and_then(|file_extension| file_extension.to_str())
-        {
+        match path.extension().and_then(OsStr::to_str) {
             // The segment may have been sent and deleted in the meantime.
             Some(SEGMENT) => used.bytes += fs::metadata(&path).map_or(0, |found| found.len()),
             Some(DAMAGED) => used.damaged += 1,
@@ -95,15 +93,19 @@ impl DiskFolder {
         for dir in path.ancestors().take(3) {
             sync_dir(dir)?;
         }
-        let lock = Flock::lock(open(&path.join("lock"))?, FlockArg::LockExclusiveNonblock);
-        let lock = lock.map_err(|(_, error)| match error {
-            Errno::EWOULDBLOCK => io::Error::new(
-                io::ErrorKind::ResourceBusy,
-                "the spool is locked by another publisher or agent",
-            ),
-            other => other.into(),
-        })?;
-        if !version::check(path)? {
+        let lock_file = open_or_create(&path.join("lock"))?;
+        let lock =
+            Flock::lock(lock_file, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| {
+                match error {
+                    Errno::EWOULDBLOCK => io::Error::new(
+                        io::ErrorKind::ResourceBusy,
+                        "the spool is locked by another publisher or agent",
+                    ),
+                    other => other.into(),
+                }
+            })?;
+        let is_version_current = version::check(path)?;
+        if !is_version_current {
             // Only log a failure to write the version file. Readings must still be delivered when the disk is full, and
             // the spool can be read without that file.
             if let Err(error) = version::record(path) {
@@ -113,7 +115,7 @@ impl DiskFolder {
         Ok(DiskFolder {
             path: path.to_owned(),
             _lock: lock,
-            progress: open(&path.join("progress"))?,
+            progress: open_or_create(&path.join("progress"))?,
             writing: None,
         })
     }
@@ -128,10 +130,12 @@ impl DiskFolder {
         for entry in fs::read_dir(&self.path)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
-            let number = name
-                .strip_suffix(file_extension)
-                .and_then(|name| name.strip_suffix('.'));
-            numbers.extend(number.and_then(|number| number.parse::<u64>().ok()));
+            if let Some(stem) = name.strip_suffix(file_extension)
+                && let Some(digits) = stem.strip_suffix('.')
+                && let Ok(number) = digits.parse()
+            {
+                numbers.push(number);
+            }
         }
         numbers.sort_unstable();
         Ok(numbers)
@@ -139,9 +143,12 @@ impl DiskFolder {
 
     /// Creates a segment file, truncating any leftover from a failed attempt.
     fn create_segment(&self, segment: u64) -> io::Result<File> {
-        let mut options = OpenOptions::new();
-        let new = options.write(true).create(true).truncate(true);
-        new.mode(0o600).open(self.file_of(segment, SEGMENT))
+        OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(self.file_of(segment, SEGMENT))
     }
 }
 
@@ -159,16 +166,23 @@ impl Folder for DiskFolder {
     }
 
     fn append(&mut self, at: Position, bytes: &[u8]) -> io::Result<()> {
-        let file = match self.writing.take() {
-            Some((segment, file)) if segment == at.segment && at.offset > 0 => file,
-            _ if at.offset == 0 => self.create_segment(at.segment)?,
-            _ => return Err(io::ErrorKind::NotFound.into()),
+        let open_file = self.writing.take();
+        let file = if at.offset == 0 {
+            self.create_segment(at.segment)?
+        } else {
+            // A segment is never reopened, so only the one that is still open can be continued.
+            match open_file {
+                Some((segment, file)) if segment == at.segment => file,
+                _ => return Err(io::ErrorKind::NotFound.into()),
+            }
         };
         file.write_all_at(bytes, to_u64(at.offset))?;
         file.sync_data()?;
+        // A new file survives a power failure only once its directory has been synced.
         if at.offset == 0 {
             sync_dir(&self.path)?;
         }
+        // Writing to a deleted file succeeds, but the data is lost when the file is closed.
         if file.metadata()?.nlink() == 0 {
             let error = "the spool file was deleted while it was being written";
             return Err(io::Error::new(io::ErrorKind::NotFound, error));
@@ -186,10 +200,8 @@ impl Folder for DiskFolder {
     }
 
     fn set_aside(&mut self, segment: u64) -> io::Result<()> {
-        let (from, to) = (
-            self.file_of(segment, SEGMENT),
-            self.file_of(segment, DAMAGED),
-        );
+        let from = self.file_of(segment, SEGMENT);
+        let to = self.file_of(segment, DAMAGED);
         match fs::rename(from, to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other?,
@@ -215,10 +227,14 @@ impl Folder for DiskFolder {
     }
 }
 
-fn open(path: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    let file = options.read(true).write(true).create(true).truncate(false);
-    file.mode(0o600).open(path)
+fn open_or_create(path: &Path) -> io::Result<File> {
+    OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)
 }
 
 fn sync_dir(path: &Path) -> io::Result<()> {

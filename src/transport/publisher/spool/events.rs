@@ -6,7 +6,7 @@ use ha_model::closed_list;
 use ha_support::log::now_and_then;
 use ha_support::metrics::metrics;
 
-use crate::publisher::amqp::delivery::accepted;
+use crate::publisher::amqp::delivery::log_accepted;
 use crate::publisher::queue::Batch;
 
 metrics! {
@@ -57,7 +57,7 @@ impl SpoolEvent {
                 );
             }
             SpoolEvent::Written(readings) => WRITTEN.add(&[publisher], *readings),
-            SpoolEvent::Accepted(batch) => accepted(publisher, batch),
+            SpoolEvent::Accepted(batch) => log_accepted(publisher, batch),
             SpoolEvent::Lost(loss, readings) => {
                 let reason = loss.as_str();
                 LOST.add(&[publisher, reason], *readings);

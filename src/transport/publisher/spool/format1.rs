@@ -24,21 +24,29 @@ static CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
 
 /// Decodes the records in `bytes`, which were read from position `from`. Each corrupt range of bytes yields one `None`.
 pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
-    let (mut records, mut offset) = (Vec::new(), 0);
-    while let Some(rest @ [_, ..]) = bytes.get(offset..) {
+    let mut records = Vec::new();
+    let mut offset = 0;
+    while let Some(rest) = bytes.get(offset..)
+        && !rest.is_empty()
+    {
         let record = record(rest, from.after(offset));
         offset += match &record {
             Some(record) => record.end.offset - record.begin.offset,
-            None => {
-                let mut later = rest.windows(RECORD_MAGIC.len()).skip(1);
-                later
-                    .position(|it| it == RECORD_MAGIC)
-                    .map_or(rest.len(), |gap| gap + 1)
-            }
+            None => corrupt_length(rest),
         };
         records.push(record);
     }
     records
+}
+
+/// Returns the length of the corrupt range at the start of `bytes`. It extends to the next magic, or to the end.
+fn corrupt_length(bytes: &[u8]) -> usize {
+    // The search starts at the second byte, because the corrupt record may begin with an intact magic itself.
+    let next_magic = bytes
+        .windows(RECORD_MAGIC.len())
+        .skip(1)
+        .position(|window| window == RECORD_MAGIC);
+    next_magic.map_or(bytes.len(), |index| index + 1)
 }
 
 /// Decodes the position in a progress file, whose layout is: magic, segment (u64), offset (u64), checksum. Returns
@@ -60,17 +68,20 @@ fn record(bytes: &[u8], begin: Position) -> Option<Decoded> {
     let length: usize = u32::from_le_bytes(take(&mut fields)?).try_into().ok()?;
     let _count: [u8; 4] = take(&mut fields)?;
     let at = UtcTime::from_unix_micros(i64::from_le_bytes(take(&mut fields)?));
+    let body_sum = fields;
     let body = rest.get(..length)?;
-    if checksum(begin, header) != *header_sum || checksum(begin, body) != fields {
+    if checksum(begin, header) != *header_sum || checksum(begin, body) != body_sum {
         return None;
     }
-    let messages = msgpack::messages(body).into_iter();
-    let readings: Option<_> = messages.map(|message| reading(message.ok()?)).collect();
+    let readings = msgpack::messages(body)
+        .into_iter()
+        .map(|message| reading(message.ok()?))
+        .collect::<Option<_>>()?;
     Some(Decoded {
         begin,
         end: begin.after(HEADER_BYTES + length),
         at,
-        readings: readings?,
+        readings,
     })
 }
 
@@ -116,11 +127,8 @@ fn reading(message: msgpack::Message<'_>) -> Option<Reading> {
 fn checksum(position: Position, bytes: &[u8]) -> [u8; 4] {
     let mut digest = CRC.digest();
     digest.update(&position.segment.to_le_bytes());
-    digest.update(
-        &u64::try_from(position.offset)
-            .unwrap_or(u64::MAX)
-            .to_le_bytes(),
-    );
+    let offset = u64::try_from(position.offset).unwrap_or(u64::MAX);
+    digest.update(&offset.to_le_bytes());
     digest.update(bytes);
     digest.finalize().to_le_bytes()
 }

@@ -111,11 +111,16 @@ impl Spool {
     /// Returns a snapshot of the spool. `works` is false until the worker has opened the disk.
     pub fn view(&self, now: Instant) -> SpoolView {
         let state = self.state.lock();
-        let age = |(then, age)| age + now.saturating_duration_since(then);
+        let oldest = match state.oldest {
+            Some((measured_at, age)) if state.stats.records > 0 => {
+                Some(age + now.saturating_duration_since(measured_at))
+            }
+            _ => None,
+        };
         SpoolView {
             bytes: state.stats.bytes,
             readings: state.stats.readings,
-            oldest: state.oldest.filter(|_| state.stats.records > 0).map(age),
+            oldest,
             waiting: state.in_memory(),
             works: state.is_usable(now),
         }
@@ -127,14 +132,16 @@ impl Spool {
         let mut state = self.state.lock();
         loop {
             let now = clock::now();
-            let left = due.saturating_duration_since(now);
-            let is_due = left.is_zero() || state.is_closed;
-            let is_written = (is_due || state.works) && !state.waiting.is_empty();
-            let is_wanted = has_unread && state.ready.len() <= READY_MAX / 2;
-            if is_due || is_written || is_wanted || state.deletable_until().is_some() {
-                return state.begin(is_due, now);
+            let time_left = due.saturating_duration_since(now);
+            let is_due = time_left.is_zero() || state.is_closed;
+            // After a failure, writing waits until the retry is due.
+            let can_write = state.works && !state.waiting.is_empty();
+            let can_read_ahead = has_unread && state.ready.len() <= READY_MAX / 2;
+            let has_work = can_write || can_read_ahead || state.deletable_until().is_some();
+            if is_due || has_work {
+                return state.begin_task(is_due, now);
             }
-            self.changed.wait_for(&mut state, left);
+            self.changed.wait_for(&mut state, time_left);
         }
     }
 
@@ -152,11 +159,13 @@ impl Spool {
 
     /// Wakes the worker, and reports a hung disk once if the worker has been busy for too long.
     fn notice_hang(&self, mut state: MutexGuard<'_, State>, now: Instant) {
-        let hangs = state.is_hung(now) && !state.failure_is_reported;
-        state.failure_is_reported |= hangs;
+        let is_new_hang = state.is_hung(now) && !state.failure_is_reported;
+        if is_new_hang {
+            state.failure_is_reported = true;
+        }
         drop(state);
         self.changed.notify_all();
-        if hangs {
+        if is_new_hang {
             let why = format!("disk I/O has been blocked for {} s", HANG_LIMIT.as_secs());
             (self.on_event)(SpoolEvent::Failed(why));
         }
@@ -184,6 +193,7 @@ impl Backlog for Arc<Spool> {
 
     fn peek(&mut self, most: usize, now: Instant) -> Vec<(u64, Undelivered)> {
         let mut state = self.state.lock();
+        // Rounds that were handed out but not yet sent are returned again, so fetch only the difference.
         for _ in state.given.len()..most {
             let Some((end, batch)) = state.next_round(now) else {
                 break;
@@ -192,30 +202,31 @@ impl Backlog for Arc<Spool> {
             let number = state.last_given;
             state.given.push_back(Given { number, end, batch });
         }
-        let found = state.given.iter().take(most).map(|given| {
-            let batch = given.batch.clone();
-            (given.number, Undelivered { batch, tries: 0 })
-        });
-        let found = found.collect();
+        let rounds = state
+            .given
+            .iter()
+            .take(most)
+            .map(|given| {
+                let batch = given.batch.clone();
+                (given.number, Undelivered { batch, tries: 0 })
+            })
+            .collect();
         // Wake the worker, because the read-ahead buffer has room again.
         self.notice_hang(state, now);
-        found
+        rounds
     }
 
     fn sent(&mut self, number: u64) {
         let state = &mut *self.state.lock();
         let count = state.given.partition_point(|given| given.number <= number);
-        for given in state
-            .given
-            .drain(..count)
-            .filter(|given| given.end.is_some())
-        {
+        for given in state.given.drain(..count) {
+            // A round that was sent from memory has no record to delete.
+            if given.end.is_none() {
+                continue;
+            }
             state.sent = state.sent.max(given.end);
-            let Stats {
-                records, readings, ..
-            } = &mut state.stats;
-            *records = records.saturating_sub(1);
-            *readings = readings.saturating_sub(given.batch.len());
+            state.stats.records = state.stats.records.saturating_sub(1);
+            state.stats.readings = state.stats.readings.saturating_sub(given.batch.len());
         }
         self.changed.notify_all();
     }
@@ -251,6 +262,7 @@ impl Backlog for Arc<Spool> {
 }
 
 impl State {
+    /// Returns the number of rounds that are not on disk.
     fn in_memory(&self) -> usize {
         let given = self.given.iter().filter(|given| given.end.is_none());
         self.waiting.len() + given.count()
@@ -265,27 +277,31 @@ impl State {
         if self.is_usable(now) {
             return None;
         }
-        Some((None, self.waiting.remove(self.writing)?))
+        // Skip the rounds that the worker is writing.
+        let batch = self.waiting.remove(self.writing)?;
+        Some((None, batch))
     }
 
     /// Returns the position up to which records may be deleted. Nothing may be deleted until all rounds in memory have
     /// been written to disk. The reason is that a record whose delivery failed is marked as sent and queued again in
     /// memory.
     fn deletable_until(&self) -> Option<Position> {
-        self.sent.filter(|_| self.in_memory() == 0)
+        let sent = self.sent?;
+        if self.in_memory() == 0 {
+            Some(sent)
+        } else {
+            None
+        }
     }
 
-    fn begin(&mut self, is_due: bool, now: Instant) -> Task {
+    /// Builds the worker's next task and marks it as started.
+    fn begin_task(&mut self, is_due: bool, now: Instant) -> Task {
         let may_write = is_due || self.works;
-        let mut group: Vec<Batch> = Vec::new();
-        let mut readings = 0;
-        for batch in self.waiting.iter().filter(|_| may_write) {
-            readings += batch.len();
-            if readings > GROUP_READINGS_MAX && !group.is_empty() {
-                break;
-            }
-            group.push(batch.clone());
-        }
+        let group = if may_write {
+            self.next_group()
+        } else {
+            Vec::new()
+        };
         let sent = self.deletable_until();
         if sent.is_some() {
             self.sent = None;
@@ -301,6 +317,20 @@ impl State {
         }
     }
 
+    /// Returns the oldest waiting rounds, up to [`GROUP_READINGS_MAX`] readings but at least one round.
+    fn next_group(&self) -> Vec<Batch> {
+        let mut group = Vec::new();
+        let mut readings = 0;
+        for batch in &self.waiting {
+            readings += batch.len();
+            if readings > GROUP_READINGS_MAX && !group.is_empty() {
+                break;
+            }
+            group.push(batch.clone());
+        }
+        group
+    }
+
     /// Marks the worker's task as finished.
     fn finish_task(&mut self) {
         self.writing = 0;
@@ -308,8 +338,8 @@ impl State {
     }
 
     fn is_hung(&self, now: Instant) -> bool {
-        let since = self.busy_since;
-        since.is_some_and(|since| now.saturating_duration_since(since) > HANG_LIMIT)
+        self.busy_since
+            .is_some_and(|since| now.saturating_duration_since(since) > HANG_LIMIT)
     }
 
     fn is_usable(&self, now: Instant) -> bool {

@@ -6,8 +6,6 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::iter;
-
 use ha_model::{Reading, UtcTime};
 use sha2::{Digest, Sha256};
 
@@ -64,10 +62,7 @@ impl Record {
                 continue;
             }
             match records.last_mut() {
-                Some(last)
-                    if last.readings < READINGS_MAX
-                        && last.text.len() + 1 + text.len() <= READINGS_BYTES_MAX =>
-                {
+                Some(last) if last.has_room_for(&text) => {
                     last.text.push(',');
                     last.text.push_str(&text);
                     last.readings += 1;
@@ -78,6 +73,11 @@ impl Record {
         (records, too_large)
     }
 
+    fn has_room_for(&self, reading: &str) -> bool {
+        // One more byte is needed for the comma.
+        self.readings < READINGS_MAX && self.text.len() + 1 + reading.len() <= READINGS_BYTES_MAX
+    }
+
     /// The record's size on disk in bytes.
     pub fn bytes(&self) -> usize {
         FRAME_BYTES + self.text.len()
@@ -86,6 +86,7 @@ impl Record {
     /// Encodes the record for writing at `position`, with the timestamp `at`.
     pub fn line(&self, position: Position, at: UtcTime) -> String {
         let text = format!("{:020} [{}]", at.unix_micros(), self.text);
+        // The checksum covers the position of the line itself, which begins after the leading newline.
         format!("\n{}\n", with_checksum(position.after(1), &text))
     }
 }
@@ -101,30 +102,31 @@ pub(super) struct Decoded {
 
 /// Decodes the records in `bytes`, which were read from position `from`. Each corrupt line yields `None`.
 pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
-    let records = lines(bytes, from).map(|(begin, line)| {
-        let (at, readings) = read_line(line, begin)?;
-        Some(Decoded {
-            begin,
-            end: begin.after(line.len()),
-            at,
-            readings,
+    lines(bytes, from)
+        .map(|(begin, line)| {
+            let (at, readings) = read_line(line, begin)?;
+            Some(Decoded {
+                begin,
+                end: begin.after(line.len()),
+                at,
+                readings,
+            })
         })
-    });
-    records.collect()
+        .collect()
 }
 
 /// Splits `bytes`, which were read from position `from`, into non-empty lines with their positions. The lines are not
 /// validated.
 pub fn lines(bytes: &[u8], from: Position) -> impl Iterator<Item = (Position, &[u8])> {
-    let mut lines = bytes.split(|byte| *byte == b'\n');
     let mut next = from;
-    let lines = iter::from_fn(move || {
-        let line = lines.next()?;
-        let position = next;
-        next = position.after(line.len() + 1);
-        Some((position, line))
-    });
-    lines.filter(|(_, line)| !line.is_empty())
+    bytes
+        .split(|byte| *byte == b'\n')
+        .map(move |line| {
+            let position = next;
+            next = position.after(line.len() + 1);
+            (position, line)
+        })
+        .filter(|(_, line)| !line.is_empty())
 }
 
 /// Decodes a line into its write time and readings. Returns `None` if it is corrupt.

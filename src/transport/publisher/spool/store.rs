@@ -142,6 +142,7 @@ impl<F: Folder> Store<F> {
             bytes_max,
             segments: VecDeque::new(),
             is_open: false,
+            // The progress may name a segment that no longer exists, whose number must not be reused.
             next: last.max(done.segment).saturating_add(1),
             records: VecDeque::new(),
             read: 0,
@@ -172,32 +173,43 @@ impl<F: Folder> Store<F> {
                 "the spool is full because files that were already delivered cannot be deleted";
             return Err(io::Error::new(io::ErrorKind::StorageFull, error));
         }
-        let full = usize::try_from(self.bytes_max / SEGMENTS_MIN).unwrap_or(usize::MAX);
-        let full = full.clamp(RECORD_BYTES_MAX, SEGMENT_BYTES_MAX);
+        let segment_bytes_max = self.segment_bytes_max();
         let begin = match self.segments.back() {
-            Some(last) if self.is_open && last.bytes + first_bytes <= full => Position {
-                segment: last.number,
-                offset: last.bytes,
-            },
+            Some(last) if self.is_open && last.bytes + first_bytes <= segment_bytes_max => {
+                Position {
+                    segment: last.number,
+                    offset: last.bytes,
+                }
+            }
             _ => Position {
                 segment: self.next,
                 offset: 0,
             },
         };
-        let (mut text, mut taken) = (String::new(), Vec::new());
+
+        let mut text = String::new();
+        let mut taken = Vec::new();
         for record in records {
-            let (from, to) = (begin.after(text.len()), text.len() + record.bytes());
-            if !taken.is_empty() && (begin.offset + to > full || !self.has_room(to)) {
-                break;
+            let new_length = text.len() + record.bytes();
+            // The first record is always taken, because room was made for it above.
+            if !taken.is_empty() {
+                let fits =
+                    begin.offset + new_length <= segment_bytes_max && self.has_room(new_length);
+                if !fits {
+                    break;
+                }
             }
-            text.push_str(&record.line(from, at));
+            let record_begin = begin.after(text.len());
+            text.push_str(&record.line(record_begin, at));
             taken.push(IndexEntry {
-                begin: from,
+                begin: record_begin,
                 end: begin.after(text.len()),
                 readings: record.readings,
                 at,
             });
         }
+
+        // If the write fails, the segment stays closed, because it may end in a partial record.
         self.is_open = false;
         self.dir.append(begin, text.as_bytes())?;
         self.is_open = true;
@@ -231,18 +243,17 @@ impl<F: Folder> Store<F> {
             let bytes = match self.dir.read(begin, end.offset - begin.offset) {
                 Ok(bytes) => bytes,
                 Err(error) if stored.is_empty() => return Err(error),
+                // The records read so far are already marked as read, so they must be returned.
                 Err(_) => break,
             };
-            if let Some(Some(Decoded { readings, .. })) = decode(&bytes, begin).into_iter().next() {
+            let decoded = decode(&bytes, begin).into_iter().next().flatten();
+            if let Some(Decoded { readings, .. }) = decoded {
                 self.read += 1;
                 stored.push(Stored { readings, end });
             } else {
                 self.losses.damaged += record.readings;
                 self.records.remove(self.read);
-                let mut segments = self.segments.iter_mut();
-                if let Some(segment) = segments.find(|segment| segment.number == begin.segment) {
-                    segment.is_damaged = true;
-                }
+                self.mark_damaged(begin.segment);
             }
         }
         self.delete_done();
@@ -261,13 +272,13 @@ impl<F: Folder> Store<F> {
         self.records.drain(..sent);
         self.read = self.read.saturating_sub(sent);
         self.delete_done();
-        let done = self.records.front().map_or(
-            Position {
+        let done = match self.records.front() {
+            Some(oldest) => oldest.begin,
+            None => Position {
                 segment: self.next,
                 offset: 0,
             },
-            |oldest| oldest.begin,
-        );
+        };
         if done != self.saved {
             self.dir.set_progress(&record::progress(done))?;
             self.saved = done;
@@ -321,6 +332,7 @@ impl<F: Folder> Store<F> {
             bytes: from.offset,
             is_damaged: false,
         };
+        // An earlier segment was sent completely, and only waits to be deleted.
         if number >= done.segment {
             match self.dir.read(from, SEGMENT_BYTES_MAX) {
                 Ok(bytes) => {
@@ -364,9 +376,10 @@ impl<F: Folder> Store<F> {
             let unread = self.records.drain(..count).skip(self.read);
             self.losses.full += unread.map(|record| record.readings).sum::<usize>();
             self.read = self.read.saturating_sub(count);
-            let segments = self.segments.len();
+            let segments_before = self.segments.len();
             self.delete_done();
-            if self.segments.len() == segments {
+            // If nothing could be deleted, dropping more records would not free any space.
+            if self.segments.len() == segments_before {
                 return;
             }
         }
@@ -378,6 +391,7 @@ impl<F: Folder> Store<F> {
         while let Some(segment) = self.segments.front()
             && oldest.is_none_or(|oldest| segment.number < oldest)
         {
+            // The segment that is being written is about to be deleted, so the next record needs a new one.
             if self.segments.len() == 1 {
                 self.is_open = false;
             }
@@ -390,6 +404,22 @@ impl<F: Folder> Store<F> {
                 return;
             }
             self.segments.pop_front();
+        }
+    }
+
+    /// Returns the size at which a segment is full.
+    fn segment_bytes_max(&self) -> usize {
+        let share = usize::try_from(self.bytes_max / SEGMENTS_MIN).unwrap_or(usize::MAX);
+        share.clamp(RECORD_BYTES_MAX, SEGMENT_BYTES_MAX)
+    }
+
+    fn mark_damaged(&mut self, number: u64) {
+        if let Some(segment) = self
+            .segments
+            .iter_mut()
+            .find(|segment| segment.number == number)
+        {
+            segment.is_damaged = true;
         }
     }
 

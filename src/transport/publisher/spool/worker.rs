@@ -30,7 +30,8 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         store: None,
         read: Position::default(),
         sent: Position::default(),
-        began: (clock::utc(), clock::now()),
+        started_utc: clock::utc(),
+        started: clock::now(),
     };
     let mut pause = PAUSE_FIRST;
     // Open the disk immediately.
@@ -57,11 +58,14 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         }
         let mut state = spool.state.lock();
         let has_work = !state.waiting.is_empty() || state.deletable_until().is_some();
-        if task.is_closed && !(state.works && has_work) {
+        // After closing, go on only while the disk works and something remains to be written or deleted.
+        let can_continue = state.works && has_work;
+        if task.is_closed && !can_continue {
             let waiting = std::mem::take(&mut state.waiting);
             drop(state);
             let lost = waiting.iter().map(|batch| batch.len()).sum();
-            return worker.report_lost(SpoolLoss::Disk, lost);
+            worker.report_lost(SpoolLoss::Disk, lost);
+            return;
         }
     }
 }
@@ -79,10 +83,12 @@ struct Worker<'a, F, O> {
     sent: Position,
     /// The wall-clock and monotonic times at startup. Record ages are computed from these times, so that a jump of the
     /// wall clock does not expire any record.
-    began: (UtcTime, Instant),
+    started_utc: UtcTime,
+    started: Instant,
 }
 
 impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
+    /// Performs a task, opening the store first if necessary, and passes the results to the spool.
     fn attempt(&mut self, task: &Task) -> io::Result<()> {
         self.sent = self.sent.max(task.sent.unwrap_or_default());
         let now = self.now();
@@ -127,16 +133,17 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
 
     /// Writes a group of rounds, with a single sync if it fits in one segment.
     fn write(&self, store: &mut Store<F>, group: &[Batch], now: UtcTime) -> io::Result<()> {
-        let (mut records, mut too_large) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut too_large = 0;
         for batch in group {
-            let (of_batch, left_out) = Record::of(batch);
-            records.extend(of_batch);
+            let (batch_records, left_out) = Record::of(batch);
+            records.extend(batch_records);
             too_large += left_out;
         }
-        let mut left = records.as_slice();
-        while !left.is_empty() {
-            let taken = store.append(left, now)?;
-            left = left.get(taken..).unwrap_or_default();
+        let mut unwritten = records.as_slice();
+        while !unwritten.is_empty() {
+            let taken = store.append(unwritten, now)?;
+            unwritten = unwritten.get(taken..).unwrap_or_default();
         }
         let written: usize = records.iter().map(|record| record.readings).sum();
         if written > 0 {
@@ -170,9 +177,8 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
     }
 
     fn now(&self) -> UtcTime {
-        let (wall, since) = self.began;
-        let passed = clock::now().saturating_duration_since(since).as_micros();
-        let passed = i64::try_from(passed).unwrap_or(i64::MAX);
-        UtcTime::from_unix_micros(wall.unix_micros().saturating_add(passed))
+        let elapsed = clock::now().saturating_duration_since(self.started);
+        let micros = i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX);
+        UtcTime::from_unix_micros(self.started_utc.unix_micros().saturating_add(micros))
     }
 }
