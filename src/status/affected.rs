@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::event::NAMED_MAX;
 use super::i18n::{Language, tr};
 use super::instances::{is_shut_off, trouble_of};
-use super::rows::{HostRows, has_answered, is_valid, text_of, texts};
+use super::rows::{HostRows, has_answered, is_valid, metadata_text, texts};
 use super::view::Trouble;
 
 /// An instance that depends on failed storage.
@@ -46,19 +46,21 @@ pub struct Resident {
 
 impl Resident {
     pub(super) fn all(rows: &HostRows<'_>) -> impl Iterator<Item = Resident> {
-        let instances = rows.of_meter(&meters::INSTANCE_STATE).into_iter();
-        instances.map(|row| Resident {
-            uuid: printable(&row.resource_id),
-            name: row.metadata.get("name").and_then(text_of),
-            disks: row
-                .metadata
-                .contains_key("disks")
-                .then(|| texts(Some(row), "disks")),
-            since: row.since,
-            is_shut_off: is_shut_off(row),
-            has_io_error: trouble_of(row) == Some(Trouble::IoError),
-            gone_after: (row.place == Some(Place::Gone)).then(|| rows.now.before(row.age_seconds)),
-        })
+        rows.of_meter(&meters::INSTANCE_STATE)
+            .into_iter()
+            .map(|row| {
+                let reports_disks = row.metadata.contains_key("disks");
+                let is_gone = row.place == Some(Place::Gone);
+                Resident {
+                    uuid: printable(&row.resource_id),
+                    name: metadata_text(row, "name"),
+                    disks: reports_disks.then(|| texts(Some(row), "disks")),
+                    since: row.since,
+                    is_shut_off: is_shut_off(row),
+                    has_io_error: trouble_of(row) == Some(Trouble::IoError),
+                    gone_after: is_gone.then(|| rows.now.before(row.age_seconds)),
+                }
+            })
     }
 
     /// Returns how a storage outage affected this instance, or `None` if it did not. `lost` identifies the failed
@@ -69,11 +71,23 @@ impl Resident {
         lost: &[String],
         until: Option<UtcTime>,
     ) -> Option<DependentInstance> {
-        let is_lost = |disk: &&String| lost.iter().any(|one| storage_probe::depends_on(disk, one));
-        let disks = Vec::from_iter(self.disks.iter().flatten().filter(is_lost).cloned());
-        let io_error =
-            self.has_io_error && !lost.is_empty() && until.is_none_or(|until| self.since <= until);
-        (io_error || !disks.is_empty()).then(|| DependentInstance {
+        let disks: Vec<String> = self
+            .disks
+            .iter()
+            .flatten()
+            .filter(|disk| {
+                lost.iter()
+                    .any(|storage| storage_probe::depends_on(disk, storage))
+            })
+            .cloned()
+            .collect();
+        // I/O errors that began after the outage had ended must have another cause.
+        let began_before_end = until.is_none_or(|until| self.since <= until);
+        let io_error = self.has_io_error && !lost.is_empty() && began_before_end;
+        if disks.is_empty() && !io_error {
+            return None;
+        }
+        Some(DependentInstance {
             uuid: self.uuid.clone(),
             name: self.name.clone(),
             host: host.to_owned(),
@@ -83,8 +97,10 @@ impl Resident {
     }
 
     fn has_unknown_disks(&self) -> bool {
-        let disks = self.disks.as_ref();
-        disks.is_none_or(|disks| disks.iter().any(|disk| disk.starts_with(UNKNOWN_DISK)))
+        match &self.disks {
+            Some(disks) => disks.iter().any(|disk| disk.starts_with(UNKNOWN_DISK)),
+            None => true,
+        }
     }
 }
 
@@ -113,7 +129,7 @@ impl Impact {
             return impact;
         }
         let host = printable(rows.host);
-        for resident in Resident::all(rows).filter(|one| one.gone_after.is_none()) {
+        for resident in Resident::all(rows).filter(|resident| resident.gone_after.is_none()) {
             match resident.affected_by(&host, &impact.lost_storage, None) {
                 Some(affected) => impact.affected_instances.push(affected),
                 None if resident.has_unknown_disks() => {
@@ -135,19 +151,22 @@ impl DependentInstance {
     }
 }
 
+/// Returns the storage that a host has lost, as patterns for [`Impact::lost_storage`].
 fn lost_storage(rows: &HostRows<'_>) -> Vec<String> {
-    let verdict = rows.get(&meters::STORAGE_CONNECTIVITY, rows.host);
-    let verdict = verdict.filter(|row| row.verdict == ReadingStatus::Down);
-    let mut lost = texts(verdict, LOST_STORAGE);
-    if verdict.is_some() && lost.is_empty() {
+    let down_reading = rows
+        .get(&meters::STORAGE_CONNECTIVITY, rows.host)
+        .filter(|row| row.verdict == ReadingStatus::Down);
+    let mut lost = texts(down_reading, LOST_STORAGE);
+    // A loss that was detected by pings alone names no storage, so assume that all shared storage is lost.
+    if down_reading.is_some() && lost.is_empty() {
         lost.push(ANY_STORAGE.to_owned());
     }
-    let statuses = rows.of_meter(&meters::GATEWAY_STATUS).into_iter();
-    let failed = statuses.filter(|row| is_valid(row) && !has_answered(row));
-    widen(
-        &mut lost,
-        failed.filter_map(|row| rows.part_of(&row.resource_id)),
-    );
+    let failed_probes = rows
+        .of_meter(&meters::GATEWAY_STATUS)
+        .into_iter()
+        .filter(|row| is_valid(row) && !has_answered(row))
+        .filter_map(|row| rows.part_of(&row.resource_id));
+    add_storage_of_probes(&mut lost, failed_probes);
     lost
 }
 
@@ -155,8 +174,11 @@ fn lost_storage(rows: &HostRows<'_>) -> Vec<String> {
 /// failed NFS server is added regardless of the quorum, because each server holds its own disks. If a path probe failed
 /// and the lost storage is unidentified, disks with unidentified storage are added, because they are most likely on
 /// that path.
-pub(super) fn widen<'a>(lost: &mut Vec<String>, failed: impl Iterator<Item = &'a str>) {
-    let is_unidentified = lost.iter().any(|entry| entry == ANY_STORAGE);
+pub(super) fn add_storage_of_probes<'a>(
+    lost: &mut Vec<String>,
+    failed: impl Iterator<Item = &'a str>,
+) {
+    let is_unidentified = lost.iter().any(|storage| storage == ANY_STORAGE);
     for name in failed {
         match (ProbeKind::of(name), storage_probe::server(name)) {
             (ProbeKind::Nfs, Some(server)) => lost.push(printable(&format!("nfs:{server}:"))),
@@ -173,17 +195,23 @@ pub(super) fn clause<'a>(
     language: Language,
     instances: impl Iterator<Item = &'a DependentInstance> + Clone,
 ) -> Option<String> {
-    let paused = instances.clone().filter(|one| one.io_error).count();
-    let mut names = instances.map(|one| (one.label().to_owned(), 1)).peekable();
+    let paused = instances
+        .clone()
+        .filter(|instance| instance.io_error)
+        .count();
+    let mut names = instances
+        .map(|instance| instance.label().to_owned())
+        .peekable();
     names.peek()?;
-    let names = language.some_of(names, NAMED_MAX);
-    Some(match paused {
-        0 => tr!(language, "evidence-affected", names = names),
-        _ => tr!(
+    let names = language.short_list(names, NAMED_MAX);
+    if paused == 0 {
+        Some(tr!(language, "evidence-affected", names = names))
+    } else {
+        Some(tr!(
             language,
             "evidence-affected-paused",
             names = names,
             count = paused
-        ),
-    })
+        ))
+    }
 }

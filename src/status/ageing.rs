@@ -3,32 +3,20 @@
 //! Pure: no I/O and no clock.
 
 use super::view::{
-    CollectorView, ConflictView, FailureView, FleetView, GatewayView, HeartbeatView, HostView,
-    HypervisorView, InstanceView, InstancesView, ObserverView, OutsideView, PathView,
-    PlacedInstanceView, StorageView,
+    ConflictView, FailureView, FleetView, HeartbeatView, HostView, InstancesView, ObserverView,
+    OutsideView, PathView, PlacedInstanceView,
 };
-
-/// Adds `seconds` to each age.
-fn grow<'a>(seconds: f64, ages: impl IntoIterator<Item = &'a mut f64>) {
-    for age in ages {
-        *age += seconds;
-    }
-}
 
 impl FleetView {
     /// Advances all ages by `seconds`. Already formatted texts are not updated.
     pub(super) fn advance_ages(&mut self, seconds: f64) {
-        for CollectorView {
-            age_seconds,
-            heard_seconds,
-            ..
-        } in &mut self.collectors
-        {
-            grow(seconds, [age_seconds].into_iter().chain(heard_seconds));
+        for collector in &mut self.collectors {
+            collector.age_seconds += seconds;
+            advance_if_known(&mut collector.heard_seconds, seconds);
         }
-        self.hosts
-            .iter_mut()
-            .for_each(|host| host.advance_ages(seconds));
+        for host in &mut self.hosts {
+            host.advance_ages(seconds);
+        }
         for observer in &mut self.observers {
             observer.advance_ages(seconds);
         }
@@ -40,48 +28,33 @@ impl FleetView {
 
 impl PlacedInstanceView {
     pub(super) fn advance_ages(&mut self, seconds: f64) {
-        let ages = [&mut self.age_seconds].into_iter();
-        grow(seconds, ages.chain(&mut self.confirmed_age_seconds));
+        self.age_seconds += seconds;
+        advance_if_known(&mut self.confirmed_age_seconds, seconds);
     }
 }
 
 impl HostView {
     pub(super) fn advance_ages(&mut self, seconds: f64) {
-        let StorageView {
-            age_seconds,
-            held_seconds,
-            verdict_seconds,
-            ..
-        } = &mut self.storage;
-        let ages = [
-            age_seconds,
-            held_seconds,
-            verdict_seconds,
-            &mut self.heard_seconds,
-        ];
-        grow(seconds, ages.into_iter().flatten());
+        advance_if_known(&mut self.storage.age_seconds, seconds);
+        advance_if_known(&mut self.storage.held_seconds, seconds);
+        advance_if_known(&mut self.storage.verdict_seconds, seconds);
+        advance_if_known(&mut self.heard_seconds, seconds);
         advance_conflict(&mut self.conflict, seconds);
         advance_heartbeat(&mut self.heartbeat, seconds);
-        for GatewayView {
-            age_seconds,
-            held_seconds,
-            ..
-        } in &mut self.gateways
-        {
-            grow(seconds, [age_seconds, held_seconds]);
+        for gateway in &mut self.gateways {
+            gateway.age_seconds += seconds;
+            gateway.held_seconds += seconds;
         }
-        if let Some(HypervisorView {
-            age_seconds,
-            held_seconds,
-            ..
-        }) = &mut self.hypervisor
-        {
-            grow(seconds, [age_seconds, held_seconds]);
+        if let Some(hypervisor) = &mut self.hypervisor {
+            hypervisor.age_seconds += seconds;
+            hypervisor.held_seconds += seconds;
         }
         if let Some(instances) = &mut self.instances {
             instances.advance_ages(seconds);
         }
-        advance_external_probes(&mut self.outside, seconds);
+        for probe in &mut self.outside {
+            probe.advance_ages(seconds);
+        }
         advance_failures(&mut self.failures, seconds);
         advance_paths(&mut self.paths, seconds);
     }
@@ -89,63 +62,68 @@ impl HostView {
 
 impl ObserverView {
     pub(super) fn advance_ages(&mut self, seconds: f64) {
-        grow(seconds, [&mut self.age_seconds]);
+        self.age_seconds += seconds;
         advance_conflict(&mut self.conflict, seconds);
         advance_heartbeat(&mut self.heartbeat, seconds);
-        advance_external_probes(&mut self.outside, seconds);
+        for probe in &mut self.outside {
+            probe.advance_ages(seconds);
+        }
         advance_failures(&mut self.failures, seconds);
         advance_paths(&mut self.paths, seconds);
     }
 }
 
+impl OutsideView {
+    pub(super) fn advance_ages(&mut self, seconds: f64) {
+        self.age_seconds += seconds;
+        for network in &mut self.networks {
+            network.age_seconds += seconds;
+            network.held_seconds += seconds;
+        }
+    }
+}
+
 impl InstancesView {
     fn advance_ages(&mut self, seconds: f64) {
-        for InstanceView {
-            age_seconds,
-            held_seconds,
-            confirmed_age_seconds,
-            ..
-        } in self.troubled.iter_mut().chain(&mut self.unconfirmed)
-        {
-            let ages = [age_seconds, held_seconds].into_iter();
-            grow(seconds, ages.chain(confirmed_age_seconds));
+        self.age_seconds += seconds;
+        for instance in self.troubled.iter_mut().chain(&mut self.unconfirmed) {
+            instance.age_seconds += seconds;
+            instance.held_seconds += seconds;
+            advance_if_known(&mut instance.confirmed_age_seconds, seconds);
         }
-        let complete = self.complete_round.iter_mut();
-        let complete = complete.map(|round| &mut round.age_seconds);
-        grow(seconds, complete.chain([&mut self.age_seconds]));
+        if let Some(round) = &mut self.complete_round {
+            round.age_seconds += seconds;
+        }
+    }
+}
+
+fn advance_if_known(age: &mut Option<f64>, seconds: f64) {
+    if let Some(age) = age {
+        *age += seconds;
     }
 }
 
 fn advance_conflict(conflict: &mut Option<ConflictView>, seconds: f64) {
-    grow(seconds, conflict.iter_mut().map(|one| &mut one.age_seconds));
+    if let Some(conflict) = conflict {
+        conflict.age_seconds += seconds;
+    }
 }
 
 fn advance_heartbeat(heartbeat: &mut Option<HeartbeatView>, seconds: f64) {
-    grow(
-        seconds,
-        heartbeat.iter_mut().map(|one| &mut one.age_seconds),
-    );
-}
-
-pub(super) fn advance_external_probes<'a>(
-    views: impl IntoIterator<Item = &'a mut OutsideView>,
-    seconds: f64,
-) {
-    for view in views {
-        let networks = view.networks.iter_mut();
-        let networks = networks.flat_map(|it| [&mut it.age_seconds, &mut it.held_seconds]);
-        grow(seconds, networks.chain([&mut view.age_seconds]));
+    if let Some(heartbeat) = heartbeat {
+        heartbeat.age_seconds += seconds;
     }
 }
 
 fn advance_failures(failures: &mut [FailureView], seconds: f64) {
-    let ages = failures.iter_mut();
-    grow(
-        seconds,
-        ages.flat_map(|one| [&mut one.age_seconds, &mut one.held_seconds]),
-    );
+    for failure in failures {
+        failure.age_seconds += seconds;
+        failure.held_seconds += seconds;
+    }
 }
 
 fn advance_paths(paths: &mut [PathView], seconds: f64) {
-    grow(seconds, paths.iter_mut().map(|one| &mut one.age_seconds));
+    for path in paths {
+        path.age_seconds += seconds;
+    }
 }

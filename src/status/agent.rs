@@ -2,12 +2,13 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::ageing::advance_external_probes;
 use super::details::HostDetails;
 use super::external::ExternalProbes;
 use super::instances::placed_instances;
 use super::rows::HostRows;
-use super::view::{HostView, ObserverView, OutsideView, PlacedInstanceView, StorageState};
+use super::view::{
+    HostView, InstancesView, ObserverView, OutsideView, PlacedInstanceView, StorageState,
+};
 
 /// One agent's part of the fleet status. The host's liveness, its aliases and the results of external probes of the
 /// host are added later.
@@ -27,12 +28,19 @@ impl AgentStatus {
     /// Builds the status with an instance count, listing only the instances that have a problem.
     pub(super) fn without_instances(rows: &HostRows<'_>) -> Self {
         let external = ExternalProbes::of(rows);
+        // An agent counts as a compute host unless all that it does is probe other hosts.
         let is_host = external.is_none() || rows.monitors_own_host();
-        let probes = Vec::from_iter(external.iter().flat_map(ExternalProbes::views));
+        let probes = external
+            .as_ref()
+            .map(ExternalProbes::views)
+            .unwrap_or_default();
         AgentStatus {
             host: is_host.then(|| rows.view(Vec::new())),
-            observer: external.map(|it| it.observer_view(is_host, &probes)),
-            probes: Vec::from_iter(probes.into_iter().map(|(to, view)| (to.to_owned(), view))),
+            observer: external.map(|external| external.observer_view(is_host, &probes)),
+            probes: probes
+                .into_iter()
+                .map(|(target, view)| (target.to_owned(), view))
+                .collect(),
             details: HostDetails::of(rows),
             instances: Vec::new(),
         }
@@ -52,7 +60,9 @@ impl AgentStatus {
         if let Some(observer) = &mut self.observer {
             observer.advance_ages(seconds);
         }
-        advance_external_probes(self.probes.iter_mut().map(|(_, view)| view), seconds);
+        for (_, probe) in &mut self.probes {
+            probe.advance_ages(seconds);
+        }
         for instance in &mut self.instances {
             instance.advance_ages(seconds);
         }
@@ -60,23 +70,38 @@ impl AgentStatus {
 
     /// Whether the agent is in an abnormal condition. Such a condition can end without a change in any reading's value.
     pub(super) fn is_unsettled(&self) -> bool {
-        let is_host_unsettled = |host: &HostView| {
-            let instances = host.instances.as_ref();
-            host.storage.verdict != StorageState::Reachable && host.state().is_some()
-                || !host.failures.is_empty()
-                || host.gateways.iter().any(|it| it.stale || !it.answers)
-                || host.hypervisor.as_ref().is_some_and(|it| it.stale)
-                || host.paths.iter().any(|path| !path.fresh)
-                || instances.is_some_and(|it| {
-                    let is_incomplete = it.round.as_ref().is_some_and(|it| it.missing_readings > 0);
-                    it.stale || is_incomplete || !it.troubled.is_empty()
-                })
-        };
-        let is_observer_unsettled = |it: &ObserverView| {
-            it.stale || !it.failures.is_empty() || it.paths.iter().any(|path| !path.fresh)
-        };
         self.host.as_ref().is_some_and(is_host_unsettled)
             || self.observer.as_ref().is_some_and(is_observer_unsettled)
             || !self.details.mtu_failures.is_empty()
     }
+}
+
+fn is_host_unsettled(host: &HostView) -> bool {
+    // A host without an overall state has never reported on its storage, so its unknown verdict is normal.
+    let has_storage_problem =
+        host.storage.verdict != StorageState::Reachable && host.state().is_some();
+    let has_gateway_problem = host
+        .gateways
+        .iter()
+        .any(|gateway| gateway.stale || !gateway.answers);
+    let has_libvirt_problem = host
+        .hypervisor
+        .as_ref()
+        .is_some_and(|hypervisor| hypervisor.stale)
+        || host.instances.as_ref().is_some_and(are_instances_unsettled);
+    let has_agent_problem = !host.failures.is_empty() || host.paths.iter().any(|path| !path.fresh);
+    let has_connectivity_problem = has_storage_problem || has_gateway_problem;
+    has_connectivity_problem || has_libvirt_problem || has_agent_problem
+}
+
+fn are_instances_unsettled(instances: &InstancesView) -> bool {
+    let is_incomplete = instances
+        .round
+        .as_ref()
+        .is_some_and(|round| round.missing_readings > 0);
+    instances.stale || is_incomplete || !instances.troubled.is_empty()
+}
+
+fn is_observer_unsettled(observer: &ObserverView) -> bool {
+    observer.stale || !observer.failures.is_empty() || observer.paths.iter().any(|path| !path.fresh)
 }

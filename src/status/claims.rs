@@ -41,10 +41,17 @@ pub(super) struct Duplicates {
 impl Duplicates {
     /// Compares the claims of all hosts. A host has at most one claim per instance.
     pub(super) fn among<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> Self {
-        let mut keys = Vec::from_iter(claims.clone().map(|claim| claim.key));
+        // Find the repeated keys first, so that only the claims of those few instances need to be grouped.
+        let mut keys: Vec<u64> = claims.clone().map(|claim| claim.key).collect();
         keys.sort_unstable();
-        let repeated = keys.chunk_by(u64::eq).filter_map(|same| same.get(1));
-        let all: InstanceKeys = repeated.copied().collect();
+        let all: InstanceKeys = keys
+            .chunk_by(u64::eq)
+            .filter_map(|equal_keys| match equal_keys {
+                [key, _, ..] => Some(*key),
+                _ => None,
+            })
+            .collect();
+
         let mut rivals: BTreeMap<u64, Vec<&Claim>> = BTreeMap::new();
         for claim in claims.filter(|claim| all.contains(&claim.key)) {
             rivals.entry(claim.key).or_default().push(claim);
@@ -66,27 +73,34 @@ impl<'a> HostRows<'a> {
 
     /// Marks this host's instances as running on two hosts if they are in `contested`.
     pub(super) fn mark_contested(&mut self, contested: &InstanceKeys) {
-        if !contested.is_empty() {
-            let rows = self.claimed();
-            let rows = rows.filter(|row| contested.contains(&key_of(row)));
-            let uuids = rows.map(|row| row.resource_id.as_str());
-            self.on_two_hosts.extend(uuids);
+        if contested.is_empty() {
+            return;
+        }
+        for row in self.claimed() {
+            if contested.contains(&key_of(row)) {
+                self.on_two_hosts.insert(&row.resource_id);
+            }
         }
     }
 
     fn claimed(&self) -> impl Iterator<Item = &'a StateRow> + use<'a> {
-        let instances = self.of_meter(&meters::INSTANCE_STATE).into_iter();
-        instances.filter(|row| is_claim(row))
+        self.of_meter(&meters::INSTANCE_STATE)
+            .into_iter()
+            .filter(|row| is_claim(row))
     }
 }
 
+/// Whether any two of these hosts ran the instance at the same time.
 fn overlap(claims: &[&Claim]) -> bool {
-    let is_later =
-        |one: &Claim, other: &Claim| one.seen_at.seconds_since(other.since) > TWO_HOSTS_SECONDS;
-    claims.iter().enumerate().any(|(index, one)| {
-        let mut earlier = claims.iter().take(index);
-        earlier.any(|other| is_later(one, other) && is_later(other, one))
+    claims.iter().enumerate().any(|(index, claim)| {
+        claims.iter().take(index).any(|rival| {
+            is_seen_after_start_of(claim, rival) && is_seen_after_start_of(rival, claim)
+        })
     })
+}
+
+fn is_seen_after_start_of(claim: &Claim, rival: &Claim) -> bool {
+    claim.seen_at.seconds_since(rival.since) > TWO_HOSTS_SECONDS
 }
 
 fn key_of(row: &StateRow) -> u64 {
@@ -97,11 +111,11 @@ fn key_of(row: &StateRow) -> u64 {
 
 /// Whether the row is a current report of an instance that may write to its disks.
 fn is_claim(row: &StateRow) -> bool {
-    let is_migrating = reason_of(row).is_some_and(|reason| MIGRATING.contains(&reason));
     let state = state_name(row.volume);
+    let is_present = is_valid(row) && row.place == Some(Place::There);
     let may_write = !matches!(state, None | Some("nostate" | "shutoff" | "crashed"));
-    is_valid(row)
-        && row.place == Some(Place::There)
-        && may_write
-        && !(state == Some("paused") && is_migrating)
+    // During a live migration, both hosts report the instance, but one of the copies is paused.
+    let is_paused_for_migration =
+        state == Some("paused") && reason_of(row).is_some_and(|reason| MIGRATING.contains(&reason));
+    is_present && may_write && !is_paused_for_migration
 }

@@ -27,6 +27,7 @@ macro_rules! catalogue {
                 match self { $(ProblemCode::$code => ProblemKind::$kind),+ }
             }
 
+            // Each arm expands to `None.or(Some(KEY))` if the entry names a key, and to `None` otherwise.
             fn own_sentence(self) -> Option<&'static str> {
                 match self { $(ProblemCode::$code => None$(.or(Some($sentence)))?),+ }
             }
@@ -104,8 +105,10 @@ catalogue! {
 impl ProblemCode {
     /// Returns the Fluent key of the sentence that describes the problem.
     pub(super) fn sentence_key(self) -> String {
-        let of_kind = || format!("problem-{}", code_name(self.kind()));
-        self.own_sentence().map_or_else(of_kind, str::to_owned)
+        match self.own_sentence() {
+            Some(key) => key.to_owned(),
+            None => format!("problem-{}", code_name(self.kind())),
+        }
     }
 
     /// Returns what the operator should do.

@@ -30,7 +30,8 @@ fn row(meter: &str, part: &str, volume: f64, verdict: ReadingStatus) -> StateRow
 
 #[test]
 fn each_fault_of_a_gateway_has_its_own_code_and_remedy_although_the_names_overlap() {
-    let (answered, silent) = (0.0, 1.0);
+    let answered = 0.0;
+    let silent = 1.0;
     let status = |name, code| {
         row(
             &meters::GATEWAY_STATUS.name,
@@ -84,14 +85,17 @@ fn each_fault_of_a_gateway_has_its_own_code_and_remedy_although_the_names_overla
     for (subject, code, remedy) in expected {
         let group = groups
             .iter()
-            .find(|it| it.words.contains(subject))
+            .find(|group| group.words.contains(subject))
             .expect(subject);
         assert!(
             group.code.remedy(Language::English).contains(remedy),
             "{group:?}"
         );
-        let mut problems = json["problems"].as_array().unwrap().iter();
-        let problem = problems.find(|it| it["words"] == *group.words).unwrap();
+        let problems = json["problems"].as_array().unwrap();
+        let problem = problems
+            .iter()
+            .find(|problem| problem["words"] == *group.words)
+            .unwrap();
         assert_eq!([&problem["code"], &problem["kind"]], [code, "gateway_lost"]);
     }
 

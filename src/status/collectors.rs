@@ -2,6 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use ha_model::{
@@ -33,33 +34,31 @@ struct Beat {
     overdue_seconds: f64,
 }
 
+impl Beat {
+    fn of(row: &StateRow) -> Self {
+        let interval = row.metadata.get(INTERVAL).and_then(declared_interval);
+        Beat {
+            reason: row.verdict.reason(),
+            overdue_seconds: row.age_seconds - believed_for(interval).as_secs_f64(),
+        }
+    }
+}
+
 impl Contact {
     /// Returns one contact per agent record.
     pub(super) fn all(fleet: &Fleet) -> Vec<Contact> {
-        // Use the heartbeat of the newest epoch. If there is no heartbeat, use the latest reading. The heartbeat is
-        // preferred because other readings can expire on a live host, for example when a gateway is removed.
-        let mut beats: BTreeMap<&str, &StateRow> = BTreeMap::new();
-        for row in &fleet.states {
-            let known = beats.entry(&row.observer).or_insert(row);
-            let [rank, known_rank] =
-                [row, *known].map(|row| (row.epoch, row.meter == meters::HEARTBEAT.name));
-            if rank > known_rank || (rank == known_rank && row.age_seconds < known.age_seconds) {
-                *known = row;
-            }
-        }
-        let agents = fleet.observers.iter();
-        let agents = agents.filter(|agent| may_be_host(&agent.observer));
-        let contacts = agents.map(|agent| Contact {
-            agent: agent.clone(),
-            beat: beats.get(agent.observer.as_str()).map(|row| {
-                let declared = row.metadata.get(INTERVAL).and_then(declared_interval);
-                Beat {
-                    reason: row.verdict.reason(),
-                    overdue_seconds: row.age_seconds - believed_for(declared).as_secs_f64(),
-                }
-            }),
-        });
-        contacts.collect()
+        let readings = liveness_readings(&fleet.states);
+        fleet
+            .observers
+            .iter()
+            .filter(|agent| may_be_host(&agent.observer))
+            .map(|agent| Contact {
+                agent: agent.clone(),
+                beat: readings
+                    .get(agent.observer.as_str())
+                    .map(|row| Beat::of(row)),
+            })
+            .collect()
     }
 
     /// Whether the agent's heartbeat was valid when it was read.
@@ -75,68 +74,117 @@ impl Contact {
     }
 }
 
+/// Picks each agent's liveness reading: the heartbeat of the newest epoch or, without one, the latest reading.
+fn liveness_readings(states: &[StateRow]) -> BTreeMap<&str, &StateRow> {
+    // The heartbeat is preferred because other readings can expire on a live host, for example when a gateway is
+    // removed.
+    let rank = |row: &StateRow| (row.epoch, row.meter == meters::HEARTBEAT.name);
+    let mut readings = BTreeMap::new();
+    for row in states {
+        let best = readings.entry(row.observer.as_str()).or_insert(row);
+        let is_better = match rank(row).cmp(&rank(best)) {
+            Ordering::Greater => true,
+            Ordering::Equal => row.age_seconds < best.age_seconds,
+            Ordering::Less => false,
+        };
+        if is_better {
+            *best = row;
+        }
+    }
+    readings
+}
+
 /// Returns a view of each collector, in the order of `collectors`.
 pub(super) fn collector_views<'a>(
     collectors: &[CollectorRow],
     contacts: impl Iterator<Item = &'a Contact> + Clone,
 ) -> Vec<CollectorView> {
-    let views = collectors.iter().map(move |row| {
-        let assigned = contacts.clone();
-        let assigned = assigned.filter(|contact| contact.agent.collector == row.collector);
-        // Readings from the collector's own machine do not prove that the collector can receive from the network.
-        let machine = row
-            .collector
-            .rsplit_once(':')
-            .map_or(&*row.collector, |it| it.0);
-        let is_remote = |observer: &str| !is_same_host(observer, machine);
-        let has_remote = assigned.clone().any(|it| is_remote(&it.agent.observer));
-        let reasons = assigned.filter_map(|it| Some((&it.agent, silence_reason(it.beat?))));
-        let reasons =
-            reasons.filter(|(it, why)| why.is_some() || !has_remote || is_remote(&it.observer));
-        let (assigned, reasons): (Vec<_>, Vec<Option<UnknownReason>>) = reasons.unzip();
-        let ages = assigned.iter().map(|observer| observer.age_seconds);
-        let silence_reasons = reasons.iter().flatten();
-        let unknown = silence_reasons
-            .filter(|reason| reason.is_of_collector())
-            .count();
-        let is_silent = reasons.contains(&Some(UnknownReason::CollectorSilent));
-        // A collector that still receives from some host is not deaf. Hosts that were already silent are no evidence
-        // either way.
-        let is_deaf = unknown > 0 && reasons.iter().all(Option::is_some);
-        CollectorView {
-            collector: printable(&row.collector),
-            age_seconds: row.age_seconds,
-            heard_seconds: ages.reduce(f64::min),
-            hosts: row.hosts,
-            lag_seconds: row.lag_seconds,
-            refused: row.refused.clone(),
-            unknown_hosts: unknown,
-            trouble: if is_silent {
-                Some(UnknownReason::CollectorSilent)
-            } else {
-                is_deaf.then_some(UnknownReason::CollectorDeaf)
-            },
+    collectors
+        .iter()
+        .map(move |row| {
+            let assigned: Vec<&Contact> = contacts
+                .clone()
+                .filter(|contact| contact.agent.collector == row.collector)
+                .collect();
+            collector_view(row, &assigned)
+        })
+        .collect()
+}
+
+/// Derives a collector's health from the agents that report to it.
+fn collector_view(row: &CollectorRow, assigned: &[&Contact]) -> CollectorView {
+    let machine = match row.collector.rsplit_once(':') {
+        Some((machine, _port)) => machine,
+        None => &row.collector,
+    };
+    let is_remote = |contact: &Contact| !is_same_host(&contact.agent.observer, machine);
+    let has_remote_agent = assigned.iter().any(|contact| is_remote(contact));
+
+    let mut ages = Vec::new();
+    let mut silence_reasons = Vec::new();
+    let mut is_receiving = false;
+    for contact in assigned {
+        let Some(beat) = contact.beat else {
+            continue;
+        };
+        match silence_reason(beat) {
+            Some(reason) => silence_reasons.push(reason),
+            // Readings from the collector's own machine do not prove that the collector can receive from the network.
+            None if has_remote_agent && !is_remote(contact) => continue,
+            None => is_receiving = true,
         }
-    });
-    views.collect()
+        ages.push(contact.agent.age_seconds);
+    }
+
+    let unknown_hosts = silence_reasons
+        .iter()
+        .filter(|reason| reason.is_of_collector())
+        .count();
+    // A collector that still receives from some host is not deaf. Hosts that were already silent are no evidence
+    // either way.
+    let is_deaf = unknown_hosts > 0 && !is_receiving;
+    let trouble = if silence_reasons.contains(&UnknownReason::CollectorSilent) {
+        Some(UnknownReason::CollectorSilent)
+    } else if is_deaf {
+        Some(UnknownReason::CollectorDeaf)
+    } else {
+        None
+    };
+    CollectorView {
+        collector: printable(&row.collector),
+        age_seconds: row.age_seconds,
+        heard_seconds: ages.into_iter().reduce(f64::min),
+        hosts: row.hosts,
+        lag_seconds: row.lag_seconds,
+        refused: row.refused.clone(),
+        unknown_hosts,
+        trouble,
+    }
 }
 
 impl CollectorView {
     /// Describes the messages rejected since the collector started, such as `153 bad signature`. Empty if there were
     /// none.
     pub fn refusals(&self) -> String {
-        let refused = self.refused.iter();
-        let refused = refused.map(|(why, count)| format!("{count} {}", why.replace('_', " ")));
-        Vec::from_iter(refused).join(", ")
+        let counts: Vec<String> = self
+            .refused
+            .iter()
+            .map(|(reason, count)| format!("{count} {}", reason.replace('_', " ")))
+            .collect();
+        counts.join(", ")
     }
 }
 
 /// Whether a host's heartbeat has been overdue for so long that a working collector would have confirmed the host as
 /// silent.
 pub(super) fn is_long_overdue(host: &HostView) -> bool {
-    let declared = host.heartbeat.as_ref().and_then(|it| it.interval_seconds);
+    let declared = host
+        .heartbeat
+        .as_ref()
+        .and_then(|heartbeat| heartbeat.interval_seconds);
     let timeout = believed_for(declared).as_secs_f64();
-    host.heard_seconds >= Some(timeout + OVERDUE_GRACE_SECONDS)
+    host.heard_seconds
+        .is_some_and(|seconds| seconds >= timeout + OVERDUE_GRACE_SECONDS)
 }
 
 /// Returns the reason why a host has stopped reporting, based on its heartbeat. Returns `None` if the host is still
@@ -147,7 +195,8 @@ fn silence_reason(beat: Beat) -> Option<UnknownReason> {
         UnknownReason::Silent | UnknownReason::CollectorSilent => Some(reason),
         // The host is alive and its readings arrive.
         UnknownReason::ClockOff => None,
-        _ => (beat.overdue_seconds >= OVERDUE_GRACE_SECONDS).then_some(reason),
+        _ if beat.overdue_seconds >= OVERDUE_GRACE_SECONDS => Some(reason),
+        _ => None,
     }
 }
 

@@ -20,7 +20,7 @@ pub use super::view::StorageState as Verdict;
 pub fn problem_groups(fleet: &FleetView) -> Vec<ProblemGroup> {
     let problems = fleet.coded_problems();
     let groups = problem_groups_in(Language::English, fleet, &problems, &Details::new());
-    groups.into_iter().map(|it| it.group).collect()
+    groups.into_iter().map(|coded| coded.group).collect()
 }
 
 /// Renders the problems, followed by the host table. Every line ends in a newline and is at most `options.width`
@@ -38,11 +38,13 @@ impl FleetView {
     /// Gives each problem the most exact code that its released fields allow.
     #[doc(hidden)]
     pub fn coded_problems(&self) -> Vec<CodedProblem> {
-        let coded = |problem: &Problem| CodedProblem {
-            code: code_of(problem),
-            problem: problem.clone(),
-        };
-        self.problems.iter().map(coded).collect()
+        self.problems
+            .iter()
+            .map(|problem| CodedProblem {
+                code: code_of(problem),
+                problem: problem.clone(),
+            })
+            .collect()
     }
 }
 

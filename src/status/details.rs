@@ -8,8 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use ha_model::{
-    Liveness, LivenessRow, LivenessRows, Maintenance, ReadingStatus, Shutdown, StateRow, UtcTime,
-    meters,
+    Liveness, LivenessRow, LivenessRows, Maintenance, ReadingStatus, Shutdown, UtcTime, meters,
 };
 use ha_support::text::printable;
 use serde::{Serialize, Serializer};
@@ -18,7 +17,7 @@ use super::affected::{self, Impact, Resident};
 use super::codes::CodedProblem;
 use super::i18n::{Language, tr};
 use super::legacy_liveness::derived_liveness;
-use super::rows::{HostRows, is_valid, text_of, texts};
+use super::rows::{HostRows, is_valid, metadata_text, texts};
 use super::view::{CollectorView, FleetView, HostView, ObserverView, PlacedInstanceView};
 
 /// A snapshot of all monitored hosts.
@@ -131,8 +130,8 @@ pub struct HostDetails {
     pub residents: Arc<[Resident]>,
 }
 
-fn serialize_shared<S: Serializer>(impact: &Arc<Impact>, to: S) -> Result<S::Ok, S::Error> {
-    Impact::serialize(impact, to)
+fn serialize_shared<S: Serializer>(impact: &Arc<Impact>, serializer: S) -> Result<S::Ok, S::Error> {
+    Impact::serialize(impact, serializer)
 }
 
 /// A gateway that full-size packets do not reach.
@@ -154,32 +153,23 @@ impl HostDetails {
     pub(super) fn of(rows: &HostRows<'_>) -> Self {
         let info = rows.get(&meters::HOST, rows.host);
         let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
-        let text = |row: Option<&StateRow>, key| row?.metadata.get(key).and_then(text_of);
-        let storage = rows.get(&meters::STORAGE_CONNECTIVITY, rows.host);
-        let lost = storage.filter(|row| row.verdict == ReadingStatus::Down);
-        let mut storage_network_paths = texts(lost, "storage_network_paths");
-        storage_network_paths.retain(|path| {
-            let held = lost.map_or(0.0, |row| rows.held_seconds(row));
-            let mut paths = rows.paths.iter();
-            paths.any(|row| {
-                row.path == *path && row.is_fresh && row.age_seconds <= held + SKEW_SECONDS
+        let mtu_failures = rows
+            .of_meter(&meters::GATEWAY_MTU)
+            .into_iter()
+            .filter(|row| is_valid(row) && row.volume == 0.0)
+            .map(|row| MtuFailure {
+                gateway: metadata_text(row, "gateway").unwrap_or_default(),
+                mtu: metadata_text(row, "mtu").and_then(|mtu| mtu.parse().ok()),
+                since: row.since,
             })
-        });
-        let mtu = rows.of_meter(&meters::GATEWAY_MTU).into_iter();
-        let mtu = mtu.filter(|row| is_valid(row) && row.volume == 0.0);
+            .collect();
         HostDetails {
             impact: Arc::new(Impact::of(rows)),
-            boot_id: text(heartbeat, "boot_id"),
-            system_uuid: text(info, "system_uuid"),
+            boot_id: heartbeat.and_then(|row| metadata_text(row, "boot_id")),
+            system_uuid: info.and_then(|row| metadata_text(row, "system_uuid")),
             addresses: texts(info, "addresses"),
-            storage_network_paths,
-            mtu_failures: mtu
-                .map(|row| MtuFailure {
-                    gateway: text(Some(row), "gateway").unwrap_or_default(),
-                    mtu: text(Some(row), "mtu").and_then(|mtu| mtu.parse().ok()),
-                    since: row.since,
-                })
-                .collect(),
+            storage_network_paths: working_storage_network_paths(rows),
+            mtu_failures,
             ..HostDetails::default()
         }
     }
@@ -187,9 +177,13 @@ impl HostDetails {
     /// Adds the details whose size grows with the number of instances.
     pub(super) fn add_instances(&mut self, rows: &HostRows<'_>) {
         self.residents = Resident::all(rows).collect();
-        let present = self.residents.iter().filter(|one| one.gone_after.is_none());
-        let disks = present.filter_map(|one| Some((one.uuid.clone(), one.disks.clone()?)));
-        self.disks = disks.filter(|(_, disks)| !disks.is_empty()).collect();
+        self.disks = self
+            .residents
+            .iter()
+            .filter(|resident| resident.gone_after.is_none())
+            .filter_map(|resident| Some((resident.uuid.clone(), resident.disks.clone()?)))
+            .filter(|(_, disks)| !disks.is_empty())
+            .collect();
     }
 
     fn set_liveness(&mut self, row: LivenessRow) {
@@ -199,10 +193,10 @@ impl HostDetails {
         self.ignores_pings = row.ignores_pings;
         self.announced = row.shutdown;
         self.excused = row.is_excused;
-        self.maintenance = row.maintenance.map(|it| Maintenance {
-            until: it.until,
-            reason: printable(&it.reason),
-            set_by: printable(&it.set_by),
+        self.maintenance = row.maintenance.map(|period| Maintenance {
+            until: period.until,
+            reason: printable(&period.reason),
+            set_by: printable(&period.set_by),
         });
     }
 
@@ -211,7 +205,7 @@ impl HostDetails {
         self.impact
             .affected_instances
             .iter()
-            .any(|one| one.uuid == uuid)
+            .any(|instance| instance.uuid == uuid)
     }
 
     /// Whether the host is silent or dead.
@@ -221,15 +215,18 @@ impl HostDetails {
 
     /// Returns notices on the host's maintenance, shutdown, rejected messages and aliases, one sentence each.
     pub fn notices(&self, language: Language) -> Vec<String> {
-        let aliases = (!self.aliases.is_empty())
-            .then(|| tr!(language, "host-aliases", names = self.aliases.join(", ")));
-        let notices = [
-            self.maintenance_words(language),
-            self.shutdown_words(language),
-            self.unusable_words(language),
-            aliases,
-        ];
-        notices.into_iter().flatten().collect()
+        let mut notices = Vec::new();
+        notices.extend(self.maintenance_words(language));
+        notices.extend(self.shutdown_words(language));
+        notices.extend(self.unusable_words(language));
+        if !self.aliases.is_empty() {
+            notices.push(tr!(
+                language,
+                "host-aliases",
+                names = self.aliases.join(", ")
+            ));
+        }
+        notices
     }
 
     /// Describes the host's maintenance period, if it is in one.
@@ -251,13 +248,14 @@ impl HostDetails {
 
     /// Describes the shutdown that the host's agent announced, if any.
     pub(crate) fn shutdown_words(&self, language: Language) -> Option<String> {
-        Some(language.text(match (self.announced?, self.excused) {
+        let key = match (self.announced?, self.excused) {
             (Shutdown::Stop, _) => "shutdown-stop",
             (Shutdown::Reboot, true) => "shutdown-reboot",
             (Shutdown::Reboot, false) => "shutdown-reboot-overdue",
             (Shutdown::Poweroff, true) => "shutdown-poweroff",
             (Shutdown::Poweroff, false) => "shutdown-poweroff-with-instances",
-        }))
+        };
+        Some(language.text(key))
     }
 
     /// Explains why the host's messages are not used, or returns `None` if they are.
@@ -272,11 +270,32 @@ impl HostDetails {
 /// How much the ages of rows from different queries of one snapshot can differ, in seconds.
 const SKEW_SECONDS: f64 = 0.1;
 
+/// Returns the publishers that still deliver over the storage network although the host reports its storage as lost.
+fn working_storage_network_paths(rows: &HostRows<'_>) -> Vec<String> {
+    let storage = rows.get(&meters::STORAGE_CONNECTIVITY, rows.host);
+    let Some(loss) = storage.filter(|row| row.verdict == ReadingStatus::Down) else {
+        return Vec::new();
+    };
+    // Only a delivery since the loss began contradicts the loss.
+    let max_age_seconds = rows.held_seconds(loss) + SKEW_SECONDS;
+    let mut paths = texts(Some(loss), "storage_network_paths");
+    paths.retain(|path| {
+        rows.paths
+            .iter()
+            .any(|row| row.path == *path && row.is_fresh && row.age_seconds <= max_age_seconds)
+    });
+    paths
+}
+
 /// Sets every host's liveness from the SQL view `ha_host`. If the database lacks that view, liveness is derived from
 /// the readings.
 pub(super) fn set_liveness(details: &mut Details, fleet: &FleetView, rows: Option<LivenessRows>) {
-    let rows = rows.unwrap_or_else(|| derived_liveness(fleet)).into_iter();
-    let mut rows: LivenessRows = rows.map(|(host, row)| (printable(&host), row)).collect();
+    let rows = rows.unwrap_or_else(|| derived_liveness(fleet));
+    // The keys of `details` are sanitised names, so the rows must be looked up by those too.
+    let mut rows: LivenessRows = rows
+        .into_iter()
+        .map(|(host, row)| (printable(&host), row))
+        .collect();
     for (host, details) in details {
         details.set_liveness(rows.remove(host).unwrap_or_default());
     }
@@ -289,9 +308,11 @@ pub(super) fn append_affected(
     hosts: &[String],
     details: &Details,
 ) {
-    let details = hosts.iter().filter_map(|host| details.get(host));
-    let instances = details.flat_map(|details| &details.impact.affected_instances);
+    let instances = hosts
+        .iter()
+        .filter_map(|host| details.get(host))
+        .flat_map(|details| &details.impact.affected_instances);
     if let Some(clause) = affected::clause(language, instances) {
-        *words += &(language.text("list-clauses") + &clause);
+        language.append_clause(words, &clause);
     }
 }

@@ -48,44 +48,52 @@ pub fn with_details(
     end: UtcTime,
 ) -> Vec<DetailedEvent> {
     let mut histories: BTreeMap<&str, History<'_>> = BTreeMap::new();
-    if events
+    // Only storage losses need the histories.
+    let has_storage_loss = events
         .iter()
-        .any(|event| event.kind == EventKind::StorageLost)
-    {
+        .any(|event| event.kind == EventKind::StorageLost);
+    if has_storage_loss {
         for row in changes {
             histories.entry(&row.observer).or_default().add(row);
         }
     }
-    let none = History::default();
-    let detail = |mut event: Event| {
-        let (mut failed, mut affected_instances) = (BTreeSet::new(), Vec::new());
-        for host in event
-            .hosts
-            .iter()
-            .filter(|_| event.kind == EventKind::StorageLost)
-        {
-            let history = histories.get(host.as_str()).unwrap_or(&none);
-            failed.extend(history.failed_probes(&event));
+    events
+        .into_iter()
+        .map(|event| detail_event(language, status, &histories, event, end))
+        .collect()
+}
+
+/// Names the failed probes and the affected instances of a storage loss. Other events have no details.
+fn detail_event(
+    language: Language,
+    status: &FleetStatus,
+    histories: &BTreeMap<&str, History<'_>>,
+    mut event: Event,
+    end: UtcTime,
+) -> DetailedEvent {
+    let mut failed_probes = BTreeSet::new();
+    let mut affected_instances = Vec::new();
+    if event.kind == EventKind::StorageLost {
+        let empty_history = History::default();
+        for host in &event.hosts {
+            let history = histories.get(host.as_str()).unwrap_or(&empty_history);
+            failed_probes.extend(history.failed_probes(&event));
             affected_instances.extend(history.affected(status, host, &event, end));
         }
-        let failed = (!failed.is_empty()).then(|| {
-            let names = failed.into_iter().map(|name| (printable(name), 1));
-            tr!(
-                language,
-                "event-failed-probes",
-                names = language.some_of(names, NAMED_MAX)
-            )
-        });
-        let instances = affected::clause(language, affected_instances.iter());
-        for clause in failed.into_iter().chain(instances) {
-            event.words += &(language.text("list-clauses") + &clause);
-        }
-        DetailedEvent {
-            event,
-            affected_instances,
-        }
-    };
-    events.into_iter().map(detail).collect()
+    }
+
+    if !failed_probes.is_empty() {
+        let names = language.short_list(failed_probes.into_iter().map(printable), NAMED_MAX);
+        let clause = tr!(language, "event-failed-probes", names = names);
+        language.append_clause(&mut event.words, &clause);
+    }
+    if let Some(clause) = affected::clause(language, affected_instances.iter()) {
+        language.append_clause(&mut event.words, &clause);
+    }
+    DetailedEvent {
+        event,
+        affected_instances,
+    }
 }
 
 /// The changes of one host that concern its storage and instances.
@@ -93,11 +101,17 @@ pub fn with_details(
 struct History<'a> {
     /// The entries of `lost_storage` with the times at which they were reported, oldest first.
     losses: Vec<(UtcTime, &'a str)>,
-    /// The status changes of services and paths, each with its time and whether it is a failure, oldest first.
-    statuses: Vec<(UtcTime, (&'a str, bool))>,
+    /// The status changes of services and paths with their times, oldest first.
+    statuses: Vec<(UtcTime, ProbeStatus<'a>)>,
     /// The instances that have a state change in the range. The value is the time at which the instance arrived on the
     /// host, or `None` if the changes don't include its arrival.
     arrivals: BTreeMap<&'a str, Option<UtcTime>>,
+}
+
+#[derive(Clone, Copy)]
+struct ProbeStatus<'a> {
+    name: &'a str,
+    has_failed: bool,
 }
 
 impl<'a> History<'a> {
@@ -105,13 +119,16 @@ impl<'a> History<'a> {
         if row.meter == LOST_STORAGE {
             self.losses.push((row.since, &row.resource_id));
         } else if row.meter == meters::INSTANCE_STATE.name {
+            // A change without a previous value is the instance's first reading on this host.
             let arrival = row.before.is_none().then_some(row.since);
             self.arrivals.entry(&row.resource_id).or_insert(arrival);
         } else if row.meter == meters::GATEWAY_STATUS.name
             && let Some((_, name)) = row.resource_id.split_once('/')
             && !is_ping(name)
         {
-            self.statuses.push((row.since, (name, row.volume != 0.0)));
+            let has_failed = row.volume != 0.0;
+            self.statuses
+                .push((row.since, ProbeStatus { name, has_failed }));
         }
     }
 
@@ -120,7 +137,7 @@ impl<'a> History<'a> {
     fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> {
         let start = event.at.before(MERGE_WINDOW_SECONDS);
         let mut failed = BTreeSet::new();
-        for (at, (name, has_failed)) in between(&self.statuses, start, event.until) {
+        for (at, ProbeStatus { name, has_failed }) in between(&self.statuses, start, event.until) {
             if has_failed {
                 failed.insert(name);
             } else if at <= event.at {
@@ -130,6 +147,7 @@ impl<'a> History<'a> {
         failed.into_iter()
     }
 
+    /// Returns the instances on `host` that depended on the storage that was lost in the event.
     fn affected(
         &self,
         status: &FleetStatus,
@@ -140,9 +158,10 @@ impl<'a> History<'a> {
         let Some(details) = status.host_details.get(host) else {
             return Vec::new();
         };
-        let mut lost = Vec::from_iter(
-            between(&self.losses, event.at, event.until).map(|(_, entry)| printable(entry)),
-        );
+        let mut lost: Vec<String> = between(&self.losses, event.at, event.until)
+            .map(|(_, storage)| printable(storage))
+            .collect();
+        // For an ongoing event, the current state also shows what is lost.
         if event.until.is_none() {
             lost.extend(details.impact.lost_storage.iter().cloned());
         }
@@ -151,18 +170,23 @@ impl<'a> History<'a> {
         if lost.is_empty() && self.failed_probes(event).next().is_none() {
             lost.push(ANY_STORAGE.to_owned());
         }
-        affected::widen(&mut lost, self.failed_probes(event));
-        let residents = details.residents.iter();
-        let present = residents.filter(|one| self.was_present(one, event, end));
-        let mut affected =
-            Vec::from_iter(present.filter_map(|one| one.affected_by(host, &lost, event.until)));
+        affected::add_storage_of_probes(&mut lost, self.failed_probes(event));
+
+        let mut affected: Vec<DependentInstance> = details
+            .residents
+            .iter()
+            .filter(|resident| self.was_present(resident, event, end))
+            .filter_map(|resident| resident.affected_by(host, &lost, event.until))
+            .collect();
         affected.sort_by(|a, b| a.label().cmp(b.label()));
         affected
     }
 
+    /// Whether the instance was on the host at some time during the event.
     fn was_present(&self, resident: &Resident, event: &Event, end: UtcTime) -> bool {
         let has_arrived = match self.arrivals.get(resident.uuid.as_str()) {
             Some(Some(arrival)) => event.until.is_none_or(|until| *arrival <= until),
+            // The instance was already on the host before its first change in the range.
             Some(None) => true,
             // The instance has no state change in the range, so it arrived on the host either before the range or after
             // it.
@@ -174,21 +198,23 @@ impl<'a> History<'a> {
         } else {
             LAST_POLL_SECONDS
         };
-        has_arrived
-            && resident
-                .gone_after
-                .is_none_or(|seen| seen >= event.at.before(slack))
+        let had_left = resident
+            .gone_after
+            .is_some_and(|last_seen| last_seen < event.at.before(slack));
+        has_arrived && !had_left
     }
 }
 
 /// Returns the entries from `from` to `until`, or to the end if `until` is `None`.
 fn between<T: Copy>(
-    all: &[(UtcTime, T)],
+    entries: &[(UtcTime, T)],
     from: UtcTime,
     until: Option<UtcTime>,
 ) -> impl Iterator<Item = (UtcTime, T)> {
-    let later = all.iter().skip(all.partition_point(|(at, _)| *at < from));
-    later
+    let first = entries.partition_point(|(at, _)| *at < from);
+    entries
+        .iter()
+        .skip(first)
         .copied()
         .take_while(move |(at, _)| until.is_none_or(|until| *at <= until))
 }

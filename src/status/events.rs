@@ -73,27 +73,16 @@ pub fn events_in<'a>(
     changes: &[ChangeRow],
     notifications: &[NovaNotification],
 ) -> Vec<Event> {
-    let is_about =
-        |one: &&Problem| host.is_none() || one.host.is_none() || one.host.as_deref() == host;
-    let problems = Vec::from_iter(problems.into_iter().filter(is_about));
-    let known = view.hosts.iter().map(|host| {
-        let gateways = host.gateways.iter().map(|gateway| &*gateway.address);
-        let beat = host.heartbeat.as_ref();
-        let known = KnownHost {
-            gateways: gateways.collect(),
-            last_seen_at: beat.map(|beat| view.now.before(beat.age_seconds)),
-        };
-        (&*host.host, known)
-    });
     let (from, to) = range;
-    let mut events = events_from_changes(
-        language,
-        from,
-        to,
-        changes,
-        problems.into_iter(),
-        &known.collect(),
-    );
+    // A problem without a host is one of a shared component, and so concerns every host.
+    let problems: Vec<&Problem> = problems
+        .into_iter()
+        .filter(|problem| {
+            host.is_none() || problem.host.is_none() || problem.host.as_deref() == host
+        })
+        .collect();
+    let known = known_hosts(view);
+    let mut events = events_from_changes(language, from, to, changes, problems.into_iter(), &known);
     let notifications = with_agent_names(view, host, notifications);
     events.extend(nova::events(language, &notifications, host));
     newest_first(events)
@@ -106,22 +95,32 @@ fn with_agent_names(
     host: Option<&str>,
     notifications: &[NovaNotification],
 ) -> Vec<NovaChange> {
-    let hosts = view.hosts.iter().map(|host| host.host.as_str());
-    let hosts: BTreeSet<&str> = hosts.chain(host).collect();
-    let named = notifications.iter();
-    let named = named.flat_map(|it| it.host.iter().chain(&it.destination));
-    let named: BTreeSet<&str> = named.map(String::as_str).collect();
-    let resolved = HostNames::from_iter(hosts).resolve_all(named);
-    let spell = |name: &Option<String>| match resolved.get(name.as_deref()?) {
+    let agent_names: BTreeSet<&str> = view
+        .hosts
+        .iter()
+        .map(|host| host.host.as_str())
+        .chain(host)
+        .collect();
+    let agent_names: HostNames<'_> = agent_names.into_iter().collect();
+    let mut nova_names = BTreeSet::new();
+    for notification in notifications {
+        nova_names.extend(notification.host.as_deref());
+        nova_names.extend(notification.destination.as_deref());
+    }
+    let resolved = agent_names.resolve_all(nova_names);
+
+    // Unknown and ambiguous names keep Nova's spelling.
+    let agent_name = |name: &Option<String>| match resolved.get(name.as_deref()?) {
         Some(Resolved::Host(agent)) => Some((*agent).to_owned()),
         _ => name.clone(),
     };
-    let respelled = notifications.iter().map(|it| NovaNotification {
-        host: spell(&it.host),
-        destination: spell(&it.destination),
-        ..it.clone()
-    });
-    respelled
+    notifications
+        .iter()
+        .map(|notification| NovaNotification {
+            host: agent_name(&notification.host),
+            destination: agent_name(&notification.destination),
+            ..notification.clone()
+        })
         .filter_map(NovaNotification::into_change)
         .collect()
 }
@@ -135,6 +134,26 @@ struct KnownHost<'v> {
     gateways: BTreeSet<&'v str>,
     /// When the host's newest heartbeat was received, or `None` if it never sent one.
     last_seen_at: Option<UtcTime>,
+}
+
+fn known_hosts(view: &FleetView) -> KnownHosts<'_> {
+    view.hosts
+        .iter()
+        .map(|host| {
+            let known = KnownHost {
+                gateways: host
+                    .gateways
+                    .iter()
+                    .map(|gateway| gateway.address.as_str())
+                    .collect(),
+                last_seen_at: host
+                    .heartbeat
+                    .as_ref()
+                    .map(|heartbeat| view.now.before(heartbeat.age_seconds)),
+            };
+            (host.host.as_str(), known)
+        })
+        .collect()
 }
 
 fn newest_first(mut events: Vec<Event>) -> Vec<Event> {
@@ -151,43 +170,23 @@ fn events_from_changes<'v>(
     known: &KnownHosts<'_>,
 ) -> Vec<Event> {
     let mut host_events = host_events_from(from, changes);
-    for host_event in host_events
-        .iter_mut()
-        .filter(|host_event| host_event.until.is_none())
-    {
-        let host = known.get(host_event.host);
-        let is_probed = |host: &KnownHost<'_>| {
-            host_event.kind != EventKind::GatewayLost
-                || host.gateways.contains(&*host_event.subject)
-        };
-        if host_event.kind != EventKind::InstanceChanged && !host.is_some_and(is_probed) {
-            // The host was removed or no longer probes this gateway, so the event's end will never be reported.
-            host_event.until = Some(host_event.at);
-        }
-    }
+    end_abandoned_events(&mut host_events, known);
+
+    // A silence is recorded as a change only when it ends, so the ongoing ones come from the current problems.
     let mut events = Vec::new();
     for problem in problems {
-        match (problem.kind, problem.since.filter(|at| *at < to)) {
-            (ProblemKind::HostSilent | ProblemKind::HostDead, Some(at)) => {
-                host_events.extend(problem.host.as_deref().map(|host| {
-                    HostEvent {
-                        // Start the event at the last heartbeat. The problem starts only when the silence is confirmed,
-                        // which can be later.
-                        at: known
-                            .get(host)
-                            .and_then(|it| it.last_seen_at)
-                            .map_or(at, |seen| seen.min(at)),
-                        until: None,
-                        kind: EventKind::HostUnheard,
-                        resource: host,
-                        host,
-                        subject: String::new(),
-                    }
-                }));
+        let Some(since) = problem.since.filter(|since| *since < to) else {
+            continue;
+        };
+        match problem.kind {
+            ProblemKind::HostSilent | ProblemKind::HostDead => {
+                if let Some(host) = &problem.host {
+                    host_events.push(ongoing_reporting_gap(host, since, known));
+                }
             }
-            (ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf, Some(at)) => {
+            ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf => {
                 events.push(Event {
-                    at,
+                    at: since,
                     until: None,
                     kind: EventKind::CollectorAway,
                     hosts: Vec::new(),
@@ -198,35 +197,86 @@ fn events_from_changes<'v>(
             _ => {}
         }
     }
+
     end_at_reporting_gaps(&mut host_events);
-    let outages = extract_collector_outages(language, &mut host_events, changes, known).into_iter();
-    events.extend(outages.filter(|outage| outage.at < to && outage.until >= Some(from)));
-    host_events.retain(|host_event| {
-        let is_over = match host_event.until {
-            Some(until) => until < from,
-            None => host_event.at < from && host_event.kind == EventKind::InstanceChanged,
+    let mut outages = extract_collector_outages(language, &mut host_events, changes, known);
+    outages.retain(|outage| outage.at < to && outage.until.is_some_and(|until| until >= from));
+    events.extend(outages);
+
+    host_events.retain(|host_event| host_event.overlaps(from, to));
+    drop_gateway_losses_of_storage_losses(&mut host_events);
+    events.extend(merge_simultaneous(language, host_events));
+    newest_first(events)
+}
+
+/// Ends each ongoing event whose end will never be reported, because its host was removed or no longer probes the
+/// gateway. An end that equals the start marks the duration as unknown.
+fn end_abandoned_events(host_events: &mut [HostEvent<'_>], known: &KnownHosts<'_>) {
+    for host_event in host_events {
+        if host_event.until.is_some() || host_event.kind == EventKind::InstanceChanged {
+            continue;
+        }
+        let is_monitored = match known.get(host_event.host) {
+            Some(host) if host_event.kind == EventKind::GatewayLost => {
+                host.gateways.contains(host_event.subject.as_str())
+            }
+            Some(_) => true,
+            None => false,
         };
-        host_event.at < to && !is_over
-    });
-    // Drop gateway losses that coincide with a storage loss on the same host, because the storage loss event covers
-    // them.
-    let lost = times_of(EventKind::StorageLost, &host_events);
+        if !is_monitored {
+            host_event.until = Some(host_event.at);
+        }
+    }
+}
+
+/// Returns the event for a host that is still silent.
+fn ongoing_reporting_gap<'a>(
+    host: &'a str,
+    confirmed_at: UtcTime,
+    known: &KnownHosts<'_>,
+) -> HostEvent<'a> {
+    // Start the event at the last heartbeat. The problem starts only when the silence is confirmed, which can be later.
+    let last_seen_at = known.get(host).and_then(|known| known.last_seen_at);
+    HostEvent {
+        at: last_seen_at.map_or(confirmed_at, |seen_at| seen_at.min(confirmed_at)),
+        until: None,
+        kind: EventKind::HostUnheard,
+        resource: host,
+        host,
+        subject: String::new(),
+    }
+}
+
+/// Drops gateway losses that coincide with a storage loss on the same host, because the storage loss event covers them.
+fn drop_gateway_losses_of_storage_losses(host_events: &mut Vec<HostEvent<'_>>) {
+    let storage_losses = periods_of(EventKind::StorageLost, host_events);
     host_events.retain(|host_event| {
-        let lost = lost.get(host_event.host).into_iter().flatten();
-        let mut near = lost.filter(|(at, _)| is_near(*at, host_event.at));
-        host_event.kind != EventKind::GatewayLost || near.next().is_none()
+        let is_covered = host_event.kind == EventKind::GatewayLost
+            && storage_losses
+                .get(host_event.host)
+                .is_some_and(|losses| losses.iter().any(|loss| is_near(loss.start, host_event.at)));
+        !is_covered
     });
+}
+
+/// Merges the events that began together and ended together.
+fn merge_simultaneous(language: Language, mut host_events: Vec<HostEvent<'_>>) -> Vec<Event> {
+    // `chunk_by` compares only neighbours, so sort by start first, and then by end among those that began together.
     host_events.sort_by(|a, b| (a.kind, &a.subject, a.at).cmp(&(b.kind, &b.subject, b.at)));
     for simultaneous in host_events.chunk_by_mut(HostEvent::began_with) {
         simultaneous.sort_by_key(|host_event| host_event.until);
     }
-    let together = host_events.chunk_by(|a, b| a.began_with(b) && a.ended_with(b));
-    events.extend(together.filter_map(|group| event(language, group)));
-    newest_first(events)
+    host_events
+        .chunk_by(|a, b| a.began_with(b) && a.ended_with(b))
+        .filter_map(|group| merged_event(language, group))
+        .collect()
 }
 
-/// The start and end times of events, by host.
-type Times<'a> = BTreeMap<&'a str, Vec<(UtcTime, Option<UtcTime>)>>;
+/// The start of an event, and its end unless it is ongoing.
+struct Period {
+    start: UtcTime,
+    end: Option<UtcTime>,
+}
 
 /// Returns the periods in which no host was reporting.
 fn collector_outages(
@@ -234,43 +284,67 @@ fn collector_outages(
     changes: &[ChangeRow],
     known: &KnownHosts<'_>,
 ) -> Vec<(UtcTime, UtcTime)> {
-    let is_first = |row: &&ChangeRow| row.meter == meters::HEARTBEAT.name && row.before.is_none();
-    let first = changes.iter().filter(is_first);
-    let first: BTreeMap<&str, UtcTime> = first.map(|row| (&*row.observer, row.since)).collect();
+    let first_heartbeats: BTreeMap<&str, UtcTime> = changes
+        .iter()
+        .filter(|row| row.meter == meters::HEARTBEAT.name && row.before.is_none())
+        .map(|row| (row.observer.as_str(), row.since))
+        .collect();
     // The first and last time that each host was seen. Between these times, the host was reporting except during its
     // recorded gaps.
-    let seen_spans = known.iter().filter_map(|(host, known)| {
-        let first = first.get(host).copied();
-        let first = first.unwrap_or(UtcTime::from_unix_micros(0));
-        Some((*host, (first, known.last_seen_at?)))
-    });
-    let seen_spans: BTreeMap<&str, (UtcTime, UtcTime)> = seen_spans.collect();
+    let mut seen_spans = BTreeMap::new();
+    for (&host, known_host) in known {
+        if let Some(last_seen) = known_host.last_seen_at {
+            // A host whose first heartbeat is not among the changes counts as reporting from the beginning.
+            let first_seen = first_heartbeats
+                .get(host)
+                .copied()
+                .unwrap_or(UtcTime::from_unix_micros(0));
+            seen_spans.insert(host, (first_seen, last_seen));
+        }
+    }
     if seen_spans.len() < HOSTS_MIN {
         return Vec::new();
     }
-    let gap = host_events.iter().filter_map(|host_event| {
-        let (first, last) = seen_spans.get(host_event.host)?;
-        let is_within = host_event.kind == EventKind::HostUnheard && host_event.at >= *first;
-        let until = host_event
-            .until
-            .filter(|until| is_within && until <= last)?;
-        Some([(until, 1), (host_event.at, -1)])
-    });
-    let ends = seen_spans.values();
-    let ends = ends.map(|(first, last)| [(*first, 1), (*last, -1)]);
-    let mut steps: Vec<(UtcTime, i32)> = ends.chain(gap).flatten().collect();
-    steps.sort_unstable_by_key(|(at, step)| (*at, Reverse(*step)));
-    let (mut hosts, mut since) = (0, None);
-    let mut outages = Vec::new();
-    for (at, step) in steps {
-        hosts += step;
-        if hosts == 0 {
-            since = Some(at);
-        } else if let Some(from) = since.take() {
-            outages.push((from, at));
+
+    // Each step changes the number of reporting hosts by one.
+    let mut steps = Vec::new();
+    for &(first_seen, last_seen) in seen_spans.values() {
+        steps.push((first_seen, 1));
+        steps.push((last_seen, -1));
+    }
+    for gap in host_events {
+        if gap.kind != EventKind::HostUnheard {
+            continue;
+        }
+        if let Some(&(first_seen, last_seen)) = seen_spans.get(gap.host)
+            && let Some(until) = gap.until
+        {
+            // Outside its span, the host does not count as reporting anyway.
+            if first_seen <= gap.at && until <= last_seen {
+                steps.push((gap.at, -1));
+                steps.push((until, 1));
+            }
         }
     }
-    outages
+    periods_at_zero(steps)
+}
+
+/// Returns the finished periods in which the running total of the steps is zero.
+fn periods_at_zero(mut steps: Vec<(UtcTime, i32)>) -> Vec<(UtcTime, UtcTime)> {
+    // Among simultaneous steps, apply the increases first, so that the total does not touch zero in between.
+    steps.sort_unstable_by_key(|(at, step)| (*at, Reverse(*step)));
+    let mut total = 0;
+    let mut zero_since = None;
+    let mut periods = Vec::new();
+    for (at, step) in steps {
+        total += step;
+        if total == 0 {
+            zero_since = Some(at);
+        } else if let Some(since) = zero_since.take() {
+            periods.push((since, at));
+        }
+    }
+    periods
 }
 
 /// Converts the periods in which no host was reporting into collector outage events. Removes the per-host reporting
@@ -295,10 +369,11 @@ fn extract_collector_outages(
                     .until
                     .is_some_and(|end| end.seconds_since(until) <= edge)
         };
-        let hosts = host_events
+        let hosts: BTreeSet<String> = host_events
             .iter()
-            .filter(|host_event| is_part_of_outage(host_event));
-        let hosts: BTreeSet<String> = hosts.map(|host_event| printable(host_event.host)).collect();
+            .filter(|host_event| is_part_of_outage(host_event))
+            .map(|host_event| printable(host_event.host))
+            .collect();
         if hosts.len() < HOSTS_MIN {
             continue;
         }
@@ -321,32 +396,42 @@ fn extract_collector_outages(
 }
 
 /// Returns the periods of all events of one kind, by host.
-fn times_of<'a>(kind: EventKind, host_events: &[HostEvent<'a>]) -> Times<'a> {
-    let mut times = Times::new();
-    for host_event in host_events
-        .iter()
-        .filter(|host_event| host_event.kind == kind)
-    {
-        let of_host = times.entry(host_event.host).or_default();
-        of_host.push((host_event.at, host_event.until));
+fn periods_of<'a>(
+    kind: EventKind,
+    host_events: &[HostEvent<'a>],
+) -> BTreeMap<&'a str, Vec<Period>> {
+    let mut periods: BTreeMap<&str, Vec<Period>> = BTreeMap::new();
+    for host_event in host_events {
+        if host_event.kind == kind {
+            periods.entry(host_event.host).or_default().push(Period {
+                start: host_event.at,
+                end: host_event.until,
+            });
+        }
     }
-    times
+    periods
 }
 
 /// Shortens failures that ended while their host was not reporting. The end of such a failure is set to the start of
 /// the reporting gap, which is the last time that the failure is known to have existed.
 fn end_at_reporting_gaps(host_events: &mut [HostEvent<'_>]) {
-    let gap = times_of(EventKind::HostUnheard, host_events);
+    let gaps_by_host = periods_of(EventKind::HostUnheard, host_events);
     for host_event in host_events {
-        let of_host = gap.get(host_event.host).into_iter().flatten();
-        let before_its_end = |(from, to): &&(UtcTime, Option<UtcTime>)| {
-            let ends = host_event.until.zip(*to);
-            ends.is_some_and(|(until, resumed_at)| *from < until && is_near(until, resumed_at))
+        if host_event.kind == EventKind::HostUnheard {
+            continue;
+        }
+        let Some(until) = host_event.until else {
+            continue;
         };
-        if host_event.kind != EventKind::HostUnheard
-            && let Some((from, _)) = of_host.clone().find(before_its_end)
-        {
-            host_event.until = Some((*from).max(host_event.at));
+        let Some(gaps) = gaps_by_host.get(host_event.host) else {
+            continue;
+        };
+        // A recovery during a gap is only reported when the host resumes, so both end at about the same time.
+        let ends_with_failure = |gap: &&Period| {
+            gap.start < until && gap.end.is_some_and(|resumed_at| is_near(until, resumed_at))
+        };
+        if let Some(gap) = gaps.iter().find(ends_with_failure) {
+            host_event.until = Some(gap.start.max(host_event.at));
         }
     }
 }
@@ -385,15 +470,16 @@ pub fn time_range(
     until: &str,
     now: UtcTime,
 ) -> Result<(UtcTime, UtcTime), EventRangeError> {
-    let read = |text: &str, default: &str| {
-        let meant = if text.trim().is_empty() {
+    let parse_bound = |text: &str, default: &str| {
+        let bound = if text.trim().is_empty() {
             default
         } else {
             text
         };
-        parse_past_time(meant, now).ok_or_else(|| EventRangeError::InvalidTime(text.to_owned()))
+        parse_past_time(bound, now).ok_or_else(|| EventRangeError::InvalidTime(text.to_owned()))
     };
-    let (from, to) = (read(since, "24h")?, read(until, "0s")?);
+    let from = parse_bound(since, "24h")?;
+    let to = parse_bound(until, "0s")?;
     if from <= to {
         Ok((from, to))
     } else {
@@ -419,26 +505,29 @@ pub fn render_events(events: &[Event], options: &TableOptions) -> String {
     printer.text
 }
 
+/// Pairs each failure with its recovery. A failure whose start is not in `changes` starts at `from`.
 fn host_events_from(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
-    let mut all: Vec<HostEvent<'_>> = Vec::new();
-    // The index of each ongoing event in `all`, by observer, meter and resource.
+    let mut events: Vec<HostEvent<'_>> = Vec::new();
+    // The index of each ongoing event in `events`, by observer, meter and resource.
     let mut ongoing: BTreeMap<(&str, &str, &str), usize> = BTreeMap::new();
     for row in changes {
         let key = (&*row.observer, &*row.meter, &*row.resource_id);
-        let started = ongoing.remove(&key);
-        let continues = row.before.is_some_and(|(before, _)| {
-            event_started_by(row, before) == event_started_by(row, row.volume)
+        let ongoing_index = ongoing.remove(&key);
+        let is_same_failure = row.before.is_some_and(|(previous_volume, _)| {
+            event_started_by(row, previous_volume) == event_started_by(row, row.volume)
         });
-        if let Some(index) = started.filter(|_| continues) {
-            // The same failure continues. This row only marks the end of a gap in the readings, or a different gateway
-            // status.
-            ongoing.insert(key, index);
-            continue;
+        if let Some(index) = ongoing_index {
+            if is_same_failure {
+                // This row only marks the end of a gap in the readings, or a different gateway status.
+                ongoing.insert(key, index);
+                continue;
+            }
+            if let Some(event) = events.get_mut(index) {
+                event.until = Some(row.since);
+            }
         }
-        if let Some(started) = started.and_then(|index| all.get_mut(index)) {
-            started.until = Some(row.since);
-        }
-        let host_event = |(kind, subject): (EventKind, String), at, until| HostEvent {
+
+        let host_event = |kind, subject, at, until| HostEvent {
             at,
             until,
             kind,
@@ -446,78 +535,105 @@ fn host_events_from(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> 
             resource: &row.resource_id,
             subject,
         };
-        if let Some((before, until)) = row.before {
+        if let Some((previous_volume, last_seen_at)) = row.before {
+            // Apart from a host's first, a heartbeat is recorded as a change only when it ends a reporting gap.
             if row.meter == meters::HEARTBEAT.name {
-                let gap = (EventKind::HostUnheard, String::new());
-                all.push(host_event(gap, until, Some(row.since)));
+                events.push(host_event(
+                    EventKind::HostUnheard,
+                    String::new(),
+                    last_seen_at,
+                    Some(row.since),
+                ));
                 continue;
             }
-            if let Some(what) = event_started_by(row, before)
-                && what.0 != EventKind::InstanceChanged
-                && started.is_none()
+            // The previous value was a failure that no earlier row has started.
+            if ongoing_index.is_none()
+                && let Some((kind, subject)) = event_started_by(row, previous_volume)
+                && kind != EventKind::InstanceChanged
             {
-                all.push(host_event(what, from, Some(row.since)));
+                events.push(host_event(kind, subject, from, Some(row.since)));
             }
         }
-        if let Some(what) = event_started_by(row, row.volume) {
-            let has_end = what.0 != EventKind::InstanceChanged;
+
+        let Some((kind, subject)) = event_started_by(row, row.volume) else {
+            continue;
+        };
+        if kind == EventKind::InstanceChanged {
             // An instance's first reading is not a state change.
-            if has_end || row.before.is_some_and(|(before, _)| before != row.volume) {
-                if has_end {
-                    ongoing.insert(key, all.len());
-                }
-                all.push(host_event(what, row.since, None));
+            let has_changed = row
+                .before
+                .is_some_and(|(previous_volume, _)| previous_volume != row.volume);
+            if !has_changed {
+                continue;
             }
+        } else {
+            ongoing.insert(key, events.len());
         }
+        events.push(host_event(kind, subject, row.since, None));
     }
-    all
+    events
 }
 
 /// Returns the kind and subject of the event that this value starts, or `None` if the value is healthy.
 fn event_started_by(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)> {
     let meter = row.meter.as_str();
     let is_own = row.resource_id == row.observer;
-    Some(if meter == meters::STORAGE_CONNECTIVITY.name {
-        (is_own && volume == 0.0).then_some((EventKind::StorageLost, String::new()))?
-    } else if meter == meters::HYPERVISOR_CONNECTIVITY.name {
-        (volume == 0.0).then_some((EventKind::HypervisorSilent, String::new()))?
-    } else if meter == meters::GATEWAY_STATUS.name {
-        let (_, address) = row.resource_id.split_once('/')?;
-        let is_lost = code_of(volume) != Some(GatewayStatus::Answered.code());
-        is_lost.then(|| (EventKind::GatewayLost, printable(address)))?
-    } else if meter == meters::INSTANCE_STATE.name {
-        let state = code_of(volume).and_then(instance_state_name);
-        (
-            EventKind::InstanceChanged,
-            state.unwrap_or("unknown").to_owned(),
-        )
-    } else {
-        return None;
-    })
+    if meter == meters::STORAGE_CONNECTIVITY.name && is_own && volume == 0.0 {
+        return Some((EventKind::StorageLost, String::new()));
+    }
+    if meter == meters::HYPERVISOR_CONNECTIVITY.name && volume == 0.0 {
+        return Some((EventKind::HypervisorSilent, String::new()));
+    }
+    if meter == meters::GATEWAY_STATUS.name
+        && code_of(volume) != Some(GatewayStatus::Answered.code())
+    {
+        let (_host, address) = row.resource_id.split_once('/')?;
+        return Some((EventKind::GatewayLost, printable(address)));
+    }
+    if meter == meters::INSTANCE_STATE.name {
+        let state = code_of(volume)
+            .and_then(instance_state_name)
+            .unwrap_or("unknown");
+        return Some((EventKind::InstanceChanged, state.to_owned()));
+    }
+    None
 }
 
 impl HostEvent<'_> {
+    /// Whether any part of the event lies in the range.
+    fn overlaps(&self, from: UtcTime, to: UtcTime) -> bool {
+        let ended_earlier = match self.until {
+            Some(until) => until < from,
+            // An instance's state change has no end because it is instantaneous. Any other such event is ongoing.
+            None => self.kind == EventKind::InstanceChanged && self.at < from,
+        };
+        self.at < to && !ended_earlier
+    }
+
     /// Whether both events have the same kind and subject and started together, so that they can be merged.
     fn began_with(&self, next: &HostEvent<'_>) -> bool {
-        (self.kind, &self.subject) == (next.kind, &next.subject)
-            && (self.host != next.host || self.kind == EventKind::InstanceChanged)
-            && is_near(self.at, next.at)
+        let is_alike = self.kind == next.kind && self.subject == next.subject;
+        // Repeated failures of one host stay separate, but the changes of its instances are merged.
+        let is_repeat = self.host == next.host && self.kind != EventKind::InstanceChanged;
+        is_alike && !is_repeat && is_near(self.at, next.at)
     }
 
     fn ended_with(&self, next: &HostEvent<'_>) -> bool {
         match (self.until, next.until) {
             (Some(a), Some(b)) => is_near(a, b),
-            (a, b) => a == b,
+            (None, None) => true,
+            _ => false,
         }
     }
 }
 
-fn event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
+/// Describes a group of simultaneous events as one event.
+fn merged_event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
     let first = group.first()?;
     let at = group.iter().map(|host_event| host_event.at).min()?;
     let names = tally(group.iter().map(|host_event| printable(host_event.host)));
     let until = group.iter().filter_map(|host_event| host_event.until).max();
-    let host_list = language.some_of(names.keys().map(|name| (name.clone(), 1)), NAMED_MAX);
+    let host_list = language.short_list(names.keys().cloned(), NAMED_MAX);
     let duration = match until {
         Some(until) if until <= at => language.text("duration-unknown"),
         Some(until) => tr!(
@@ -541,12 +657,16 @@ fn event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
         EventKind::InstanceChanged => language.code("instance", subject, subject),
         _ => subject.clone(),
     };
+    let resources: BTreeSet<(&str, &str)> = group
+        .iter()
+        .map(|host_event| (host_event.host, host_event.resource))
+        .collect();
     let words = tr!(
         language,
         key,
         hosts = host_list,
         subject = translated,
-        count = BTreeSet::from_iter(group.iter().map(|it| (it.host, it.resource))).len(),
+        count = resources.len(),
         duration = duration
     );
     Some(Event {
@@ -554,7 +674,7 @@ fn event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
         until,
         kind: first.kind,
         hosts: names.into_keys().collect(),
-        subject: Some(subject.clone()).filter(|subject| !subject.is_empty()),
+        subject: (!subject.is_empty()).then(|| subject.clone()),
         words,
     })
 }
@@ -786,7 +906,8 @@ mod tests {
     /// Once its ARP entry has expired, a disconnected gateway alternates between `silent` and `unreachable`.
     #[test]
     fn a_gateway_outage_with_changing_status_is_one_event() {
-        let (meter, gateway) = ("storage_gateway.status", "a/10.0.0.1");
+        let meter = "storage_gateway.status";
+        let gateway = "a/10.0.0.1";
         let steps = [
             (200.0, 0.0, 1.0),
             (222.0, 1.0, 2.0),

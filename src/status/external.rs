@@ -9,12 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_model::{StateRow, meters};
+use ha_model::{StateRow, Value, meters};
 use ha_support::text::printable;
 
 use super::identity::conflict_view;
 use super::rows::{
-    HostRows, gateway_status, has_answered, is_same_round, is_valid, order, text_of,
+    HostRows, gateway_status, has_answered, is_same_round, is_valid, metadata_text, order,
 };
 use super::view::{ObserverView, OutsideNetworkView, OutsideView};
 
@@ -42,29 +42,39 @@ impl<'a> ExternalProbes<'a> {
         readings.extend(rows.of_meter(&meters::HOST_CONNECTIVITY));
         let mut hosts: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for row in &readings {
-            let mut parts = row.resource_id.splitn(2, '/');
-            let networks = hosts.entry(parts.next().unwrap_or_default()).or_default();
-            networks.extend(parts);
+            // The resource is `HOST/NETWORK`, or `HOST` for the result across all networks.
+            let (host, network) = match row.resource_id.split_once('/') {
+                Some((host, network)) => (host, Some(network)),
+                None => (row.resource_id.as_str(), None),
+            };
+            hosts.entry(host).or_default().extend(network);
         }
         hosts.remove(rows.host);
-        let failures = rows.failures().into_iter();
-        let failures = failures.filter(|(pollster, _)| is_external_pollster(pollster));
-        let all = readings.into_iter().chain(failures.map(|(_, row)| row));
+
+        let failures = rows
+            .failures()
+            .into_iter()
+            .filter(|(pollster, _)| is_external_pollster(pollster))
+            .map(|(_, row)| row);
+        let newest_result = readings
+            .into_iter()
+            .chain(failures)
+            .max_by_key(|row| order(row));
         // An observer that has no targets yet sends only heartbeats.
-        let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
-        let role = heartbeat.and_then(|row| row.metadata.get("role")?.as_str());
-        let idle = heartbeat.filter(|_| role == Some("observer"));
+        let observer_heartbeat = rows
+            .get(&meters::HEARTBEAT, rows.host)
+            .filter(|row| row.metadata.get("role").and_then(Value::as_str) == Some("observer"));
         Some(ExternalProbes {
             rows,
             hosts,
-            newest: all.max_by_key(|row| order(row)).or(idle)?,
+            newest: newest_result.or(observer_heartbeat)?,
         })
     }
 
     /// Returns the probe results by target host.
     pub(super) fn views(&self) -> Vec<(&'a str, OutsideView)> {
-        let hosts = self.hosts.iter();
-        hosts
+        self.hosts
+            .iter()
             .filter_map(|(host, networks)| Some((*host, self.view(host, networks)?)))
             .collect()
     }
@@ -76,11 +86,18 @@ impl<'a> ExternalProbes<'a> {
         views: &[(&str, OutsideView)],
     ) -> ObserverView {
         let count = |answers| {
-            let hosts = views.iter().filter(|(_, view)| view.answers == answers);
-            hosts.count()
+            views
+                .iter()
+                .filter(|(_, view)| view.answers == answers)
+                .count()
         };
-        let failures = self.rows.failures().into_iter();
-        let failures = failures.filter(|(pollster, row)| self.is_active(pollster, row));
+        let failures = self
+            .rows
+            .failures()
+            .into_iter()
+            .filter(|(pollster, row)| self.is_active(pollster, row))
+            .map(|(pollster, row)| self.rows.failure_view(pollster, row))
+            .collect();
         ObserverView {
             observer: printable(self.rows.host),
             is_host,
@@ -92,33 +109,34 @@ impl<'a> ExternalProbes<'a> {
             conflict: self.rows.observer.and_then(conflict_view),
             clock_behind_seconds: self.rows.clock_behind_seconds(),
             heartbeat: self.rows.heartbeat_view(),
-            failures: failures
-                .map(|(pollster, row)| self.rows.failure_view(pollster, row))
-                .collect(),
+            failures,
             outside: Vec::new(),
             paths: self.rows.path_views(),
         }
     }
 
-    fn view(&self, host: &str, on: &BTreeSet<&str>) -> Option<OutsideView> {
-        let views = on
+    /// Returns the results for one target host.
+    fn view(&self, host: &str, network_names: &BTreeSet<&str>) -> Option<OutsideView> {
+        let networks: Vec<OutsideNetworkView> = network_names
             .iter()
-            .filter_map(|network| self.network_view(host, network));
-        let networks: Vec<OutsideNetworkView> = views.collect();
-        let whole = self.rows.get(&meters::HOST_CONNECTIVITY, host);
-        let is_known = |row: &&StateRow| !self.is_stale(row, host, on);
-        let ages = networks.iter().map(|network| network.age_seconds);
-        let ages = ages.chain(whole.map(|row| row.age_seconds));
+            .filter_map(|network| self.network_view(host, network))
+            .collect();
+        let overall = self.rows.get(&meters::HOST_CONNECTIVITY, host);
+        let current_overall = overall.filter(|row| !self.is_stale(row, host, network_names));
+        let age_seconds = networks
+            .iter()
+            .map(|network| network.age_seconds)
+            .chain(overall.map(|row| row.age_seconds))
+            .reduce(f64::min)?;
         Some(OutsideView {
             observer: printable(self.rows.host),
-            answers: match whole.filter(is_known).map(|row| row.volume) {
+            answers: match current_overall.map(|row| row.volume) {
                 Some(1.0) => Some(true),
                 Some(0.0) => Some(false),
                 _ => None,
             },
-            age_seconds: ages.reduce(f64::min)?,
-            stale: !whole.is_some_and(|row| is_known(&row))
-                && networks.iter().all(|network| network.stale),
+            age_seconds,
+            stale: current_overall.is_none() && networks.iter().all(|network| network.stale),
             networks,
         })
     }
@@ -129,19 +147,20 @@ impl<'a> ExternalProbes<'a> {
             .rows
             .get(&meters::HOST_NETWORK_CONNECTIVITY, &resource_id);
         let status = self.rows.get(&meters::HOST_NETWORK_STATUS, &resource_id);
-        let anchor = connectivity.or(status)?;
-        let status = status.filter(|row| is_same_round(row, anchor));
+        let latest = connectivity.or(status)?;
+        // If this poll's status did not arrive, the database still holds that of an earlier poll.
+        let status = status.filter(|row| is_same_round(row, latest));
         let answered = match connectivity {
             Some(row) => row.volume == 1.0,
             None => status.is_some_and(has_answered),
         };
-        let stale = self.is_stale(anchor, host, &[network].into());
+        let stale = self.is_stale(latest, host, &[network].into());
         Some(OutsideNetworkView {
             network: printable(network),
-            address: anchor.metadata.get("address").and_then(text_of),
+            address: metadata_text(latest, "address"),
             status: status.map(|row| gateway_status(row.volume)),
-            age_seconds: anchor.age_seconds,
-            held_seconds: self.rows.held_seconds(anchor),
+            age_seconds: latest.age_seconds,
+            held_seconds: self.rows.held_seconds(latest),
             stale,
             answers: answered && !stale,
         })
@@ -150,33 +169,36 @@ impl<'a> ExternalProbes<'a> {
     /// Whether a reading about a host on these networks is stale. A reading is stale if it has expired, or if the
     /// pollster that produced it has failed since.
     fn is_stale(&self, row: &StateRow, host: &str, networks: &BTreeSet<&str>) -> bool {
-        let prevents = |pollster: &str| {
-            let pollster = format!("{}/{pollster}", self.rows.host);
-            let failure = self.rows.get(&meters::POLLSTER_FAILED, &pollster);
+        let has_failed_since = |pollster: &str| {
+            let failure = self.rows.get_part(&meters::POLLSTER_FAILED, pollster);
             failure.is_some_and(|failure| is_after(failure, row))
         };
         !is_valid(row)
-            || prevents(&meters::HOST_CONNECTIVITY.name)
+            || has_failed_since(&meters::HOST_CONNECTIVITY.name)
             || networks.iter().any(|network| {
-                prevents(&format!("{NETWORK_POLLSTER}{network}"))
-                    || prevents(&format!("{NETWORK_POLLSTER}{host}/{network}"))
+                has_failed_since(&format!("{NETWORK_POLLSTER}{network}"))
+                    || has_failed_since(&format!("{NETWORK_POLLSTER}{host}/{network}"))
             })
     }
 
     /// Whether a pollster's failure to probe other hosts is still active: its reading has not expired, and no
     /// successful reading has arrived since.
     fn is_active(&self, pollster: &str, failure: &StateRow) -> bool {
-        let is_after = |row: &StateRow| is_after(row, failure);
+        let supersedes = |row: &StateRow| is_after(row, failure);
         let is_over = match pollster.strip_prefix(NETWORK_POLLSTER) {
-            None => is_after(self.newest),
-            Some(place) if place.contains('/') => {
-                let reading = self.rows.get(&meters::HOST_NETWORK_CONNECTIVITY, place);
-                reading.is_some_and(is_after)
-            }
+            // The whole poll failed, so any later result ends the failure.
+            None => supersedes(self.newest),
+            // One address failed, and the rest of the name is `HOST/NETWORK`.
+            Some(resource_id) if resource_id.contains('/') => self
+                .rows
+                .get(&meters::HOST_NETWORK_CONNECTIVITY, resource_id)
+                .is_some_and(supersedes),
+            // One network failed, so a later result for any host on that network ends the failure.
             Some(network) => {
-                let network = format!("/{network}");
-                let mut readings = network_readings(self.rows).into_iter();
-                readings.any(|row| row.resource_id.ends_with(&network) && is_after(row))
+                let suffix = format!("/{network}");
+                network_readings(self.rows)
+                    .into_iter()
+                    .any(|row| row.resource_id.ends_with(&suffix) && supersedes(row))
             }
         };
         is_external_pollster(pollster) && is_valid(failure) && !is_over

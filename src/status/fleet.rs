@@ -26,9 +26,14 @@ impl FleetStatus {
 
     /// Resolves a host name given by an operator. Hosts that have no agent and are only probed are also matched.
     pub fn resolve(&self, name: &str) -> Resolved<'_> {
-        let observers = self.observers.iter().filter(|it| !it.is_host);
-        let hosts = self.hosts.iter().map(|it| it.host.as_str());
-        HostNames::from_iter(hosts.chain(observers.map(|it| it.observer.as_str()))).resolve(name)
+        let hosts = self.hosts.iter().map(|view| view.host.as_str());
+        let observers = self
+            .observers
+            .iter()
+            .filter(|view| !view.is_host)
+            .map(|view| view.observer.as_str());
+        let names: HostNames<'_> = hosts.chain(observers).collect();
+        names.resolve(name)
     }
 
     /// Returns the spelling under which a host is stored, or `name` itself if it is unknown. An ambiguous name is an
@@ -48,7 +53,11 @@ impl FleetStatus {
     pub(super) fn with_problems(mut self, liveness: Option<LivenessRows>) -> Self {
         set_liveness(&mut self.host_details, &self.view, liveness);
         self.problems = problems(Language::English, &self);
-        self.view.problems = Vec::from_iter(self.problems.iter().map(|it| it.problem.clone()));
+        self.view.problems = self
+            .problems
+            .iter()
+            .map(|coded| coded.problem.clone())
+            .collect();
         sort_by_urgency(&mut self.view);
         self
     }
@@ -63,74 +72,95 @@ pub fn view(fleet: &Fleet) -> FleetView {
 /// that can only be computed from the whole fleet are copied from `before`: external probes, instances on two hosts,
 /// and each collector's count of unknown hosts.
 pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
-    let agents = before.hosts.iter().map(|it| &it.host);
-    let agents = agents.chain(before.observers.iter().map(|it| &it.observer));
-    let mut details = Details::from_iter(agents.map(|name| (name.clone(), HostDetails::default())));
     let mut fleet = before.clone();
     fleet.advance_ages(updates.now.seconds_since(before.now));
     fleet.now = updates.now;
     for collector in &mut fleet.collectors {
-        let mut rows = updates.collectors.iter();
-        if let Some(row) = rows.find(|row| printable(&row.collector) == collector.collector) {
+        let update = updates
+            .collectors
+            .iter()
+            .find(|row| printable(&row.collector) == collector.collector);
+        if let Some(row) = update {
             collector.age_seconds = row.age_seconds;
         }
     }
+
     let updated_hosts: BTreeSet<String> = updates
         .states
         .iter()
         .map(|row| printable(&row.observer))
         .collect();
-    let twice = before.instances.iter().filter(|one| one.two_hosts);
-    let twice: Vec<(&str, &str)> = twice
-        .map(|one| (one.host.as_str(), one.uuid.as_str()))
+    let duplicates: Vec<(&str, &str)> = before
+        .instances
+        .iter()
+        .filter(|instance| instance.two_hosts)
+        .map(|instance| (instance.host.as_str(), instance.uuid.as_str()))
         .collect();
-    let FleetStatus {
-        view: new,
-        host_details,
-        ..
-    } = without_problems(updates, &twice);
-    for (host, mut renewed) in host_details {
-        // Discard these results, because matching host names requires the whole fleet.
-        (renewed.aliases, renewed.ambiguous_names) = (Vec::new(), Vec::new());
-        details.insert(host, renewed);
-    }
+    let updated = without_problems(updates, &duplicates);
+
     fleet
         .instances
-        .retain(|one| !updated_hosts.contains(&one.host));
-    fleet.instances.extend(new.instances);
+        .retain(|instance| !updated_hosts.contains(&instance.host));
+    fleet.instances.extend(updated.view.instances);
     sort_by_uuid(&mut fleet.instances);
-    let new = new.hosts.into_iter();
-    let mut new: BTreeMap<String, HostView> = new
+
+    let mut new_views: BTreeMap<String, HostView> = updated
+        .view
+        .hosts
+        .into_iter()
         .filter(|host| updated_hosts.contains(&host.host))
         .map(|host| (host.host.clone(), host))
         .collect();
     for host in &mut fleet.hosts {
-        if let Some(renewed) = new.remove(&host.host) {
+        if let Some(new_view) = new_views.remove(&host.host) {
             let outside = std::mem::take(&mut host.outside);
-            *host = HostView { outside, ..renewed };
+            *host = HostView {
+                outside,
+                ..new_view
+            };
         }
     }
-    fleet.hosts.extend(new.into_values());
+    // The remaining hosts were not in the earlier view.
+    fleet.hosts.extend(new_views.into_values());
+
     let status = FleetStatus {
         view: fleet,
         problems: Vec::new(),
-        host_details: details,
+        host_details: renewed_details(before, updated.host_details),
     };
     status.with_problems(None).view
 }
 
-/// Builds the status without liveness and problems. `twice` lists the host and UUID of each instance that is already
-/// known to run on two hosts.
-fn without_problems(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetStatus {
+/// Returns the details for [`renewed`]. A view holds no details, so agents that were not updated get the defaults.
+fn renewed_details(before: &FleetView, updated: Details) -> Details {
+    let hosts = before.hosts.iter().map(|view| &view.host);
+    let observers = before.observers.iter().map(|view| &view.observer);
+    let mut details: Details = hosts
+        .chain(observers)
+        .map(|name| (name.clone(), HostDetails::default()))
+        .collect();
+    for (host, mut host_details) in updated {
+        // Discard these results, because matching host names requires the whole fleet.
+        host_details.aliases.clear();
+        host_details.ambiguous_names.clear();
+        details.insert(host, host_details);
+    }
+    details
+}
+
+/// Builds the status without liveness and problems. `duplicates` lists the host and UUID of each instance that is
+/// already known to run on two hosts.
+fn without_problems(fleet: &Fleet, duplicates: &[(&str, &str)]) -> FleetStatus {
     let mut hosts = by_observer(fleet);
     let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
     let contested = Duplicates::among(claims.iter()).contested;
     for row in &fleet.states {
-        let (host, uuid) = (row.observer.as_str(), row.resource_id.as_str());
+        let host = row.observer.as_str();
+        let uuid = row.resource_id.as_str();
         let is_present =
             row.meter == meters::INSTANCE_STATE.name && row.place == Some(Place::There);
         if is_present
-            && twice.contains(&(host, uuid))
+            && duplicates.contains(&(host, uuid))
             && let Some(rows) = hosts.get_mut(host)
         {
             rows.on_two_hosts.insert(uuid);
@@ -159,14 +189,23 @@ pub(super) fn assemble<'a>(
         collectors,
     };
     let mut host_details = Details::new();
-    let (mut names, mut host_names, mut observer_names) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut targets, mut probes) = (Vec::new(), Vec::new());
+    // The views hold sanitised names, but probes are matched by the names in the database. `host_names` and
+    // `observer_names` keep those, in the order of `view.hosts` and `view.observers`.
+    let mut agent_names = Vec::new();
+    let mut host_names = Vec::new();
+    let mut observer_names = Vec::new();
+    let mut targets = Vec::new();
+    let mut probes = Vec::new();
     for (name, mut agent) in agents {
-        names.push(name);
-        host_names.extend(agent.host.as_ref().map(|_| name));
-        view.hosts.extend(agent.host);
-        observer_names.extend(agent.observer.as_ref().map(|_| name));
-        view.observers.extend(agent.observer);
+        agent_names.push(name);
+        if let Some(host) = agent.host {
+            host_names.push(name);
+            view.hosts.push(host);
+        }
+        if let Some(observer) = agent.observer {
+            observer_names.push(name);
+            view.observers.push(observer);
+        }
         view.instances.append(&mut agent.instances);
         host_details.insert(printable(name), agent.details);
         for (target, probe) in agent.probes {
@@ -181,18 +220,20 @@ pub(super) fn assemble<'a>(
     for (target, probe) in targets.iter().zip(probes) {
         outside.entry(target).or_default().push(probe);
     }
-    match_names(names.iter().copied(), &mut outside, &mut host_details);
+    match_names(agent_names.iter().copied(), &mut outside, &mut host_details);
     // An observer that is not a compute host is listed only as an observer, even if another observer probes it.
-    let observers = observer_names.into_iter().zip(&mut view.observers);
-    for (name, observer) in observers.filter(|(_, view)| !view.is_host) {
-        observer.outside = outside.remove(name).unwrap_or_default();
+    for (name, observer) in observer_names.into_iter().zip(&mut view.observers) {
+        if !observer.is_host {
+            observer.outside = outside.remove(name).unwrap_or_default();
+        }
     }
     for (name, host) in host_names.into_iter().zip(&mut view.hosts) {
         host.outside = outside.remove(name).unwrap_or_default();
     }
-    let others = outside.into_iter();
-    let others = others.map(|(host, views)| HostRows::new(now, host).view(views));
-    view.hosts.extend(others);
+    // The remaining targets have no agent, and are known only from the probes.
+    for (host, probes) in outside {
+        view.hosts.push(HostRows::new(now, host).view(probes));
+    }
     FleetStatus {
         view,
         problems: Vec::new(),
@@ -214,8 +255,10 @@ fn sort_by_urgency(fleet: &mut FleetView) {
         }
     }
     let rank = |name: &String| ranks.get(name.as_str()).copied().unwrap_or(usize::MAX);
-    let hosts = &mut fleet.hosts;
-    hosts.sort_by_cached_key(|view| (rank(&view.host), view.storage.verdict, view.host.clone()));
-    let observers = &mut fleet.observers;
-    observers.sort_by_cached_key(|view| (rank(&view.observer), view.observer.clone()));
+    fleet
+        .hosts
+        .sort_by_cached_key(|view| (rank(&view.host), view.storage.verdict, view.host.clone()));
+    fleet
+        .observers
+        .sort_by_cached_key(|view| (rank(&view.observer), view.observer.clone()));
 }

@@ -4,7 +4,6 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ha_model::storage_probe::INSTANCES_PATH;
@@ -21,7 +20,7 @@ use super::identity::{conflict_view, conflict_words};
 use super::instances::instances_view;
 use super::probes;
 use super::rows::{
-    HostRows, gateway_status, has_answered, is_same_round, is_valid, order, text_of,
+    HostRows, gateway_status, has_answered, is_same_round, is_valid, metadata_text, order,
 };
 use super::view::{
     CodeView, FailureView, GatewayView, HeartbeatView, HostView, HypervisorView, OutsideView,
@@ -60,12 +59,16 @@ impl<'a> HostRows<'a> {
     /// Builds the host's view from its own readings and the results of external probes.
     pub(super) fn view(&self, outside: Vec<OutsideView>) -> HostView {
         let newest = self.states.values().max_by_key(|row| order(row));
-        let is_tagged = |row: &&&StateRow| row.resource_id == self.host && row.cluster.is_some();
-        let tagged = self.states.values().filter(is_tagged);
-        let tagged = tagged.max_by_key(|row| order(row));
+        let newest_tagged = self
+            .states
+            .values()
+            .filter(|row| row.resource_id == self.host && row.cluster.is_some())
+            .max_by_key(|row| order(row));
         let mut view = HostView {
             host: printable(self.host),
-            cluster: tagged.and_then(|row| row.cluster.as_deref()).map(printable),
+            cluster: newest_tagged
+                .and_then(|row| row.cluster.as_deref())
+                .map(printable),
             storage: self.storage(),
             conflict: self.observer.and_then(conflict_view),
             clock_behind_seconds: self.clock_behind_seconds(),
@@ -95,7 +98,7 @@ impl<'a> HostRows<'a> {
             seq: row.seq,
             age_seconds: row.age_seconds,
             interval_seconds: row.metadata.get(INTERVAL).and_then(declared_interval),
-            version: row.metadata.get("version").and_then(text_of),
+            version: metadata_text(row, "version"),
             fresh: reason.is_none(),
             silent: reason == Some(UnknownReason::Silent),
             earlier_life: reason == Some(UnknownReason::EarlierLife),
@@ -106,8 +109,10 @@ impl<'a> HostRows<'a> {
     /// stale.
     pub(super) fn clock_behind_seconds(&self) -> Option<f64> {
         let is_reporting = self.states.values().any(|row| is_valid(row));
-        let observer = self.observer.filter(|_| is_reporting);
-        observer.map(|row| row.clock_behind_seconds)
+        if !is_reporting {
+            return None;
+        }
+        self.observer.map(|row| row.clock_behind_seconds)
     }
 
     fn storage(&self) -> StorageView {
@@ -155,8 +160,8 @@ impl<'a> HostRows<'a> {
             ) => None,
             // No readings have arrived from the host.
             Some(_) => {
-                let newest = self.heartbeat().into_iter().chain(row);
-                newest.map(|row| row.age_seconds).reduce(f64::min)
+                let readings = self.heartbeat().into_iter().chain(row);
+                readings.map(|row| row.age_seconds).reduce(f64::min)
             }
         }
     }
@@ -166,26 +171,33 @@ impl<'a> HostRows<'a> {
         if self.states.is_empty() && self.paths.is_empty() {
             return UnknownReason::NeverReported;
         }
-        let silent = self.heartbeat().and_then(|row| row.verdict.reason());
-        let failure = self.active_failure(&meters::STORAGE_CONNECTIVITY.name);
-        silent
-            .filter(|reason| *reason != UnknownReason::EarlierLife)
-            .or(failure.map(|_| UnknownReason::ProbeFailed))
-            .unwrap_or(UnknownReason::NoReading)
+        // A heartbeat of an earlier epoch only shows that the agent has restarted.
+        if let Some(reason) = self.heartbeat().and_then(|row| row.verdict.reason())
+            && reason != UnknownReason::EarlierLife
+        {
+            return reason;
+        }
+        match self.active_failure(&meters::STORAGE_CONNECTIVITY.name) {
+            Some(_) => UnknownReason::ProbeFailed,
+            None => UnknownReason::NoReading,
+        }
     }
 
     fn gateways(&self) -> Vec<GatewayView> {
-        let rows = GATEWAY_METERS.iter().flat_map(|meter| self.of_meter(meter));
-        let names = rows.filter_map(|row| self.part_of(&row.resource_id));
+        let mut names: Vec<&str> = GATEWAY_METERS
+            .iter()
+            .flat_map(|meter| self.of_meter(meter))
+            .filter_map(|row| self.part_of(&row.resource_id))
+            .collect();
         // Sort addresses numerically, IPv4 before IPv6, followed by names.
-        let in_order = |name| {
-            let address: Option<IpAddr> = str::parse(name).ok();
-            (address.is_none(), address, name)
-        };
-        let gateways: BTreeSet<_> = names.map(in_order).collect();
-        let gateways = gateways.into_iter();
-        gateways
-            .filter_map(|(_, _, name)| self.gateway(name))
+        names.sort_by_cached_key(|name| {
+            let address: Option<IpAddr> = name.parse().ok();
+            (address.is_none(), address, *name)
+        });
+        names.dedup();
+        names
+            .into_iter()
+            .filter_map(|name| self.gateway(name))
             .collect()
     }
 
@@ -196,36 +208,36 @@ impl<'a> HostRows<'a> {
         // The status reading identifies the last evaluated poll. If there is no status reading, use the newest loss or
         // round-trip time reading.
         let figures = loss_ratio.into_iter().chain(rtt);
-        let anchor = status.or(figures.max_by_key(|row| order(row)))?;
-        if self.is_removed_gateway(address, anchor) {
+        let latest = status.or(figures.max_by_key(|row| order(row)))?;
+        if self.is_removed_gateway(address, latest) {
             return None;
         }
         // Use only readings of that poll. A poll without replies has no round-trip time, but the database still holds
         // the value from an earlier poll.
         let of_round = |row: Option<&'a StateRow>| {
-            row.filter(|row| is_same_round(row, anchor) && row.volume.is_finite())
+            row.filter(|row| is_same_round(row, latest) && row.volume.is_finite())
         };
         // Measure the outage by how long packet loss has been total. The status is unsuitable, because it can change
         // during an outage, for example from silent to unreachable.
-        let lost = of_round(loss_ratio).filter(|row| row.volume == 1.0);
-        let held_seconds = lost.map_or(0.0, |row| self.held_seconds(row));
-        let stale = !is_valid(anchor);
+        let total_loss = of_round(loss_ratio).filter(|row| row.volume == 1.0);
+        let outage_seconds = total_loss.map_or(0.0, |row| self.held_seconds(row));
+        // The API reports a loss ratio only for pings, not for services and paths.
+        let packet_loss = if is_ping(address) {
+            of_round(loss_ratio)
+        } else {
+            None
+        };
+        let stale = !is_valid(latest);
         Some(GatewayView {
             address: printable(address),
-            probed: anchor.metadata.get("address").and_then(text_of),
-            loss_ratio: of_round(loss_ratio.filter(|_| is_ping(address))).map(|row| row.volume),
+            probed: metadata_text(latest, "address"),
+            loss_ratio: packet_loss.map(|row| row.volume),
             rtt_us: of_round(rtt).map(|row| row.volume),
-            age_seconds: anchor.age_seconds,
-            held_seconds: held_seconds.max(self.held_seconds(anchor)),
+            age_seconds: latest.age_seconds,
+            held_seconds: outage_seconds.max(self.held_seconds(latest)),
             stale,
             answers: status.is_some_and(has_answered) && !stale,
-            status: status.map(|row| {
-                let code = gateway_status(row.volume);
-                let error = row.metadata.get("error").filter(|_| !is_ping(address));
-                let words = || probes::status_words(Language::English, address, &code);
-                let words = error.and_then(text_of).unwrap_or_else(words);
-                CodeView { words, ..code }
-            }),
+            status: status.map(|row| probe_status(address, row)),
         })
     }
 
@@ -236,8 +248,11 @@ impl<'a> HostRows<'a> {
         let is_older = storage.is_some_and(|storage| {
             is_valid(storage) && newest.age_seconds - storage.age_seconds > GATEWAY_REMOVED_SECONDS
         });
-        let pollster = || format!("{GATEWAY_POLLSTER}{address}");
-        is_older && self.active_failure(&pollster()).is_none()
+        // A gateway whose pollster keeps failing has no readings either, but is still configured.
+        is_older
+            && self
+                .active_failure(&format!("{GATEWAY_POLLSTER}{address}"))
+                .is_none()
     }
 
     fn hypervisor(&self) -> Option<HypervisorView> {
@@ -254,18 +269,22 @@ impl<'a> HostRows<'a> {
 
     /// Returns the host's failed pollsters, each with its newest failure.
     pub(super) fn failures(&self) -> Vec<(&'a str, &'a StateRow)> {
-        let rows = self.of_meter(&meters::POLLSTER_FAILED).into_iter();
-        rows.filter_map(|row| Some((self.part_of(&row.resource_id)?, row)))
+        self.of_meter(&meters::POLLSTER_FAILED)
+            .into_iter()
+            .filter_map(|row| Some((self.part_of(&row.resource_id)?, row)))
             .collect()
     }
 
     /// Returns the current failures of the pollsters that monitor the host itself.
     fn own_failures(&self) -> Vec<FailureView> {
-        let mut pollsters = self.failures();
-        pollsters.retain(|(pollster, _)| !is_external_pollster(pollster));
-        let view =
-            |(pollster, _)| Some(self.failure_view(pollster, self.active_failure(pollster)?));
-        pollsters.into_iter().filter_map(view).collect()
+        self.failures()
+            .into_iter()
+            .filter(|(pollster, _)| !is_external_pollster(pollster))
+            .filter_map(|(pollster, _)| {
+                let failure = self.active_failure(pollster)?;
+                Some(self.failure_view(pollster, failure))
+            })
+            .collect()
     }
 
     /// Returns this pollster's failure, unless it is stale or superseded by a newer reading.
@@ -274,33 +293,38 @@ impl<'a> HostRows<'a> {
         let reading = match pollster.strip_prefix(GATEWAY_POLLSTER) {
             Some(address) => self.get_part(&meters::GATEWAY_STATUS, address),
             None if pollster == INSTANCES_PATH => self.get(&meters::INSTANCE_ROUND, self.host),
+            // Any other pollster is named after the meter that it reports.
             None => self.states.get(&(pollster, self.host)).copied(),
         };
         let is_superseded = reading.is_some_and(|reading| order(reading) > order(failure));
-        (is_valid(failure) && !is_superseded).then_some(failure)
+        if is_superseded || !is_valid(failure) {
+            return None;
+        }
+        Some(failure)
     }
 
     pub(super) fn failure_view(&self, pollster: &str, row: &StateRow) -> FailureView {
-        let name = row.metadata.get("reason").and_then(text_of);
-        let known = |code| FailReason::from_code(code).map(|one| (one.as_str(), one.words()));
+        let name = metadata_text(row, "reason");
+        let known =
+            |code| FailReason::from_code(code).map(|reason| (reason.as_str(), reason.words()));
         FailureView {
             pollster: printable(pollster),
             reason: CodeView::new(row.volume, known, name),
-            detail: ["detail", "error"]
-                .into_iter()
-                .find_map(|key| text_of(row.metadata.get(key)?)),
+            detail: metadata_text(row, "detail").or_else(|| metadata_text(row, "error")),
             age_seconds: row.age_seconds,
             held_seconds: self.held_seconds(row),
         }
     }
 
     pub(super) fn path_views(&self) -> Vec<PathView> {
-        let views = self.paths.iter().map(|row| PathView {
-            path: printable(&row.path),
-            age_seconds: row.age_seconds,
-            fresh: row.is_fresh,
-        });
-        views.collect()
+        self.paths
+            .iter()
+            .map(|row| PathView {
+                path: printable(&row.path),
+                age_seconds: row.age_seconds,
+                fresh: row.is_fresh,
+            })
+            .collect()
     }
 
     /// Returns the part of a resource ID after `HOST/`, if the resource belongs to this host.
@@ -315,21 +339,32 @@ impl<'a> HostRows<'a> {
     }
 }
 
+/// Decodes the status reading of a gateway, service or path.
+fn probe_status(address: &str, row: &StateRow) -> CodeView {
+    let code = gateway_status(row.volume);
+    // For a service or path, the agent's own error message is more exact than the text of the status code.
+    let words = match metadata_text(row, "error") {
+        Some(error) if !is_ping(address) => error,
+        _ => probes::status_words(Language::English, address, &code),
+    };
+    CodeView { words, ..code }
+}
+
 impl HostView {
     /// Explains why the storage state is unknown, if it is.
     #[doc(hidden)]
     pub fn why_unknown(&self, language: Language) -> Option<String> {
-        let reading = self.storage.age_seconds;
-        let heartbeat = self.heartbeat.as_ref().map(|beat| beat.age_seconds);
+        let reading_age = self.storage.age_seconds;
+        let heartbeat_age = self.heartbeat.as_ref().map(|beat| beat.age_seconds);
         let with_age = |key, seconds: Option<f64>| {
             tr!(language, key, age = age(seconds.map_or(0.0, f64::abs)))
         };
         Some(match self.storage.reason? {
-            UnknownReason::IdentityConflict => {
-                let conflict = self.conflict.as_ref();
-                conflict.map_or_else(String::new, |conflict| conflict_words(language, conflict))
-            }
-            UnknownReason::Silent => with_age("unknown-silent", heartbeat.or(reading)),
+            UnknownReason::IdentityConflict => match &self.conflict {
+                Some(conflict) => conflict_words(language, conflict),
+                None => String::new(),
+            },
+            UnknownReason::Silent => with_age("unknown-silent", heartbeat_age.or(reading_age)),
             UnknownReason::ProbeFailed => match self.storage_failure() {
                 Some(failure) => tr!(
                     language,
@@ -339,7 +374,7 @@ impl HostView {
                 None => language.text("evidence-probe-failed"),
             },
             UnknownReason::ClockWentBack => {
-                with_age("unknown-clock-went-back", reading.or(heartbeat))
+                with_age("unknown-clock-went-back", reading_age.or(heartbeat_age))
             }
             UnknownReason::StrangeValue => match self.storage.value {
                 Some(value) => tr!(
@@ -349,7 +384,7 @@ impl HostView {
                 ),
                 None => language.text("evidence-strange-value"),
             },
-            UnknownReason::Stale => with_age("unknown-stale", reading),
+            UnknownReason::Stale => with_age("unknown-stale", reading_age),
             UnknownReason::ClockOff => language.text("unknown-clock-off"),
             UnknownReason::CollectorSilent => language.text("unknown-collector-silent"),
             UnknownReason::CollectorDeaf => language.text("unknown-collector-deaf"),
@@ -361,7 +396,8 @@ impl HostView {
 
     /// The current failure of the storage pollster.
     pub(super) fn storage_failure(&self) -> Option<&FailureView> {
-        let mut failures = self.failures.iter();
-        failures.find(|failure| failure.pollster == meters::STORAGE_CONNECTIVITY.name)
+        self.failures
+            .iter()
+            .find(|failure| failure.pollster == meters::STORAGE_CONNECTIVITY.name)
     }
 }

@@ -28,31 +28,43 @@ impl HostView {
     /// Returns the host's overall state. Returns `None` if the host has never reported storage connectivity, for
     /// example because it is only an observer.
     pub fn state(&self) -> Option<HostState> {
-        Some(match (self.storage.verdict, self.storage.reason) {
-            (StorageState::Lost, _) => HostState::Lost,
-            (StorageState::Reachable, _) => HostState::Reachable,
-            (_, Some(UnknownReason::NoReading | UnknownReason::NeverReported)) => return None,
-            _ if self.is_silent() => HostState::Silent,
-            _ => HostState::Unknown,
-        })
+        match self.storage.verdict {
+            StorageState::Lost => Some(HostState::Lost),
+            StorageState::Reachable => Some(HostState::Reachable),
+            StorageState::Unknown => {
+                let has_never_reported = matches!(
+                    self.storage.reason,
+                    Some(UnknownReason::NoReading | UnknownReason::NeverReported)
+                );
+                if has_never_reported {
+                    None
+                } else if self.is_silent() {
+                    Some(HostState::Silent)
+                } else {
+                    Some(HostState::Unknown)
+                }
+            }
+        }
     }
 
     /// Whether the host has stopped reporting.
     pub(super) fn is_silent(&self) -> bool {
-        let is_reporting = || self.paths.iter().any(|path| path.fresh);
         match self.storage.reason {
             Some(UnknownReason::Silent) => true,
             // Not every pipeline sends heartbeats. Without them, a host counts as silent if none of its paths delivers
             // readings.
-            Some(UnknownReason::Stale) => self.heartbeat.is_none() && !is_reporting(),
+            Some(UnknownReason::Stale) => {
+                self.heartbeat.is_none() && !self.paths.iter().any(|path| path.fresh)
+            }
             _ => false,
         }
     }
 
     /// Returns the host's libvirt state if libvirt is known not to respond.
     pub(super) fn dead_hypervisor(&self) -> Option<&HypervisorView> {
-        let hypervisor = self.hypervisor.as_ref();
-        hypervisor.filter(|hypervisor| !hypervisor.stale && !hypervisor.answers)
+        self.hypervisor
+            .as_ref()
+            .filter(|hypervisor| !hypervisor.stale && !hypervisor.answers)
     }
 
     /// Returns the pollster failures. A failed instance poll is omitted if libvirt is already reported as unresponsive.

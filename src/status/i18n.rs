@@ -69,19 +69,34 @@ impl Language {
 
     /// Joins items with the language's list separator.
     pub fn list(self, items: impl IntoIterator<Item = String>) -> String {
-        Vec::from_iter(items).join(&self.text("list-separator"))
+        let items: Vec<String> = items.into_iter().collect();
+        items.join(&self.text("list-separator"))
     }
 
-    /// Lists the first `shown` names and sums the weights of the rest: `a, b and 3 more`.
+    /// Appends a clause to a sentence, after the language's clause separator.
+    pub(crate) fn append_clause(self, sentence: &mut String, clause: &str) {
+        sentence.push_str(&self.text("list-clauses"));
+        sentence.push_str(clause);
+    }
+
+    /// Lists the first `shown` names and counts the rest: `a, b and 3 more`.
+    pub(crate) fn short_list(self, names: impl Iterator<Item = String>, shown: usize) -> String {
+        self.some_of(names.map(|name| (name, 1)), shown)
+    }
+
+    /// Like [`Language::short_list`], but a name can stand for several things, as a cluster does for its hosts. Each
+    /// name comes with that number.
     pub(crate) fn some_of(
         self,
         mut names: impl Iterator<Item = (String, usize)>,
         shown: usize,
     ) -> String {
         let first = self.list(names.by_ref().take(shown).map(|(name, _)| name));
-        match names.map(|(_, weight)| weight).sum::<usize>() {
-            0 => first,
-            more => tr!(self, "list-more", names = first, count = more),
+        let remaining: usize = names.map(|(_, weight)| weight).sum();
+        if remaining == 0 {
+            first
+        } else {
+            tr!(self, "list-more", names = first, count = remaining)
         }
     }
 
@@ -113,7 +128,8 @@ impl Language {
     }
 
     fn load(self) -> Bundle {
-        let mut bundle = Bundle::new_concurrent(self.tag().parse().into_iter().collect());
+        let locales = self.tag().parse().into_iter().collect();
+        let mut bundle = Bundle::new_concurrent(locales);
         // Disable Fluent's Unicode directional isolate characters, which would otherwise appear in terminal output and
         // JSON.
         bundle.set_use_isolating(false);
@@ -157,11 +173,15 @@ mod tests {
         let mut key = "";
         let lines = language.source().lines();
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            // An indented line continues the previous message.
             if !line.starts_with(' ') {
                 key = line.split_once(" =").unwrap().0;
             }
-            let arguments = line.split('$').skip(1);
-            let arguments = arguments.filter_map(|rest| Some(rest.split_once('}')?.0.trim()));
+            let arguments = line
+                .split('$')
+                .skip(1)
+                .filter_map(|rest| rest.split_once('}'))
+                .map(|(name, _)| name.trim());
             messages
                 .entry(key.to_owned())
                 .or_default()
@@ -186,17 +206,17 @@ mod tests {
 
     #[test]
     fn catalogues_have_the_same_keys_and_arguments() {
-        let mut english = BTreeSet::from_iter(catalogue(Language::English));
+        let mut english: BTreeSet<_> = catalogue(Language::English).into_iter().collect();
         english.extend(code_keys().into_iter().map(|key| (key, BTreeSet::new())));
-        let chinese = BTreeSet::from_iter(catalogue(Language::Chinese));
-        let different = Vec::from_iter(english.symmetric_difference(&chinese));
+        let chinese: BTreeSet<_> = catalogue(Language::Chinese).into_iter().collect();
+        let different: Vec<_> = english.symmetric_difference(&chinese).collect();
         assert!(different.is_empty(), "{different:?}");
     }
 
     #[test]
     fn every_chinese_message_is_translated() {
         for (key, names) in catalogue(Language::Chinese) {
-            let arguments = FluentArgs::from_iter(names.into_iter().map(|name| (name, 2)));
+            let arguments: FluentArgs<'_> = names.into_iter().map(|name| (name, 2)).collect();
             let text = Language::Chinese.format(&key, Some(&arguments));
             assert!(
                 !text.is_ascii() || ["UUID", "libvirt"].contains(&&*text),

@@ -30,28 +30,39 @@ pub(super) fn match_names<'a>(
     for (name, resolved) in names.resolve_all(outside.keys().copied()) {
         match resolved {
             Resolved::Host(agent) => {
-                let views = outside.remove(name).into_iter().flatten();
-                let views = views.filter(|view| view.observer != agent);
+                let mut views = outside.remove(name).unwrap_or_default();
+                // An agent's probes of its own host are ignored, under any spelling of its name.
+                views.retain(|view| view.observer != agent);
                 outside.entry(agent).or_default().extend(views);
                 let known = details.entry(printable(agent)).or_default();
                 known.aliases.push(printable(name));
             }
             Resolved::Ambiguous(agents) => {
-                ambiguous.extend(agents.into_iter().map(|it| (it, name)));
+                ambiguous.extend(agents.into_iter().map(|agent| (agent, name)));
             }
             Resolved::Unknown => {}
         }
     }
     for agent in agents {
-        let uuid = |name: &str| details.get(name)?.system_uuid.as_ref();
-        let is_other_machine = |other| uuid(agent).zip(uuid(other)).is_some_and(|(a, b)| a != b);
-        let similar = names.similar(agent).into_iter();
-        let similar = similar.filter(|other| *other != agent && !is_other_machine(other));
-        ambiguous.extend(similar.map(|other| (agent, other)));
+        for other in names.similar(agent) {
+            // Similar names are not ambiguous if they are known to belong to different machines.
+            if other != agent && !are_different_machines(details, agent, other) {
+                ambiguous.push((agent, other));
+            }
+        }
     }
     for (agent, name) in ambiguous {
         let known = details.entry(printable(agent)).or_default();
         known.ambiguous_names.push(printable(name));
+    }
+}
+
+/// Whether both agents report a system UUID, and the UUIDs differ.
+fn are_different_machines(details: &Details, agent: &str, other: &str) -> bool {
+    let system_uuid = |name: &str| details.get(name)?.system_uuid.as_ref();
+    match (system_uuid(agent), system_uuid(other)) {
+        (Some(uuid), Some(other_uuid)) => uuid != other_uuid,
+        _ => false,
     }
 }
 
@@ -65,7 +76,8 @@ pub struct AmbiguousHost {
 
 /// Explains that a name matches several hosts.
 pub fn ambiguous_words(name: &str, hosts: &[impl Borrow<str>]) -> String {
-    let (name, hosts) = (printable(name), printable(&hosts.join(", ")));
+    let name = printable(name);
+    let hosts = printable(&hosts.join(", "));
     format!("{name} fits several hosts: {hosts}")
 }
 
@@ -98,7 +110,11 @@ pub(super) fn clock_words(behind_seconds: f64) -> Option<String> {
         "ahead of the database clock"
     };
     let skew = behind_seconds.abs();
-    (skew > CLOCK_OFF_SECONDS).then(|| format!("host clock is {} {direction}", age(skew)))
+    if skew > CLOCK_OFF_SECONDS {
+        Some(format!("host clock is {} {direction}", age(skew)))
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

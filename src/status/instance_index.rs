@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ha_model::{Place, meters};
 use ha_support::text::printable;
 
-use super::rows::{HostRows, is_valid, text_of, texts};
+use super::rows::{HostRows, is_valid, metadata_text, texts};
 
 /// The instances of all agents.
 #[derive(Debug, Default)]
@@ -34,24 +34,32 @@ pub(super) struct AgentIndex {
 
 impl AgentIndex {
     pub(super) fn of(rows: &HostRows<'_>) -> Self {
-        let [mut uuids, mut names, mut departed] = [const { String::new() }; 3];
-        let (mut disks, mut states) = (DefaultHasher::new(), DefaultHasher::new());
+        let mut uuids = String::new();
+        let mut names = String::new();
+        let mut departed = String::new();
+        let mut disks_hasher = DefaultHasher::new();
+        let mut states_hasher = DefaultHasher::new();
         for row in rows.of_meter(&meters::INSTANCE_STATE) {
             let uuid = printable(&row.resource_id);
             let is_gone = row.place == Some(Place::Gone);
-            let place = row.place.filter(|_| is_gone || is_valid(row));
-            (&uuid, place, row.volume.to_bits()).hash(&mut states);
+            // As in the views, a stale reading leaves the place unknown, unless the instance has already left.
+            let place = if is_gone || is_valid(row) {
+                row.place
+            } else {
+                None
+            };
+            (&uuid, place, row.volume.to_bits()).hash(&mut states_hasher);
             if is_gone {
                 departed.extend([&uuid, "\n"]);
                 continue;
             }
             uuids.extend([&uuid, "\n"]);
-            if let Some(name) = row.metadata.get("name").and_then(text_of) {
+            if let Some(name) = metadata_text(row, "name") {
                 names.extend([&name.to_lowercase(), "\n"]);
             }
             let instance_disks = texts(Some(row), "disks");
             if !instance_disks.is_empty() {
-                (uuid, instance_disks).hash(&mut disks);
+                (uuid, instance_disks).hash(&mut disks_hasher);
             }
         }
         AgentIndex {
@@ -60,8 +68,8 @@ impl AgentIndex {
             uuids: uuids.as_str().into(),
             names: names.as_str().into(),
             departed: departed.as_str().into(),
-            disks_digest: disks.finish(),
-            states_digest: states.finish(),
+            disks_digest: disks_hasher.finish(),
+            states_digest: states_hasher.finish(),
         }
     }
 
@@ -73,60 +81,77 @@ impl AgentIndex {
 impl InstanceIndex {
     /// The hosts that have an instance with this UUID, or with this lower-case text in its name.
     pub fn search(&self, text: &str) -> BTreeSet<&str> {
+        // An empty text would match every host, and a line break could match across two names.
         if text.is_empty() || text.contains('\n') {
             return BTreeSet::new();
         }
-        self.hosts_where(|it| it.names.contains(text) || it.uuids.lines().any(|uuid| uuid == text))
+        self.hosts_where(|index| {
+            index.names.contains(text) || index.uuids.lines().any(|uuid| uuid == text)
+        })
     }
 
     /// The hosts that have or once had this instance.
     pub fn hosts_of(&self, uuid: &str) -> BTreeSet<&str> {
-        self.hosts_where(|it| it.all_uuids().any(|known| known == uuid))
+        self.hosts_where(|index| index.all_uuids().any(|known| known == uuid))
     }
 
     /// The hosts of the first `count` instances whose UUIDs sort after `after`.
     pub fn hosts_of_page(&self, after: &str, count: usize) -> BTreeSet<&str> {
         let is_later = |uuid: &&str| after.is_empty() || *uuid > after;
-        let mut first = BinaryHeap::new();
-        for uuid in self.0.iter().flat_map(|it| it.all_uuids()).filter(is_later) {
-            if first.len() < count {
-                first.push(uuid);
-            } else if let Some(mut last) = first.peek_mut().filter(|last| uuid < **last) {
-                *last = uuid;
+        // A max-heap keeps the `count` smallest UUIDs, so that the UUIDs of the whole fleet need not be sorted.
+        let mut page = BinaryHeap::new();
+        for uuid in self
+            .0
+            .iter()
+            .flat_map(|index| index.all_uuids())
+            .filter(is_later)
+        {
+            if page.len() < count {
+                page.push(uuid);
+            } else if let Some(mut largest) = page.peek_mut()
+                && uuid < *largest
+            {
+                *largest = uuid;
             }
         }
-        let last = first.peek().copied();
-        self.hosts_where(|it| {
-            it.all_uuids()
-                .filter(is_later)
-                .any(|uuid| Some(uuid) <= last)
-        })
+        let Some(&last) = page.peek() else {
+            return BTreeSet::new();
+        };
+        self.hosts_where(|index| index.all_uuids().filter(is_later).any(|uuid| uuid <= last))
     }
 
     /// Returns the database names of the agents on the selected hosts, sorted.
     pub fn agents(&self, is_chosen: impl Fn(&str) -> bool) -> Vec<String> {
-        let chosen = self.0.iter().filter(|it| is_chosen(&it.host));
-        chosen.map(|it| it.agent.clone()).collect()
+        self.0
+            .iter()
+            .filter(|index| is_chosen(&index.host))
+            .map(|index| index.agent.clone())
+            .collect()
     }
 
     /// Returns a hash of the disks of all instances.
     pub fn disks_digest(&self) -> u64 {
-        self.digest(|it| it.disks_digest)
+        self.digest(|index| index.disks_digest)
     }
 
     /// Returns a hash of the state and placement of all instances.
     pub fn states_digest(&self) -> u64 {
-        self.digest(|it| it.states_digest)
+        self.digest(|index| index.states_digest)
     }
 
-    fn digest(&self, of: fn(&AgentIndex) -> u64) -> u64 {
+    fn digest(&self, digest_of: fn(&AgentIndex) -> u64) -> u64 {
         let mut hasher = DefaultHasher::new();
-        self.0.iter().for_each(|it| of(it).hash(&mut hasher));
+        for index in &self.0 {
+            digest_of(index).hash(&mut hasher);
+        }
         hasher.finish()
     }
 
     fn hosts_where(&self, is_chosen: impl Fn(&AgentIndex) -> bool) -> BTreeSet<&str> {
-        let chosen = self.0.iter().filter(|it| is_chosen(it));
-        chosen.map(|it| it.host.as_str()).collect()
+        self.0
+            .iter()
+            .filter(|index| is_chosen(index))
+            .map(|index| index.host.as_str())
+            .collect()
     }
 }

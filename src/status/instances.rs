@@ -5,7 +5,7 @@
 use ha_model::{Place, StateRow, Value, instance_state_name, meters};
 use ha_support::text::printable;
 
-use super::rows::{HostRows, code_of, is_valid, order, tally, text_of};
+use super::rows::{HostRows, code_of, is_valid, metadata_text, order, tally};
 use super::view::{
     CodeView, CompleteRoundView, InstanceView, InstancesView, PlacedInstanceView, RoundView,
     Trouble,
@@ -13,58 +13,72 @@ use super::view::{
 
 /// Lists every instance that a host has ever reported, with whether it is still on the host.
 pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
-    let instances = rows.of_meter(&meters::INSTANCE_STATE).into_iter();
-    let placed = instances.map(|row| {
-        let view = instance_view(rows, row);
-        PlacedInstanceView {
-            host: printable(rows.host),
-            place: match row.place {
-                // A departed instance stays `Gone` even when the host's readings become stale.
-                Some(Place::Gone) => Place::Gone,
-                place => place.filter(|_| is_valid(row)).unwrap_or(Place::Unknown),
-            },
-            two_hosts: view.trouble == Some(Trouble::TwoHosts),
-            uuid: view.uuid,
-            name: view.name,
-            project: view.project,
-            state: view.state,
-            age_seconds: view.age_seconds,
-            confirmed_age_seconds: view.confirmed_age_seconds,
-        }
-    });
-    placed.collect()
+    rows.of_meter(&meters::INSTANCE_STATE)
+        .into_iter()
+        .map(|row| {
+            let view = instance_view(rows, row);
+            PlacedInstanceView {
+                host: printable(rows.host),
+                place: match row.place {
+                    // A departed instance stays `Gone` even when the host's readings become stale.
+                    Some(Place::Gone) => Place::Gone,
+                    Some(place) if is_valid(row) => place,
+                    _ => Place::Unknown,
+                },
+                two_hosts: view.trouble == Some(Trouble::TwoHosts),
+                uuid: view.uuid,
+                name: view.name,
+                project: view.project,
+                state: view.state,
+                age_seconds: view.age_seconds,
+                confirmed_age_seconds: view.confirmed_age_seconds,
+            }
+        })
+        .collect()
 }
 
 /// Summarizes a host's instances. Returns `None` if the host has never reported an instance or an instance poll.
 pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
     let instances = rows.of_meter(&meters::INSTANCE_STATE);
     // The reading that determines the summary's age and staleness.
-    let anchor = rows
+    let latest = rows
         .get(&meters::INSTANCE_ROUND, rows.host)
         .or_else(|| instances.iter().copied().max_by_key(|row| order(row)))?;
-    let at = |place| {
-        let mut rows = instances.clone();
-        rows.retain(|row| row.place == Some(place));
-        rows
+    let rows_at = |place| -> Vec<&StateRow> {
+        instances
+            .iter()
+            .copied()
+            .filter(|row| row.place == Some(place))
+            .collect()
     };
-    let there = at(Place::There);
+
+    let there = rows_at(Place::There);
     let states = there
         .iter()
         .map(|row| state_name(row.volume).unwrap_or("unknown"));
-    let view = |row: &&StateRow| instance_view(rows, row);
-    let troubled = there.iter().filter(|row| fault_of(rows, row).is_some());
-    let mut troubled: Vec<InstanceView> = troubled.map(view).collect();
+    let mut troubled: Vec<InstanceView> = there
+        .iter()
+        .filter(|row| fault_of(rows, row).is_some())
+        .map(|row| instance_view(rows, row))
+        .collect();
+    // Sort by fault first, because the problem list groups neighbours with the same fault.
     troubled.sort_by(|a, b| (a.trouble, &a.name, &a.uuid).cmp(&(b.trouble, &b.name, &b.uuid)));
-    let mut unconfirmed = at(Place::Unconfirmed);
+    let mut unconfirmed = rows_at(Place::Unconfirmed);
     unconfirmed.sort_by_key(|row| std::cmp::Reverse(order(row)));
-    let mut rounds = rows.rounds.iter();
-    let round = rounds.find(|round| (round.epoch, round.seq) == order(anchor));
+
+    let round = rows
+        .rounds
+        .iter()
+        .find(|round| (round.epoch, round.seq) == order(latest));
     let complete = rows.rounds.iter().rfind(|round| round.missing == 0);
     Some(InstancesView {
         there: there.len(),
         by_state: tally(states.map(str::to_owned)),
         troubled,
-        unconfirmed: unconfirmed.iter().map(view).collect(),
+        unconfirmed: unconfirmed
+            .iter()
+            .map(|row| instance_view(rows, row))
+            .collect(),
         round: round.map(|row| RoundView {
             instances: row.instances,
             missing_readings: row.missing,
@@ -73,20 +87,19 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
             instances: row.instances,
             age_seconds: row.age_seconds,
         }),
-        age_seconds: anchor.age_seconds,
-        stale: !is_valid(anchor),
+        age_seconds: latest.age_seconds,
+        stale: !is_valid(latest),
     })
 }
 
 fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
-    let text = |key: &str| row.metadata.get(key).and_then(text_of);
     let known = |code| instance_state_name(code).map(|name| (name, name));
     InstanceView {
         uuid: printable(&row.resource_id),
-        name: text("name"),
-        project: text("project"),
+        name: metadata_text(row, "name"),
+        project: metadata_text(row, "project"),
         state: CodeView::new(row.volume, known, None),
-        reason: text("reason"),
+        reason: metadata_text(row, "reason"),
         trouble: fault_of(rows, row),
         age_seconds: row.age_seconds,
         held_seconds: rows.held_seconds(row),
@@ -94,6 +107,7 @@ fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
     }
 }
 
+/// Like [`trouble_of`], but running on two hosts takes precedence over any other fault.
 fn fault_of(rows: &HostRows<'_>, row: &StateRow) -> Option<Trouble> {
     if rows.on_two_hosts.contains(row.resource_id.as_str()) {
         Some(Trouble::TwoHosts)

@@ -10,28 +10,41 @@ use super::view::{FleetView, OutsideView};
 /// [`view`](super::view()), which receives no `ha_host` rows, and in a database whose migration is pending. The
 /// approximation ignores maintenance and announced shutdowns.
 pub(super) fn derived_liveness(fleet: &FleetView) -> LivenessRows {
-    let row = |name: &String, outside: &[OutsideView]| {
-        let has = |answers| outside.iter().any(|view| view.answers == Some(answers));
-        let state = if has(false) && !has(true) {
-            Liveness::Dead
-        } else {
-            Liveness::Silent
+    let mut rows = LivenessRows::new();
+    for host in &fleet.hosts {
+        if host.is_silent() {
+            rows.insert(host.host.clone(), silent_or_dead(&host.outside));
+        }
+    }
+
+    let is_collector_blamed = fleet
+        .collectors
+        .iter()
+        .any(|collector| collector.trouble.is_some());
+    for observer in &fleet.observers {
+        let is_silent = match &observer.heartbeat {
+            Some(heartbeat) => heartbeat.silent,
+            // Without heartbeats, stale probes are the only evidence, and a collector problem would explain them too.
+            None => observer.stale && !is_collector_blamed,
         };
-        let row = LivenessRow {
-            state,
-            ..LivenessRow::default()
-        };
-        (name.clone(), row)
+        if is_silent && !observer.is_host {
+            rows.insert(observer.observer.clone(), silent_or_dead(&observer.outside));
+        }
+    }
+    rows
+}
+
+/// Returns the row for a host that has stopped reporting. It is dead if some probe fails and none succeeds.
+fn silent_or_dead(probes: &[OutsideView]) -> LivenessRow {
+    let any_failed = probes.iter().any(|probe| probe.answers == Some(false));
+    let any_answered = probes.iter().any(|probe| probe.answers == Some(true));
+    let state = if any_failed && !any_answered {
+        Liveness::Dead
+    } else {
+        Liveness::Silent
     };
-    let is_collector_blamed = fleet.collectors.iter().any(|it| it.trouble.is_some());
-    let observers = fleet.observers.iter().filter(|it| match &it.heartbeat {
-        Some(heartbeat) => heartbeat.silent,
-        None => it.stale && !is_collector_blamed,
-    });
-    let observers = observers.filter(|it| !it.is_host);
-    let hosts = fleet.hosts.iter().filter(|host| host.is_silent());
-    hosts
-        .map(|it| row(&it.host, &it.outside))
-        .chain(observers.map(|it| row(&it.observer, &it.outside)))
-        .collect()
+    LivenessRow {
+        state,
+        ..LivenessRow::default()
+    }
 }

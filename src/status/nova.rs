@@ -21,52 +21,65 @@ pub(super) fn events(
     notifications: &[NovaChange],
     host: Option<&str>,
 ) -> Vec<Event> {
-    let about = |one: &&NovaChange| {
-        let hosts = [&one.host, &one.destination];
-        host.is_none() || hosts.iter().any(|name| name.as_deref() == host)
-    };
+    // Index all notifications, because a failure on one host can be explained by a notification about another.
     let mut by_instance: HashMap<&str, Vec<&NovaChange>> = HashMap::new();
-    for one in notifications {
-        if let Some(id) = &one.instance_id {
-            by_instance.entry(id).or_default().push(one);
+    for change in notifications {
+        if let Some(id) = &change.instance_id {
+            by_instance.entry(id).or_default().push(change);
         }
     }
-    let is_current = |one: &&NovaChange| {
-        let others = one
-            .instance_id
-            .as_deref()
-            .and_then(|id| by_instance.get(id));
-        !others.is_some_and(|others| is_superseded(one, others))
-    };
-    let shown = notifications.iter().filter(about).filter(is_current);
-    let (mut services, mut group): (Vec<_>, Vec<_>) = shown.partition(|one| is_service(one));
-    services.sort_by_key(|one| one.sent_at);
-    group.sort_by_key(|one| (merge_key(one), one.sent_at));
-    let together = group.chunk_by(|a, b| {
-        merge_key(a) == merge_key(b) && b.sent_at.seconds_since(a.sent_at) < MERGE_WINDOW_SECONDS
-    });
-    together
-        .filter_map(|group| event(language, group))
-        .chain(service_events(language, &services))
+
+    let mut service_updates = Vec::new();
+    let mut operations = Vec::new();
+    for change in notifications {
+        if host.is_some_and(|host| !involves_host(change, host)) {
+            continue;
+        }
+        if let Some(id) = change.instance_id.as_deref()
+            && let Some(others) = by_instance.get(id)
+            && is_superseded(change, others)
+        {
+            continue;
+        }
+        if is_service(change) {
+            service_updates.push(change);
+        } else {
+            operations.push(change);
+        }
+    }
+
+    service_updates.sort_by_key(|change| change.sent_at);
+    operations.sort_by_key(|change| (merge_key(change), change.sent_at));
+    operations
+        .chunk_by(|a, b| {
+            merge_key(a) == merge_key(b)
+                && b.sent_at.seconds_since(a.sent_at) < MERGE_WINDOW_SECONDS
+        })
+        .filter_map(|group| operation_event(language, group))
+        .chain(service_events(language, &service_updates))
         .collect()
+}
+
+fn involves_host(change: &NovaChange, host: &str) -> bool {
+    change.host.as_deref() == Some(host) || change.destination.as_deref() == Some(host)
 }
 
 /// Whether a failure is explained by another notification about the instance: Nova rescheduled the build, or an
 /// operator aborted the migration.
-fn is_superseded(one: &NovaChange, others: &[&NovaChange]) -> bool {
-    match one.event {
+fn is_superseded(change: &NovaChange, others: &[&NovaChange]) -> bool {
+    match change.event {
         Kind::CreateFailed => others.iter().any(|other| other.event == Kind::Created),
         Kind::LiveMigrationFailed => others.iter().any(|other| {
             other.event == Kind::LiveMigrationAborted
-                && other.sent_at.seconds_since(one.sent_at).abs() < ABORT_SECONDS
+                && other.sent_at.seconds_since(change.sent_at).abs() < ABORT_SECONDS
         }),
         _ => false,
     }
 }
 
-fn is_service(one: &NovaChange) -> bool {
+fn is_service(change: &NovaChange) -> bool {
     matches!(
-        one.event,
+        change.event,
         Kind::Disabled
             | Kind::Enabled
             | Kind::ForcedDown
@@ -129,11 +142,12 @@ fn service_events(language: Language, updates: &[&NovaChange]) -> Vec<Event> {
         };
         let host = host_name(language, update.host.as_deref());
         let reason = printable(state.reason.unwrap_or_default());
-        let sentence =
-            |key: &&str| tr!(language, key, host = host.clone(), reason = reason.clone());
-        let sentences: Vec<String> = keys.iter().map(sentence).collect();
+        let sentences: Vec<String> = keys
+            .iter()
+            .map(|key| tr!(language, key, host = host.clone(), reason = reason.clone()))
+            .collect();
         if !sentences.is_empty() {
-            events.push(with_words(update, sentences.join("; ")));
+            events.push(notification_event(update, sentences.join("; ")));
         }
     }
     events
@@ -144,24 +158,25 @@ fn host_name(language: Language, host: Option<&str>) -> String {
 }
 
 /// Returns the key by which notifications are merged into one event.
-fn merge_key(one: &NovaChange) -> (Kind, [Option<&str>; 3]) {
-    let texts = [&one.host, &one.destination, &one.reason];
-    (one.event, texts.map(Option::as_deref))
+fn merge_key(change: &NovaChange) -> (Kind, [Option<&str>; 3]) {
+    let texts = [&change.host, &change.destination, &change.reason];
+    (change.event, texts.map(Option::as_deref))
 }
 
-fn event(language: Language, group: &[&NovaChange]) -> Option<Event> {
+/// Describes the same operation on one or more instances.
+fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
     let first = group.first()?;
-    // An instance without a name is shown by its ID.
-    let names = group.iter().filter_map(|one| {
-        let id = one.instance_id.as_deref()?;
-        Some((
-            id,
-            (printable(one.display_name.as_deref().unwrap_or(id)), 1),
-        ))
-    });
-    let names: BTreeMap<&str, (String, usize)> = names.collect();
+    // Keying by ID merges the versioned and legacy copies of a notification.
+    let mut names: BTreeMap<&str, String> = BTreeMap::new();
+    for change in group {
+        if let Some(id) = change.instance_id.as_deref() {
+            // An instance without a name is shown by its ID.
+            let name = change.display_name.as_deref().unwrap_or(id);
+            names.insert(id, printable(name));
+        }
+    }
     let count = names.len().max(1);
-    let names = language.some_of(names.into_values(), NAMED_MAX);
+    let names = language.short_list(names.into_values(), NAMED_MAX);
     let key = match first.event {
         Kind::ResizeConfirmed => "nova-resize-confirmed",
         Kind::ResizeReverted => "nova-resize-reverted",
@@ -193,20 +208,16 @@ fn event(language: Language, group: &[&NovaChange]) -> Option<Event> {
         host = host_name(language, first.host.as_deref()),
         destination = host_name(language, first.destination.as_deref())
     );
-    Some(with_words(first, words))
+    Some(notification_event(first, words))
 }
 
-fn with_words(first: &NovaChange, words: String) -> Event {
-    let hosts = [&first.host, &first.destination];
+fn notification_event(first: &NovaChange, words: String) -> Event {
+    let hosts = first.host.iter().chain(&first.destination);
     Event {
         at: first.sent_at,
         until: None,
         kind: EventKind::Notification,
-        hosts: hosts
-            .into_iter()
-            .flatten()
-            .map(|host| printable(host))
-            .collect(),
+        hosts: hosts.map(|host| printable(host)).collect(),
         subject: Some(first.event.as_str().to_owned()),
         words,
     }

@@ -3,6 +3,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
 use super::codes::CodedProblem;
@@ -31,10 +33,10 @@ impl Problem {
     /// corruption, because they are always reported separately.
     #[doc(hidden)]
     pub fn symptom_of(&self) -> Option<&str> {
-        let stands_alone = [ProblemKind::InstanceTwice, ProblemKind::IdentityConflict];
-        self.host
-            .as_deref()
-            .filter(|_| !stands_alone.contains(&self.kind))
+        match self.kind {
+            ProblemKind::InstanceTwice | ProblemKind::IdentityConflict => None,
+            _ => self.host.as_deref(),
+        }
     }
 }
 
@@ -43,9 +45,14 @@ pub fn unexplained<'a>(
     problems: &[CodedProblem],
     hosts: impl Iterator<Item = &'a str>,
 ) -> Vec<CodedProblem> {
-    let hosts = std::collections::BTreeSet::from_iter(hosts);
-    let others = problems
+    let hosts: BTreeSet<&str> = hosts.collect();
+    problems
         .iter()
-        .filter(|it| !it.symptom_of().is_some_and(|host| hosts.contains(host)));
-    others.cloned().collect()
+        .filter(|problem| {
+            !problem
+                .symptom_of()
+                .is_some_and(|host| hosts.contains(host))
+        })
+        .cloned()
+        .collect()
 }

@@ -15,10 +15,8 @@ use super::view::{CodeView, GatewayView, HostView, StorageState};
 /// own texts.
 pub fn status_words(language: Language, name: &str, status: &CodeView) -> String {
     use GatewayStatus::{Answered, Silent, Unreachable};
-    let key = match (
-        ProbeKind::of(name),
-        status.code.and_then(GatewayStatus::from_code),
-    ) {
+    let code = status.code.and_then(GatewayStatus::from_code);
+    let key = match (ProbeKind::of(name), code) {
         (ProbeKind::Path, Some(Answered)) => "reply-path-readable",
         (ProbeKind::Path, Some(Silent)) => "reply-path-timeout",
         (ProbeKind::Path, Some(_)) => "reply-path-error",
@@ -36,7 +34,9 @@ impl GatewayView {
         storage_probe::is_ping(&self.address)
     }
 
+    /// Returns the probed server: its resolved address if known, or else its configured name.
     fn server(&self) -> Option<&str> {
+        // A URL has brackets around an IPv6 address, but a pinged address has none.
         let named = storage_probe::server(&self.address).map(|host| host.trim_matches(['[', ']']));
         self.probed.as_deref().or(named)
     }
@@ -49,31 +49,35 @@ impl HostView {
         if !lost.is_ping() || !lost.is_lost() || self.storage.verdict != StorageState::Reachable {
             return None;
         }
-        let responding = || self.gateways.iter().filter(|one| one.answers);
-        let same_server = responding().find(|one| !one.is_ping() && one.server() == lost.server());
-        same_server.or_else(|| {
-            responding()
-                .next()
-                .filter(|_| !responding().any(GatewayView::is_ping))
-        })
+        let responding = || self.gateways.iter().filter(|probe| probe.answers);
+        let same_server =
+            responding().find(|probe| !probe.is_ping() && probe.server() == lost.server());
+        if same_server.is_some() {
+            return same_server;
+        }
+        // If some ping is answered, ICMP is not filtered in general, so other servers say nothing about this one.
+        if responding().any(GatewayView::is_ping) {
+            return None;
+        }
+        responding().next()
     }
 
     /// Describes the host's failed services and paths, each with its status.
     pub(super) fn failed_probes(&self, language: Language) -> Option<String> {
-        let failed = self
+        let descriptions = self
             .gateways
             .iter()
-            .filter(|one| one.is_lost() && !one.is_ping());
-        let words = |one: &GatewayView| {
-            tr!(
-                language,
-                "evidence-probe",
-                name = &one.address,
-                status = one.status_words(language)
-            )
-        };
-        let words = language.some_of(failed.map(|one| (words(one), 1)), NAMED_MAX);
-        Some(words).filter(|words| !words.is_empty())
+            .filter(|probe| probe.is_lost() && !probe.is_ping())
+            .map(|probe| {
+                tr!(
+                    language,
+                    "evidence-probe",
+                    name = &probe.address,
+                    status = probe.status_words(language)
+                )
+            });
+        let words = language.short_list(descriptions, NAMED_MAX);
+        (!words.is_empty()).then_some(words)
     }
 }
 
@@ -99,9 +103,11 @@ impl ProblemCode {
 
     /// Returns the code for a host that has lost its storage. A failed service or path says more than a failed ping.
     pub(super) fn of_lost_storage(host: &HostView) -> Self {
-        let mut gateways = host.gateways.iter();
-        let failed = gateways.find(|one| one.is_lost() && !one.is_ping());
-        match failed.map(|one| ProbeKind::of(&one.address)) {
+        let failed = host
+            .gateways
+            .iter()
+            .find(|probe| probe.is_lost() && !probe.is_ping());
+        match failed.map(|probe| ProbeKind::of(&probe.address)) {
             None => ProblemCode::StorageLost,
             Some(ProbeKind::Path) => ProblemCode::StoragePathLost,
             Some(_) => ProblemCode::StorageServiceLost,

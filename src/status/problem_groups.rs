@@ -68,39 +68,49 @@ pub fn problem_groups_in(
     problems: &[CodedProblem],
     details: &Details,
 ) -> Vec<CodedGroup> {
-    // The number of hosts per cluster.
-    let clusters = fleet
-        .hosts
-        .iter()
-        .filter_map(|host| host.cluster.as_deref());
-    let clusters = tally(clusters);
-    let kinds = problems.chunk_by(|a, b| a.kind == b.kind);
-    let groups = kinds.flat_map(group_by_code);
-    let mut described = Vec::from_iter(
-        groups.filter_map(|group| describe_group(language, &group, &clusters, fleet.now)),
+    let cluster_sizes = tally(
+        fleet
+            .hosts
+            .iter()
+            .filter_map(|host| host.cluster.as_deref()),
     );
-    for one in described
-        .iter_mut()
-        .filter(|one| one.kind == ProblemKind::StorageLost)
-    {
-        append_affected(language, &mut one.group.words, &one.group.hosts, details);
+    // `problems` is sorted by kind, so each chunk holds all problems of one kind.
+    let mut groups: Vec<CodedGroup> = problems
+        .chunk_by(|a, b| a.kind == b.kind)
+        .flat_map(group_by_code)
+        .filter_map(|group| describe_group(language, &group, &cluster_sizes, fleet.now))
+        .collect();
+    for CodedGroup { group, .. } in &mut groups {
+        if group.kind == ProblemKind::StorageLost {
+            append_affected(language, &mut group.words, &group.hosts, details);
+        }
     }
-    described
+    groups
 }
 
 /// Describes one problem in a sentence.
 pub(super) fn sentence(language: Language, problem: &CodedProblem, now: UtcTime) -> String {
     let alone = describe_group(language, &[problem], &BTreeMap::new(), now);
-    alone.map_or_else(String::new, |it| it.group.words)
+    alone.map_or_else(String::new, |coded| coded.group.words)
 }
 
 /// Groups problems of one kind by code, so that one remedy fits each group. Urgent groups come first, then the newest.
 fn group_by_code(same_kind: &[CodedProblem]) -> Vec<Vec<&CodedProblem>> {
-    let codes = BTreeSet::from_iter(same_kind.iter().map(|it| it.code));
-    let of_code = |code| group_by_start(same_kind.iter().filter(move |it| it.code == code));
-    let mut groups = Vec::from_iter(codes.into_iter().flat_map(of_code));
-    groups.sort_by_key(|group| Reverse(group.first().map(|it| (it.urgent, it.since))));
+    let codes: BTreeSet<ProblemCode> = same_kind.iter().map(|problem| problem.code).collect();
+    let mut groups = Vec::new();
+    for code in codes {
+        groups.extend(group_by_start(
+            same_kind.iter().filter(|problem| problem.code == code),
+        ));
+    }
+    sort_groups(&mut groups);
     groups
+}
+
+/// Sorts urgent groups first, then the newest.
+fn sort_groups(groups: &mut [Vec<&CodedProblem>]) {
+    groups
+        .sort_by_key(|group| Reverse(group.first().map(|problem| (problem.urgent, problem.since))));
 }
 
 /// Groups problems with one code by urgency, subject and start time.
@@ -114,14 +124,14 @@ fn group_by_start<'p>(
             .or_default()
             .push(problem);
     }
-    let is_next = |a: &&CodedProblem, b: &&CodedProblem| {
-        seconds_apart(a.since, b.since) <= MERGE_WINDOW_SECONDS
-    };
-    let groups = by_subject
-        .values()
-        .flat_map(|problems| problems.chunk_by(is_next));
-    let mut groups: Vec<Vec<&CodedProblem>> = groups.map(<[_]>::to_vec).collect();
-    groups.sort_by_key(|group| Reverse(group.first().map(|it| (it.urgent, it.since))));
+    let mut groups = Vec::new();
+    for problems in by_subject.values() {
+        // The problems are sorted newest first, so a long pause between two neighbours separates two groups.
+        let began_together =
+            problems.chunk_by(|a, b| seconds_apart(a.since, b.since) <= MERGE_WINDOW_SECONDS);
+        groups.extend(began_together.map(|group| group.to_vec()));
+    }
+    sort_groups(&mut groups);
     if groups.len() > GROUPS_MAX {
         let rest = groups.split_off(GROUPS_MAX - 1);
         groups.push(rest.concat());
@@ -141,31 +151,33 @@ fn seconds_apart(newer: Option<UtcTime>, older: Option<UtcTime>) -> f64 {
 fn describe_group(
     language: Language,
     problems: &[&CodedProblem],
-    clusters: &BTreeMap<&str, usize>,
+    cluster_sizes: &BTreeMap<&str, usize>,
     now: UtcTime,
 ) -> Option<CodedGroup> {
     let code = problems.first()?.code;
-    let hosts = problems.iter();
-    let hosts = hosts.filter_map(|one| Some((one.host.as_deref()?, one.cluster.as_deref())));
-    let hosts: BTreeMap<&str, Option<&str>> = hosts.collect();
-    let fact = fact(
-        language,
-        problems,
-        &host_list(language, &hosts, clusters),
-        hosts.len(),
-        now,
-    )?;
+    // The affected hosts, each with its cluster.
+    let hosts: BTreeMap<&str, Option<&str>> = problems
+        .iter()
+        .filter_map(|problem| Some((problem.host.as_deref()?, problem.cluster.as_deref())))
+        .collect();
+    let host_list = host_list(language, &hosts, cluster_sizes);
+    let summary = summary(language, problems, &host_list, hosts.len(), now)?;
     let evidence = evidence(language, problems);
     let group = ProblemGroup {
         kind: code.kind(),
         words: if evidence.is_empty() {
-            fact
+            summary
         } else {
-            tr!(language, "text-with-detail", text = fact, detail = evidence)
+            tr!(
+                language,
+                "text-with-detail",
+                text = summary,
+                detail = evidence
+            )
         },
         hosts: hosts.into_keys().map(str::to_owned).collect(),
     };
-    let is_urgent = problems.iter().any(|it| it.urgent);
+    let is_urgent = problems.iter().any(|problem| problem.urgent);
     Some(CodedGroup {
         code,
         is_urgent,
@@ -174,24 +186,32 @@ fn describe_group(
 }
 
 /// Describes the problem, the affected hosts and the duration.
-fn fact(
+fn summary(
     language: Language,
     problems: &[&CodedProblem],
     host_list: &str,
     count: usize,
     now: UtcTime,
 ) -> Option<String> {
-    let since = problems.iter().filter_map(|problem| problem.since);
-    let ages = [since.clone().min(), since.max()];
-    let ages = ages.map(|since| since.map(|since| age(now.seconds_since(since))));
-    let duration_text = match ages {
-        [Some(first), Some(last)] if first == last => tr!(language, "duration-exact", age = first),
-        [Some(first), Some(_)] => tr!(language, "duration-up-to", age = first),
-        _ => String::new(),
+    let starts = problems.iter().filter_map(|problem| problem.since);
+    let longest = starts
+        .clone()
+        .min()
+        .map(|since| age(now.seconds_since(since)));
+    let shortest = starts.max().map(|since| age(now.seconds_since(since)));
+    // Compare the rounded texts, so that starts that would read the same count as one duration.
+    let duration_text = match longest {
+        Some(longest) if shortest.as_ref() == Some(&longest) => {
+            tr!(language, "duration-exact", age = longest)
+        }
+        Some(longest) => tr!(language, "duration-up-to", age = longest),
+        None => String::new(),
     };
-    let subjects = problems.iter().filter_map(|one| one.subject.clone());
-    let subjects: BTreeSet<String> = subjects.collect();
-    let subject = language.some_of(subjects.into_iter().map(|subject| (subject, 1)), 1);
+    let subjects: BTreeSet<String> = problems
+        .iter()
+        .filter_map(|problem| problem.subject.clone())
+        .collect();
+    let subject = language.short_list(subjects.into_iter(), 1);
     let key = problems.first()?.code.sentence_key();
     Some(tr!(
         language,
@@ -207,28 +227,31 @@ fn fact(
 fn host_list(
     language: Language,
     hosts: &BTreeMap<&str, Option<&str>>,
-    clusters: &BTreeMap<&str, usize>,
+    cluster_sizes: &BTreeMap<&str, usize>,
 ) -> String {
+    // A cluster is named instead of its hosts if it has several, and all of them are affected.
     let mut whole_clusters = tally(hosts.values().flatten().copied());
-    whole_clusters.retain(|cluster, count| *count > 1 && clusters.get(cluster) == Some(count));
-    let is_other = |cluster: &Option<&str>| {
-        cluster.is_none_or(|cluster| !whole_clusters.contains_key(cluster))
-    };
-    let others = hosts.iter().filter(|(_, cluster)| is_other(cluster));
-    let others = others.map(|(host, _)| ((*host).to_owned(), 1));
-    let whole = |(cluster, count): (&&str, &usize)| {
-        (
-            tr!(language, "list-cluster", count = *count, cluster = *cluster),
-            *count,
-        )
-    };
-    language.some_of(whole_clusters.iter().map(whole).chain(others), NAMED_MAX)
+    whole_clusters.retain(|cluster, count| *count > 1 && cluster_sizes.get(cluster) == Some(count));
+
+    let cluster_names = whole_clusters.iter().map(|(&cluster, &count)| {
+        let name = tr!(language, "list-cluster", count = count, cluster = cluster);
+        (name, count)
+    });
+    let other_hosts = hosts
+        .iter()
+        .filter(|(_, cluster)| cluster.is_none_or(|cluster| !whole_clusters.contains_key(cluster)))
+        .map(|(&host, _)| (host.to_owned(), 1));
+    language.some_of(cluster_names.chain(other_hosts), NAMED_MAX)
 }
 
 /// Summarizes the evidence. If the hosts have different evidence, each piece is followed by the number of hosts that it
 /// applies to.
 fn evidence(language: Language, problems: &[&CodedProblem]) -> String {
-    let pieces = tally(problems.iter().filter_map(|one| one.evidence.as_deref()));
+    let pieces = tally(
+        problems
+            .iter()
+            .filter_map(|problem| problem.evidence.as_deref()),
+    );
     let mut pieces: Vec<(&str, usize)> = pieces.into_iter().collect();
     if let [(evidence, count)] = pieces[..]
         && count == problems.len()
@@ -237,8 +260,10 @@ fn evidence(language: Language, problems: &[&CodedProblem]) -> String {
     }
     pieces.sort_by_key(|(_, count)| Reverse(*count));
     let has_more = pieces.len() > EVIDENCE_MAX;
-    let pieces = pieces.iter().take(EVIDENCE_MAX);
-    let pieces = pieces.map(|(evidence, count)| format!("{evidence} ({count})"));
+    let pieces = pieces
+        .iter()
+        .take(EVIDENCE_MAX)
+        .map(|(evidence, count)| format!("{evidence} ({count})"));
     if has_more {
         tr!(language, "list-truncated", items = language.list(pieces))
     } else {

@@ -44,45 +44,56 @@ struct Problems<'a> {
 
 /// Returns all current problems, the most urgent first and, within a kind, the newest first.
 pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
-    let none = HostDetails::default();
+    let no_details = HostDetails::default();
     let mut problems = Problems {
         language,
         now: fleet.now,
         host: None,
         cluster: None,
-        details: &none,
+        details: &no_details,
         is_whole_fleet_unknown: fleet
             .hosts
             .iter()
             .all(|host| host.storage.verdict == StorageState::Unknown),
         duplicate_seconds: duplicate_seconds(&fleet.hosts),
-        is_collector_blamed: fleet.collectors.iter().any(|one| one.trouble.is_some()),
+        is_collector_blamed: fleet
+            .collectors
+            .iter()
+            .any(|collector| collector.trouble.is_some()),
         all: Vec::new(),
     };
     for collector in &fleet.collectors {
         problems.add_collector_problems(collector, fleet);
     }
-    let dead = problems.dead_gateways(&fleet.hosts);
+    let dead_gateways = problems.add_dead_gateways(&fleet.hosts);
     for host in &fleet.hosts {
         problems.host = Some(&host.host);
         problems.cluster = host.cluster.as_deref();
-        problems.details = fleet.host_details.get(&host.host).unwrap_or(&none);
-        problems.ambiguous_names();
-        problems.add_host_problems(host, &dead);
+        problems.details = fleet.host_details.get(&host.host).unwrap_or(&no_details);
+        problems.add_ambiguous_names();
+        problems.add_host_problems(host, &dead_gateways);
     }
     problems.cluster = None;
     for observer in &fleet.observers {
         problems.host = Some(&observer.observer);
-        problems.details = fleet.host_details.get(&observer.observer).unwrap_or(&none);
+        problems.details = fleet
+            .host_details
+            .get(&observer.observer)
+            .unwrap_or(&no_details);
         problems.add_observer_problems(observer);
     }
+
     let mut problems = problems.all;
     for coded in &mut problems {
         coded.problem.words = sentence(language, coded, fleet.now);
         let problem = &mut coded.problem;
         if problem.kind == ProblemKind::StorageLost {
-            let (words, hosts) = (&mut problem.words, problem.host.as_slice());
-            append_affected(language, words, hosts, &fleet.host_details);
+            append_affected(
+                language,
+                &mut problem.words,
+                problem.host.as_slice(),
+                &fleet.host_details,
+            );
         }
     }
     problems.sort_by(|a, b| {
@@ -116,6 +127,7 @@ impl Problems<'_> {
     }
 
     /// Adds a problem. If the host is in maintenance, the problem is not marked urgent unless it risks disk corruption.
+    /// The pieces of `evidence` that are present and not empty are joined into one text.
     fn push(
         &mut self,
         code: ProblemCode,
@@ -125,71 +137,70 @@ impl Problems<'_> {
         evidence: impl IntoIterator<Item = Option<String>>,
     ) {
         let is_muted = self.details.maintenance.is_some() && code != ProblemCode::InstanceTwice;
-        let muted = is_muted.then(|| self.language.text("evidence-maintenance"));
-        let evidence = evidence.into_iter().chain([muted]).flatten();
-        let evidence: Vec<String> = evidence.filter(|text| !text.is_empty()).collect();
+        let mut clauses: Vec<String> = evidence.into_iter().flatten().collect();
+        if is_muted {
+            clauses.push(self.language.text("evidence-maintenance"));
+        }
+        clauses.retain(|clause| !clause.is_empty());
+        let evidence = if clauses.is_empty() {
+            None
+        } else {
+            Some(clauses.join(&self.language.text("list-clauses")))
+        };
         let problem = Problem {
             kind: code.kind(),
             urgent: urgent && !is_muted,
             host: self.host.map(str::to_owned),
             cluster: self.cluster.map(str::to_owned),
-            subject: Some(subject.to_owned()).filter(|text| !text.is_empty()),
+            subject: (!subject.is_empty()).then(|| subject.to_owned()),
             since,
             // Derived from the other fields later.
             words: String::new(),
-            evidence: (!evidence.is_empty())
-                .then(|| evidence.join(&self.language.text("list-clauses"))),
+            evidence,
         };
         self.all.push(CodedProblem { code, problem });
     }
 
     fn add_collector_problems(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
-        let (name, age) = (&collector.collector, collector.age_seconds);
-        let is_gone = |collector: &CollectorView| collector.age_seconds > COLLECTOR_GONE_SECONDS;
-        let has_no_hosts = fleet.hosts.is_empty();
-        let (code, held) = match collector.trouble {
-            Some(UnknownReason::CollectorSilent) => (ProblemCode::CollectorSilent, Some(age)),
-            Some(_) => (ProblemCode::CollectorDeaf, collector.heard_seconds),
-            None if fleet.collectors.iter().all(is_gone) => {
-                (ProblemCode::CollectorSilent, Some(age))
-            }
-            None if is_gone(collector) => (ProblemCode::CollectorGone, Some(age)),
-            None if has_no_hosts && !collector.refused.is_empty() => {
-                (ProblemCode::CollectorDeaf, None)
-            }
-            None => return,
+        let Some((mut code, held_seconds)) = collector_problem(collector, fleet) else {
+            return;
         };
-        let count = collector.unknown_hosts;
-        let unknown =
-            (count > 0).then(|| tr!(self.language, "evidence-unknown-hosts", count = count));
-        let is_refusing =
-            has_no_hosts || fleet.host_details.values().any(|it| it.unusable.is_some());
-        let refused =
-            (code == ProblemCode::CollectorDeaf && is_refusing && !collector.refused.is_empty())
-                .then(|| {
-                    tr!(
-                        self.language,
-                        "evidence-refusing",
-                        refusals = collector.refusals()
-                    )
-                });
-        let since = held.map(|seconds| self.now.before(seconds));
-        let code = if refused.is_some() {
-            ProblemCode::CollectorRejecting
-        } else {
-            code
-        };
+        let mut evidence = Vec::new();
+        if collector.unknown_hosts > 0 {
+            evidence.push(Some(tr!(
+                self.language,
+                "evidence-unknown-hosts",
+                count = collector.unknown_hosts
+            )));
+        }
+        // The counts cover the collector's whole run, so they explain its deafness only if no host is known or
+        // some host's messages are unusable now.
+        let rejections_matter = fleet.hosts.is_empty()
+            || fleet
+                .host_details
+                .values()
+                .any(|details| details.unusable.is_some());
+        if code == ProblemCode::CollectorDeaf && !collector.refused.is_empty() && rejections_matter
+        {
+            code = ProblemCode::CollectorRejecting;
+            evidence.push(Some(tr!(
+                self.language,
+                "evidence-refusing",
+                refusals = collector.refusals()
+            )));
+        }
+        let since = held_seconds.map(|seconds| self.now.before(seconds));
         self.push(
             code,
             code.kind().is_urgent(),
-            name,
+            &collector.collector,
             since,
-            [unknown, refused],
+            evidence,
         );
     }
 
     /// Adds a problem for each name that could refer to either this host or another host.
-    fn ambiguous_names(&mut self) {
+    fn add_ambiguous_names(&mut self) {
         for name in &self.details.ambiguous_names {
             self.push(ProblemCode::NameAmbiguous, false, name, None, []);
         }
@@ -197,36 +208,41 @@ impl Problems<'_> {
 
     /// Adds a problem for each gateway that is probed by several hosts and reachable from none of them. Returns those
     /// gateways' addresses.
-    fn dead_gateways<'v>(&mut self, hosts: &'v [HostView]) -> BTreeSet<&'v str> {
+    fn add_dead_gateways<'v>(&mut self, hosts: &'v [HostView]) -> BTreeSet<&'v str> {
         let mut probed: BTreeMap<&str, Vec<&GatewayView>> = BTreeMap::new();
-        let mut filtered = BTreeSet::new();
+        // If a service or path contradicts the failed pings on any host, the gateway may merely filter ICMP.
+        let mut contradicted = BTreeSet::new();
         for host in hosts {
-            for gateway in host
-                .gateways
-                .iter()
-                .filter(|gateway| gateway.has_current_status())
-            {
+            for gateway in &host.gateways {
+                if !gateway.has_current_status() {
+                    continue;
+                }
                 probed.entry(&gateway.address).or_default().push(gateway);
-                filtered.extend(host.contradiction(gateway).map(|_| &*gateway.address));
+                if host.contradiction(gateway).is_some() {
+                    contradicted.insert(gateway.address.as_str());
+                }
             }
         }
-        probed.retain(|address, _| !filtered.contains(address));
+        probed.retain(|address, _| !contradicted.contains(address));
         probed.retain(|_, views| views.len() > 1 && views.iter().all(|gateway| !gateway.answers));
+
         for (address, views) in &probed {
-            // The outage began when the last host lost the gateway.
-            let held = views.iter().map(|gateway| gateway.held_seconds);
-            let statuses = views
+            let statuses: BTreeSet<String> = views
                 .iter()
-                .map(|gateway| gateway.status_words(self.language));
-            let statuses: BTreeSet<String> = statuses.collect();
-            let statuses = Vec::from_iter(statuses).join(&self.language.text("list-or"));
+                .map(|gateway| gateway.status_words(self.language))
+                .collect();
+            let statuses: Vec<String> = statuses.into_iter().collect();
             let evidence = tr!(
                 self.language,
                 "evidence-dead-gateway",
-                statuses = statuses,
+                statuses = statuses.join(&self.language.text("list-or")),
                 count = views.len()
             );
-            let held = held.reduce(f64::min);
+            // The outage began when the last host lost the gateway.
+            let held = views
+                .iter()
+                .map(|gateway| gateway.held_seconds)
+                .reduce(f64::min);
             self.add(
                 ProblemCode::of_dead_gateway(address),
                 address,
@@ -237,113 +253,182 @@ impl Problems<'_> {
         probed.into_keys().collect()
     }
 
-    fn add_host_problems(&mut self, host: &HostView, dead: &BTreeSet<&str>) {
+    fn add_host_problems(&mut self, host: &HostView, dead_gateways: &BTreeSet<&str>) {
         self.add_storage_problem(host);
+        // Without usable readings, nothing else is known about the host.
         if host.is_silent() || self.details.is_missing() || self.details.unusable.is_some() {
             return;
         }
+        // A storage loss already lists the lost gateways as its evidence.
         if host.storage.verdict != StorageState::Lost {
-            let lost = host.gateways.iter().filter(|gateway| gateway.is_lost());
-            for gateway in lost.filter(|gateway| !dead.contains(gateway.address.as_str())) {
-                let since = Some(self.now.before(gateway.held_seconds));
-                let caveat = host
-                    .contradiction(gateway)
-                    .map(|one| tr!(self.language, "evidence-ping-vetoed", name = &one.address));
-                let code = ProblemCode::of_lost_gateway(&gateway.address, caveat.is_some());
-                let evidence = [Some(gateway.status_words(self.language)), caveat];
-                self.push(code, false, &gateway.address, since, evidence);
-            }
+            self.add_lost_gateways(host, dead_gateways);
         }
         for failure in &self.details.mtu_failures {
             let mtu = failure
                 .mtu
                 .map_or_else(|| "?".to_owned(), |mtu| mtu.to_string());
             let evidence = tr!(self.language, "evidence-mtu", mtu = mtu);
-            let (code, since) = (ProblemCode::LargePacketsLost, Some(failure.since));
-            self.push(code, false, &failure.gateway, since, [Some(evidence)]);
+            self.push(
+                ProblemCode::LargePacketsLost,
+                false,
+                &failure.gateway,
+                Some(failure.since),
+                [Some(evidence)],
+            );
         }
         if let Some(hypervisor) = host.dead_hypervisor() {
             let held = hypervisor.held_seconds;
             self.add(ProblemCode::HypervisorSilent, "", held, "");
         }
         self.add_instance_problems(host);
-        self.lost_networks(&host.outside);
+        self.add_lost_networks(&host.outside);
+        // If a failure of the storage pollster is why the state is unknown, the storage problem already reports it.
         let is_reported = host.storage.reason == Some(UnknownReason::ProbeFailed);
-        self.failed_probes(host.reportable_failures().filter(|failure| {
+        self.add_failed_pollsters(host.reportable_failures().filter(|failure| {
             !is_reported || failure.pollster != meters::STORAGE_CONNECTIVITY.name
         }));
-        self.quiet_publishers(&host.paths);
+        self.add_quiet_publishers(&host.paths);
+    }
+
+    /// Adds a problem for each gateway that the host has lost, unless it is already reported as dead for all hosts.
+    fn add_lost_gateways(&mut self, host: &HostView, dead_gateways: &BTreeSet<&str>) {
+        for gateway in &host.gateways {
+            if !gateway.is_lost() || dead_gateways.contains(gateway.address.as_str()) {
+                continue;
+            }
+            let since = Some(self.now.before(gateway.held_seconds));
+            let caveat = host
+                .contradiction(gateway)
+                .map(|probe| tr!(self.language, "evidence-ping-vetoed", name = &probe.address));
+            let code = ProblemCode::of_lost_gateway(&gateway.address, caveat.is_some());
+            let evidence = [Some(gateway.status_words(self.language)), caveat];
+            self.push(code, false, &gateway.address, since, evidence);
+        }
     }
 
     /// Adds the host's storage problem. If the storage state is unknown because the host is silent or has a name
     /// conflict, adds that problem instead.
     fn add_storage_problem(&mut self, host: &HostView) {
-        let storage = &host.storage;
-        let held = storage.verdict_seconds;
+        let held = host.storage.verdict_seconds;
         let since = held.map(|seconds| self.now.before(seconds));
-        match storage.reason {
-            _ if host.conflict.is_some() => self.add(ProblemCode::IdentityConflict, "", held, ""),
-            _ if self.details.is_missing() => self.silent(&host.outside, since),
-            None if storage.verdict == StorageState::Lost => {
-                let gateways = lost_gateways(self.language, &host.gateways);
-                let paths = &self.details.storage_network_paths;
-                let caveat = (!paths.is_empty()).then(|| {
-                    tr!(
-                        self.language,
-                        "evidence-storage-path",
-                        paths = paths.join(", ")
-                    )
-                });
-                self.push(
-                    ProblemCode::of_lost_storage(host),
-                    true,
-                    "",
-                    since,
-                    [host.failed_probes(self.language), Some(gateways), caveat],
-                );
-            }
-            // It is not a problem if a host has never reported. It may have no agent, for example if it is a router
-            // that is probed as a witness.
-            None | Some(UnknownReason::NeverReported) => {}
-            // Already reported as a collector problem.
-            Some(reason) if reason.is_of_collector() && self.is_collector_blamed => {}
-            Some(_) if self.details.unusable.is_some() => {
-                let evidence = self.details.unusable_words(self.language);
-                self.push(ProblemCode::ReadingsUnusable, true, "", since, [evidence]);
-            }
-            Some(_) if host.is_silent() => self.silent(&host.outside, since),
-            Some(reason) => {
-                // A host whose readings are all missing or unusable is treated as urgently as a silent host.
-                let (code, is_urgent) = match reason {
-                    UnknownReason::ClockOff | UnknownReason::ClockWentBack => {
-                        (ProblemCode::ReadingsMistimed, self.is_whole_fleet_unknown)
-                    }
-                    _ => (
-                        ProblemCode::StorageUnknown,
-                        reason.is_of_collector() && is_long_overdue(host),
-                    ),
-                };
-                let evidence = unknown_evidence(self.language, host, reason);
-                self.push(code, is_urgent, "", since, [Some(evidence)]);
-            }
+        if host.conflict.is_some() {
+            self.add(ProblemCode::IdentityConflict, "", held, "");
+        } else if self.details.is_missing() {
+            self.add_silent_host(&host.outside, since);
+        } else if let Some(reason) = host.storage.reason {
+            self.add_unknown_storage(host, reason, since);
+        } else if host.storage.verdict == StorageState::Lost {
+            self.add_lost_storage(host, since);
+        }
+    }
+
+    fn add_lost_storage(&mut self, host: &HostView, since: Option<UtcTime>) {
+        let paths = &self.details.storage_network_paths;
+        let caveat = if paths.is_empty() {
+            None
+        } else {
+            Some(tr!(
+                self.language,
+                "evidence-storage-path",
+                paths = paths.join(", ")
+            ))
+        };
+        let evidence = [
+            host.failed_probes(self.language),
+            Some(lost_gateways(self.language, &host.gateways)),
+            caveat,
+        ];
+        self.push(
+            ProblemCode::of_lost_storage(host),
+            true,
+            "",
+            since,
+            evidence,
+        );
+    }
+
+    fn add_unknown_storage(
+        &mut self,
+        host: &HostView,
+        reason: UnknownReason,
+        since: Option<UtcTime>,
+    ) {
+        // It is not a problem if a host has never reported. It may have no agent, for example if it is a router that is
+        // probed as a witness.
+        if reason == UnknownReason::NeverReported {
+            return;
+        }
+        // This is already reported as a collector problem.
+        if reason.is_of_collector() && self.is_collector_blamed {
+            return;
+        }
+
+        if let Some(evidence) = self.details.unusable_words(self.language) {
+            self.push(
+                ProblemCode::ReadingsUnusable,
+                true,
+                "",
+                since,
+                [Some(evidence)],
+            );
+            return;
+        }
+        if host.is_silent() {
+            self.add_silent_host(&host.outside, since);
+            return;
+        }
+
+        // A host whose readings are all missing or unusable is treated as urgently as a silent host.
+        let evidence = [Some(unknown_evidence(self.language, host, reason))];
+        if matches!(
+            reason,
+            UnknownReason::ClockOff | UnknownReason::ClockWentBack
+        ) {
+            let is_urgent = self.is_whole_fleet_unknown;
+            self.push(
+                ProblemCode::ReadingsMistimed,
+                is_urgent,
+                "",
+                since,
+                evidence,
+            );
+        } else {
+            let is_urgent = reason.is_of_collector() && is_long_overdue(host);
+            self.push(ProblemCode::StorageUnknown, is_urgent, "", since, evidence);
         }
     }
 
     /// Adds a problem for a silent or dead host. `last_seen` is used as the start time if `ha_host` provides none.
-    fn silent(&mut self, outside: &[OutsideView], last_seen: Option<UtcTime>) {
-        let (details, language) = (self.details, self.language);
-        let observers = |key, answers| {
-            let matching = outside.iter().filter(|view| view.answers == Some(answers));
-            let names: Vec<&str> = matching.map(|view| view.observer.as_str()).collect();
-            (!names.is_empty()).then(|| tr!(language, key, observers = names.join(", ")))
+    fn add_silent_host(&mut self, outside: &[OutsideView], last_seen: Option<UtcTime>) {
+        let details = self.details;
+        let language = self.language;
+        let observers = |answers| -> Vec<&str> {
+            outside
+                .iter()
+                .filter(|view| view.answers == Some(answers))
+                .map(|view| view.observer.as_str())
+                .collect()
         };
-        let probes = observers("evidence-ping", true).or_else(|| {
-            if details.ignores_pings {
-                Some(language.text("evidence-ignored-pings"))
-            } else {
-                observers("evidence-no-ping", false)
-            }
-        });
+        let answered = observers(true);
+        let unanswered = observers(false);
+        let probes = if !answered.is_empty() {
+            Some(tr!(
+                language,
+                "evidence-ping",
+                observers = answered.join(", ")
+            ))
+        } else if details.ignores_pings {
+            // The host also failed the probes while it was reporting, so their failure is no evidence.
+            Some(language.text("evidence-ignored-pings"))
+        } else if !unanswered.is_empty() {
+            Some(tr!(
+                language,
+                "evidence-no-ping",
+                observers = unanswered.join(", ")
+            ))
+        } else {
+            None
+        };
         let code = match details.liveness {
             Liveness::Dead => ProblemCode::HostDead,
             _ => ProblemCode::HostSilent,
@@ -354,39 +439,41 @@ impl Problems<'_> {
     }
 
     fn add_instance_problems(&mut self, host: &HostView) {
-        let instances = host.instances.iter().filter(|instances| !instances.stale);
+        let Some(instances) = &host.instances else {
+            return;
+        };
+        if instances.stale {
+            return;
+        }
         // `troubled` is sorted by fault.
-        let by_fault =
-            instances.flat_map(|all| all.troubled.chunk_by(|a, b| a.trouble == b.trouble));
-        for instances in by_fault {
-            let names = instances
+        for same_fault in instances.troubled.chunk_by(|a, b| a.trouble == b.trouble) {
+            let names = same_fault
                 .iter()
-                .map(|one| one.name.as_ref().unwrap_or(&one.uuid));
-            let evidence = self
-                .language
-                .some_of(names.map(|name| (name.clone(), 1)), 1);
-            let held = instances.iter().map(|instance| match instance.trouble {
-                Some(Trouble::TwoHosts) => self.duplicate_seconds.get(&*instance.uuid),
-                _ => Some(&instance.held_seconds),
-            });
-            let held = held.flatten().copied();
-            let held = held.reduce(f64::max);
-            let (code, subject) = match instances.first().and_then(|one| one.trouble) {
-                Some(Trouble::TwoHosts) => (ProblemCode::InstanceTwice, String::new()),
-                trouble => (
-                    ProblemCode::InstanceTrouble,
-                    trouble.map_or_else(String::new, |fault| {
-                        self.language
-                            .code("fault", &code_name(fault), fault.words())
-                    }),
-                ),
-            };
-            self.add(code, &subject, held, evidence);
+                .map(|instance| instance.name.as_ref().unwrap_or(&instance.uuid).clone());
+            let evidence = self.language.short_list(names, 1);
+            let held = same_fault
+                .iter()
+                .filter_map(|instance| match instance.trouble {
+                    Some(Trouble::TwoHosts) => self.duplicate_seconds.get(&*instance.uuid).copied(),
+                    _ => Some(instance.held_seconds),
+                })
+                .reduce(f64::max);
+            match same_fault.first().and_then(|instance| instance.trouble) {
+                Some(Trouble::TwoHosts) => self.add(ProblemCode::InstanceTwice, "", held, evidence),
+                Some(fault) => {
+                    let subject = self
+                        .language
+                        .code("fault", &code_name(fault), fault.words());
+                    self.add(ProblemCode::InstanceTrouble, &subject, held, evidence);
+                }
+                None => self.add(ProblemCode::InstanceTrouble, "", held, evidence),
+            }
         }
     }
 
     /// Adds a problem for each network on which the host fails external probes.
-    fn lost_networks(&mut self, outside: &[OutsideView]) {
+    fn add_lost_networks(&mut self, outside: &[OutsideView]) {
+        // For each network, the seconds since the last observer lost it, and the observers that did.
         let mut lost: BTreeMap<&str, (f64, Vec<&str>)> = BTreeMap::new();
         for view in outside {
             for network in view.networks.iter().filter(|network| network.is_lost()) {
@@ -403,20 +490,27 @@ impl Problems<'_> {
                 "evidence-observers",
                 observers = observers.join(", ")
             );
-            let ignores = self.details.ignores_pings;
-            let caveat = ignores.then(|| self.language.text("evidence-ignores-pings"));
-            let (code, since) = (ProblemCode::NetworkLost, Some(self.now.before(held)));
-            self.push(code, false, network, since, [Some(evidence), caveat]);
+            let caveat = self
+                .details
+                .ignores_pings
+                .then(|| self.language.text("evidence-ignores-pings"));
+            let since = Some(self.now.before(held));
+            self.push(
+                ProblemCode::NetworkLost,
+                false,
+                network,
+                since,
+                [Some(evidence), caveat],
+            );
         }
     }
 
-    fn failed_probes<'f>(&mut self, failures: impl Iterator<Item = &'f FailureView>) {
+    fn add_failed_pollsters<'f>(&mut self, failures: impl Iterator<Item = &'f FailureView>) {
         for failure in failures {
-            let (pollster, held) = (&failure.pollster, failure.held_seconds);
             self.add(
                 ProblemCode::ProbeFailed,
-                pollster,
-                held,
+                &failure.pollster,
+                failure.held_seconds,
                 failure.words(self.language),
             );
         }
@@ -424,42 +518,75 @@ impl Problems<'_> {
 
     /// Adds a problem for each publisher that delivers no readings while another publisher does. If no publisher
     /// delivers, the host is already reported as silent.
-    fn quiet_publishers(&mut self, paths: &[PathView]) {
-        if paths.iter().any(|path| path.fresh) {
-            for PathView {
-                path, age_seconds, ..
-            } in paths.iter().filter(|path| !path.fresh)
-            {
-                self.add(ProblemCode::PublisherQuiet, path, *age_seconds, "");
-            }
+    fn add_quiet_publishers(&mut self, paths: &[PathView]) {
+        if !paths.iter().any(|path| path.fresh) {
+            return;
+        }
+        for path in paths.iter().filter(|path| !path.fresh) {
+            self.add(
+                ProblemCode::PublisherQuiet,
+                &path.path,
+                path.age_seconds,
+                "",
+            );
         }
     }
 
     fn add_observer_problems(&mut self, observer: &ObserverView) {
         let age = observer.age_seconds;
-        let beats = observer.heartbeat.as_ref().is_some_and(|beat| beat.fresh);
+        let is_running = observer.heartbeat.as_ref().is_some_and(|beat| beat.fresh);
         // If the observer is also a host, these problems were already added for the host.
         if !observer.is_host {
             if observer.conflict.is_some() {
-                return self.add(ProblemCode::IdentityConflict, "", None, "");
+                self.add(ProblemCode::IdentityConflict, "", None, "");
+                return;
             }
-            self.ambiguous_names();
+            self.add_ambiguous_names();
             if self.details.is_missing() {
-                return self.silent(&observer.outside, Some(self.now.before(age)));
+                self.add_silent_host(&observer.outside, Some(self.now.before(age)));
+                return;
             }
             if let Some(evidence) = self.details.unusable_words(self.language) {
                 let subject = self.language.text("evidence-other-hosts");
-                return self.add(ProblemCode::ObserverUnusable, &subject, age, evidence);
+                self.add(ProblemCode::ObserverUnusable, &subject, age, evidence);
+                return;
             }
-            self.lost_networks(&observer.outside);
-            self.quiet_publishers(&observer.paths);
+            self.add_lost_networks(&observer.outside);
+            self.add_quiet_publishers(&observer.paths);
         }
-        self.failed_probes(observer.failures.iter());
-        if observer.stale && beats {
+        self.add_failed_pollsters(observer.failures.iter());
+        if observer.stale && is_running {
             let evidence = self.language.text("evidence-stale");
             let subject = self.language.text("evidence-other-hosts");
             self.add(ProblemCode::ObserverStale, &subject, age, evidence);
         }
+    }
+}
+
+/// Returns a collector's problem, if it has one, and for how many seconds it has lasted, if that is known.
+fn collector_problem(
+    collector: &CollectorView,
+    fleet: &FleetStatus,
+) -> Option<(ProblemCode, Option<f64>)> {
+    let heartbeat_age = Some(collector.age_seconds);
+    match collector.trouble {
+        Some(UnknownReason::CollectorSilent) => {
+            return Some((ProblemCode::CollectorSilent, heartbeat_age));
+        }
+        Some(_) => return Some((ProblemCode::CollectorDeaf, collector.heard_seconds)),
+        None => {}
+    }
+
+    // The hosts' readings do not blame this collector. Its absence is then urgent only if no other collector is left.
+    let is_gone = |collector: &CollectorView| collector.age_seconds > COLLECTOR_GONE_SECONDS;
+    if fleet.collectors.iter().all(is_gone) {
+        Some((ProblemCode::CollectorSilent, heartbeat_age))
+    } else if is_gone(collector) {
+        Some((ProblemCode::CollectorGone, heartbeat_age))
+    } else if fleet.hosts.is_empty() && !collector.refused.is_empty() {
+        Some((ProblemCode::CollectorDeaf, None))
+    } else {
+        None
     }
 }
 
@@ -468,7 +595,7 @@ fn duplicate_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
     let instances = hosts.iter().flat_map(|host| &host.instances);
     let troubled = instances.flat_map(|instances| &instances.troubled);
     let mut seconds = BTreeMap::new();
-    for instance in troubled.filter(|it| it.trouble == Some(Trouble::TwoHosts)) {
+    for instance in troubled.filter(|instance| instance.trouble == Some(Trouble::TwoHosts)) {
         let held = seconds.entry(&*instance.uuid).or_insert(f64::INFINITY);
         *held = held.min(instance.held_seconds);
     }
@@ -508,7 +635,7 @@ fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
 /// Describes why the storage state is unknown. The text contains no host-specific numbers, so that hosts with the same
 /// reason can be grouped.
 fn unknown_evidence(language: Language, host: &HostView, reason: UnknownReason) -> String {
-    language.text(match reason {
+    let key = match reason {
         UnknownReason::ProbeFailed => match host.storage_failure() {
             Some(failure) => return failure.words(language),
             None => "evidence-probe-failed",
@@ -519,7 +646,8 @@ fn unknown_evidence(language: Language, host: &HostView, reason: UnknownReason) 
         UnknownReason::ClockWentBack => "evidence-clock-went-back",
         UnknownReason::StrangeValue => "evidence-strange-value",
         _ => "evidence-stale",
-    })
+    };
+    language.text(key)
 }
 
 #[cfg(test)]
@@ -536,9 +664,11 @@ mod tests {
             age_seconds,
             hosts: 0,
             lag_seconds: 0.1,
-            refused: BTreeMap::from_iter(
-                (refused > 0).then(|| ("bad_signature".to_owned(), refused)),
-            ),
+            refused: if refused > 0 {
+                BTreeMap::from([("bad_signature".to_owned(), refused)])
+            } else {
+                BTreeMap::new()
+            },
         };
         let fleet = Fleet {
             now: UtcTime::from_unix_micros(0),
@@ -549,7 +679,9 @@ mod tests {
             collectors: collectors.iter().map(collector).collect(),
         };
         let problems = FleetStatus::new(&fleet, None).problems.into_iter();
-        problems.map(|it| (it.code, it.urgent)).collect()
+        problems
+            .map(|problem| (problem.code, problem.urgent))
+            .collect()
     }
 
     #[test]

@@ -15,9 +15,12 @@ pub fn list_table(rows: &[Quarantined], options: &TableOptions) -> String {
         "    ID      AGE  REASON                  FROM"
     });
     for row in rows {
-        let sender = row.observer.as_deref().unwrap_or("legacy sender");
-        let [sender, meter, resource] = [sender, &row.meter, &row.resource_id].map(printable);
-        let (id, age, reason) = (row.id, age(row.age_seconds), printable(&row.reason));
+        let sender = printable(row.observer.as_deref().unwrap_or("legacy sender"));
+        let meter = printable(&row.meter);
+        let resource = printable(&row.resource_id);
+        let id = row.id;
+        let age = age(row.age_seconds);
+        let reason = printable(&row.reason);
         let prefix = format!("{id:>6}  {age:>7}  {reason:<22}  ");
         printer.paragraph(&prefix, &format!("{sender}: {meter} of {resource}"), None);
     }
@@ -44,9 +47,13 @@ pub fn message_text(message: &QuarantinedMessage) -> String {
     ] {
         text += &format!("{name:<12}{}\n", sanitize(&value));
     }
-    let body = serde_json::from_str::<serde_json::Value>(&message.message);
-    let body = body.and_then(|body| json(&body));
-    text + &body.unwrap_or_else(|_| format!("{}\n", sanitize(&message.message)))
+    let body =
+        serde_json::from_str::<serde_json::Value>(&message.message).and_then(|body| json(&body));
+    match body {
+        Ok(body) => text + &body,
+        // A damaged message is shown as it was stored.
+        Err(_) => format!("{text}{}\n", sanitize(&message.message)),
+    }
 }
 
 #[cfg(test)]

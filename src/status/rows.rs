@@ -67,6 +67,7 @@ impl<'a> HostRows<'a> {
     /// All readings of one meter, by resource.
     pub(super) fn of_meter(&self, meter: &Meter) -> Vec<&'a StateRow> {
         let name: &str = &meter.name;
+        // The keys sort by meter first, so one meter's readings are adjacent.
         let rows = self.states.range((name, "")..);
         rows.take_while(|((meter, _), _)| *meter == name)
             .map(|(_, row)| *row)
@@ -105,14 +106,15 @@ pub(super) fn is_valid(row: &StateRow) -> bool {
     row.verdict.reason().is_none()
 }
 
+/// Returns the key that orders one agent's readings from oldest to newest.
 pub(super) fn order(row: &StateRow) -> (u64, u64) {
     (row.epoch, row.seq)
 }
 
 /// Whether two readings of one observer belong to the same poll, judging by their timestamps.
-pub(super) fn is_same_round(one: &StateRow, other: &StateRow) -> bool {
-    let apart_seconds = one.observed_at.seconds_since(other.observed_at).abs();
-    one.epoch == other.epoch && apart_seconds < SAME_ROUND_SECONDS
+pub(super) fn is_same_round(row: &StateRow, other: &StateRow) -> bool {
+    let apart_seconds = row.observed_at.seconds_since(other.observed_at).abs();
+    row.epoch == other.epoch && apart_seconds < SAME_ROUND_SECONDS
 }
 
 /// Whether a status reading shows that the probed target responded.
@@ -120,8 +122,10 @@ pub(super) fn has_answered(status: &StateRow) -> bool {
     code_of(status.volume) == Some(GatewayStatus::Answered.code())
 }
 
+/// Decodes the value of a status reading.
 pub fn gateway_status(volume: f64) -> CodeView {
-    let known = |code| GatewayStatus::from_code(code).map(|one| (one.as_str(), one.words()));
+    let known =
+        |code| GatewayStatus::from_code(code).map(|status| (status.as_str(), status.words()));
     CodeView::new(volume, known, None)
 }
 
@@ -135,8 +139,11 @@ impl CodeView {
     ) -> Self {
         let code = code_of(volume);
         if let Some((name, words)) = code.and_then(known) {
-            let (name, words) = (Some(name.to_owned()), words.to_owned());
-            return CodeView { code, name, words };
+            return CodeView {
+                code,
+                name: Some(name.to_owned()),
+                words: words.to_owned(),
+            };
         }
         let number = code.map_or_else(|| format!("{volume:e}"), |code| code.to_string());
         let words = match &name {
@@ -150,6 +157,7 @@ impl CodeView {
 /// Converts a sample value to an integer code, if it is a whole number.
 pub(super) fn code_of(volume: f64) -> Option<i64> {
     if volume.fract() == 0.0 {
+        // Unlike a cast, which would saturate, parsing rejects a value outside the range of `i64`.
         format!("{volume:.0}").parse().ok()
     } else {
         None
@@ -157,13 +165,18 @@ pub(super) fn code_of(volume: f64) -> Option<i64> {
 }
 
 /// Formats a metadata string or number for display. An empty string gives `None`.
-pub(super) fn text_of(value: &Value) -> Option<String> {
+fn text_of(value: &Value) -> Option<String> {
     match value {
         Value::Text(text) if !text.is_empty() => Some(printable(text)),
         Value::Int(number) => Some(number.to_string()),
         Value::Float(number) => Some(format!("{number:?}")),
         _ => None,
     }
+}
+
+/// A string or number from a reading's metadata, formatted for display.
+pub(super) fn metadata_text(row: &StateRow, key: &str) -> Option<String> {
+    row.metadata.get(key).and_then(text_of)
 }
 
 /// A list of strings from a reading's metadata.
@@ -175,10 +188,10 @@ pub(super) fn texts(row: Option<&StateRow>, key: &str) -> Vec<String> {
 }
 
 /// Counts the occurrences of each item.
-pub(super) fn tally<T: Ord>(all: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
+pub(super) fn tally<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
     let mut counts = BTreeMap::new();
-    for one in all {
-        *counts.entry(one).or_default() += 1;
+    for item in items {
+        *counts.entry(item).or_default() += 1;
     }
     counts
 }

@@ -40,8 +40,9 @@ impl Selection {
             let agent = AgentStatus::with_instances(&rows);
             self.agents.insert(name.to_owned(), (chunk.now, agent));
         }
-        let contacts = Contact::all(chunk).into_iter();
-        self.contacts.extend(contacts.map(|it| (chunk.now, it)));
+        for contact in Contact::all(chunk) {
+            self.contacts.push((chunk.now, contact));
+        }
         self.now = chunk.now;
         self.collectors.clone_from(&chunk.collectors);
     }
@@ -64,12 +65,18 @@ impl Selection {
             agent.probes.clear();
         }
         let mut status = self.assembled();
-        let read = std::mem::take(&mut status.view.hosts).into_iter();
-        let mut read = BTreeMap::from_iter(read.map(|host| (host.host.clone(), host)));
-        for known in fleet.hosts.iter().filter(|it| names.contains(&*it.host)) {
+        let mut fresh_hosts: BTreeMap<_, _> = std::mem::take(&mut status.view.hosts)
+            .into_iter()
+            .map(|host| (host.host.clone(), host))
+            .collect();
+        for known in fleet
+            .hosts
+            .iter()
+            .filter(|view| names.contains(view.host.as_str()))
+        {
             let mut host = known.clone();
             host.advance_ages(status.now.seconds_since(fleet.now));
-            if let Some(mut fresh) = read.remove(&host.host) {
+            if let Some(mut fresh) = fresh_hosts.remove(&host.host) {
                 fresh.outside = host.outside;
                 host = fresh;
             }
@@ -89,11 +96,13 @@ impl Selection {
 
     fn assembled(mut self) -> FleetStatus {
         let now = self.now;
+        // The chunks were read at different times, so bring all ages to the time of the last one.
         for (at, contact) in &mut self.contacts {
             contact.advance_ages(now.seconds_since(*at));
         }
-        let collectors = collector_views(&self.collectors, self.contacts.iter().map(|it| &it.1));
-        let names = Vec::from_iter(self.agents.keys().cloned());
+        let contacts = self.contacts.iter().map(|(_, contact)| contact);
+        let collectors = collector_views(&self.collectors, contacts);
+        let names: Vec<String> = self.agents.keys().cloned().collect();
         let agents = self.agents.into_values().map(|(at, mut agent)| {
             agent.advance_ages(now.seconds_since(at));
             agent

@@ -41,11 +41,12 @@ impl FleetSummary {
         }
         for (name, mut rows) in by_observer(fleet) {
             rows.mark_contested(&self.duplicates.contested);
+            let claims: Vec<Claim> = rows.claims().collect();
             let summary = Summary {
                 at: fleet.now,
                 status: AgentStatus::without_instances(&rows),
                 contact: None,
-                claims: Vec::from_iter(rows.claims()).as_slice().into(),
+                claims: claims.as_slice().into(),
                 index: Arc::new(AgentIndex::of(&rows)),
             };
             self.agents.insert(name.to_owned(), Box::new(summary));
@@ -68,10 +69,12 @@ impl FleetSummary {
             return true;
         };
         let has_reported = contact.agent.seq != agent.seq;
-        if contact.agent.epoch != agent.epoch || has_reported && !contact.is_current() {
+        let has_restarted = contact.agent.epoch != agent.epoch;
+        let has_resumed = has_reported && !contact.is_current();
+        if has_restarted || has_resumed {
             return true;
         }
-        if let Some(host) = summary.status.host.as_mut().filter(|_| has_reported) {
+        if has_reported && let Some(host) = &mut summary.status.host {
             host.heard_seconds = Some(agent.age_seconds);
             host.clock_behind_seconds = Some(agent.clock_behind_seconds);
             // The event list uses the heartbeat's age to determine which hosts kept reporting.
@@ -86,11 +89,18 @@ impl FleetSummary {
     /// Compares the instances of all agents to find duplicates. Returns the agents that must be read again because one
     /// of their instances has become a duplicate or is no longer one.
     pub fn compare_instances(&mut self) -> Vec<String> {
-        let found = Duplicates::among(self.agents.values().flat_map(|it| &it.claims));
-        let changed = &found.contested ^ &self.duplicates.contested;
+        let found = Duplicates::among(self.agents.values().flat_map(|summary| &summary.claims));
+        let changed: InstanceKeys = found
+            .contested
+            .symmetric_difference(&self.duplicates.contested)
+            .copied()
+            .collect();
         self.duplicates = found;
-        let agents = self.agents.iter().filter(|(_, it)| it.claims_any(&changed));
-        agents.map(|(name, _)| name.clone()).collect()
+        self.agents
+            .iter()
+            .filter(|(_, summary)| summary.claims_any(&changed))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     /// The instances that are active on two hosts.
@@ -100,16 +110,20 @@ impl FleetSummary {
 
     /// The agents whose status is likely to change without a row in `ha_change`.
     pub fn unsettled(&self) -> impl Iterator<Item = &str> {
-        let agents = self.agents.iter();
-        let agents = agents
-            .filter(|(_, it)| it.status.is_unsettled() || it.claims_any(&self.duplicates.all));
-        agents.map(|(name, _)| name.as_str())
+        self.agents
+            .iter()
+            .filter(|(_, summary)| {
+                summary.status.is_unsettled() || summary.claims_any(&self.duplicates.all)
+            })
+            .map(|(name, _)| name.as_str())
     }
 
     pub fn index(&self) -> InstanceIndex {
-        InstanceIndex(Vec::from_iter(
-            self.agents.values().map(|it| Arc::clone(&it.index)),
-        ))
+        let indexes = self
+            .agents
+            .values()
+            .map(|summary| Arc::clone(&summary.index));
+        InstanceIndex(indexes.collect())
     }
 
     /// The fleet status at `now`, without `instances` and the hosts' `disks` and `residents`.
@@ -119,10 +133,17 @@ impl FleetSummary {
         collectors: &[CollectorRow],
         liveness: Option<LivenessRows>,
     ) -> FleetStatus {
-        self.agents.values_mut().for_each(|it| it.advance_to(now));
-        let contacts = self.agents.values().filter_map(|it| it.contact.as_ref());
-        let agents = self.agents.iter();
-        let agents = agents.map(|(name, it)| (name.as_str(), it.status.clone()));
+        for summary in self.agents.values_mut() {
+            summary.advance_to(now);
+        }
+        let contacts = self
+            .agents
+            .values()
+            .filter_map(|summary| summary.contact.as_ref());
+        let agents = self
+            .agents
+            .iter()
+            .map(|(name, summary)| (name.as_str(), summary.status.clone()));
         assemble(now, agents, collector_views(collectors, contacts)).with_problems(liveness)
     }
 }
@@ -142,6 +163,10 @@ impl Summary {
     }
 
     fn claims_any(&self, instances: &InstanceKeys) -> bool {
-        !instances.is_empty() && self.claims.iter().any(|it| instances.contains(&it.key))
+        !instances.is_empty()
+            && self
+                .claims
+                .iter()
+                .any(|claim| instances.contains(&claim.key))
     }
 }

@@ -105,15 +105,13 @@ fn print_problems(
     open: &[OpenIncident],
 ) {
     let shown = open.get(..OPEN_INCIDENTS_MAX).unwrap_or(open);
-    for story in shown {
-        let tone = if story.urgent {
-            Tone::Bad
-        } else {
-            Tone::Doubtful
-        };
-        printer.hanging("", 2, &story.words, Some(tone));
-        for symptom in story.symptoms.iter().filter(|_| !story.powered_off) {
-            printer.hanging("  - ", 4, &symptom.words, None);
+    for incident in shown {
+        printer.hanging("", 2, &incident.words, Some(urgency_tone(incident.urgent)));
+        // The symptoms of a host that was powered off are merely effects of the power-off.
+        if !incident.powered_off {
+            for symptom in &incident.symptoms {
+                printer.hanging("  - ", 4, &symptom.words, None);
+            }
         }
     }
     if open.len() > shown.len() {
@@ -123,24 +121,27 @@ fn print_problems(
         );
         printer.line(&more);
     }
-    let problems = unexplained(problems, shown.iter().map(|it| &*it.host));
+    let problems = unexplained(
+        problems,
+        shown.iter().map(|incident| incident.host.as_str()),
+    );
     let groups = problem_groups_in(English, view, &problems, details);
     for group in &groups {
-        let tone = if group.is_urgent {
-            Tone::Bad
-        } else {
-            Tone::Doubtful
-        };
-        printer.hanging("", 2, &group.words, Some(tone));
+        printer.hanging("", 2, &group.words, Some(urgency_tone(group.is_urgent)));
     }
     if !groups.is_empty() || !open.is_empty() {
         printer.line("");
     }
     if view.hosts.is_empty() {
         let sentences = ["fleet-empty", "fleet-empty-advice"].map(|key| English.text(key));
-        return printer.hanging("", 0, &sentences.join(". "), None);
+        printer.hanging("", 0, &sentences.join(". "), None);
+    } else {
+        printer.line(&caption(view));
     }
-    printer.line(&caption(view));
+}
+
+fn urgency_tone(is_urgent: bool) -> Tone {
+    if is_urgent { Tone::Bad } else { Tone::Doubtful }
 }
 
 /// The host table, with the column widths that all its lines share.
@@ -203,8 +204,11 @@ impl<'p> Table<'p> {
             self.printer.paragraph("  ! ", words, Some(Tone::Bad));
         }
         self.failures(host.reportable_failures());
-        let none = Impact::default();
-        let impact = self.details.get(&host.host).map_or(&none, |it| &*it.impact);
+        let no_impact = Impact::default();
+        let impact = self
+            .details
+            .get(&host.host)
+            .map_or(&no_impact, |details| &*details.impact);
         self.affected(impact);
         if let Some(instances) = &host.instances {
             self.instances(instances, impact);
@@ -282,9 +286,10 @@ impl<'p> Table<'p> {
 
     fn gateway(&mut self, gateway: &GatewayView) {
         let address = self.name("  ", &gateway.address, self.address_columns);
-        let figure = |value: Option<f64>, words: fn(f64) -> String| {
-            let shown = value.filter(|_| !gateway.stale).map(words);
-            shown.unwrap_or_else(|| "-".to_owned())
+        // The figures of a stale poll are hidden, so that they are not taken for current ones.
+        let figure = |value: Option<f64>, format: fn(f64) -> String| match value {
+            Some(value) if !gateway.stale => format(value),
+            _ => "-".to_owned(),
         };
         let loss = figure(gateway.loss_ratio, loss_words);
         let rtt = figure(gateway.rtt_us, rtt_words);
@@ -319,12 +324,13 @@ impl<'p> Table<'p> {
             self.printer
                 .paragraph("  ! affected ", &affected_words(instance), Some(Tone::Bad));
         }
-        if let more @ 1.. = affected.len().saturating_sub(INSTANCES_LISTED_MAX) {
+        if affected.len() > INSTANCES_LISTED_MAX {
+            let more = affected.len() - INSTANCES_LISTED_MAX;
             let words = format!("and {more} more affected, see --format json");
             self.printer.paragraph("  ! ", &words, Some(Tone::Bad));
         }
-        if let count @ 1.. = impact.possibly_affected.len() {
-            let instances = counted(count, "instance");
+        if !impact.possibly_affected.is_empty() {
+            let instances = counted(impact.possibly_affected.len(), "instance");
             self.warning(
                 "  ? ",
                 &format!("{instances} with unknown disks may be affected"),
@@ -338,15 +344,21 @@ impl<'p> Table<'p> {
         } else {
             Tone::Bad
         };
-        let is_listed = |one: &&InstanceView| {
-            one.trouble == Some(Trouble::IoError) && !impact.lost_storage.is_empty()
+        // While storage is lost, instances with I/O errors are already listed as affected.
+        let is_listed = |instance: &InstanceView| {
+            instance.trouble == Some(Trouble::IoError) && !impact.lost_storage.is_empty()
         };
-        let troubled = Vec::from_iter(instances.troubled.iter().filter(|one| !is_listed(one)));
+        let troubled: Vec<&InstanceView> = instances
+            .troubled
+            .iter()
+            .filter(|instance| !is_listed(instance))
+            .collect();
         for instance in troubled.iter().take(INSTANCES_LISTED_MAX) {
             let words = instance_words(instance, instances.stale);
             self.printer.paragraph("  ! instance ", &words, Some(tone));
         }
-        if let more @ 1.. = troubled.len().saturating_sub(INSTANCES_LISTED_MAX) {
+        if troubled.len() > INSTANCES_LISTED_MAX {
+            let more = troubled.len() - INSTANCES_LISTED_MAX;
             let words = format!("and {more} more instances, see --format json");
             self.printer.paragraph("  ! ", &words, Some(tone));
         }
@@ -370,9 +382,10 @@ impl<'p> Table<'p> {
 
     /// Lists the observers whose probes all succeeded in one paragraph.
     fn successful_external_probes(&mut self, outside: &[OutsideView]) {
-        let reachable = outside.iter().filter(|view| is_fully_reachable(view));
-        let reachable =
-            reachable.map(|view| format!("{} {}", view.observer, age(view.age_seconds)));
+        let reachable = outside
+            .iter()
+            .filter(|view| is_fully_reachable(view))
+            .map(|view| format!("{} {}", view.observer, age(view.age_seconds)));
         self.list("  reachable from ", reachable, None);
     }
 
@@ -386,8 +399,9 @@ impl<'p> Table<'p> {
     }
 
     /// Adds the items, if any, as one paragraph. An item is split across lines only if it is longer than a whole line.
-    fn list(&mut self, prefix: &str, all: impl Iterator<Item = String>, tone: Option<Tone>) {
-        let words = Vec::from_iter(all.map(|one| unbreakable(&one))).join(", ");
+    fn list(&mut self, prefix: &str, items: impl Iterator<Item = String>, tone: Option<Tone>) {
+        let items: Vec<String> = items.map(|item| unbreakable(&item)).collect();
+        let words = items.join(", ");
         if !words.is_empty() {
             self.printer.paragraph(prefix, &words, tone);
         }
@@ -403,12 +417,16 @@ impl<'p> Table<'p> {
         " ".repeat(indent.len() + width)
     }
 
+    /// Shortens a cluster name to the rest of the line, with an ellipsis if anything was cut.
     fn cut_cluster(&self, cluster: &str) -> String {
+        // Reserve one column for the ellipsis.
         let room = self.printer.width - self.host_columns - FIXED_COLUMNS - 1;
         let mut lines = wrap(cluster, room).into_iter();
-        match (lines.next(), lines.next()) {
-            (Some(start), Some(_)) => format!("{start}…"),
-            (start, _) => start.unwrap_or_default(),
+        let first_line = lines.next().unwrap_or_default();
+        if lines.next().is_some() {
+            format!("{first_line}…")
+        } else {
+            first_line
         }
     }
 }
@@ -435,8 +453,10 @@ fn instance_words(instance: &InstanceView, is_stale: bool) -> String {
 
 /// Describes an affected instance, such as `web (UUID): rbd:vms, I/O errors`.
 fn affected_words(instance: &DependentInstance) -> String {
-    let paused = instance.io_error.then(|| Trouble::IoError.words());
-    let causes = Vec::from_iter(instance.disks.iter().map(String::as_str).chain(paused));
+    let mut causes: Vec<&str> = instance.disks.iter().map(String::as_str).collect();
+    if instance.io_error {
+        causes.push(Trouble::IoError.words());
+    }
     format!(
         "{}: {}",
         named(instance.name.as_deref(), &instance.uuid),
@@ -453,8 +473,11 @@ fn named(name: Option<&str>, uuid: &str) -> String {
 fn instances_words(instances: &InstancesView) -> (String, bool) {
     let mut states: Vec<_> = instances.by_state.iter().collect();
     states.sort_by_key(|(name, count)| (std::cmp::Reverse(**count), name.as_str()));
-    let states = states.into_iter();
-    let states = counts_words(states.map(|(name, count)| (*count, name.as_str())));
+    let states = counts_words(
+        states
+            .into_iter()
+            .map(|(name, count)| (*count, name.as_str())),
+    );
     let stale = stale_suffix(instances.stale, instances.age_seconds);
     let mut caveat = String::new();
     match &instances.round {
@@ -493,11 +516,13 @@ fn external_probe_words(view: &OutsideView) -> String {
         Some(true) if view.networks.is_empty() => ": reachable",
         _ => "",
     };
-    let networks = view
+    // If the whole result is marked as stale, the mark is not repeated for each network.
+    let networks: Vec<String> = view
         .networks
         .iter()
-        .map(|network| network_words(network, !view.stale));
-    let networks = Vec::from_iter(networks).join(", ");
+        .map(|network| network_words(network, !view.stale))
+        .collect();
+    let networks = networks.join(", ");
     let colon = if networks.is_empty() { "" } else { ": " };
     format!("{}{when}{answers}{colon}{networks}", view.observer)
 }
@@ -524,25 +549,32 @@ fn observer_words(observer: &ObserverView) -> String {
         (observer.hosts_silent, "unreachable"),
         (observer.hosts_unknown, "unknown"),
     ];
-    let hosts = counts.iter().map(|(count, _)| count).sum();
-    let hosts = counted::<usize>(hosts, "host");
-    let when = match (&observer.heartbeat, observer.stale) {
-        (_, true) => ago_words(observer.age_seconds),
-        (Some(beat), _) if beat.silent && !observer.is_host => {
-            format!("no heartbeat for {}", age(beat.age_seconds))
-        }
-        _ => age(observer.age_seconds),
+    let total: usize = counts.iter().map(|(count, _)| count).sum();
+    let hosts = counted(total, "host");
+    let when = if observer.stale {
+        ago_words(observer.age_seconds)
+    } else if let Some(heartbeat) = &observer.heartbeat
+        && heartbeat.silent
+        && !observer.is_host
+    {
+        format!("no heartbeat for {}", age(heartbeat.age_seconds))
+    } else {
+        age(observer.age_seconds)
     };
     format!("{when}, {hosts}{}", counts_words(counts))
 }
 
 /// Formats the non-zero counts, such as `: 11 running, 1 shutoff`.
 fn counts_words<'a>(counts: impl IntoIterator<Item = (usize, &'a str)>) -> String {
-    let counts = counts.into_iter().filter(|(count, _)| *count > 0);
-    let counts = counts.map(|(count, word)| format!("{count} {word}"));
-    match Vec::from_iter(counts).join(", ") {
-        none if none.is_empty() => none,
-        counts => format!(": {counts}"),
+    let parts: Vec<String> = counts
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, word)| format!("{count} {word}"))
+        .collect();
+    if parts.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", parts.join(", "))
     }
 }
 
@@ -563,11 +595,14 @@ fn ago_words(age_seconds: f64) -> String {
 
 /// Formats a loss ratio without rounding a partial loss to `0 %` or `100 %`.
 fn loss_words(ratio: f64) -> String {
-    match ratio {
-        0.0..=1.0 if ratio > 0.0 && ratio < 0.01 => "<1 %".to_owned(),
-        0.0..=1.0 if ratio > 0.99 && ratio < 1.0 => ">99 %".to_owned(),
-        0.0..=1.0 => format!("{:.0} %", ratio * 100.0),
-        _ => "?".to_owned(),
+    if !(0.0..=1.0).contains(&ratio) {
+        "?".to_owned()
+    } else if ratio > 0.0 && ratio < 0.01 {
+        "<1 %".to_owned()
+    } else if ratio > 0.99 && ratio < 1.0 {
+        ">99 %".to_owned()
+    } else {
+        format!("{:.0} %", ratio * 100.0)
     }
 }
 

@@ -48,9 +48,9 @@ fn any_place() -> impl Strategy<Value = Option<Place>> {
     prop::option::of(prop::sample::select(places.to_vec()))
 }
 
-fn any_row() -> impl Strategy<Value = StateRow> {
-    let host = prop_oneof![Just("n1".to_owned()), Just("n2".to_owned()), ".{0,90}"];
-    let about = prop_oneof![
+/// Generates a meter name and the part of a resource ID that follows the host name.
+fn any_meter_and_part() -> impl Strategy<Value = (String, String)> {
+    prop_oneof![
         Just((meters::STORAGE_CONNECTIVITY.name.to_string(), String::new())),
         Just((meters::HEARTBEAT.name.to_string(), String::new())),
         Just((
@@ -84,7 +84,12 @@ fn any_row() -> impl Strategy<Value = StateRow> {
         ("/.{0,90}").prop_map(|part| (meters::GATEWAY_RTT.name.to_string(), part)),
         ("/.{0,9}").prop_map(|part| (meters::GATEWAY_LOSS_RATIO.name.to_string(), part)),
         (".{0,9}", ".{0,9}"),
-    ];
+    ]
+}
+
+fn any_row() -> impl Strategy<Value = StateRow> {
+    // Mostly use two names and two epochs, so that rows meet on the same host and run.
+    let host = prop_oneof![Just("n1".to_owned()), Just("n2".to_owned()), ".{0,90}"];
     let order = (prop_oneof![4 => 7..9_u64, 1 => any::<u64>()], 0..50_u64);
     let metadata = prop::collection::btree_map(
         prop::sample::select(vec![
@@ -96,7 +101,7 @@ fn any_row() -> impl Strategy<Value = StateRow> {
     );
     (
         host,
-        about,
+        any_meter_and_part(),
         order,
         any_volume(),
         (any_time(), any_time(), any::<f64>()),

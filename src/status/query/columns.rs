@@ -14,6 +14,7 @@ pub struct Column {
     pub heading: Option<&'static str>,
 }
 
+/// Builds a list of columns. Each is `"name" => "Heading"`, or just `"name"` if tables omit it.
 macro_rules! columns {
     ($($name:literal $(=> $heading:literal)?),+ $(,)?) => {
         &[$(Column { name: $name, heading: columns!(@ $($heading)?) }),+]

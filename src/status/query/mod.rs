@@ -92,9 +92,11 @@ pub const GROUPS: [(&str, Field); 4] = [
 
 /// Looks up a field of [`GROUPS`] by name.
 pub fn group(name: &str) -> Result<Field, String> {
-    let found = GROUPS.into_iter().find(|(known, _)| *known == name);
-    found.map(|(_, field)| field).ok_or_else(|| {
-        let names = GROUPS.map(|(name, _)| name).join(", ");
-        format!("expected one of {names}")
-    })
+    match GROUPS.into_iter().find(|(known, _)| *known == name) {
+        Some((_, field)) => Ok(field),
+        None => {
+            let names = GROUPS.map(|(name, _)| name).join(", ");
+            Err(format!("expected one of {names}"))
+        }
+    }
 }

@@ -54,6 +54,7 @@ impl Filter {
     #[doc(hidden)]
     pub fn parse_at(text: &str, now: Option<UtcTime>) -> Result<Self, QueryError> {
         let mut conditions = Vec::new();
+        // The position of the current part, in characters and counted from 1.
         let mut at = 1;
         for part in text.split(';') {
             let blanks = part.chars().take_while(|c| c.is_whitespace()).count();
@@ -85,29 +86,17 @@ fn condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String> {
         return Err("expected a value after the operator".to_owned());
     }
     let (kind, value) = typed(value);
-    if let Some(key) = METADATA.iter().find_map(|start| field.strip_prefix(start)) {
-        if key.is_empty() {
-            return Err("expected a key after 'metadata.', such as metadata.cluster".to_owned());
-        }
-        let literal = literal(kind, value)?;
-        let of = match &literal {
-            Literal::Int(_) | Literal::Float(_) => None,
-            Literal::Text(_) => Some("a string"),
-            Literal::Truth(_) => Some("a boolean"),
-            Literal::None => Some("None"),
-        };
-        return match of {
-            Some(of) if comparison.is_order() => {
-                Err(format!("{of} can only be compared with = or !="))
-            }
-            _ => Ok(Condition::Metadata(key.to_owned(), comparison, literal)),
-        };
+    if let Some(key) = METADATA
+        .iter()
+        .find_map(|prefix| field.strip_prefix(prefix))
+    {
+        return metadata_condition(key, comparison, kind, value);
     }
     if field == "timestamp" {
         return timestamp_condition(comparison, kind, value, now);
     }
     // The aliases are those of Ceilometer's API.
-    let of = match field {
+    let text_field = match field {
         "resource_id" | "resource" => Field::Resource,
         "user_id" | "user" => Field::User,
         "project_id" | "project" => Field::Project,
@@ -125,7 +114,7 @@ fn condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String> {
     if comparison.is_order() {
         Err(format!("{field} can only be compared with = or !="))
     } else {
-        Ok(Condition::Text(of, comparison, value.to_owned()))
+        Ok(Condition::Text(text_field, comparison, value.to_owned()))
     }
 }
 
@@ -153,9 +142,34 @@ fn split(text: &str) -> Result<(&str, Comparison, &str), String> {
 
 /// Splits a value into its type prefix, which may be empty, and the rest. An unknown prefix is part of the value.
 fn typed(value: &str) -> (&str, &str) {
-    let parts = value.split_once("::");
-    let parts = parts.filter(|(kind, rest)| TYPES.contains(kind) && !rest.is_empty());
-    parts.unwrap_or(("", value))
+    match value.split_once("::") {
+        Some((kind, rest)) if TYPES.contains(&kind) && !rest.is_empty() => (kind, rest),
+        _ => ("", value),
+    }
+}
+
+fn metadata_condition(
+    key: &str,
+    comparison: Comparison,
+    kind: &str,
+    value: &str,
+) -> Result<Condition, String> {
+    if key.is_empty() {
+        return Err("expected a key after 'metadata.', such as metadata.cluster".to_owned());
+    }
+    let literal = literal(kind, value)?;
+    let unordered_type = match &literal {
+        Literal::Int(_) | Literal::Float(_) => None,
+        Literal::Text(_) => Some("a string"),
+        Literal::Truth(_) => Some("a boolean"),
+        Literal::None => Some("None"),
+    };
+    if comparison.is_order()
+        && let Some(type_name) = unordered_type
+    {
+        return Err(format!("{type_name} can only be compared with = or !="));
+    }
+    Ok(Condition::Metadata(key.to_owned(), comparison, literal))
 }
 
 fn timestamp_condition(
@@ -181,28 +195,31 @@ fn timestamp_condition(
 
 /// Parses a value of the given type. Without a type, infers one as for a Python literal.
 fn literal(kind: &str, value: &str) -> Result<Literal, String> {
-    let expected = match kind {
-        "" => return Ok(untyped(value)),
-        "string" => return Ok(Literal::Text(value.to_owned())),
+    match kind {
+        "" => Ok(untyped(value)),
+        "string" => Ok(Literal::Text(value.to_owned())),
         "integer" => match value.parse() {
-            Ok(number) => return Ok(Literal::Int(number)),
-            Err(_) => "expected a 64-bit integer after integer::",
+            Ok(number) => Ok(Literal::Int(number)),
+            Err(_) => Err("expected a 64-bit integer after integer::".to_owned()),
         },
         "float" => match value.parse::<f64>() {
-            Ok(number) if number.is_finite() => return Ok(Literal::Float(number)),
-            _ => "expected a finite number after float::",
+            Ok(number) if number.is_finite() => Ok(Literal::Float(number)),
+            _ => Err("expected a finite number after float::".to_owned()),
         },
         // These are the spellings that OpenStack accepts for booleans.
         "boolean" => match value.to_ascii_lowercase().as_str() {
-            "true" | "t" | "on" | "yes" | "y" | "1" => return Ok(Literal::Truth(true)),
-            "false" | "f" | "off" | "no" | "n" | "0" => return Ok(Literal::Truth(false)),
-            _ => "expected true or false after boolean::",
+            "true" | "t" | "on" | "yes" | "y" | "1" => Ok(Literal::Truth(true)),
+            "false" | "f" | "off" | "no" | "n" | "0" => Ok(Literal::Truth(false)),
+            _ => Err("expected true or false after boolean::".to_owned()),
         },
-        _ => "datetime:: is not supported for metadata; omit the type prefix or use string::",
-    };
-    Err(expected.to_owned())
+        _ => Err(
+            "datetime:: is not supported for metadata; omit the type prefix or use string::"
+                .to_owned(),
+        ),
+    }
 }
 
+/// Infers a value's type as for a Python literal. Anything that is no such literal is a string.
 fn untyped(value: &str) -> Literal {
     match value {
         "True" => return Literal::Truth(true),
@@ -214,7 +231,10 @@ fn untyped(value: &str) -> Literal {
         let inner = value
             .strip_prefix(quote)
             .and_then(|rest| rest.strip_suffix(quote));
-        if let Some(inner) = inner.filter(|inner| !inner.contains([quote, '\\'])) {
+        // Escape sequences are not interpreted, so such a value keeps its quotes.
+        if let Some(inner) = inner
+            && !inner.contains([quote, '\\'])
+        {
             return Literal::Text(inner.to_owned());
         }
     }
@@ -224,7 +244,8 @@ fn untyped(value: &str) -> Literal {
         }
         // An integer beyond 64 bits stays a string, since no numeric column can hold it.
         if value.contains(['.', 'e', 'E'])
-            && let Ok(number @ f64::MIN..=f64::MAX) = value.parse()
+            && let Ok(number) = value.parse::<f64>()
+            && number.is_finite()
         {
             return Literal::Float(number);
         }
@@ -235,10 +256,9 @@ fn untyped(value: &str) -> Literal {
 /// Whether the value starts like a Python number. `007`, `inf` and `nan` do not count.
 fn is_number(value: &str) -> bool {
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
-    let is_octal = digits.len() > 1
-        && digits.starts_with('0')
-        && digits.bytes().all(|byte| byte.is_ascii_digit())
-        && digits.bytes().any(|byte| byte != b'0');
+    let is_integer = digits.bytes().all(|byte| byte.is_ascii_digit());
+    // Python allows leading zeros only in the integer zero itself.
+    let is_octal = is_integer && digits.starts_with('0') && digits.bytes().any(|byte| byte != b'0');
     let has_numeric_start = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
     has_numeric_start && !is_octal
 }

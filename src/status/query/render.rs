@@ -46,17 +46,20 @@ impl Answer {
 
     /// Renders a page of rows, preceded by the header if it is the first. Each row has a value for every column.
     pub fn rows(&mut self, rows: &[Row]) -> String {
-        let mut text = match self.count {
-            0 if !rows.is_empty() => self.begin(rows),
-            _ => String::new(),
+        let is_first_page = self.count == 0 && !rows.is_empty();
+        let mut text = if is_first_page {
+            self.begin(rows)
+        } else {
+            String::new()
         };
         for row in rows {
-            text += &match self.format {
+            let line = match self.format {
                 Format::Table => self.line(&self.cells(row)),
                 Format::Json if self.count == 0 => format!("\n{}", self.json_row(row)),
                 Format::Json => format!(",\n{}", self.json_row(row)),
                 Format::Csv => self.csv_row(row),
             };
+            text += &line;
             self.count += 1;
         }
         text
@@ -64,24 +67,31 @@ impl Answer {
 
     /// Renders the text that follows the last row.
     pub fn end(&mut self) -> String {
-        let begin = match self.count {
-            0 => self.begin(&[]),
-            _ => String::new(),
+        // An empty result still needs its header.
+        let header = if self.count == 0 {
+            self.begin(&[])
+        } else {
+            String::new()
         };
-        begin
-            + &match self.format {
-                Format::Table => self.rule(),
-                Format::Json if self.count > 0 => "\n]\n".to_owned(),
-                Format::Json => "]\n".to_owned(),
-                Format::Csv => String::new(),
-            }
+        let footer = match self.format {
+            Format::Table => self.rule(),
+            Format::Json if self.count > 0 => "\n]\n".to_owned(),
+            Format::Json => "]\n".to_owned(),
+            Format::Csv => String::new(),
+        };
+        header + &footer
     }
 
+    /// Renders the header, and fits a table's columns to `rows`.
     fn begin(&mut self, rows: &[Row]) -> String {
         match self.format {
             Format::Table => {
-                let headings = self.columns.iter().filter_map(|column| column.heading);
-                let headings: Vec<String> = headings.map(str::to_owned).collect();
+                let headings: Vec<String> = self
+                    .columns
+                    .iter()
+                    .filter_map(|column| column.heading)
+                    .map(str::to_owned)
+                    .collect();
                 self.widths = headings.iter().map(|heading| width_of(heading)).collect();
                 for row in rows {
                     let cells = self.cells(row);
@@ -101,32 +111,45 @@ impl Answer {
 
     /// Returns a row's cells for the columns that tables show.
     fn cells(&self, row: &Row) -> Vec<String> {
-        let cells = self.columns.iter().zip(row);
-        let shown = cells.filter(|(column, _)| column.heading.is_some());
-        shown.map(|(_, value)| printable(&plain(value))).collect()
+        self.columns
+            .iter()
+            .zip(row)
+            .filter(|(column, _)| column.heading.is_some())
+            .map(|(_, value)| printable(&plain(value)))
+            .collect()
     }
 
     fn rule(&self) -> String {
-        let dashes: Vec<String> = self.widths.iter().map(|w| "-".repeat(w + 2)).collect();
+        let dashes: Vec<String> = self
+            .widths
+            .iter()
+            .map(|width| "-".repeat(width + 2))
+            .collect();
         format!("+{}+\n", dashes.join("+"))
     }
 
     fn line(&self, cells: &[String]) -> String {
-        let cells = cells.iter().zip(&self.widths);
-        let cells: Vec<String> = cells.map(|(text, width)| pad_right(text, *width)).collect();
+        let cells: Vec<String> = cells
+            .iter()
+            .zip(&self.widths)
+            .map(|(text, width)| pad_right(text, *width))
+            .collect();
         format!("| {} |\n", cells.join(" | "))
     }
 
     fn json_row(&self, row: &Row) -> String {
-        let fields = self.columns.iter().zip(row);
-        let fields = fields.map(|(column, value)| match value {
-            // Metadata is stored as JSON text. If another program stored invalid JSON, output it as a string.
-            Value::String(text) if column.name.ends_with("metadata") => {
-                let metadata = serde_json::from_str(text).unwrap_or_else(|_| value.clone());
-                format!("\"{}\": {metadata}", column.name)
-            }
-            _ => format!("\"{}\": {value}", column.name),
-        });
+        let fields = self
+            .columns
+            .iter()
+            .zip(row)
+            .map(|(column, value)| match value {
+                // Metadata is stored as JSON text. If another program stored invalid JSON, output it as a string.
+                Value::String(text) if column.name.ends_with("metadata") => {
+                    let metadata = serde_json::from_str(text).unwrap_or_else(|_| value.clone());
+                    format!("\"{}\": {metadata}", column.name)
+                }
+                _ => format!("\"{}\": {value}", column.name),
+            });
         escaped(&format!("{{{}}}", fields.collect::<Vec<_>>().join(", ")))
     }
 
@@ -147,8 +170,9 @@ fn plain(value: &Value) -> String {
         Value::Null => "None".to_owned(),
         Value::String(text) => text.clone(),
         Value::Object(fields) => {
-            let fields = fields.iter();
-            let fields = fields.map(|(name, value)| format!("{name}={}", plain(value)));
+            let fields = fields
+                .iter()
+                .map(|(name, value)| format!("{name}={}", plain(value)));
             fields.collect::<Vec<_>>().join(" ")
         }
         other => other.to_string(),
@@ -256,7 +280,9 @@ mod tests {
 
     /// Parses one RFC 4180 record.
     fn unquoted(text: &str) -> Vec<Option<String>> {
-        let (mut fields, mut field, mut is_quoted) = (Vec::new(), None::<String>, false);
+        let mut fields = Vec::new();
+        let mut field: Option<String> = None;
+        let mut is_quoted = false;
         let mut characters = text.chars().peekable();
         while let Some(character) = characters.next() {
             match character {
