@@ -21,7 +21,9 @@ const SOURCES: [&str; 6] = [
 
 /// The keys that the dashboard derives from the decider's codes.
 fn decider_keys() -> Vec<String> {
-    let failures = Verdict::ALL.into_iter().filter(|it| it.is_failure());
+    let failures = Verdict::ALL
+        .into_iter()
+        .filter(|verdict| verdict.is_failure());
     let causes = failures.chain([
         Verdict::Drill,
         Verdict::Drain,
@@ -47,7 +49,9 @@ fn code_in(path: &Path) -> String {
     if path.is_file() {
         return fs::read_to_string(path).unwrap();
     }
-    let entries = fs::read_dir(path).unwrap().map(|it| it.unwrap().path());
+    let entries = fs::read_dir(path)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let files = entries.filter(|path| path.is_file());
     files.map(|file| code_in(&file)).collect()
 }
@@ -57,20 +61,23 @@ fn the_code_uses_exactly_the_keys_of_the_catalogue() {
     let lines = Language::English.source().lines();
     let messages = lines.filter(|line| !line.starts_with([' ', '#']));
     let keys = messages.filter_map(|line| Some(line.split_once(" =")?.0.to_owned()));
-    let keys = BTreeSet::from_iter(keys);
-    let groups = BTreeSet::from_iter(keys.iter().map(|key| key.split_once('-').unwrap().0));
+    let keys: BTreeSet<_> = keys.collect();
+    let groups: BTreeSet<_> = keys
+        .iter()
+        .map(|key| key.split_once('-').unwrap().0)
+        .collect();
     let is_key = |text: &&str| {
         text.split_once('-')
             .is_some_and(|(group, _)| groups.contains(group))
             && !text.contains([' ', '{'])
     };
     let kinds = ProblemKind::ALL.iter().map(code_name);
-    let mut used = BTreeSet::from_iter(kinds.map(|name| format!("problem-{name}")));
+    let mut used: BTreeSet<_> = kinds.map(|name| format!("problem-{name}")).collect();
     used.extend(decider_keys());
     for source in SOURCES {
         let code = code_in(Path::new(source));
         used.extend(code.split('"').filter(is_key).map(str::to_owned));
     }
-    let different = Vec::from_iter(keys.symmetric_difference(&used));
+    let different: Vec<_> = keys.symmetric_difference(&used).collect();
     assert!(different.is_empty(), "{different:?}");
 }

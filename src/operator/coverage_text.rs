@@ -29,7 +29,8 @@ pub(super) fn failure_name(failure: HostFailure) -> &'static str {
 pub(super) fn describe_outcome(recovered: usize, reasons: &BTreeMap<Reason, usize>) -> String {
     let waiting: usize = reasons.values().sum();
     let text = format!("{recovered} of {} recovered", recovered + waiting);
-    let reasons = Vec::from_iter(reasons.keys().map(|it| it.as_str())).join(", ");
+    let reasons: Vec<_> = reasons.keys().map(|reason| reason.as_str()).collect();
+    let reasons = reasons.join(", ");
     match waiting {
         0 => text,
         1 => format!("{text}; 1 waits for a person ({reasons})"),
@@ -43,5 +44,6 @@ pub(super) fn describe_headroom(summary: &Summary) -> String {
         "" => count.to_string(),
         name => format!("{count} ({})", printable(name)),
     };
-    Vec::from_iter(summary.absorbable_failures.iter().map(describe)).join(", ")
+    let clusters: Vec<_> = summary.absorbable_failures.iter().map(describe).collect();
+    clusters.join(", ")
 }

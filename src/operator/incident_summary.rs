@@ -20,42 +20,52 @@ pub(crate) struct FleetWithIncidents<'a> {
 }
 
 pub(crate) fn summarize(open: &[Incident], problems: &[CodedProblem]) -> Vec<OpenIncident> {
-    let language = Language::English;
     let mut symptoms: BTreeMap<&str, Vec<&CodedProblem>> = BTreeMap::new();
-    for (host, problem) in problems
-        .iter()
-        .filter_map(|it| Some((it.symptom_of()?, it)))
-    {
-        symptoms.entry(host).or_default().push(problem);
-    }
-    let summary = |incident: &Incident| {
-        let (title, situation) = (title(language, incident), situation(language, incident));
-        let key = match (incident.needs.is_empty(), incident.phase) {
-            (false, _) => "story-needs",
-            (true, Phase::Failed) if incident.returned_at.is_none() => "story-pending",
-            (true, _) => "story-plain",
-        };
-        let (id, host) = (incident.id.to_string(), printable(&incident.host));
-        let own = symptoms.get(&*host).into_iter().flatten();
-        OpenIncident {
-            id: incident.id,
-            state: incident.state(),
-            urgent: !incident.needs.is_empty() && !incident.is_draining()
-                || incident.phase < Phase::Evacuated,
-            words: tr!(
-                language,
-                key,
-                title = title,
-                situation = situation,
-                id = id,
-                host = &host
-            ),
-            powered_off: is_powered_off(incident),
-            symptoms: own.map(|it| (*it).clone()).collect(),
-            host,
+    for problem in problems {
+        if let Some(host) = problem.symptom_of() {
+            symptoms.entry(host).or_default().push(problem);
         }
+    }
+    open.iter()
+        .map(|incident| summary(incident, &symptoms))
+        .collect()
+}
+
+/// Summarizes one incident. `symptoms` has the problems that an incident would explain, by host.
+fn summary(incident: &Incident, symptoms: &BTreeMap<&str, Vec<&CodedProblem>>) -> OpenIncident {
+    let language = Language::English;
+    let needs_operator = !incident.needs.is_empty();
+    let key = if needs_operator {
+        "story-needs"
+    } else if incident.phase == Phase::Failed && incident.returned_at.is_none() {
+        "story-pending"
+    } else {
+        "story-plain"
     };
-    open.iter().map(summary).collect()
+    let host = printable(&incident.host);
+    let words = tr!(
+        language,
+        key,
+        title = title(language, incident),
+        situation = situation(language, incident),
+        id = incident.id.to_string(),
+        host = &host
+    );
+    let is_failover_stuck = needs_operator && !incident.is_draining();
+    let awaits_evacuation = incident.phase < Phase::Evacuated;
+    let of_host = symptoms
+        .get(host.as_str())
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    OpenIncident {
+        id: incident.id,
+        state: incident.state(),
+        urgent: is_failover_stuck || awaits_evacuation,
+        words,
+        powered_off: is_powered_off(incident),
+        symptoms: of_host.iter().map(|&problem| problem.clone()).collect(),
+        host,
+    }
 }
 
 pub(crate) fn is_powered_off(incident: &Incident) -> bool {
@@ -63,7 +73,8 @@ pub(crate) fn is_powered_off(incident: &Incident) -> bool {
 }
 
 pub(crate) fn title(language: Language, incident: &Incident) -> String {
-    let (host, verdict) = (printable(&incident.host), incident.verdict.as_str());
+    let host = printable(&incident.host);
+    let verdict = incident.verdict.as_str();
     let cause = language.code("verdict", verdict, verdict);
     tr!(
         language,
@@ -76,14 +87,21 @@ pub(crate) fn title(language: Language, incident: &Incident) -> String {
 
 /// Describes the incident's progress in one sentence.
 pub(crate) fn situation(language: Language, incident: &Incident) -> String {
-    let instances = || incident.instances.values();
-    let total = instances().filter(|it| it.state != InstanceState::Deleted);
     let is_drain = incident.is_drain();
-    let total = total.filter(|it| !is_drain || it.state != InstanceState::OptedOut);
-    let recovered = instances()
-        .filter(|it| matches!(it.state, InstanceState::Recovered | InstanceState::Migrated));
-    let (total, count) = (total.count(), recovered.count());
-    let key = match (incident.closed.as_ref().map(|it| it.ending), incident.phase) {
+    let mut total: usize = 0;
+    let mut recovered: usize = 0;
+    for instance in incident.instances.values() {
+        match instance.state {
+            InstanceState::Deleted => continue,
+            // An opted-out instance is meant to stay on a drained host.
+            InstanceState::OptedOut if is_drain => continue,
+            InstanceState::Recovered | InstanceState::Migrated => recovered += 1,
+            _ => {}
+        }
+        total += 1;
+    }
+    let ending = incident.closed.as_ref().map(|closure| closure.ending);
+    let key = match (ending, incident.phase) {
         (Some(Ending::Cancelled | Ending::Recovered), _) if is_drain => "situation-drain-ended",
         (Some(Ending::Cancelled), _) if incident.drill.is_some() => "situation-drill-stopped",
         (Some(Ending::Cancelled), _) => "situation-cancelled",
@@ -111,7 +129,7 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
         (None, Phase::Draining) => "situation-draining",
         (None, Phase::Drained) => "situation-drained",
     };
-    tr!(language, key, count = count, total = total)
+    tr!(language, key, count = recovered, total = total)
 }
 
 #[cfg(test)]

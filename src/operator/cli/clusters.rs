@@ -59,14 +59,20 @@ pub fn run(config: &ConfigArgs, args: &ClustersArgs) -> Result<(), DaemonError> 
             .map_err(failed)?;
         match args.from {
             Source::Zone => {
-                let services = nova.services().await.map_err(|it| failed(it.message))?;
+                let services = nova
+                    .services()
+                    .await
+                    .map_err(|error| failed(error.message))?;
                 Ok(services
                     .into_iter()
-                    .filter_map(|it| Some((it.host, it.zone?)))
+                    .filter_map(|service| Some((service.host, service.zone?)))
                     .collect())
             }
             Source::Aggregate => {
-                let aggregates = nova.aggregates().await.map_err(|it| failed(it.message))?;
+                let aggregates = nova
+                    .aggregates()
+                    .await
+                    .map_err(|error| failed(error.message))?;
                 of_aggregates(&aggregates, args.key.as_deref()).map_err(failed)
             }
         }
@@ -86,14 +92,16 @@ fn of_aggregates(
 ) -> Result<BTreeMap<String, String>, String> {
     let mut clusters = BTreeMap::new();
     for aggregate in aggregates {
-        let Some(name) = key.map_or(Some(&aggregate.name), |key| aggregate.metadata.get(key))
-        else {
+        let name = match key {
+            Some(key) => aggregate.metadata.get(key),
+            None => Some(&aggregate.name),
+        };
+        let Some(name) = name else {
             continue;
         };
         for host in &aggregate.hosts {
-            if let Some(other) = clusters
-                .insert(host.clone(), name.clone())
-                .filter(|other| other != name)
+            if let Some(other) = clusters.insert(host.clone(), name.clone())
+                && other != *name
             {
                 return Err(format!(
                     "{host:?} would be in both {other:?} and {name:?}; give one aggregate of each host a metadata \

@@ -14,20 +14,21 @@ pub(super) fn create(directory: &Path, files: &[(&str, String)]) -> Result<(), D
     let failed =
         |path: &Path, why| DaemonError::failed(format!("creating {}", path.display()), why);
     fs::create_dir_all(directory).map_err(|error| failed(directory, error))?;
-    let paths = files
+    let paths: Vec<_> = files
         .iter()
-        .map(|(name, text)| (directory.join(name), text));
+        .map(|(name, text)| (directory.join(name), text))
+        .collect();
     // A dangling symbolic link counts as existing.
-    if let Some((path, _)) = paths
-        .clone()
-        .find(|(path, _)| path.symlink_metadata().is_ok())
-    {
+    let existing = paths
+        .iter()
+        .find(|(path, _)| path.symlink_metadata().is_ok());
+    if let Some((path, _)) = existing {
         let why =
             "it already exists, so nothing was written; choose another directory with --output";
-        return Err(failed(&path, io::Error::other(why)));
+        return Err(failed(path, io::Error::other(why)));
     }
-    for (path, text) in paths.clone() {
-        key_files::write_private_file(&path, text).map_err(|error| failed(&path, error))?;
+    for (path, text) in &paths {
+        key_files::write_private_file(path, text).map_err(|error| failed(path, error))?;
     }
     // Print only after all files are written, so that a closed stdout cannot prevent a file from being written.
     for (path, _) in paths {

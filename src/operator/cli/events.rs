@@ -38,15 +38,19 @@ fn time(text: &str) -> Result<String, TimeRangeError> {
 
 /// Prints the events, newest first.
 pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
-    let doing = "reading events";
+    let what = "reading events";
     parse_time_range(&args.since, &args.until, clock::utc())
-        .map_err(|why| DaemonError::failed(doing, why))?;
+        .map_err(|why| DaemonError::failed(what, why))?;
     super::run(config, async |settings| {
         let database = Database::open_read_only(&settings.database.connection);
-        let read = with_database(doing, database, async |database| read(database, args).await);
-        let events = read.await?.map_err(|why| DaemonError::failed(doing, why))?;
+        let events = with_database(what, database, async |database| read(database, args).await)
+            .await?
+            .map_err(|why| DaemonError::failed(what, why))?;
         output::write(&format::text(args.format, &events, |options| {
-            let events = Vec::from_iter(events.iter().map(|one| one.event.clone()));
+            let events: Vec<_> = events
+                .iter()
+                .map(|detailed| detailed.event.clone())
+                .collect();
             ha_status::render_events(&events, options)
         })?)
     })
@@ -58,24 +62,25 @@ async fn read(
     args: &EventsArgs,
 ) -> Result<Result<Vec<DetailedEvent>, String>, StoreError> {
     let status = database.status().await?;
+    // `run` has validated the range against the local clock. Evaluate it again, because the stored times come from the
+    // database's clock.
     let range = parse_time_range(&args.since, &args.until, status.now);
     let range = range.unwrap_or((status.now, status.now));
-    let host = match args
-        .host
-        .as_deref()
-        .map(|name| status.host_name(name))
-        .transpose()
-    {
-        Ok(host) => host,
-        Err(why) => return Ok(Err(why.to_string())),
+    let host = match args.host.as_deref().map(|name| status.host_name(name)) {
+        None => None,
+        Some(Ok(host)) => Some(host),
+        Some(Err(why)) => return Ok(Err(why.to_string())),
     };
     let changes = database.changes(range, host).await?;
     let notifications = database.notifications(range).await?;
     let events = ha_status::events(&status, range, host, &changes, &notifications);
     let events = ha_status::with_details(Language::English, &status, events, &changes, range.1);
-    let unknown = host.filter(|host| status.resolve(host) == Resolved::Unknown);
-    Ok(match unknown {
-        Some(host) if events.is_empty() => Err(format!("unknown host {host}")),
-        _ => Ok(events),
-    })
+    // A host that is not in the current state may still have events, so its name alone is not an error.
+    if let Some(host) = host
+        && status.resolve(host) == Resolved::Unknown
+        && events.is_empty()
+    {
+        return Ok(Err(format!("unknown host {host}")));
+    }
+    Ok(Ok(events))
 }

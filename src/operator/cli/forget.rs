@@ -23,7 +23,8 @@ pub struct ForgetArgs {
 
 /// Removes the host. If the removal is refused, prints the reason and exits with code 1.
 pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
-    let (host, shown) = (&args.host, printable(&args.host));
+    let host = &args.host;
+    let shown = printable(host);
     let options = ForgetOptions {
         force: args.force,
         dry_run: args.dry_run,

@@ -76,19 +76,18 @@ pub struct StatisticsArgs {
 
 /// Shows samples.
 pub fn samples(config: &ConfigArgs, args: SamplesArgs) -> Result<(), DaemonError> {
-    let (question, mut page) = (
-        args.question.for_meter(args.meter),
-        Samples::newest(args.limit),
-    );
+    let question = args.question.for_meter(args.meter);
+    let mut page = Samples::newest(args.limit);
     question.show(config, query::SAMPLES, Some(args.limit), async |database| {
         let rows = database.samples(&question.query, &mut page).await?;
-        Ok(Some(rows).filter(|rows| !rows.is_empty()))
+        Ok(if rows.is_empty() { None } else { Some(rows) })
     })
 }
 
 /// Shows the meters of resources.
 pub fn meters(config: &ConfigArgs, args: &ListArgs) -> Result<(), DaemonError> {
-    let (question, mut page) = (&args.question, Resources::default());
+    let question = &args.question;
+    let mut page = Resources::default();
     question.show(config, query::METERS, args.limit, async |database| {
         database.meters(&question.query, &mut page).await
     })
@@ -96,7 +95,8 @@ pub fn meters(config: &ConfigArgs, args: &ListArgs) -> Result<(), DaemonError> {
 
 /// Shows resources.
 pub fn resources(config: &ConfigArgs, args: &ListArgs) -> Result<(), DaemonError> {
-    let (question, mut page) = (&args.question, Resources::default());
+    let question = &args.question;
+    let mut page = Resources::default();
     question.show(config, query::RESOURCES, args.limit, async |database| {
         database.resources(&question.query, &mut page).await
     })
@@ -108,19 +108,25 @@ pub fn statistics(config: &ConfigArgs, args: StatisticsArgs) -> Result<(), Daemo
     let period = (args.period > 0).then(|| Duration::from_secs(args.period.into()));
     let mut is_done = false;
     question.show(config, query::STATISTICS, None, async |database| {
-        if std::mem::replace(&mut is_done, true) {
+        // Statistics come in a single page.
+        if is_done {
             return Ok(None);
         }
-        let rows = database.statistics(&question.query, period, &args.groupby);
-        rows.await.map(Some)
+        is_done = true;
+        let rows = database
+            .statistics(&question.query, period, &args.groupby)
+            .await?;
+        Ok(Some(rows))
     })
 }
 
 impl Question {
     /// Restricts the query to `meter`, if one is given.
     fn for_meter(mut self, meter: Option<String>) -> Self {
-        let condition = meter.map(|meter| Condition::Text(Field::Meter, Comparison::Equal, meter));
-        self.query.conditions.extend(condition);
+        if let Some(meter) = meter {
+            let condition = Condition::Text(Field::Meter, Comparison::Equal, meter);
+            self.query.conditions.push(condition);
+        }
         self
     }
 
@@ -136,6 +142,7 @@ impl Question {
             let mut answer = Answer::new(self.format, columns, io::stdout().is_terminal());
             let mut left = usize::try_from(limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
             let database = Database::open_read_only(&settings.database.connection);
+            // The outer result holds a database error, and the inner one an error from writing to stdout.
             let shown = with_database("reading history", database, async |database| {
                 while left > 0
                     && let Some(mut rows) = next_page(database).await?

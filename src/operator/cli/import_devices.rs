@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use ha_app::output::print_line;
 use ha_app::{ConfigArgs, DaemonError, check_config, signals};
-use ha_config::Scope;
+use ha_config::{AllSettings, Scope};
 use ha_db::Database;
-use ha_fence::{DevicesFile, Import, Imported, LoadError, ceph_login, secret_file};
+use ha_fence::{DevicesFile, Import, Imported, LoadError, Problem, ceph_login, secret_file};
 use ha_support::text::{counted, printable, sanitize};
 
 /// The arguments of `compute-ha import-devices`.
@@ -67,57 +67,37 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     if config.check_config {
         return check_config::load(config, Scope::Operator).map(drop);
     }
-    let invalid = |problems| {
-        failed(LoadError::Invalid {
-            path: args.file.clone(),
-            problems,
-        })
-    };
-    let parse = || {
-        let source = secret_file::read_bytes(&args.file)
-            .map_err(unreadable(&args.file))?
-            .0;
-        let import = Import::parse(source, &defaults(args)?, &args.column).map_err(invalid)?;
-        for line in import.account() {
-            print_line!("{}", printable(line))?;
-        }
-        Ok::<Import, DaemonError>(import)
-    };
     if args.validate {
-        let import = parse()?;
-        let is_empty = import.is_empty();
-        report_skipped(&import.finish().map_err(invalid)?, is_empty)?;
-        return print_line!("{} has no invalid entry", args.file.display());
+        return validate(args);
     }
     // With `--output` and a host name for every BMC, no configuration file is needed.
-    let settings = args
-        .output
-        .is_none()
-        .then(|| super::all_settings(config))
-        .transpose()?;
-    let configured = settings
-        .as_ref()
-        .and_then(|it| it.decider.fence_devices_file.clone());
-    let output = args.output.clone().or(configured);
-    let unset = || failed("[decider] fence_devices_file is empty; set it or use --output");
-    let output = output.ok_or_else(unset)?;
-    let mut import = parse()?;
+    let (output, settings) = match &args.output {
+        Some(path) => (path.clone(), None),
+        None => {
+            let settings = super::all_settings(config)?;
+            let Some(path) = settings.decider.fence_devices_file.clone() else {
+                return Err(failed(
+                    "[decider] fence_devices_file is empty; set it or use --output",
+                ));
+            };
+            (path, Some(settings))
+        }
+    };
+    let mut import = parse(args)?;
     let has_ceph_level = has_ceph_level(args, &output)?;
     if has_ceph_level {
         import.add_ceph_level();
     }
     if import.needs_matching() {
-        let settings = settings.map_or_else(|| super::all_settings(config), Ok)?;
-        signals::runtime()?.block_on(async {
-            let database = Database::open_read_only(&settings.database.connection);
-            let what = "reading the hosts' system UUIDs";
-            let uuids =
-                super::with_database(what, database, async |it| it.system_uuids().await).await?;
-            import.match_hosts(&uuids).await;
-            Ok::<(), DaemonError>(())
-        })?;
+        let settings = match settings {
+            Some(settings) => settings,
+            None => super::all_settings(config)?,
+        };
+        signals::runtime()?.block_on(match_hosts(&mut import, &settings))?;
     }
-    let imported = import.finish().map_err(invalid)?;
+    let imported = import
+        .finish()
+        .map_err(|problems| invalid(args, problems))?;
     for line in &imported.devices {
         print_line!("{}", printable(line))?;
     }
@@ -126,11 +106,43 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
         print_line!("each host's last level is the Ceph blocklist")?;
     }
     let outcome = save(args, &output, &imported.text)?;
-    let (count, skipped) = (
-        counted(imported.devices.len(), "BMC"),
-        imported.skipped.len(),
-    );
+    let count = counted(imported.devices.len(), "BMC");
+    let skipped = imported.skipped.len();
     print_line!("{outcome} {}: {count}, {skipped} skipped", output.display())
+}
+
+/// Runs `--validate`.
+fn validate(args: &ImportArgs) -> Result<(), DaemonError> {
+    let import = parse(args)?;
+    let is_empty = import.is_empty();
+    let imported = import
+        .finish()
+        .map_err(|problems| invalid(args, problems))?;
+    report_skipped(&imported, is_empty)?;
+    print_line!("{} has no invalid entry", args.file.display())
+}
+
+/// Reads the input file, and prints how it was interpreted.
+fn parse(args: &ImportArgs) -> Result<Import, DaemonError> {
+    let (source, _) = secret_file::read_bytes(&args.file).map_err(unreadable(&args.file))?;
+    let import = Import::parse(source, &defaults(args)?, &args.column)
+        .map_err(|problems| invalid(args, problems))?;
+    for line in import.account() {
+        print_line!("{}", printable(line))?;
+    }
+    Ok(import)
+}
+
+/// Finds each BMC's host through the system UUIDs in the database.
+async fn match_hosts(import: &mut Import, settings: &AllSettings) -> Result<(), DaemonError> {
+    let database = Database::open_read_only(&settings.database.connection);
+    let what = "reading the hosts' system UUIDs";
+    let uuids = super::with_database(what, database, async |database| {
+        database.system_uuids().await
+    })
+    .await?;
+    import.match_hosts(&uuids).await;
+    Ok(())
 }
 
 /// Whether the hosts get a Ceph level. Importing again keeps the meaning of an existing file.
@@ -142,9 +154,11 @@ fn has_ceph_level(args: &ImportArgs, output: &Path) -> Result<bool, DaemonError>
             login.display()
         ))),
         (Some(is_wanted), _) => Ok(is_wanted),
-        (None, has_login) => {
-            Ok(has_login && DevicesFile::load(output).map_or(true, |it| it.has_ceph_level()))
-        }
+        (None, false) => Ok(false),
+        (None, true) => match DevicesFile::load(output) {
+            Ok(existing) => Ok(existing.has_ceph_level()),
+            Err(_) => Ok(true),
+        },
     }
 }
 
@@ -164,6 +178,13 @@ fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonE
     DaemonError::failed("importing the fence devices", cause)
 }
 
+fn invalid(args: &ImportArgs, problems: Vec<Problem>) -> DaemonError {
+    failed(LoadError::Invalid {
+        path: args.file.clone(),
+        problems,
+    })
+}
+
 fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> DaemonError {
     |source| DaemonError::Read {
         path: path.to_owned(),
@@ -178,11 +199,9 @@ fn defaults(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonError> {
             "--option takes no secret, since other users can see arguments; use --password-file",
         ));
     }
-    defaults.extend(
-        args.username
-            .clone()
-            .map(|name| ("username".to_owned(), name)),
-    );
+    if let Some(name) = &args.username {
+        defaults.push(("username".to_owned(), name.clone()));
+    }
     if let Some(path) = &args.password_file {
         let text = secret_file::read(path).map_err(unreadable(path))?.text;
         let password = text.trim_end_matches(['\r', '\n']).to_owned();
@@ -194,17 +213,18 @@ fn defaults(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonError> {
 /// Writes the file unless that would lose other contents. Returns a word for what happened.
 fn save(args: &ImportArgs, output: &Path, text: &str) -> Result<&'static str, DaemonError> {
     let shown = output.display();
-    match secret_file::read(output) {
+    let exists = match secret_file::read(output) {
         Ok(existing) if existing.text == text && existing.exposure.is_none() => {
             return Ok("unchanged");
         }
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        _ if args.replace => {}
-        _ => {
-            return Err(failed(format!(
-                "{shown} exists and differs; use --replace or --output"
-            )));
-        }
+        Ok(_) => true,
+        // A file that cannot be read may still have contents.
+        Err(error) => error.kind() != ErrorKind::NotFound,
+    };
+    if exists && !args.replace {
+        return Err(failed(format!(
+            "{shown} exists and differs; use --replace or --output"
+        )));
     }
     let (outcome, result) = if args.dry_run {
         ("would write", secret_file::check_writable(output))

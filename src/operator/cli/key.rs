@@ -59,18 +59,7 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
             Command::Rotate => rotate(settings, path),
             Command::Retire { number, host } => {
                 retire(settings, path, *number, host.as_deref())?;
-                // This warning is best effort. If the database is unreadable, `compute-ha doctor` later reports any
-                // rejected readings.
-                let users = uses(settings).await.map(key_users).unwrap_or_default();
-                let mut users = users.get(number).cloned().unwrap_or_default();
-                users.retain(|user| host.as_ref().is_none_or(|host| host == user));
-                if users.is_empty() {
-                    return Ok(());
-                }
-                let users = users.join(", ");
-                output::print_line!(
-                    "issue new keys before reloading, or the collectors will reject readings from {users}"
-                )
+                warn_about_users(settings, *number, host.as_deref()).await
             }
             Command::List { format } => {
                 let ring = keys::ring(path)?;
@@ -79,6 +68,28 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
             }
         }
     })
+}
+
+/// Names the hosts that still use a key that was just retired.
+async fn warn_about_users(
+    settings: &Settings,
+    number: u32,
+    host: Option<&str>,
+) -> Result<(), DaemonError> {
+    // This warning is best effort. If the database is unreadable, `compute-ha doctor` later reports any rejected
+    // readings.
+    let users_by_key = uses(settings).await.map(key_users).unwrap_or_default();
+    let mut users = users_by_key.get(&number).cloned().unwrap_or_default();
+    if let Some(host) = host {
+        users.retain(|user| user == host);
+    }
+    if users.is_empty() {
+        return Ok(());
+    }
+    let users = users.join(", ");
+    output::print_line!(
+        "issue new keys before reloading, or the collectors will reject readings from {users}"
+    )
 }
 
 /// Reads from the database which keys each host has used.
@@ -95,13 +106,15 @@ fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> 
         return Err(failed("invalid host name"));
     }
     let ring = keys::ring(path)?;
-    let none = "the keys file has no active master key; add one with `compute-ha key rotate`";
-    let key = ring.newest(host).ok_or_else(|| failed(none))?;
+    let no_master = "the keys file has no active master key; add one with `compute-ha key rotate`";
+    let key = ring.newest(host).ok_or_else(|| failed(no_master))?;
     let Some(file) = to else {
         return output::write(&key.issued());
     };
     key_files::write_host_key(file, &key).map_err(|error| write_error(file, error))?;
-    let (number, host, file) = (key.number(), printable(host), file.display());
+    let number = key.number();
+    let host = printable(host);
+    let file = file.display();
     output::print_line!("wrote key {number} for {host} to {file}")
 }
 
@@ -131,22 +144,25 @@ fn retire(
     number: u32,
     host: Option<&str>,
 ) -> Result<(), DaemonError> {
-    let of = host.map_or_else(String::new, |host| format!(" of {}", printable(host)));
-    let failed = |why| DaemonError::failed(format!("retiring key {number}{of}"), why);
+    let of_host = host.map_or_else(String::new, |host| format!(" of {}", printable(host)));
+    let failed = |why| DaemonError::failed(format!("retiring key {number}{of_host}"), why);
     let ring = keys::ring(path)?;
-    let is_match = |of: &str, known| known == number && host.is_none_or(|host| host == of);
-    let is_known = ring.masters().any(|(known, _)| known == number)
-        || ring.keys().any(|(of, known)| is_match(of, known));
-    if !is_known {
+    let is_master = ring.masters().any(|(master, _)| master == number);
+    let is_individual = ring
+        .keys()
+        .any(|(owner, key)| key == number && host.is_none_or(|host| host == owner));
+    if !is_master && !is_individual {
         return Err(failed("the keys file has no key with that number"));
     }
     if ring.is_retired(host.unwrap_or_default(), number) {
         return Err(failed("it is already retired"));
     }
-    let mut others = ring
+    // New host keys are derived from an active master key, so one must remain.
+    let has_masters = ring.masters().next().is_some();
+    let has_other_active_master = ring
         .masters()
-        .filter(|(other, is_retired)| *other != number && !is_retired);
-    if host.is_none() && ring.masters().next().is_some() && others.next().is_none() {
+        .any(|(master, is_retired)| master != number && !is_retired);
+    if host.is_none() && has_masters && !has_other_active_master {
         return Err(failed(
             "it is the only active master key; first add another with `compute-ha key rotate`",
         ));
@@ -154,10 +170,10 @@ fn retire(
     key_files::append(path, &retired_line(number, host))
         .map_err(|error| write_error(path, error))?;
     log(settings, || {
-        tracing::warn!("host keys changed: key {number}{of} retired");
+        tracing::warn!("host keys changed: key {number}{of_host} retired");
     })?;
     output::print_line!(
-        "retired key {number}{of}; it stays valid until every collector has reloaded"
+        "retired key {number}{of_host}; it stays valid until every collector has reloaded"
     )
 }
 
@@ -208,14 +224,15 @@ impl KeyListing {
             add(number, true, is_retired, None);
         }
         for (host, number) in ring.keys() {
+            // The empty host name asks whether the number is retired for all hosts.
             add(number, false, ring.is_retired("", number), Some(host));
         }
-        let uses = uses.iter().map(|one| ListedUse {
-            host: one.host.clone(),
-            number: one.number,
-            is_retired: ring.is_retired(&one.host, one.number),
-            first_used_seconds_ago: one.first_seconds_ago,
-            last_used_seconds_ago: one.last_seconds_ago,
+        let uses = uses.iter().map(|used| ListedUse {
+            host: used.host.clone(),
+            number: used.number,
+            is_retired: ring.is_retired(&used.host, used.number),
+            first_used_seconds_ago: used.first_seconds_ago,
+            last_used_seconds_ago: used.last_seconds_ago,
         });
         KeyListing {
             hosts: uses.collect(),
@@ -234,8 +251,8 @@ impl KeyListing {
             let retired = if key.is_retired { ", retired" } else { "" };
             text += &format!("{:>4}  {kind}{retired}", key.number);
             if !key.hosts.is_empty() {
-                let hosts = key.hosts.iter().map(|host| printable(host));
-                text += &format!("  hosts: {}", Vec::from_iter(hosts).join(", "));
+                let hosts: Vec<_> = key.hosts.iter().map(|host| printable(host)).collect();
+                text += &format!("  hosts: {}", hosts.join(", "));
             }
             text += "\n";
         }
@@ -243,7 +260,8 @@ impl KeyListing {
             text += "no host has authenticated with a key yet\n";
         }
         for used in &self.hosts {
-            let (host, number) = (printable(&used.host), used.number);
+            let host = printable(&used.host);
+            let number = used.number;
             let age = age(used.last_used_seconds_ago);
             let retired = if used.is_retired { "  (retired)" } else { "" };
             text += &format!("{host}  key {number}  last used {age} ago{retired}\n");

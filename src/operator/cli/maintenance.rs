@@ -99,7 +99,8 @@ async fn change(
     };
     let message = match window {
         Some(Maintenance { until, reason, .. }) => {
-            let (until, reason) = (until.to_second_text(), printable(&reason));
+            let until = until.to_second_text();
+            let reason = printable(&reason);
             format!("{host} is in maintenance until {until} UTC: {reason}")
         }
         None => format!("{host} is no longer in maintenance"),
@@ -117,11 +118,12 @@ fn window(
     args: &MaintenanceArgs,
     now: UtcTime,
 ) -> Result<Option<Maintenance>, String> {
-    let Some((until, reason)) = args.until.as_ref().zip(args.reason.clone()) else {
+    let (Some(until), Some(reason)) = (&args.until, &args.reason) else {
         return Ok(None);
     };
     let until = parse_time(until, now, Direction::Future).map_err(|error| error.to_string())?;
-    let (days, shown) = (until.seconds_since(now) / 86_400.0, until.to_second_text());
+    let days = until.seconds_since(now) / 86_400.0;
+    let shown = until.to_second_text();
     if days <= 0.0 {
         return Err(format!("--until {shown} UTC is not in the future"));
     }
@@ -132,16 +134,20 @@ fn window(
     }
     Ok(Some(Maintenance {
         until,
-        reason,
+        reason: reason.clone(),
         set_by: operator(settings),
     }))
 }
 
 /// Returns the invoking user as `user@host`. Under sudo, this is the original user.
 pub(super) fn operator(settings: &Settings) -> String {
-    let account = || Some(User::from_uid(getuid()).ok()??.name);
-    let user = std::env::var("SUDO_USER").ok().or_else(account);
-    let user = user.unwrap_or_else(|| getuid().to_string());
+    let user = if let Ok(sudo_user) = std::env::var("SUDO_USER") {
+        sudo_user
+    } else if let Ok(Some(account)) = User::from_uid(getuid()) {
+        account.name
+    } else {
+        getuid().to_string()
+    };
     let name = format!("{user}@{}", settings.host);
     name.chars().take(REASON_CHARS_MAX).collect()
 }
@@ -155,16 +161,21 @@ async fn list(settings: &Settings, format: Format) -> Result<(), DaemonError> {
     }
 
     let status = super::status::fleet(&settings.database.connection).await?;
-    let hosts = || status.host_details.iter();
-    let entries = hosts().filter_map(|(host, details)| {
-        let maintenance = details.maintenance.as_ref()?;
-        Some(Entry { host, maintenance })
-    });
-    format::print_result(format, &Vec::from_iter(entries), |_| {
-        let lines = hosts().filter_map(|(host, details)| {
-            Some(format!("{host}: {}\n", details.maintenance_words(English)?))
-        });
-        let text = String::from_iter(lines);
+    let entries: Vec<_> = status
+        .host_details
+        .iter()
+        .filter_map(|(host, details)| {
+            let maintenance = details.maintenance.as_ref()?;
+            Some(Entry { host, maintenance })
+        })
+        .collect();
+    format::print_result(format, &entries, |_| {
+        let mut text = String::new();
+        for (host, details) in &status.host_details {
+            if let Some(words) = details.maintenance_words(English) {
+                text += &format!("{host}: {words}\n");
+            }
+        }
         if text.is_empty() {
             "No host is in maintenance.\n".to_owned()
         } else {

@@ -80,6 +80,34 @@ pub struct MigrateArgs {
     output: Option<PathBuf>,
 }
 
+/// The daemons that the original's files configure. A host can run both.
+#[derive(Clone, Copy)]
+struct Roles {
+    is_agent: bool,
+    is_collector: bool,
+}
+
+impl Roles {
+    /// Infers the roles from the options and from the daemon that the upstart job starts, if that is known.
+    fn infer(found: &Loaded, job_scope: Option<Scope>) -> Self {
+        let looks_like_agent = has_gateways(found) || job_scope == Some(Scope::Agent);
+        let is_agent = looks_like_agent && job_scope != Some(Scope::Collector);
+        let has_database = option(found, "connection").is_some_and(|option| !option.is_default);
+        Roles {
+            is_agent,
+            is_collector: !is_agent || has_database,
+        }
+    }
+
+    fn scope(self) -> Scope {
+        if self.is_agent {
+            Scope::Agent
+        } else {
+            Scope::Collector
+        }
+    }
+}
+
 /// Prints the migration plan and, with `--output`, writes the converted files.
 pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     let mut job = match &args.upstart_job {
@@ -90,34 +118,30 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     // This first load only reads the option values. Configuration problems are reported by the second load, once it is
     // known whether the files belong to an agent or a collector.
     let found = load(&texts, Scope::Agent, false, "")?;
-    let has_gateways = !found.settings.compute.storage_server_address.is_empty();
-    let scope = if has_gateways {
-        Scope::Agent
-    } else {
-        job.scope.unwrap_or(Scope::Collector)
-    };
-    let is_collector = scope == Scope::Collector
-        || job.scope == Some(Scope::Collector)
-        || option(&found, "connection").is_some_and(|option| !option.is_default);
-    let is_agent = scope == Scope::Agent && job.scope != Some(Scope::Collector);
-    let scope = if is_agent { scope } else { Scope::Collector };
+    let roles = Roles::infer(&found, job.scope);
     let secret = option(&found, "telemetry_secret");
     let lacks_secret = secret.is_none() && option(&found, "telemetry_secret_file").is_none();
-    let defaults = [(is_collector, PORT), (lacks_secret, SECRET)];
-    let defaults: String = defaults.iter().filter(|it| it.0).map(|it| it.1).collect();
-    let mut old = load(&texts, scope, config.strict, &defaults)?;
-    // The effective URL includes oslo.db's connection_parameters.
-    for option in old
-        .options
-        .iter_mut()
-        .filter(|it| it.spec.name == "connection")
-    {
-        option.value = Secret::new(old.settings.database.connection.expose());
+    let mut defaults = String::new();
+    if roles.is_collector {
+        defaults += PORT;
     }
+    if lacks_secret {
+        defaults += SECRET;
+    }
+    let mut old = load(&texts, roles.scope(), config.strict, &defaults)?;
+    // The effective URL includes oslo.db's connection_parameters.
+    for option in &mut old.options {
+        if option.spec.name == "connection" {
+            option.value = Secret::new(old.settings.database.connection.expose());
+        }
+    }
+
     let kept = kept(&old.options);
-    let (path, text) = (PathBuf::from(CONFIGURATION), configuration(&kept));
+    let text = configuration(&kept);
     let mut written = vec![(CONFIGURATION, text.clone())];
-    let new = ha_config::load(scope, &[ConfigText { path, text }], &[], "", false)
+    // Load the new file too, to find the problems that remain and the values that the conversion changed.
+    let path = PathBuf::from(CONFIGURATION);
+    let new = ha_config::load(roles.scope(), &[ConfigText { path, text }], &[], "", false)
         .map_err(DaemonError::Config)?;
     print_options(&kept, &old, &new)?;
 
@@ -130,16 +154,16 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
         to_review.push(EMPTY_SECRET.to_owned());
     }
     let mut daemons = Vec::new();
-    let has = |name| kept.iter().any(|option| option.spec.name == name);
-    let mut uses_broker = is_collector && old.settings.broker.is_chosen;
-    if is_collector {
+    let is_kept = |name| kept.iter().any(|option| option.spec.name == name);
+    let mut uses_broker = roles.is_collector && old.settings.broker.is_chosen;
+    if roles.is_collector {
         daemons.push(COLLECTOR);
         print_section("database", [check_database(&old.settings.database)?])?;
-        if !has("history_interval") {
+        if !is_kept("history_interval") {
             to_review.push(EVERY_READING.to_owned());
         }
     }
-    if is_agent {
+    if roles.is_agent {
         daemons.push(AGENT);
         let (file, pipeline, warnings) = read_pipeline(&old.settings, args)?;
         let verdict = if warnings.is_empty() {
@@ -150,30 +174,10 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
         print_section("pipeline", [format!("{} {verdict}", file.path.display())])?;
         written.push((PIPELINE, file.text));
         to_review.extend(warnings.iter().map(Problem::to_string));
-        let mut publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
-        uses_broker |= publishers
-            .clone()
-            .any(|it| matches!(it, Publisher::Notifier(_)));
-        let has_other_port = option(&found, "udp_port").is_some()
-            && found.settings.collector.udp_port != DEFAULT_UDP_PORT
-            && publishers.any(|it| matches!(it, Publisher::Udp(to) if to.port == DEFAULT_UDP_PORT));
-        let is_default_file =
-            args.pipeline.is_none() && option(&old, "pipeline_cfg_file").is_none();
-        let notes = [
-            (!has_gateways, NO_GATEWAYS),
-            (has_other_port, OTHER_PORT),
-            (is_default_file, DEFAULT_PIPELINE),
-        ];
-        to_review.extend(notes.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
-        let intervals = pipeline.sources.iter().map(|source| source.interval);
-        let interval = intervals.min().unwrap_or_default();
-        let every = interval.as_secs_f64();
-        if interval > SHIPPED_INTERVAL {
-            to_review.push(format!(
-                "{PIPELINE} polls every {every} s. {INTERVAL_ADVICE}"
-            ));
-        }
-        if has("reserved_metadata_keys") {
+        uses_broker |=
+            publishers(&pipeline).any(|publisher| matches!(publisher, Publisher::Notifier(_)));
+        to_review.extend(agent_notes(args, &found, &old, &pipeline));
+        if is_kept("reserved_metadata_keys") {
             to_review.push(NO_USER_METADATA.to_owned());
         }
     }
@@ -190,6 +194,49 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
             "nothing was written; use --output DIR to write the files and list the next steps"
         ),
     }
+}
+
+fn has_gateways(loaded: &Loaded) -> bool {
+    !loaded.settings.compute.storage_server_address.is_empty()
+}
+
+fn publishers(pipeline: &Pipeline) -> impl Iterator<Item = &Publisher> {
+    pipeline.sinks.iter().flat_map(|sink| &sink.publishers)
+}
+
+/// Lists what the operator should review on an agent's host. `found` has the original's options as written, and `old`
+/// has them on top of the original's defaults.
+fn agent_notes(
+    args: &MigrateArgs,
+    found: &Loaded,
+    old: &Loaded,
+    pipeline: &Pipeline,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    if !has_gateways(found) {
+        notes.push(NO_GATEWAYS.to_owned());
+    }
+    let has_other_port = option(found, "udp_port").is_some()
+        && found.settings.collector.udp_port != DEFAULT_UDP_PORT;
+    let sends_to_default_port = publishers(pipeline).any(|publisher| match publisher {
+        Publisher::Udp(target) => target.port == DEFAULT_UDP_PORT,
+        _ => false,
+    });
+    if has_other_port && sends_to_default_port {
+        notes.push(OTHER_PORT.to_owned());
+    }
+    if args.pipeline.is_none() && option(old, "pipeline_cfg_file").is_none() {
+        notes.push(DEFAULT_PIPELINE.to_owned());
+    }
+    let intervals = pipeline.sources.iter().map(|source| source.interval);
+    let shortest = intervals.min().unwrap_or_default();
+    if shortest > SHIPPED_INTERVAL {
+        let every = shortest.as_secs_f64();
+        notes.push(format!(
+            "{PIPELINE} polls every {every} s. {INTERVAL_ADVICE}"
+        ));
+    }
+    notes
 }
 
 /// Prints which options are unchanged, added, and corrected or removed.
@@ -228,13 +275,22 @@ fn read_sources(
         })
     };
     let mut texts = Vec::new();
-    if !job.sources.iter().any(|it| matches!(it, Source::File(_))) {
+    let job_names_file = job
+        .sources
+        .iter()
+        .any(|source| matches!(source, Source::File(_)));
+    if !job_names_file {
         texts = read(&config.config_file, &[])?;
-        let paths = Vec::from_iter(texts.iter().map(|it| it.path.display().to_string())).join(", ");
-        let note = format!(
-            "the job has no --config-file, so {paths} was read; check that the original used it"
-        );
-        job.notes.extend(args.upstart_job.is_some().then_some(note));
+        if args.upstart_job.is_some() {
+            let paths: Vec<_> = texts
+                .iter()
+                .map(|file| file.path.display().to_string())
+                .collect();
+            let paths = paths.join(", ");
+            job.notes.push(format!(
+                "the job has no --config-file, so {paths} was read; check that the original used it"
+            ));
+        }
     }
     for source in &job.sources {
         let (Source::File(path) | Source::Directory(path)) = source;
@@ -249,10 +305,12 @@ fn read_sources(
         });
     }
     texts.extend(read(&[], &config.config_dir)?);
-    texts.extend(args.upstart_job.iter().map(|path| ConfigText {
-        path: path.clone(),
-        text: job.overrides.clone(),
-    }));
+    if let Some(path) = &args.upstart_job {
+        texts.push(ConfigText {
+            path: path.clone(),
+            text: job.overrides.clone(),
+        });
+    }
     Ok(texts)
 }
 
@@ -295,9 +353,10 @@ fn load(
         let files = [&[ConfigText { path, text }], texts].concat();
         ha_config::load(scope, &files, &[], "", strict)
     };
-    let meaning = format!("{ORIGINAL_RATIO_MEANING}{defaults}");
-    load_over(meaning.clone())
-        .or_else(|_| load_over(meaning + ALLOW_WEAK_SECRET))
+    let defaults = format!("{ORIGINAL_RATIO_MEANING}{defaults}");
+    // Allow a weak secret only if the files do not load otherwise, because the option is copied to the new file.
+    load_over(defaults.clone())
+        .or_else(|_| load_over(defaults + ALLOW_WEAK_SECRET))
         .map_err(DaemonError::Config)
 }
 
@@ -334,6 +393,7 @@ fn configuration(options: &[&SetOption]) -> String {
         if let Some(why) = reason_added(option) {
             text += &format!("# {why}\n");
         }
+        // In a configuration file, `$` starts a reference to another option.
         let value = option.value.expose().replace('$', "$$");
         // Leading and trailing spaces or quotes are preserved only if the value is quoted.
         let is_bare = value.trim() == value && !value.starts_with(['"', '\'']);

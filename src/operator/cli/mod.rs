@@ -79,9 +79,10 @@ fn send(
     let Loaded { settings, .. } = files::load_settings(config, Scope::Wire)?;
     let local_url = || {
         // A wildcard address is not a valid destination, so fall back to localhost.
-        let address = settings.collector.udp_address;
-        let address = address.filter(|address| !address.is_unspecified());
-        let address = address.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let address = match settings.collector.udp_address {
+            Some(address) if !address.is_unspecified() => address,
+            _ => Ipv4Addr::LOCALHOST.into(),
+        };
         let address = SocketAddr::new(address, settings.collector.udp_port);
         format!("udp://{address}{default_options}")
     };
@@ -89,13 +90,15 @@ fn send(
         [] => vec![local_url()],
         urls => urls.to_vec(),
     };
-    let read = |url: &String| Publisher::read(url, &settings.publisher_notifier.metering_topic);
-    let publishers: Result<Vec<Publisher>, _> = urls.iter().map(read).collect();
-    let publishers =
-        publishers.map_err(|error| DaemonError::failed("parsing --publisher", error))?;
+    let topic = &settings.publisher_notifier.metering_topic;
+    let publishers = urls
+        .iter()
+        .map(|url| Publisher::read(url, topic))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| DaemonError::failed("parsing --publisher", error))?;
     if config.check_config {
-        let paths = publishers.iter().map(Publisher::path);
-        return output::print_line!("sends to {}", Vec::from_iter(paths).join(" and "));
+        let paths: Vec<_> = publishers.iter().map(Publisher::path).collect();
+        return output::print_line!("sends to {}", paths.join(" and "));
     }
     let runtime = signals::runtime()?;
     let stop = signals::stop_on_signal(&runtime)?;
@@ -103,8 +106,8 @@ fn send(
     let sending = CommandPublishers::start(&publishers, &settings, signing.clone())?;
     let sent = readings(&settings, &signing, sending, &stop);
     runtime.shutdown_background();
-    let (what, outcome) = sent?;
-    output::print_line!("{what}")?;
+    let (summary, outcome) = sent?;
+    output::print_line!("{summary}")?;
     match outcome.failed() {
         0 => Ok(()),
         failed => {
@@ -128,8 +131,8 @@ fn log(settings: &Settings, event: impl FnOnce()) -> Result<(), DaemonError> {
 fn unknown_host(what: String, nearest: &[String]) -> DaemonError {
     let mut why = "unknown host".to_owned();
     if !nearest.is_empty() {
-        let names = nearest.iter().map(|name| printable(name));
-        why += &format!("; did you mean {}?", Vec::from_iter(names).join(" or "));
+        let names: Vec<_> = nearest.iter().map(|name| printable(name)).collect();
+        why += &format!("; did you mean {}?", names.join(" or "));
     }
     DaemonError::failed(what, why)
 }

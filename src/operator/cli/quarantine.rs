@@ -2,6 +2,7 @@
 
 use ha_app::format::{Format, print_result};
 use ha_app::{ConfigArgs, DaemonError, output};
+use ha_config::Settings;
 use ha_db::Database;
 use ha_status::quarantine::{list_table, message_text};
 use ha_support::text::counted;
@@ -45,48 +46,57 @@ pub enum Command {
 pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let connection = &settings.database.connection;
-        let readable = Database::open_read_only(connection);
         match command {
             Command::List { format } => {
-                let rows = with_database(OPERATION, readable, async |database| {
+                let database = Database::open_read_only(connection);
+                let rows = with_database(OPERATION, database, async |database| {
                     database.quarantined().await
-                });
-                let rows = rows.await?;
+                })
+                .await?;
                 print_result(*format, &rows, |options| list_table(&rows, options))
             }
             Command::Show { id, format } => {
-                let message = with_database(OPERATION, readable, async |database| {
+                let database = Database::open_read_only(connection);
+                let message = with_database(OPERATION, database, async |database| {
                     database.quarantined_message(*id).await
-                });
-                let message = message.await?.ok_or_else(|| not_found(&[*id]))?;
+                })
+                .await?;
+                let message = message.ok_or_else(|| not_found(&[*id]))?;
                 print_result(*format, &message, |_| message_text(&message))
             }
-            Command::Purge { ids, .. } => {
-                let wanted = (!ids.is_empty()).then(|| ids.clone());
-                let purged =
-                    with_database(OPERATION, Database::open(connection), async |database| {
-                        database.purge_quarantine(wanted).await
-                    });
-                let purged = purged.await?;
-                if !purged.is_empty() {
-                    log(settings, || {
-                        tracing::warn!(messages = purged.len(), "quarantined messages deleted");
-                    })?;
-                }
-                output::print_line!("purged {}", counted(purged.len(), "message"))?;
-                let mut missing = ids.clone();
-                missing.retain(|id| !purged.contains(id));
-                if missing.is_empty() {
-                    Ok(())
-                } else {
-                    Err(not_found(&missing))
-                }
-            }
+            Command::Purge { ids, .. } => purge(settings, ids).await,
         }
     })
 }
 
+/// Deletes the messages with these IDs. clap allows an empty list only with `--all`, so it stands for all messages.
+async fn purge(settings: &Settings, ids: &[i64]) -> Result<(), DaemonError> {
+    let wanted = if ids.is_empty() {
+        None
+    } else {
+        Some(ids.to_vec())
+    };
+    let database = Database::open(&settings.database.connection);
+    let purged = with_database(OPERATION, database, async |database| {
+        database.purge_quarantine(wanted).await
+    })
+    .await?;
+    if !purged.is_empty() {
+        log(settings, || {
+            tracing::warn!(messages = purged.len(), "quarantined messages deleted");
+        })?;
+    }
+    output::print_line!("purged {}", counted(purged.len(), "message"))?;
+    let mut missing = ids.to_vec();
+    missing.retain(|id| !purged.contains(id));
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(not_found(&missing))
+    }
+}
+
 fn not_found(ids: &[i64]) -> DaemonError {
-    let ids = Vec::from_iter(ids.iter().map(i64::to_string)).join(", ");
-    DaemonError::failed(OPERATION, format!("no message with ID {ids}"))
+    let ids: Vec<_> = ids.iter().map(i64::to_string).collect();
+    DaemonError::failed(OPERATION, format!("no message with ID {}", ids.join(", ")))
 }

@@ -73,13 +73,14 @@ fn send_all(
     let observer = format!("{OBSERVER}{}", settings.host);
     let emitter = Emitter::new(&observer, clock::utc().unix_millis(), Metadata::new());
     let started = clock::now();
-    let (mut given, mut last_progress) = (0, started);
+    let mut given = 0;
+    let mut last_progress = started;
     while given < send.count {
         let due = due(send.rate, clock::now() - started).clamp(given, send.count);
-        let now = (due - given).min(BATCH_MAX);
-        if now > 0 {
-            sending.send(&batch(send, &observer, &emitter, now), stop);
-            given += now;
+        let batch_size = (due - given).min(BATCH_MAX);
+        if batch_size > 0 {
+            sending.send(&batch(send, &observer, &emitter, batch_size), stop);
+            given += batch_size;
         }
         if clock::now() - last_progress >= PROGRESS_INTERVAL {
             last_progress = clock::now();
@@ -106,13 +107,13 @@ fn send_all(
     } else {
         "confirmed by the broker"
     };
-    let what = format!(
+    let summary = format!(
         "{sent} of {given} readings of {} by {observer}, epoch {}, to {path}: {confirmed}; {messages} \
          messages, {bytes} bytes, {rate:.0} readings per second",
         send.meter,
         emitter.epoch()
     );
-    (what, outcome)
+    (summary, outcome)
 }
 
 fn batch(send: &SendArgs, observer: &str, emitter: &Emitter, count: u64) -> Batch {

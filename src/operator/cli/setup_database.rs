@@ -42,19 +42,17 @@ pub fn run(config: &ConfigArgs, args: &SetupDatabaseArgs) -> Result<(), DaemonEr
     if config.check_config {
         return check_config::load(config, Scope::Operator).map(drop);
     }
-    let login = |account| match Connection::parse(files::connection_of(config, account)?.expose()) {
-        Ok(Connection::Mysql(login)) => Ok((account, login)),
-        _ => Err(failed(
-            "only MariaDB and MySQL have accounts; set [database] connection",
-        )),
-    };
-    let shared = login(Account::Shared)?;
+    let shared = login(config, Account::Shared)?;
     let admin = MysqlConnection {
         user: args.admin_user.clone(),
         password: password(args)?,
-        ..shared.1.clone()
+        ..shared.clone()
     };
-    let logins = [shared, login(Account::Collector)?, login(Account::Decider)?];
+    let logins = [
+        (Account::Shared, shared),
+        (Account::Collector, login(config, Account::Collector)?),
+        (Account::Decider, login(config, Account::Decider)?),
+    ];
     let changes = signals::runtime()?.block_on(accounts::set_up(&admin, &logins, args.dry_run));
     let outcome = Outcome {
         changes: changes.map_err(failed)?,
@@ -69,6 +67,17 @@ pub fn run(config: &ConfigArgs, args: &SetupDatabaseArgs) -> Result<(), DaemonEr
                 .collect(),
         }
     })
+}
+
+/// Returns the configured login of an account.
+fn login(config: &ConfigArgs, account: Account) -> Result<MysqlConnection, DaemonError> {
+    let url = files::connection_of(config, account)?;
+    match Connection::parse(url.expose()) {
+        Ok(Connection::Mysql(login)) => Ok(login),
+        _ => Err(failed(
+            "only MariaDB and MySQL have accounts; set [database] connection",
+        )),
+    }
 }
 
 fn password(args: &SetupDatabaseArgs) -> Result<Option<Secret>, DaemonError> {

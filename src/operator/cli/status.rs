@@ -7,7 +7,7 @@ use ha_app::format::{self, Format};
 use ha_app::signals::ShutdownSignals;
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
-use ha_decider::journal::Journal;
+use ha_decider::journal::{Journal, RunningDecider};
 use ha_decider_core::Incident;
 use ha_model::Secret;
 use ha_status::FleetStatus;
@@ -50,7 +50,8 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
             };
         }
         let view = fleet(connection).await?;
-        output::write(&text(&view, &Failover::read(connection).await, args)?)?;
+        let failover = Failover::read(connection).await;
+        output::write(&text(&view, &failover, args)?)?;
         let is_urgent = view.problems.iter().any(|problem| problem.urgent);
         if args.problems && is_urgent {
             Err(DaemonError::Unwell)
@@ -89,8 +90,8 @@ pub async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
 struct Failover {
     /// The open incidents. Those that require operator action come first.
     open: Vec<Incident>,
-    /// The hosts whose decider has its stop file, each with whether it leads.
-    stopped: Vec<(String, bool)>,
+    /// The deciders that have their stop file. If the leader is among them, it comes first.
+    stopped: Vec<RunningDecider>,
 }
 
 impl Failover {
@@ -100,30 +101,37 @@ impl Failover {
             return Failover::default();
         };
         let mut open = journal.open_incidents().await.unwrap_or_default();
-        let deciders = journal.deciders().await.unwrap_or_default().into_iter();
+        let mut stopped = journal.deciders().await.unwrap_or_default();
         journal.close().await;
         open.sort_by_key(|incident| incident.needs.is_empty());
-        let stopped =
-            deciders.filter(|it| it.status.as_ref().is_some_and(|status| status.is_stopped));
-        Failover {
-            open,
-            stopped: stopped.map(|it| (it.host, it.is_leader)).collect(),
-        }
+        stopped.retain(|decider| {
+            decider
+                .status
+                .as_ref()
+                .is_some_and(|status| status.is_stopped)
+        });
+        Failover { open, stopped }
     }
 
     fn stopped_hosts(&self) -> Vec<&str> {
-        self.stopped.iter().map(|(host, _)| host.as_str()).collect()
+        self.stopped
+            .iter()
+            .map(|decider| decider.host.as_str())
+            .collect()
     }
 
     /// The paragraph about a pause, if there is one.
     fn pause_text(&self, options: &TableOptions) -> String {
+        let Some(first) = self.stopped.first() else {
+            return String::new();
+        };
         let hosts = sanitize(&self.stopped_hosts().join(", "));
-        let words = match self.stopped.first() {
-            None => return String::new(),
-            Some((_, true)) => format!("Failover is PAUSED by the stop file on {hosts}."),
-            Some((_, false)) => format!(
+        let words = if first.is_leader {
+            format!("Failover is PAUSED by the stop file on {hosts}.")
+        } else {
+            format!(
                 "Failover will pause if the decider on {hosts} takes over, because of its stop file."
-            ),
+            )
         };
         let mut printer = Printer::new(options);
         printer.paragraph("", &words, Some(Tone::Doubtful));
@@ -148,39 +156,39 @@ fn text(
 ) -> Result<String, DaemonError> {
     let incidents = &summarize(&failover.open, &fleet.problems);
     let stopped_deciders = failover.stopped_hosts();
-    if !args.problems {
+    if args.problems {
+        let status = json!({
+            "now": fleet.now.to_string(),
+            "problems": fleet.problems,
+            "incidents": incidents,
+        });
+        let output = Output {
+            status,
+            stopped_deciders,
+        };
+        format::text(args.format, &output, |options| {
+            let problems = render_problems_with(
+                fleet,
+                &fleet.problems,
+                &fleet.host_details,
+                incidents,
+                options,
+            );
+            failover.pause_text(options) + &problems
+        })
+    } else {
         let status = FleetWithIncidents {
             fleet: fleet.json(),
             incidents,
         };
-        return format::text(
-            args.format,
-            &Output {
-                status,
-                stopped_deciders,
-            },
-            |options| failover.pause_text(options) + &render_status(fleet, incidents, options),
-        );
-    }
-    let status =
-        json!({ "now": fleet.now.to_string(), "problems": fleet.problems, "incidents": incidents });
-    format::text(
-        args.format,
-        &Output {
+        let output = Output {
             status,
             stopped_deciders,
-        },
-        |options| {
-            failover.pause_text(options)
-                + &render_problems_with(
-                    fleet,
-                    &fleet.problems,
-                    &fleet.host_details,
-                    incidents,
-                    options,
-                )
-        },
-    )
+        };
+        format::text(args.format, &output, |options| {
+            failover.pause_text(options) + &render_status(fleet, incidents, options)
+        })
+    }
 }
 
 /// Prefixes the text with the escape sequence that clears the terminal.

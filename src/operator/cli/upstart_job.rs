@@ -37,7 +37,9 @@ impl Job {
     pub(super) fn parse(text: &str) -> Self {
         let mut job = Job::default();
         let mut variables = BTreeMap::new();
-        let (mut directory, mut depth) = (PathBuf::new(), 0_usize);
+        let mut directory = PathBuf::new();
+        // The number of `if` and `case` blocks around the current line.
+        let mut depth = 0_usize;
         let mut commands = Vec::new();
         for line in text.replace("\\\n", " ").lines() {
             let line = line.split(" #").next().unwrap_or_default().trim();
@@ -47,22 +49,28 @@ impl Job {
             }
             let words = split(&expand(line, &variables));
             let has = |wanted: &str| words.iter().any(|word| word == wanted);
-            depth += usize::from(has("if") || has("case"));
+            if has("if") || has("case") {
+                depth += 1;
+            }
             let is_conditional = depth > 0 || has("&&") || has("||");
-            depth = depth.saturating_sub(usize::from(has("fi") || has("esac")));
+            if has("fi") || has("esac") {
+                depth = depth.saturating_sub(1);
+            }
             let assignment = match first {
                 "env" | "export" => rest.trim(),
                 _ => line,
             };
-            let assignment = assignment.split_once('=');
-            if let Some(file) = words.iter().skip_while(|word| !is_source(word)).nth(1) {
+            let sourced_file = words.iter().skip_while(|word| !is_source(word)).nth(1);
+            if let Some(file) = sourced_file {
                 job.notes
                     .push(format!("the job sources {file}, which was not read"));
             } else if has("exec") {
                 commands.push(words);
             } else if first == "chdir" {
                 directory = rest.trim().into();
-            } else if let Some((name, value)) = assignment.filter(|(name, _)| is_name(name)) {
+            } else if let Some((name, value)) = assignment.split_once('=')
+                && is_name(name)
+            {
                 let value = split(&expand(value, &variables)).join(" ");
                 if name.starts_with("OS_") {
                     job.notes
@@ -75,32 +83,31 @@ impl Job {
                     variables.insert(name.to_owned(), value);
                 }
             } else if is_conditional && line.contains("=\"") {
-                let flags = words.iter().filter(|word| word.starts_with("--"));
-                job.notes.extend(flags.map(|flag| {
-                    let flag = flag.split('=').next().unwrap_or_default();
-                    format!("the job adds {flag} conditionally, which was not converted")
-                }));
+                job.note_conditional_flags(&words);
             } else if line.contains("--config-") {
                 commands.push(words);
             }
         }
-        // Select the daemon's command. The job's pre-start and post-stop scripts may contain other commands.
-        let names_config =
-            |words: &&Vec<String>| words.iter().any(|it| it.starts_with("--config-"));
-        let names_daemon = |words: &&Vec<String>| words.iter().any(|it| daemon(it).is_some());
-        let command = commands.iter().rev();
-        let best = command.clone().filter(names_daemon).find(names_config);
-        let best = best.or(command.clone().find(names_config));
-        match best.or(command.clone().find(names_daemon)) {
+        match daemon_command(&commands) {
             Some(words) => job.read_command(words),
             None => job
                 .notes
                 .push("the job's daemon command was not found".to_owned()),
         }
+        // Relative paths are relative to the job's `chdir`.
         for Source::File(path) | Source::Directory(path) in &mut job.sources {
             *path = directory.join(&*path);
         }
         job
+    }
+
+    fn note_conditional_flags(&mut self, words: &[String]) {
+        for word in words.iter().filter(|word| word.starts_with("--")) {
+            let flag = word.split('=').next().unwrap_or_default();
+            self.notes.push(format!(
+                "the job adds {flag} conditionally, which was not converted"
+            ));
+        }
     }
 
     fn read_command(&mut self, words: &[String]) {
@@ -109,6 +116,7 @@ impl Job {
         let start = words.iter().position(|word| word == "--");
         let start = start.or_else(|| words.iter().position(|word| daemon(word).is_some()));
         let arguments = words.iter().skip(start.map_or(0, |at| at + 1));
+        // The daemon's arguments end at a redirection, a pipe or `&`.
         let arguments = arguments.take_while(|word| !word.contains(['>', '|', '&']));
         let mut arguments = arguments.peekable();
         while let Some(argument) = arguments.next() {
@@ -126,9 +134,12 @@ impl Job {
             }
             values.retain(|value| !value.is_empty());
             let used = self.read_option(flag, &values);
-            let unknown = values.iter().skip(used).filter(|it| it.starts_with('$'));
-            let notes = unknown.map(|name| format!("the job's arguments in {name} are unknown"));
-            self.notes.extend(notes);
+            for name in values.iter().skip(used) {
+                if name.starts_with('$') {
+                    self.notes
+                        .push(format!("the job's arguments in {name} are unknown"));
+                }
+            }
         }
     }
 
@@ -150,11 +161,10 @@ impl Job {
 
     fn read_override(&mut self, flag: &str, name: &str, values: &[&str]) -> usize {
         let find = |name| {
-            let groups = [DEFAULT, "service_credentials"].into_iter();
-            groups
-                .filter_map(|group| find_by_any_name(group, name))
-                .next()
+            find_by_any_name(DEFAULT, name)
+                .or_else(|| find_by_any_name("service_credentials", name))
         };
+        // oslo.config turns a Boolean option off with the prefix `no`, as in `--nodebug`.
         let negated = name.strip_prefix("no").and_then(find);
         let option = find(name).or(negated).map(|(spec, _)| spec);
         let (value, used) = match option.map(|spec| spec.form) {
@@ -162,16 +172,31 @@ impl Job {
             Some(Form::List) => (values.join(", "), values.len()),
             _ => (values.first().copied().unwrap_or_default().to_owned(), 1),
         };
-        match option.filter(|_| !value.contains(['$', '`'])) {
-            Some(spec) => self.overrides += &format!("[{}]\n{} = {value}\n", spec.group, spec.name),
-            None => self
-                .notes
-                .push(format!("the job's option {flag} was not converted")),
+        let depends_on_shell = value.contains(['$', '`']);
+        if let Some(spec) = option
+            && !depends_on_shell
+        {
+            self.overrides += &format!("[{}]\n{} = {value}\n", spec.group, spec.name);
+        } else {
+            self.notes
+                .push(format!("the job's option {flag} was not converted"));
         }
         used
     }
 }
 
+/// Selects the daemon's command. The job's pre-start and post-stop scripts may contain other commands.
+fn daemon_command(commands: &[Vec<String>]) -> Option<&Vec<String>> {
+    let names_config = |words: &[String]| words.iter().any(|word| word.starts_with("--config-"));
+    let names_daemon = |words: &[String]| words.iter().any(|word| daemon(word).is_some());
+    commands
+        .iter()
+        .rfind(|words| names_daemon(words) && names_config(words))
+        .or_else(|| commands.iter().rfind(|words| names_config(words)))
+        .or_else(|| commands.iter().rfind(|words| names_daemon(words)))
+}
+
+/// Returns the kind of Ceilometer daemon that a word names, if any.
 fn daemon(word: &str) -> Option<Scope> {
     let name = word
         .rsplit(['/', '='])
@@ -213,12 +238,14 @@ fn expand(line: &str, variables: &BTreeMap<String, String>) -> String {
         let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
         let end = part.find(|c| !is_name_character(c)).unwrap_or(part.len());
         let (name, rest) = braced.unwrap_or(part.split_at(end));
-        match variables
-            .get(name)
-            .filter(|_| expanded.len() <= VARIABLE_BYTES_MAX)
+        if let Some(value) = variables.get(name)
+            && expanded.len() <= VARIABLE_BYTES_MAX
         {
-            Some(value) => expanded.extend([value, rest]),
-            None => expanded.extend(["$", part]),
+            expanded.push_str(value);
+            expanded.push_str(rest);
+        } else {
+            expanded.push('$');
+            expanded.push_str(part);
         }
     }
     expanded

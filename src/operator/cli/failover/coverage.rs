@@ -32,6 +32,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of messages shown per reason, and of names shown per message. `--all` and `--host` remove the limit.
 const SHOWN_MAX: usize = 5;
 
+/// The column in which the outcome of a failure starts.
+const OUTCOME_INDENT: usize = 26;
+
 /// The arguments of `compute-ha coverage`.
 #[derive(Debug, clap::Args)]
 pub struct CoverageArgs {
@@ -80,13 +83,16 @@ pub fn coverage(config: &ConfigArgs, args: &CoverageArgs) -> Result<(), DaemonEr
     };
     let is_full = args.all || args.host.is_some();
     run(config, "reporting coverage", read, |_, report| {
-        format::print_result(args.format, &report, |it| report.render(is_full, it.width))
+        format::print_result(args.format, &report, |options| {
+            report.render(is_full, options.width)
+        })
     })
 }
 
 /// Asks the leader for a new report and waits for it. Returns a warning if none was produced.
 async fn refresh(settings: &Settings, journal: &Journal) -> Result<Option<String>, Failure> {
-    let (asked_at, end) = (journal.now().await?, ShutdownSignals::here()?);
+    let asked_at = journal.now().await?;
+    let shutdown = ShutdownSignals::here()?;
     match leader::send(journal, &operator(settings), "", Order::RefreshCoverage).await? {
         Ok(Response::Refused(why)) => return Ok(Some(why)),
         Ok(_) => {}
@@ -95,16 +101,16 @@ async fn refresh(settings: &Settings, journal: &Journal) -> Result<Option<String
     }
     tokio::select! {
         warning = await_attempt(journal, asked_at) => warning,
-        () = end.wait() => Err(leader::NoAnswer::Interrupted.into()),
+        () = shutdown.wait() => Err(leader::NoAnswer::Interrupted.into()),
     }
 }
 
+/// Waits until the decider has attempted a report since `asked_at`. Returns a warning if it has not.
 async fn await_attempt(journal: &Journal, asked_at: UtcTime) -> Result<Option<String>, Failure> {
     let deadline = clock::now() + REFRESH_TIMEOUT;
     while clock::now() < deadline {
-        if latest(journal)
-            .await?
-            .is_some_and(|it| it.attempted_at >= asked_at)
+        if let Some(latest) = latest(journal).await?
+            && latest.attempted_at >= asked_at
         {
             return Ok(None);
         }
@@ -127,8 +133,10 @@ async fn read(
     host: Option<&str>,
     warning: Option<String>,
 ) -> Result<Report, Failure> {
-    let latest = latest(journal).await?;
-    let (error, summary) = latest.map_or((None, None), |it| (it.error, it.summary));
+    let (error, summary) = match latest(journal).await? {
+        Some(latest) => (latest.error, latest.summary),
+        None => (None, None),
+    };
     let warning = warning.or(error.map(|error| format!("the latest attempt failed: {error}")));
     let Some(mut summary) = summary else {
         let why = warning.as_deref().unwrap_or("run it without --cached");
@@ -163,21 +171,23 @@ fn resolve(hosts: &[HostRow], name: &str) -> Result<String, Failure> {
 impl Report {
     fn render(&self, is_full: bool, width: usize) -> String {
         let mut page = Page::new(width);
-        let shown = self.hosts.iter();
-        let shown = Vec::from_iter(shown.filter(|row| is_full || !row.reasons().is_empty()));
+        let shown: Vec<_> = self
+            .hosts
+            .iter()
+            .filter(|row| is_full || !row.reasons().is_empty())
+            .collect();
         host_table(&mut page, &shown);
         let limit = if is_full { usize::MAX } else { SHOWN_MAX };
         gaps(&mut page, &shown, limit);
-        for row in shown
-            .iter()
-            .filter(|row| is_full && !row.instances.is_empty())
-        {
-            page.heading(&format!("Instances on {}", printable(&row.host)));
-            for one in &row.instances {
-                let label = format!("  {:<16}{}", one.protection, one.id);
-                page.item(&label, 56, &printable(&one.name));
-            }
+        if is_full {
+            instance_lists(&mut page, &shown);
         }
+        self.render_summary(&mut page, limit);
+        page.finish()
+    }
+
+    /// Adds the notes, outcomes and totals that follow the details of the hosts.
+    fn render_summary(&self, page: &mut Page, limit: usize) {
         let Summary { at, findings, .. } = &self.summary;
         page.heading(&format!(
             "Assessed {}, {} ago",
@@ -191,12 +201,13 @@ impl Report {
             page.field("Note", &finding.message);
             page.field("", &format!("To fix: {}", finding.remedy));
         }
-        let granted = self
+        let granted: Vec<_> = self
             .summary
             .rights
             .iter()
-            .filter(|(_, it)| **it == Access::Granted);
-        let granted = Vec::from_iter(granted.map(|(right, _)| right.verb()));
+            .filter(|(_, access)| **access == Access::Granted)
+            .map(|(right, _)| right.verb())
+            .collect();
         if !granted.is_empty() {
             page.field("Allowed to", &granted.join(", "));
         }
@@ -212,34 +223,44 @@ impl Report {
             let label = format!("After a {}", failure_name(outcome.failure));
             page.item(
                 &label,
-                26,
+                OUTCOME_INDENT,
                 &describe_outcome(outcome.recovered, &outcome.reasons),
             );
         }
-        domains(&mut page, &self.summary.domains, limit);
+        domains(page, &self.summary.domains, limit);
         let instances = self.hosts.iter().flat_map(|row| &row.instances);
-        let counts = Counts::from_iter(instances.map(|one| one.protection));
+        let counts: Counts = instances.map(|instance| instance.protection).collect();
         page.field("Summary", &totals(counts, self.hosts.len()));
-        page.finish()
+    }
+}
+
+/// Lists each host's instances with their protection.
+fn instance_lists(page: &mut Page, rows: &[&HostRow]) {
+    for row in rows.iter().filter(|row| !row.instances.is_empty()) {
+        page.heading(&format!("Instances on {}", printable(&row.host)));
+        for instance in &row.instances {
+            let label = format!("  {:<16}{}", instance.protection, instance.id);
+            page.item(&label, 56, &printable(&instance.name));
+        }
     }
 }
 
 /// Describes the loss of each failure domain, the worst first.
 fn domains(page: &mut Page, domains: &[DomainOutcome], limit: usize) {
-    let mut domains = Vec::from_iter(domains);
-    domains.sort_by_key(|it| Reverse(it.waiting));
+    let mut domains: Vec<_> = domains.iter().collect();
+    domains.sort_by_key(|outcome| Reverse(outcome.waiting));
     for outcome in domains.iter().take(limit) {
         let label = format!("After losing {} ", printable(&outcome.domain));
         page.item(
             &label,
-            26,
+            OUTCOME_INDENT,
             &describe_outcome(outcome.recovered, &outcome.reasons),
         );
     }
     if domains.len() > limit {
         page.item(
             "",
-            26,
+            OUTCOME_INDENT,
             &format!("and {} more; see --all", domains.len() - limit),
         );
     }
@@ -257,17 +278,21 @@ fn host_table(page: &mut Page, rows: &[&HostRow]) {
     line("HOST", "PROTECTED", "REASONS");
     for row in rows {
         let protected = format!("{} of {}", row.counts().protected, row.instances.len());
-        let reasons = Vec::from_iter(row.reasons().into_keys().map(Reason::as_str));
+        let reasons: Vec<_> = row.reasons().into_keys().map(Reason::as_str).collect();
         line(&printable(&row.host), &protected, &reasons.join(", "));
     }
 }
 
 /// Describes each reason once, with the hosts and instances that it affects.
 fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
+    // For each message, the hosts and instances that it applies to.
     type Subjects<'a> = BTreeMap<&'a str, BTreeSet<String>>;
     let mut gaps: BTreeMap<Reason, (&Finding, Subjects<'_>)> = BTreeMap::new();
     for row in rows {
-        let of_host = row.findings.iter().map(|it| (it, printable(&row.host)));
+        let of_host = row
+            .findings
+            .iter()
+            .map(|finding| (finding, printable(&row.host)));
         let of_instances = row.instances.iter().flat_map(|instance| {
             let findings = instance.findings.iter();
             findings.map(move |finding| (finding, label(instance, row)))
@@ -306,7 +331,8 @@ fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
 
 /// Labels an instance with its name and, since names are not unique, a prefix of its ID.
 fn label(instance: &InstanceRow, row: &HostRow) -> String {
-    let (name, host) = (printable(&instance.name), printable(&row.host));
+    let name = printable(&instance.name);
+    let host = printable(&row.host);
     format!("{name} ({:.8} on {host})", instance.id)
 }
 

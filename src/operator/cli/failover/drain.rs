@@ -87,7 +87,9 @@ async fn conduct(
     if is_shown {
         output::write(&render_plan(&plan))?;
     }
-    let is_over = |it: &Incident| it.phase != Phase::Draining || !it.needs.is_empty();
+    // A drained host's incident stays open until the drain is ended, so do not wait for it to close.
+    let is_over =
+        |incident: &Incident| incident.phase != Phase::Draining || !incident.needs.is_empty();
     let run = match plan.incident {
         Some(id) => Some(progress::follow(journal, id, "drain", is_shown, is_over).await?),
         None => None,
@@ -102,14 +104,18 @@ fn render_plan(plan: &DrainReport) -> String {
         printable(&plan.host),
         plan.instances.len()
     ));
-    for one in &plan.instances {
-        let label = match one.state {
+    for instance in &plan.instances {
+        let label = match instance.state {
             InstanceState::Planned => "  moves",
             InstanceState::OptedOut => "  stays",
             _ => "  CANNOT MOVE",
         };
-        let name = format!("{} ({})", printable(&one.name), printable(&one.id));
-        page.item(label, 15, &with_detail(&name, &one.detail));
+        let name = format!(
+            "{} ({})",
+            printable(&instance.name),
+            printable(&instance.id)
+        );
+        page.item(label, 15, &with_detail(&name, &instance.detail));
     }
     if let Some(why) = &plan.unknown_capacity {
         page.field(
@@ -128,26 +134,42 @@ impl Outcome {
     /// Returns why the host is not drained, or in a dry run why it would not be.
     fn problem(&self) -> Option<String> {
         let Some((incident, _)) = &self.run else {
-            let is_stuck = |it: &InstanceState| {
-                !matches!(it, InstanceState::Planned | InstanceState::OptedOut)
-            };
-            let stuck = self
-                .plan
-                .instances
-                .iter()
-                .filter(|it| is_stuck(&it.state))
-                .count();
-            let stuck = (stuck > 0).then(|| format!("instances that cannot move: {stuck}"));
-            let why = self.plan.problem.as_deref().map(sanitize).or(stuck)?;
+            let why = self.plan_problem()?;
             return Some(format!("{why}; nothing was changed"));
         };
-        let why = match incident.needs.first() {
-            _ if incident.phase == Phase::Drained && incident.closed.is_none() => return None,
-            _ if !incident.is_drain() => "the host has failed".to_owned(),
-            Some(need) => sanitize(&need.message),
-            None => "it was interrupted or ended".to_owned(),
+        if incident.phase == Phase::Drained && incident.closed.is_none() {
+            return None;
+        }
+        let why = if !incident.is_drain() {
+            "the host has failed".to_owned()
+        } else if let Some(need) = incident.needs.first() {
+            sanitize(&need.message)
+        } else {
+            "it was interrupted or ended".to_owned()
         };
         Some(format!("{why}; see compute-ha incidents {}", incident.id))
+    }
+
+    /// Returns why the plan cannot be carried out.
+    fn plan_problem(&self) -> Option<String> {
+        if let Some(problem) = &self.plan.problem {
+            return Some(sanitize(problem));
+        }
+        let stuck = self
+            .plan
+            .instances
+            .iter()
+            .filter(|instance| {
+                !matches!(
+                    instance.state,
+                    InstanceState::Planned | InstanceState::OptedOut
+                )
+            })
+            .count();
+        if stuck == 0 {
+            return None;
+        }
+        Some(format!("instances that cannot move: {stuck}"))
     }
 
     fn to_json(&self) -> Value {

@@ -78,9 +78,12 @@ async fn conduct(
     args: &DrillArgs,
 ) -> Result<Outcome, Failure> {
     let is_shown = args.format == Format::Table;
-    if !(args.dry_run || args.yes || is_shown && io::stdin().is_terminal()) {
+    let needs_confirmation = !args.dry_run && !args.yes;
+    let can_ask = is_shown && io::stdin().is_terminal();
+    if needs_confirmation && !can_ask {
         return Err("cannot ask for confirmation here; give --yes or --dry-run".into());
     }
+    // Begin with a dry run, so that the operator sees the checks and the instances before anything changes.
     let mut order = DrillOrder {
         host: resolve(journal, &args.host).await?,
         instances: args.instances.clone(),
@@ -107,7 +110,11 @@ async fn conduct(
         confirm(&report).await?;
     }
     // The leader repeats all checks, this time for exactly the instances that were shown to the operator.
-    order.instances = report.instances.iter().map(|one| one.id.clone()).collect();
+    order.instances = report
+        .instances
+        .iter()
+        .map(|instance| instance.id.clone())
+        .collect();
     order.is_dry_run = false;
     let report = send(journal, &sender, &order).await?;
     let Some(id) = report.incident else {
@@ -147,19 +154,18 @@ fn render_checks(report: &DrillReport) -> String {
 
 async fn confirm(report: &DrillReport) -> Result<(), Failure> {
     let mut page = Page::new(format::table_options().width);
-    let (host, level) = (
-        printable(&report.host),
-        report.level.as_deref().unwrap_or_default(),
-    );
-    page.line(&if report.is_storage_level {
-format!(
+    let host = printable(&report.host);
+    let level = report.level.as_deref().unwrap_or_default();
+    let warning = if report.is_storage_level {
+        format!(
             "The drill blocklists {host} on {level} while it runs, evacuates it, and then cuts its power."
         )
-} else {
-format!(
+    } else {
+        format!(
             "The drill cuts the power of {host} through {level}, without shutting anything down."
         )
-});
+    };
+    page.line(&warning);
     for instance in &report.instances {
         page.field(
             "  Restarts",
@@ -188,34 +194,32 @@ impl Outcome {
     /// Returns why the drill failed, or `None` if it passed.
     fn problem(&self) -> Option<String> {
         let Some((incident, _)) = &self.run else {
-            return (!self.report.has_passed())
-                .then(|| "a check failed; nothing was changed".to_owned());
+            if self.report.has_passed() {
+                return None;
+            }
+            return Some("a check failed; nothing was changed".to_owned());
         };
         let closure = incident.closed.as_ref()?;
-        let is_recovered = |id| {
-            incident
-                .instances
-                .get(id)
-                .is_some_and(|one| one.state == InstanceState::Recovered)
-        };
-        let left = self
-            .report
-            .instances
-            .iter()
-            .find(|one| !is_recovered(&one.id));
         if closure.ending != Ending::Recovered {
-            Some(format!(
+            return Some(format!(
                 "{}: {}",
                 closure.ending,
                 sanitize(&closure.message)
-            ))
-        } else if incident.drill.is_none() {
-            Some("the host really failed during the drill".to_owned())
-        } else if let Some(instance) = left {
-            Some(format!("{} was not recovered", printable(&instance.name)))
-        } else {
-            incident.drill.as_ref()?.failure.as_deref().map(sanitize)
+            ));
         }
+        let Some(drill) = &incident.drill else {
+            return Some("the host really failed during the drill".to_owned());
+        };
+        for instance in &self.report.instances {
+            let state = incident
+                .instances
+                .get(&instance.id)
+                .map(|record| record.state);
+            if state != Some(InstanceState::Recovered) {
+                return Some(format!("{} was not recovered", printable(&instance.name)));
+            }
+        }
+        drill.failure.as_deref().map(sanitize)
     }
 
     fn to_json(&self) -> Value {

@@ -61,11 +61,14 @@ pub fn explain(config: &ConfigArgs, args: &ExplainArgs) -> Result<(), DaemonErro
         })
     };
     let what = format!("explaining {}", printable(&args.host));
-    run(config, &what, read, |_, found| {
-        format::print_result(args.format, &found.to_json(), |it| found.render(it.width))
+    run(config, &what, read, |_, explanation| {
+        format::print_result(args.format, &explanation.to_json(), |options| {
+            explanation.render(options.width)
+        })
     })
 }
 
+/// Asks the leader for its assessment, and falls back to the journal if it does not answer.
 async fn current(
     settings: &Settings,
     journal: &Journal,
@@ -109,9 +112,11 @@ async fn past(journal: &Journal, host: String, at: &str) -> Result<(HostReport, 
 /// Moves a time without a fractional part to the last microsecond of that second. Timelines show whole seconds, so a
 /// query for a time copied from a timeline must include all entries of that second.
 fn end_of_second(time: UtcTime) -> UtcTime {
-    match time.unix_micros() {
-        micros if micros % 1_000_000 == 0 => UtcTime::from_unix_micros(micros + 999_999),
-        _ => time,
+    let micros = time.unix_micros();
+    if micros % 1_000_000 == 0 {
+        UtcTime::from_unix_micros(micros + 999_999)
+    } else {
+        time
     }
 }
 
@@ -150,7 +155,8 @@ impl Explanation {
     }
 
     fn render(&self, width: usize) -> String {
-        let (mut page, report) = (Page::new(width), &self.report);
+        let report = &self.report;
+        let mut page = Page::new(width);
         if let Source::Fallback(why) = &self.source {
             page.field("Warning", &format!("{why}; this may be out of date"));
         }
@@ -205,17 +211,19 @@ fn render_assessment(page: &mut Page, assessment: &Assessment) {
     } else {
         "Gates (they matter only after a failure)"
     };
-    page.heading(&match closed {
-        0 => format!("{title}: all open"),
-        _ => format!("{title}: {closed} of {} closed", gates.len()),
-    });
+    if closed == 0 {
+        page.heading(&format!("{title}: all open"));
+    } else {
+        page.heading(&format!("{title}: {closed} of {} closed", gates.len()));
+    }
     for gate in gates {
         render_gate(page, gate);
     }
 }
 
 fn grace_text(grace: &Grace) -> String {
-    let [period, left] = [grace.seconds, grace.remaining_seconds].map(|it| age(it as f64));
+    let period = age(grace.seconds as f64);
+    let left = age(grace.remaining_seconds as f64);
     let text = match (grace.seconds, grace.remaining_seconds) {
         (0, _) => "none".to_owned(),
         (_, 0) => format!("{period}, ended"),

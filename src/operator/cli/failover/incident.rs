@@ -14,9 +14,28 @@ use super::page::{Page, between, utc, with_detail};
 /// Converts an incident to the JSON that the commands print. Unlike the stored record, this JSON has stable field names
 /// and readable times.
 pub(super) fn to_json(incident: &Incident) -> Value {
-    let approval = incident.approval.as_ref().map(|it| {
-        json!({"by": it.by, "reason": it.reason, "at": Value::from(it.at), "until": Value::from(it.until)})
+    let approval = incident.approval.as_ref().map(|approval| {
+        json!({
+            "by": approval.by,
+            "reason": approval.reason,
+            "at": Value::from(approval.at),
+            "until": Value::from(approval.until),
+        })
     });
+    let blocklist = incident
+        .blocklist
+        .as_ref()
+        .map(|blocklist| json!({"cluster": blocklist.cluster, "addresses": blocklist.addresses}));
+    let reserved_hosts: Vec<_> = incident
+        .reserves
+        .iter()
+        .map(|reserve| &reserve.host)
+        .collect();
+    let instances: Vec<_> = incident
+        .instances
+        .iter()
+        .map(|(id, instance)| instance_json(incident, id, instance))
+        .collect();
     let closed = incident.closed.as_ref();
     json!({
         "id": incident.id,
@@ -32,13 +51,13 @@ pub(super) fn to_json(incident: &Incident) -> Value {
         "returned_at": Value::from(incident.returned_at),
         "approval": approval,
         "fence": incident.fence.as_ref().map(fence_json),
-        "blocklist": incident.blocklist.as_ref().map(|it| json!({"cluster": it.cluster, "addresses": it.addresses})),
+        "blocklist": blocklist,
         "needs": incident.needs,
         "drain": incident.drain.as_ref().map(drain_json),
-        "reserved_hosts": Vec::from_iter(incident.reserves.iter().map(|it| &it.host)),
-        "instances": Vec::from_iter(incident.instances.iter().map(|(id, instance)| instance_json(incident, id, instance))),
-        "closed_at": Value::from(closed.map(|it| it.at)),
-        "outcome": closed.map(|it| &it.message),
+        "reserved_hosts": reserved_hosts,
+        "instances": instances,
+        "closed_at": Value::from(closed.map(|closure| closure.at)),
+        "outcome": closed.map(|closure| &closure.message),
     })
 }
 
@@ -67,7 +86,7 @@ fn instance_json(incident: &Incident, id: &str, instance: &Instance) -> Value {
         "state": instance.state,
         "since": Value::from(instance.since),
         "destination": instance.destination,
-        "downtime_seconds": incident.downtime(instance).map(|it| it.as_secs_f64()),
+        "downtime_seconds": incident.downtime(instance).map(|downtime| downtime.as_secs_f64()),
         "detail": instance.detail,
     })
 }
@@ -81,15 +100,14 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     }
     let host = printable(&incident.host);
     page.heading(&format!("Incident {id} on {host}: {state}"));
-    let (time, ago) = (utc(failed_at), between(failed_at, now));
-    page.field(
-        if incident.is_drain() {
-            "  Opened"
-        } else {
-            "  Failed"
-        },
-        &format!("{time}, {ago} ago: {}", incident.verdict),
-    );
+    let label = if incident.is_drain() {
+        "  Opened"
+    } else {
+        "  Failed"
+    };
+    let time = utc(failed_at);
+    let ago = between(failed_at, now);
+    page.field(label, &format!("{time}, {ago} ago: {}", incident.verdict));
     if let Some(approval) = &incident.approval {
         let verb = if approval.until > now {
             "expires"
@@ -135,6 +153,7 @@ fn fence_text(incident: &Incident) -> Option<String> {
             Some(FencedBy::Storage(level)) => format!(", through {level}; it may be running"),
             Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
             None if incident.phase == Phase::Fencing => ", but seen running since".to_owned(),
+            // `fence` is cleared when the host runs again, but `fenced_by` remains.
             None => match &incident.fenced_by {
                 Some(FencedBy::Level(level) | FencedBy::Storage(level)) => {
                     format!(", through {level}")
@@ -163,8 +182,11 @@ fn instance_counts(incident: &Incident) -> String {
     for instance in incident.instances.values() {
         *counts.entry(instance.state).or_default() += 1;
     }
-    let counts = counts.iter().map(|(state, n)| format!("{n} {state}"));
-    Vec::from_iter(counts).join(", ")
+    let counts: Vec<_> = counts
+        .iter()
+        .map(|(state, count)| format!("{count} {state}"))
+        .collect();
+    counts.join(", ")
 }
 
 /// Adds every instance, grouped by state.
@@ -174,7 +196,7 @@ pub(super) fn instances(page: &mut Page, incident: &Incident) {
         return;
     }
     page.heading("Instances");
-    let mut instances = Vec::from_iter(&incident.instances);
+    let mut instances: Vec<_> = incident.instances.iter().collect();
     instances.sort_by_key(|(_, instance)| (instance.state, &instance.name));
     for (id, instance) in instances {
         let mut text = format!("{} {}", printable(id), printable(&instance.name));
@@ -210,7 +232,8 @@ mod tests {
                 awaits_retry,
                 ..Instance::default()
             };
-            let (mut incident, mut page) = (Incident::default(), Page::new(100));
+            let mut incident = Incident::default();
+            let mut page = Page::new(100);
             incident.instances.insert("vm1".to_owned(), instance);
             instances(&mut page, &incident);
             assert_eq!(page.finish().contains("will be retried"), awaits_retry);

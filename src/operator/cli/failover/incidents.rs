@@ -57,14 +57,20 @@ pub fn incidents(config: &ConfigArgs, args: &IncidentsArgs) -> Result<(), Daemon
             "listing incidents",
             async |_, journal| List::read(journal, args).await,
             |_, list| {
-                format::print_result(args.format, &list.to_json(), |it| list.render(it.width))
+                format::print_result(args.format, &list.to_json(), |options| {
+                    list.render(options.width)
+                })
             },
         ),
         Some(id) => run(
             config,
             &format!("reading incident {id}"),
             async |_, journal| Details::read(journal, id).await,
-            |_, one| format::print_result(args.format, &one.to_json(), |it| one.render(it.width)),
+            |_, details| {
+                format::print_result(args.format, &details.to_json(), |options| {
+                    details.render(options.width)
+                })
+            },
         ),
     }
 }
@@ -80,13 +86,17 @@ impl List {
             Some(name) => Some(resolve(journal, name).await?),
             None => None,
         };
+        // Read one more than the limit to detect truncation. The extra one is the oldest, and comes last.
         let filter = IncidentFilter {
             host: host.as_deref(),
             closed_since: since,
             closed_max: u32::from(CLOSED_MAX) + 1,
         };
         let mut incidents = journal.incidents(filter).await?;
-        let closed = incidents.iter().filter(|it| it.closed.is_some()).count();
+        let closed = incidents
+            .iter()
+            .filter(|incident| incident.closed.is_some())
+            .count();
         let is_truncated = closed > CLOSED_MAX.into();
         if is_truncated {
             incidents.pop();
@@ -101,10 +111,11 @@ impl List {
     }
 
     fn to_json(&self) -> Value {
+        let incidents: Vec<_> = self.incidents.iter().map(incident::to_json).collect();
         json!({
             "now": Value::from(self.now),
             "deciders": self.deciders,
-            "incidents": Vec::from_iter(self.incidents.iter().map(incident::to_json)),
+            "incidents": incidents,
             "is_truncated": self.is_truncated,
         })
     }
@@ -112,8 +123,8 @@ impl List {
     fn render(&self, width: usize) -> String {
         let mut page = Page::new(width);
         render_deciders(&mut page, &self.deciders);
-        for each in &self.incidents {
-            incident::summary(&mut page, each, self.now);
+        for incident in &self.incidents {
+            incident::summary(&mut page, incident, self.now);
         }
         if self.incidents.is_empty() {
             let since = utc(self.since);

@@ -42,17 +42,19 @@ pub(super) async fn send(
     if journal.deciders().await?.is_empty() {
         return Ok(Err(NoAnswer::NoDecider));
     }
-    let (ticket, end) = (Ticket::random(), ShutdownSignals::here()?);
+    let ticket = Ticket::random();
+    let shutdown = ShutdownSignals::here()?;
     let why = match journal.submit(ticket, by, reason, order).await {
         Ok(()) => tokio::select! {
             response = poll(journal, ticket) => return Ok(Ok(response)),
             () = tokio::time::sleep(COMMAND_TIMEOUT) => NoAnswer::Timeout,
-            () = end.wait() => NoAnswer::Interrupted,
+            () = shutdown.wait() => NoAnswer::Interrupted,
         },
         // The order may be queued despite the error, because a connection can fail after the server has committed.
         Err(error) if error.is_transient() => NoAnswer::Database(error),
         Err(error) => return Ok(Err(NoAnswer::Database(error))),
     };
+    // The leader may have answered in the meantime. The withdrawal then returns that answer.
     Ok(match withdraw(journal, ticket).await {
         Ok(response) => response.ok_or(why),
         Err(error) => Err(NoAnswer::OutcomeUnknown(error)),

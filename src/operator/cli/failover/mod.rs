@@ -45,10 +45,8 @@ fn run<T>(
         let journal = journal.map_err(|error| DaemonError::failed(what, error))?;
         let result = command(settings, &journal).await;
         journal.close().await;
-        print(
-            settings,
-            result.map_err(|error| DaemonError::failed(what, error))?,
-        )
+        let output = result.map_err(|error| DaemonError::failed(what, error))?;
+        print(settings, output)
     })
 }
 
@@ -64,12 +62,16 @@ fn resolve_among<'h>(
     name: &str,
     unknown: &str,
 ) -> Result<String, Failure> {
-    match HostNames::from_iter(hosts.clone()).resolve(name) {
+    let names: HostNames<'_> = hosts.clone().collect();
+    match names.resolve(name) {
         Resolved::Host(host) => Ok(host.to_owned()),
         Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts).into()),
         Resolved::Unknown => {
             let mut why = format!("{unknown} {}", printable(name));
-            let nearest = Vec::from_iter(all_nearest(name, hosts).into_iter().map(printable));
+            let nearest: Vec<_> = all_nearest(name, hosts)
+                .into_iter()
+                .map(printable)
+                .collect();
             if !nearest.is_empty() {
                 why += &format!("; did you mean {}?", nearest.join(" or "));
             }
@@ -87,6 +89,8 @@ fn time(text: &str) -> Result<String, String> {
 }
 
 fn incident_id(text: &str) -> Result<u64, &'static str> {
-    let id = text.parse().ok().filter(|id| *id > 0);
-    id.ok_or("expected an incident ID, as listed by compute-ha incidents")
+    match text.parse() {
+        Ok(id) if id > 0 => Ok(id),
+        _ => Err("expected an incident ID, as listed by compute-ha incidents"),
+    }
 }

@@ -147,7 +147,8 @@ pub fn abandon(config: &ConfigArgs, args: &JustifiedArgs) -> Result<(), DaemonEr
 
 /// Runs `compute-ha recover`.
 pub fn recover(config: &ConfigArgs, args: &RecoverArgs) -> Result<(), DaemonError> {
-    let (incident, options) = (args.incident, &args.options);
+    let incident = args.incident;
+    let options = &args.options;
     let what = format!("recovering the host of incident {incident}");
     let order = Order::Recover {
         incident,
@@ -230,7 +231,8 @@ async fn execute(
 
 fn expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
     let until = parse_time(text, now, Direction::Future)?;
-    let (hours, shown) = (until.seconds_since(now) / 3600.0, utc(until));
+    let hours = until.seconds_since(now) / 3600.0;
+    let shown = utc(until);
     if hours <= 0.0 {
         return Err(format!("--until {shown} is not in the future").into());
     }
@@ -241,13 +243,19 @@ fn expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
 }
 
 async fn awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
+    // This filter matches no closed incident.
     let open = IncidentFilter {
         host: None,
         closed_since: UtcTime::from_unix_micros(i64::MAX),
         closed_max: 0,
     };
     let mut incidents = journal.incidents(open).await?;
-    incidents.retain(|it| it.needs.iter().any(|need| need.code == NeedCode::Approval));
+    incidents.retain(|incident| {
+        incident
+            .needs
+            .iter()
+            .any(|need| need.code == NeedCode::Approval)
+    });
     Ok(incidents.iter().map(|incident| incident.id).collect())
 }
 
@@ -265,7 +273,9 @@ fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), Daem
         }
         format::print_result(format, &to_json(&outcome), |options| {
             let mut page = Page::new(options.width);
-            outcome.message.lines().for_each(|line| page.line(line));
+            for line in outcome.message.lines() {
+                page.line(line);
+            }
             page.finish()
         })
     }

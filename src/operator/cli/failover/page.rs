@@ -44,10 +44,12 @@ impl Page {
     /// Adds a label followed by wrapped text. Every line of the text starts in column `indent`.
     pub(super) fn item(&mut self, label: &str, indent: usize, text: &str) {
         let mut margin = pad_right(&sanitize(label), indent);
+        // A label that is wider than `indent` moves the text to the right.
         let indent = columns(&margin);
         let width = self.width.saturating_sub(indent).max(TEXT_COLUMNS_MIN);
         for line in wrap(&make_commands_unbreakable(&sanitize(text)), width) {
-            self.text += (margin + &line.replace(NO_BREAK_SPACE, " ")).trim_end();
+            let line = margin + &line.replace(NO_BREAK_SPACE, " ");
+            self.text += line.trim_end();
             self.text.push('\n');
             margin = " ".repeat(indent);
         }
@@ -78,13 +80,15 @@ pub(super) fn with_detail(text: &str, detail: &str) -> String {
 
 /// Keeps each command on one line, so that it can be copied. Without backticks, a command has one argument.
 fn make_commands_unbreakable(text: &str) -> String {
-    let tied = |rest: &str| rest.replacen(' ', &NO_BREAK_SPACE.to_string(), 1);
     let text = tie_code(text);
     let mut parts = text.split("compute-ha ");
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |text, rest| {
-        format!("{text}compute-ha{NO_BREAK_SPACE}{}", tied(rest))
-    })
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for rest in parts {
+        // The first space in `rest` is the one between the subcommand and its argument.
+        let rest = rest.replacen(' ', &NO_BREAK_SPACE.to_string(), 1);
+        result += &format!("compute-ha{NO_BREAK_SPACE}{rest}");
+    }
+    result
 }
 
 #[cfg(test)]

@@ -32,13 +32,13 @@ pub(super) async fn await_checks(
     order: Order,
 ) -> Result<Response, Failure> {
     let deadline = clock::now() + CHECKS_TIMEOUT;
-    let end = ShutdownSignals::here()?.wait();
-    tokio::pin!(end);
+    let shutdown = ShutdownSignals::here()?.wait();
+    tokio::pin!(shutdown);
     loop {
         let why = match leader::send(journal, &sender.by, sender.reason, order.clone()).await? {
             Ok(Response::Pending) if clock::now() < deadline => tokio::select! {
                 biased;
-                () = &mut end => NoAnswer::Interrupted.to_string(),
+                () = &mut shutdown => NoAnswer::Interrupted.to_string(),
                 () = tokio::time::sleep(POLL_INTERVAL) => continue,
             },
             Ok(Response::Pending) => "the checks timed out".to_owned(),
@@ -61,7 +61,7 @@ pub(super) async fn follow(
     is_shown: bool,
     is_over: impl Fn(&Incident) -> bool,
 ) -> Result<(Incident, Vec<Entry>), Failure> {
-    let end = ShutdownSignals::here()?;
+    let shutdown = ShutdownSignals::here()?;
     if is_shown {
         output::write(&format!(
             "\nIncident {id}. The {kind} continues if you interrupt this command.\n"
@@ -69,7 +69,7 @@ pub(super) async fn follow(
     }
     tokio::select! {
         run = poll(journal, id, is_shown, is_over) => run,
-        () = end.wait() => {
+        () = shutdown.wait() => {
             Err(format!("interrupted; the decider continues the {kind}, see compute-ha incidents {id}").into())
         }
     }
@@ -82,28 +82,34 @@ async fn poll(
     is_shown: bool,
     is_over: impl Fn(&Incident) -> bool,
 ) -> Result<(Incident, Vec<Entry>), Failure> {
-    let (mut shown, mut is_failing) = (0, false);
+    let mut last_shown_id = 0;
+    let mut is_failing = false;
     loop {
         // Read the incident first, so that the timeline of a closed incident is complete.
         let read = async {
-            Ok::<_, JournalError>((journal.incident(id).await?, journal.timeline(id).await?))
+            let incident = journal.incident(id).await?;
+            let timeline = journal.timeline(id).await?;
+            Ok::<_, JournalError>((incident, timeline))
         };
         match read.await {
             Ok((incident, timeline)) => {
                 let incident = incident.ok_or("its incident has disappeared")?;
                 if is_shown {
-                    output::write(&render_entries(
-                        &incident,
-                        timeline.iter().filter(|entry| entry.id > shown),
-                    ))?;
+                    let new_entries = timeline.iter().filter(|entry| entry.id > last_shown_id);
+                    output::write(&render_entries(&incident, new_entries))?;
                 }
-                (shown, is_failing) = (timeline.last().map_or(shown, |entry| entry.id), false);
+                if let Some(entry) = timeline.last() {
+                    last_shown_id = entry.id;
+                }
+                is_failing = false;
                 if incident.closed.is_some() || is_over(&incident) {
                     return Ok((incident, timeline));
                 }
             }
             Err(error) if error.is_transient() => {
-                if !std::mem::replace(&mut is_failing, true) {
+                // Report each outage only once.
+                if !is_failing {
+                    is_failing = true;
                     output::print_to_stderr(format_args!("{}; retrying", Chain(&error)));
                 }
             }

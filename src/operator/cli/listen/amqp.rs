@@ -39,6 +39,7 @@ pub(super) async fn listen(
     let (_channel, mut consumer) = consuming.map_err(failed)?;
     listener.ready(&format!("{topic}.sample at {}", link.member()));
     while !listener.is_done() {
+        // The timeout lets the loop notice a stop request while no message arrives.
         let Ok(next) = tokio::time::timeout(STOP_CHECK_INTERVAL, consumer.next()).await else {
             continue;
         };
@@ -68,6 +69,7 @@ pub(super) async fn listen(
 
 /// Connects to the first cluster member that accepts the connection. If none does, returns the last error.
 async fn connect(broker: &Broker, settings: &Settings) -> Result<Link, BrokerError> {
+    // After a failure, the broker client tries the next member.
     let mut last = broker.connect().await;
     for _ in settings.broker.members.iter().skip(1) {
         if last.is_ok() {
@@ -87,7 +89,8 @@ fn temporary_queue(settings: &Settings, topic: &str) -> Queue {
         auto_delete: true,
         ..QueueDeclareOptions::default()
     };
-    let (host, pid) = (&settings.host, std::process::id());
+    let host = &settings.host;
+    let pid = std::process::id();
     Queue {
         name: format!("{topic}.listen.{host}.{pid}.{}", clock::wall().as_micros()),
         routing_key: Some(format!("{topic}.sample")),

@@ -64,8 +64,7 @@ impl InspectedMessage {
         from: &str,
         now: UtcTime,
     ) -> Self {
-        let says = message.as_ref().map(|message| Claims::of(message, now));
-        let says = says.ok();
+        let says = message.as_ref().ok().map(|fields| Claims::of(fields, now));
         let outcome = message.and_then(|message| accept(message, verifier, via));
         Self::new(says, outcome.map(|received| received.evidence), from, now)
     }
@@ -78,14 +77,16 @@ impl InspectedMessage {
         from: &str,
         now: UtcTime,
     ) -> Vec<Self> {
-        let decoded = Frame::open(datagram).and_then(|frame| {
-            let proof = frame.authenticate(verifier);
-            let readings = frame.readings(proof.unwrap_or_default());
-            Ok((proof, readings.map_err(|why| proof.err().unwrap_or(why))?))
-        });
-        let (proof, readings) = match decoded {
-            Ok(decoded) => decoded,
-            Err(refusal) => return vec![Self::new(None, Err(refusal), from, now)],
+        let undecodable = |refusal| vec![Self::new(None, Err(refusal), from, now)];
+        let frame = match Frame::open(datagram) {
+            Ok(frame) => frame,
+            Err(refusal) => return undecodable(refusal),
+        };
+        let proof = frame.authenticate(verifier);
+        let readings = match frame.readings(proof.unwrap_or_default()) {
+            Ok(readings) => readings,
+            // If authentication failed too, report that failure.
+            Err(refusal) => return undecodable(proof.err().unwrap_or(refusal)),
         };
         let inspect = |reading: &Received| {
             let outcome = proof.and_then(|_| verifier.check_origin(reading, via));
@@ -117,9 +118,9 @@ impl Claims {
     fn of_reading(reading: &Received, now: UtcTime) -> Self {
         let identity = reading.identity.as_ref();
         Claims {
-            observer: identity.map(|it| it.observer.clone()),
-            epoch: identity.map(|it| it.epoch),
-            seq: identity.map(|it| it.seq),
+            observer: identity.map(|identity| identity.observer.clone()),
+            epoch: identity.map(|identity| identity.epoch),
+            seq: identity.map(|identity| identity.seq),
             path: reading.path.clone(),
             meter: Some(reading.meter.name.clone()),
             volume: reading.volume,
@@ -216,11 +217,12 @@ impl Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdicts = self
+        let verdicts: Vec<_> = self
             .0
             .iter()
-            .map(|(verdict, count)| format!("{count} {verdict}"));
-        let verdicts = Vec::from_iter(verdicts).join(", ");
+            .map(|(verdict, count)| format!("{count} {verdict}"))
+            .collect();
+        let verdicts = verdicts.join(", ");
         let colon = if verdicts.is_empty() { "" } else { ": " };
         write!(f, "{} messages{colon}{verdicts}", self.all())
     }
@@ -286,8 +288,8 @@ mod tests {
         let noise = inspect_datagram(&[0xc1]);
         assert!(noise.to_string().ends_with("from 192.0.2.1:5"), "{noise}");
         let mut tally = Tally::default();
-        for one in [&good, &good, &forged, &noise] {
-            tally.add(one);
+        for message in [&good, &good, &forged, &noise] {
+            tally.add(message);
         }
         assert_eq!((tally.all(), tally.refused()), (4, 2));
         assert_eq!(

@@ -94,6 +94,7 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
     match (listen.source.udp, &listen.source.topic) {
         (Some(address), _) => udp::listen(address, &mut listener)?,
         (None, Some(topic)) => runtime.block_on(amqp::listen(&settings, topic, &mut listener))?,
+        // clap requires one of the two options.
         (None, None) => {}
     }
     runtime.shutdown_background();
@@ -140,8 +141,12 @@ impl Listener<'_> {
         via: Via<'_>,
         from: &str,
     ) -> Result<(), DaemonError> {
-        let all = InspectedMessage::of_frame(datagram, &self.verifier, via, from, clock::utc());
-        all.iter().try_for_each(|inspected| self.print(inspected))
+        let readings =
+            InspectedMessage::of_frame(datagram, &self.verifier, via, from, clock::utc());
+        for inspected in &readings {
+            self.print(inspected)?;
+        }
+        Ok(())
     }
 
     fn print(&mut self, inspected: &InspectedMessage) -> Result<(), DaemonError> {

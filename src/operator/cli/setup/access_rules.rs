@@ -31,19 +31,26 @@ pub(super) fn for_catalog(
 ) -> serde_json::Result<Rules> {
     let mut rules: Rules = serde_json::from_str(SHIPPED)?;
     for rule in rules.clone() {
-        let is_cinder = |kind: &str| CINDER_TYPES.contains(&kind);
-        let is_same =
-            |kind: &str| kind == rule.service || (is_cinder(kind) && is_cinder(&rule.service));
-        for (service, urls) in catalog.iter().filter(|(kind, _)| is_same(kind)) {
+        for (service, urls) in catalog {
+            if !is_same_service(service, &rule.service) {
+                continue;
+            }
             let prefixes = urls.iter().filter_map(|url| prefix(url));
-            rules.extend(prefixes.chain([String::new()]).map(|prefix| Rule {
-                service: service.clone(),
-                method: rule.method.clone(),
-                path: prefix + &rule.path,
-            }));
+            // The empty prefix adds the plain rule under Cinder's other service types.
+            for prefix in prefixes.chain([String::new()]) {
+                rules.insert(Rule {
+                    service: service.clone(),
+                    method: rule.method.clone(),
+                    path: prefix + &rule.path,
+                });
+            }
         }
     }
     Ok(rules)
+}
+
+fn is_same_service(left: &str, right: &str) -> bool {
+    left == right || (CINDER_TYPES.contains(&left) && CINDER_TYPES.contains(&right))
 }
 
 /// The part of an endpoint's path before the API version.
@@ -59,13 +66,10 @@ mod tests {
     /// The rules that a catalog with this one endpoint adds to the shipped ones.
     fn added(service: &str, url: &str) -> Vec<String> {
         let catalog = [(service.to_owned(), [url.to_owned()].into())].into();
-        let (all, shipped) = (
-            for_catalog(&catalog).unwrap(),
-            for_catalog(&BTreeMap::new()).unwrap(),
-        );
-        let added = all.difference(&shipped);
-        added
-            .map(|it| format!("{} {}", it.service, it.path))
+        let all = for_catalog(&catalog).unwrap();
+        let shipped = for_catalog(&BTreeMap::new()).unwrap();
+        all.difference(&shipped)
+            .map(|rule| format!("{} {}", rule.service, rule.path))
             .collect()
     }
 

@@ -30,7 +30,7 @@ impl Step {
         let unset = || failed("[decider] fence_devices_file is empty; set it or use --output");
         let path = neighbour.ok_or_else(unset)?.with_file_name(FILE_NAME);
         secret_file::check_writable(&path)
-            .map_err(|it| failed(format!("cannot write {}: {it}", path.display())))?;
+            .map_err(|error| failed(format!("cannot write {}: {error}", path.display())))?;
         let admin = CephAdmin::connect(ceph_conf).await.map_err(failed)?;
         Ok(Step { admin, path })
     }
@@ -43,11 +43,11 @@ impl Step {
             );
         }
         let login = self.admin.create_login().await.map_err(failed)?;
-        if secret_file::read(&self.path).is_ok_and(|it| it.text == login.expose()) {
+        if secret_file::read(&self.path).is_ok_and(|file| file.text == login.expose()) {
             return print_line!("unchanged: the Ceph login in {shown} is current");
         }
         secret_file::write(&self.path, login.expose())
-            .map_err(|it| failed(format!("cannot write {shown}: {it}")))?;
+            .map_err(|error| failed(format!("cannot write {shown}: {error}")))?;
         print_line!("changed: copy {shown} to each decider's host, and reload the deciders")
     }
 }

@@ -65,7 +65,7 @@ struct Role {
 
 impl Credential {
     pub(super) fn has_role(&self, name: &str) -> bool {
-        self.roles.iter().any(|it| it.name == name)
+        self.roles.iter().any(|role| role.name == name)
     }
 }
 
@@ -116,6 +116,7 @@ impl<'a> Keystone<'a> {
 
     /// Reads the account without changing anything.
     pub(super) async fn account(&self, roles: &[&'static str]) -> Result<Account, Error> {
+        // The result is not needed. The request fails if the domain does not exist.
         self.get::<Record>(&["domains", self.domain], &[], "domain")
             .await?;
         let named = [("name", self.name), ("domain_id", self.domain)];
@@ -124,29 +125,28 @@ impl<'a> Keystone<'a> {
             let role = self.find("roles", &[("name", name)]).await?;
             missing_roles.insert(*name, role.ok_or(Error::NoRole(name))?.id);
         }
-        let (project, user) = (
-            self.find("projects", &named).await?,
-            self.find("users", &named).await?,
-        );
-        if user
-            .as_ref()
-            .is_some_and(|it| it.managed_by.as_deref() != Some(MANAGER))
+        let project = self.find("projects", &named).await?;
+        let user = self.find("users", &named).await?;
+        if let Some(user) = &user
+            && user.managed_by.as_deref() != Some(MANAGER)
         {
             return Err(Error::ForeignUser(self.name.to_owned()));
         }
         let mut account = Account {
-            project: project.map(|it| it.id),
-            user: user.map(|it| it.id),
+            project: project.map(|project| project.id),
+            user: user.map(|user| user.id),
             missing_roles,
             credentials: Vec::new(),
         };
-        if let (Some(project), Some(user)) = (&account.project, &account.user) {
-            let roles: Vec<Record> = self
+        if let Some(project) = &account.project
+            && let Some(user) = &account.user
+        {
+            let granted: Vec<Record> = self
                 .get(&["projects", project, "users", user, "roles"], &[], "roles")
                 .await?;
             account
                 .missing_roles
-                .retain(|_, id| roles.iter().all(|it| it.id != *id));
+                .retain(|_, id| granted.iter().all(|role| role.id != *id));
             let key = "application_credentials";
             account.credentials = self.get(&["users", user, key], &[], key).await?;
         }
@@ -157,7 +157,8 @@ impl<'a> Keystone<'a> {
     pub(super) async fn prepare(&self, account: &Account) -> Result<Owner, Error> {
         // The prefix satisfies the usual rules on character classes.
         let password = format!("Aa1-{}", secret::generate()?);
-        let (name, domain) = (self.name, self.domain);
+        let name = self.name;
+        let domain = self.domain;
         let project = match &account.project {
             Some(id) => id.clone(),
             None => {
@@ -173,9 +174,16 @@ impl<'a> Keystone<'a> {
                 id.clone()
             }
             None => {
-                let options = json!({"ignore_change_password_upon_first_use": true, "ignore_user_inactivity": true});
+                let options = json!({
+                    "ignore_change_password_upon_first_use": true,
+                    "ignore_user_inactivity": true,
+                });
                 let user = json!({
-                    "name": name, "domain_id": domain, "password": password, "managed_by": MANAGER, "options": options,
+                    "name": name,
+                    "domain_id": domain,
+                    "password": password,
+                    "managed_by": MANAGER,
+                    "options": options,
                 });
                 self.create("user", user).await?
             }
@@ -220,7 +228,8 @@ impl<'a> Keystone<'a> {
 
     /// Returns the ID of the new project or user.
     async fn create(&self, kind: &str, fields: Value) -> Result<String, Error> {
-        let (collection, body) = (format!("{kind}s"), json!({kind: fields}));
+        let collection = format!("{kind}s");
+        let body = json!({kind: fields});
         let created = send(&self.client, Method::POST, &[&collection], Some(&body)).await?;
         Ok(field::<Record>(created, kind)?.id)
     }
@@ -239,7 +248,9 @@ impl Owner {
             secret: String,
         }
         let name = format!("compute-ha-{}", clock::utc().unix_micros());
-        let body = json!({"application_credential": {"name": name, "description": host, "access_rules": rules}});
+        let body = json!({
+            "application_credential": {"name": name, "description": host, "access_rules": rules},
+        });
         let path = ["users", &self.user, "application_credentials"];
         let response = send(&self.client, Method::POST, &path, Some(&body)).await?;
         let Created { id, secret } = field(response, "application_credential")?;

@@ -23,7 +23,8 @@ use ha_support::log::Chain;
 use ha_support::text::printable;
 use serde_json::json;
 
-use self::keystone::{Account, Credential, Keystone};
+use self::access_rules::Rules;
+use self::keystone::{Account, Credential, Keystone, Owner};
 
 /// The timeout of each OpenStack request.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -125,11 +126,13 @@ async fn set_up(
     set_up_ceph: impl Future<Output = Result<(), DaemonError>>,
 ) -> Result<(), DaemonError> {
     let services = Nova::new(admin.clone(), TIMEOUT).services().await;
-    services.map_err(|it| DaemonError::failed("checking the administrator's login", it.message))?;
+    services.map_err(|error| {
+        DaemonError::failed("checking the administrator's login", error.message)
+    })?;
     let keystone = Keystone::new(admin, &args.user, &args.domain, TIMEOUT);
     let catalog = keystone.catalog().await.map_err(failed)?;
     let rules = if args.no_access_rules {
-        access_rules::Rules::new()
+        Rules::new()
     } else {
         access_rules::for_catalog(&catalog).map_err(failed)?
     };
@@ -143,13 +146,12 @@ async fn set_up(
     if catalog.contains_key("instance-ha") {
         print_line!("warning: this cloud runs Masakari; disable it before leaving observe mode")?;
     }
+
     let shown = printable(&output.to_string_lossy());
-    let is_current = |(_, it): &(Settings, &Credential)| {
-        let has_roles = roles.iter().all(|name| it.has_role(name));
-        // A credential without rules was asked for, probably because the cloud rejects them.
-        (it.rules == rules || it.rules.is_empty()) && has_roles && account.missing_roles.is_empty()
-    };
-    if let Some((settings, credential)) = installed.filter(|it| is_current(it) && !args.rotate) {
+    if let Some((settings, credential)) = installed
+        && is_current(credential, &account, &rules, roles)
+        && !args.rotate
+    {
         print_line!("unchanged: the credential in {shown} is current")?;
         if credential.rules != rules {
             print_line!(
@@ -158,51 +160,77 @@ async fn set_up(
         }
         verify::credential(settings, !credential.rules.is_empty(), admin).await?;
         set_up_ceph.await?;
-        return if args.prune {
-            prune(&keystone, &account, credential, args.dry_run).await
-        } else {
-            Ok(())
-        };
+        if args.prune {
+            prune(&keystone, &account, credential, args.dry_run).await?;
+        }
+        return Ok(());
     }
     if args.prune {
         return Err(failed(format!(
             "{shown} holds no current credential; run setup without --prune first"
         )));
     }
+
     secret_file::check_writable(output)
-        .map_err(|it| failed(format!("cannot write {shown}: {it}")))?;
-    let user = printable(&args.user);
-    let steps = [
-        (
-            account.project.is_none(),
-            format!("create the project {user}"),
-        ),
-        (account.user.is_none(), format!("create the user {user}")),
-        (
-            account.missing_roles.contains_key("admin"),
-            "grant it the role admin in its project".to_owned(),
-        ),
-        (
-            account.missing_roles.contains_key("service"),
-            "grant it the role service in its project".to_owned(),
-        ),
-        (
-            true,
-            format!("create a credential with {} access rules", rules.len()),
-        ),
-        (true, format!("write it to {shown}")),
-    ];
-    let prefix = if args.dry_run { "would" } else { "will" };
-    for (_, step) in steps.iter().filter(|(is_needed, _)| *is_needed) {
-        print_line!("{prefix} {step}")?;
-    }
+        .map_err(|error| failed(format!("cannot write {shown}: {error}")))?;
+    print_plan(args, &account, &rules, &shown)?;
     if args.dry_run {
         return set_up_ceph.await;
     }
     let owner = keystone.prepare(&account).await.map_err(failed)?;
-    let created = owner.create_credential(&files::host_name(), &rules).await;
+    install_credential(&owner, &rules, admin, output, name, set_up_ceph).await
+}
+
+/// Whether an installed credential has the wanted rules and roles.
+fn is_current(credential: &Credential, account: &Account, rules: &Rules, roles: &[&str]) -> bool {
+    // A credential without rules was asked for, probably because the cloud rejects them.
+    let has_rules = credential.rules == *rules || credential.rules.is_empty();
+    let has_roles = roles.iter().all(|role| credential.has_role(role));
+    has_rules && has_roles && account.missing_roles.is_empty()
+}
+
+/// Prints the changes that lead to a new credential in the file `shown`.
+fn print_plan(
+    args: &SetupArgs,
+    account: &Account,
+    rules: &Rules,
+    shown: &str,
+) -> Result<(), DaemonError> {
+    let prefix = if args.dry_run { "would" } else { "will" };
+    let user = printable(&args.user);
+    if account.project.is_none() {
+        print_line!("{prefix} create the project {user}")?;
+    }
+    if account.user.is_none() {
+        print_line!("{prefix} create the user {user}")?;
+    }
+    if account.missing_roles.contains_key("admin") {
+        print_line!("{prefix} grant it the role admin in its project")?;
+    }
+    if account.missing_roles.contains_key("service") {
+        print_line!("{prefix} grant it the role service in its project")?;
+    }
+    print_line!(
+        "{prefix} create a credential with {} access rules",
+        rules.len()
+    )?;
+    print_line!("{prefix} write it to {shown}")
+}
+
+/// Creates a credential, tests it and writes it to `output`. If a step fails, the credential is deleted again.
+async fn install_credential(
+    owner: &Owner,
+    rules: &Rules,
+    admin: &Settings,
+    output: &Path,
+    name: &str,
+    set_up_ceph: impl Future<Output = Result<(), DaemonError>>,
+) -> Result<(), DaemonError> {
+    let shown = printable(&output.to_string_lossy());
+    let created = owner.create_credential(&files::host_name(), rules).await;
     let (id, secret) = created.map_err(failed)?;
     let text = clouds_yaml(name, admin, &id, secret.expose());
+    // Test with what the file will hold, which includes the administrator's CA but not their client certificate.
     let settings = Settings {
         credentials: Credentials::Application {
             id: id.clone(),
@@ -218,7 +246,7 @@ async fn set_up(
         verify::credential(settings, !rules.is_empty(), admin).await?;
         set_up_ceph.await?;
         secret_file::write(output, &text)
-            .map_err(|it| failed(format!("cannot write {shown}: {it}")))
+            .map_err(|error| failed(format!("cannot write {shown}: {error}")))
     };
     if let Err(error) = install.await {
         // The first error matters more than one from printing.
@@ -251,9 +279,13 @@ fn installed<'a>(
         return Ok(None);
     }
     let foreign = |why: String| failed(format!("{why}; move the file away or use --output"));
-    let (settings, _) = clouds::load(output, Some(name)).map_err(|it| foreign(it.to_string()))?;
+    let (settings, _) =
+        clouds::load(output, Some(name)).map_err(|error| foreign(error.to_string()))?;
     let credential = match &settings.credentials {
-        Credentials::Application { id, .. } => account.credentials.iter().find(|it| it.id == *id),
+        Credentials::Application { id, .. } => account
+            .credentials
+            .iter()
+            .find(|credential| credential.id == *id),
         _ => None,
     };
     match credential {
@@ -273,8 +305,11 @@ async fn prune(
     is_dry_run: bool,
 ) -> Result<(), DaemonError> {
     let host = files::host_name();
-    let is_earlier = |it: &&Credential| it.id != current.id && it.host.as_deref() == Some(&host);
-    for credential in account.credentials.iter().filter(is_earlier) {
+    for credential in &account.credentials {
+        let is_from_this_host = credential.host.as_deref() == Some(&host);
+        if credential.id == current.id || !is_from_this_host {
+            continue;
+        }
         if !is_dry_run {
             keystone
                 .delete_credential(credential)
@@ -297,8 +332,8 @@ fn clouds_yaml(name: &str, admin: &Settings, id: &str, secret: &str) -> String {
         .tls
         .ca
         .as_deref()
-        .and_then(|it| std::path::absolute(it).ok());
-    let ca = ca.map(|it| it.to_string_lossy().into_owned());
+        .and_then(|path| std::path::absolute(path).ok());
+    let ca = ca.map(|path| path.to_string_lossy().into_owned());
     let values = [
         ("auth_type", Some("v3applicationcredential")),
         ("interface", Some(&*admin.endpoint.interface)),
@@ -311,10 +346,14 @@ fn clouds_yaml(name: &str, admin: &Settings, id: &str, secret: &str) -> String {
         "# Written by `compute-ha setup`.\nclouds:\n  {}:\n",
         json!(name)
     );
-    for (key, value) in values.into_iter().filter(|(_, value)| value.is_some()) {
-        let _ = writeln!(text, "    {key}: {}", json!(value));
+    for (key, value) in values {
+        if let Some(value) = value {
+            let _ = writeln!(text, "    {key}: {}", json!(value));
+        }
     }
-    let (url, id, secret) = (json!(admin.auth_url), json!(id), json!(secret));
+    let url = json!(admin.auth_url);
+    let id = json!(id);
+    let secret = json!(secret);
     format!(
         "{text}    auth:\n      auth_url: {url}\n      application_credential_id: {id}\n      \
          application_credential_secret: {secret}\n"

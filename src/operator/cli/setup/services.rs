@@ -72,16 +72,27 @@ pub(super) enum Outcome {
     Unknown(String),
 }
 
+/// Two clients for the same service.
+struct Clients {
+    /// Uses the credential under test.
+    own: Client,
+    admin: Client,
+}
+
 /// Returns the outcome for Nova and for each other service in the catalog, with its name.
 pub(super) async fn test(
     credential: &Settings,
     admin: &Settings,
     timeout: Duration,
 ) -> Result<Vec<(&'static str, Outcome)>, Error> {
-    let nova = [credential, admin]
-        .map(|it| Client::new(it.clone(), timeout).with_microversion(PROXY_MICROVERSION));
-    let [own, _] = &nova;
-    let catalog = own.service_types(own.deadline()).await?;
+    let nova_client = |settings: &Settings| {
+        Client::new(settings.clone(), timeout).with_microversion(PROXY_MICROVERSION)
+    };
+    let nova = Clients {
+        own: nova_client(credential),
+        admin: nova_client(admin),
+    };
+    let catalog = nova.own.service_types(nova.own.deadline()).await?;
     let remedy = set_service_type("Nova", "compute");
     let of_nova = compare(
         &nova,
@@ -90,10 +101,11 @@ pub(super) async fn test(
         remedy,
     )
     .await;
+    // A request through Nova tests another service only if Nova itself accepts the credential.
     let has_proxy = matches!(of_nova, Outcome::Accepted);
     let mut outcomes = vec![("Nova", of_nova)];
     for service in &OTHERS {
-        if let Some(kind) = service.types.iter().find(|it| catalog.contains(**it)) {
+        if let Some(kind) = service.types.iter().find(|kind| catalog.contains(**kind)) {
             outcomes.push((service.name, service.test(kind, &nova, has_proxy).await));
         }
     }
@@ -101,16 +113,22 @@ pub(super) async fn test(
 }
 
 impl Service {
-    async fn test(&self, kind: &'static str, nova: &[Client; 2], has_proxy: bool) -> Outcome {
+    async fn test(&self, kind: &'static str, nova: &Clients, has_proxy: bool) -> Outcome {
         let set_type = set_service_type(self.name, kind);
         let direct = match self.direct {
             Some((version, path)) => {
-                let clients = nova.each_ref().map(|it| it.for_service(kind, version));
+                let clients = Clients {
+                    own: nova.own.for_service(kind, version),
+                    admin: nova.admin.for_service(kind, version),
+                };
                 compare(&clients, path, StatusCode::UNAUTHORIZED, set_type.clone()).await
             }
             None => Outcome::Unknown("it can be tested only through Nova".to_owned()),
         };
-        let Some(path) = self.proxied.filter(|_| has_proxy) else {
+        if !has_proxy {
+            return direct;
+        }
+        let Some(path) = self.proxied else {
             return direct;
         };
         let send_tokens = "set `[service_user] send_service_user_token = true` for Nova";
@@ -133,19 +151,19 @@ fn set_service_type(name: &str, kind: &str) -> String {
 /// Sends a request with the credential. The status 401 or `rejection` counts as a rejection, unless the same request
 /// fails for the administrator too.
 async fn compare(
-    [own, admin]: &[Client; 2],
+    clients: &Clients,
     path: &[&str],
     rejection: StatusCode,
     remedy: String,
 ) -> Outcome {
-    let Err(error) = read(own, path).await else {
+    let Err(error) = read(&clients.own, path).await else {
         return Outcome::Accepted;
     };
     let cause = Chain(&error).to_string();
     let is_suspect = error
         .status()
-        .is_some_and(|it| it == rejection || it == StatusCode::UNAUTHORIZED);
-    if is_suspect && read(admin, path).await.is_ok() {
+        .is_some_and(|status| status == rejection || status == StatusCode::UNAUTHORIZED);
+    if is_suspect && read(&clients.admin, path).await.is_ok() {
         Outcome::Rejected { cause, remedy }
     } else {
         Outcome::Unknown(cause)

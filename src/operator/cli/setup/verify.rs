@@ -29,11 +29,12 @@ async fn acceptance(
     admin: &Settings,
 ) -> Result<(), DaemonError> {
     let what = if has_rules { "its access rules" } else { "it" };
-    let (mut lines, mut remedies) = (Vec::new(), Vec::new());
-    for (name, outcome) in services::test(settings, admin, TIMEOUT)
+    let outcomes = services::test(settings, admin, TIMEOUT)
         .await
-        .map_err(failed)?
-    {
+        .map_err(failed)?;
+    let mut lines = Vec::new();
+    let mut remedies = Vec::new();
+    for (name, outcome) in outcomes {
         match outcome {
             Outcome::Accepted => print_line!("  accepted by {name}")?,
             Outcome::Unknown(why) => {
@@ -62,8 +63,8 @@ async fn acceptance(
 
 async fn rights(settings: Settings) -> Result<(), DaemonError> {
     let nova = Nova::new(settings, TIMEOUT);
-    let cloud = nova.cloud().await.map_err(|it| failed(it.message))?;
-    let samples = all_samples(cloud.workloads.iter().map(|it| &it.server));
+    let cloud = nova.cloud().await.map_err(|error| failed(error.message))?;
+    let samples = all_samples(cloud.workloads.iter().map(|workload| &workload.server));
     let preflight = nova.preflight(&samples).await;
     let mut problems = Vec::new();
     for right in Right::ALL {

@@ -17,7 +17,8 @@ pub(super) type Samples = HashMap<String, Vec<(i64, Option<f64>)>>;
 /// Reads the samples that the manifest's hosts produced during the simulation run.
 pub(super) async fn read(database: &Database, manifest: &Manifest) -> Result<Samples, StoreError> {
     let (first, last) = database.sample_range().await?;
-    let (mut after, mut all) = (first - 1, Samples::new());
+    let mut after = first - 1;
+    let mut all = Samples::new();
     loop {
         let page = database.samples_between((after, last), PAGE).await?;
         let Some(end) = page.last().map(|sample| sample.id) else {
@@ -46,14 +47,23 @@ pub(super) fn difference(
 ) -> Option<String> {
     let sent = reported.sent?;
     samples.sort_by_key(|(at, _)| *at);
-    let expected = |at: i64| f64::from(reported.storage == 1 || at < reported.since);
-    if let Some((at, _)) = samples.iter().find(|(at, it)| *it != Some(expected(*at))) {
+    let expected = |at: i64| {
+        let has_storage = reported.storage == 1 || at < reported.since;
+        if has_storage { 1.0 } else { 0.0 }
+    };
+    if let Some((at, _)) = samples
+        .iter()
+        .find(|(at, volume)| *volume != Some(expected(*at)))
+    {
         return Some(format!(
             "history has a sample that is not {}",
             expected(*at)
         ));
     }
-    if !samples.is_sorted_by(|a, b| a.0 < b.0) {
+    if samples
+        .array_windows()
+        .any(|[(earlier, _), (later, _)]| earlier == later)
+    {
         return Some("history has a sample twice".to_owned());
     }
     // In a large fleet, the collector staggers the hosts' first samples.
@@ -65,11 +75,23 @@ pub(super) fn difference(
     // intervals apart.
     let interval = i64::try_from(interval.as_micros()).unwrap_or(i64::MAX);
     let gap_max = sent.gap_max.saturating_add(interval.saturating_mul(2));
-    let start = (!may_begin_late).then_some(sent.first_at);
-    let times = start.into_iter().chain(samples.iter().map(|(at, _)| *at));
-    let times = Vec::from_iter(times.chain([sent.last_at]));
-    let gap = times.array_windows().map(|[a, b]| b - a).max()?;
-    (gap > gap_max).then(|| format!("history has no sample for {:.1} s", gap as f64 / 1e6))
+    let mut times = Vec::new();
+    if !may_begin_late {
+        times.push(sent.first_at);
+    }
+    times.extend(samples.iter().map(|(at, _)| *at));
+    times.push(sent.last_at);
+    let gap = times
+        .array_windows()
+        .map(|[earlier, later]| later - earlier)
+        .max()?;
+    if gap > gap_max {
+        return Some(format!(
+            "history has no sample for {:.1} s",
+            gap as f64 / 1e6
+        ));
+    }
+    None
 }
 
 #[cfg(test)]
@@ -90,8 +112,10 @@ mod tests {
             }),
             ..HostState::default()
         };
-        let samples = seconds.iter();
-        let mut samples = Vec::from_iter(samples.map(|(at, it)| (at * SECOND, Some((*it).into()))));
+        let mut samples: Vec<_> = seconds
+            .iter()
+            .map(|&(at, volume)| (at * SECOND, Some(volume.into())))
+            .collect();
         difference(&reported, &mut samples, Duration::from_secs(20), hosts)
     }
 

@@ -49,10 +49,17 @@ pub(super) struct SentTimes {
 impl SentTimes {
     /// Returns `before` updated with a reading taken at `at`.
     pub(super) fn with(before: Option<Self>, at: i64) -> Self {
-        SentTimes {
-            first_at: before.map_or(at, |it| it.first_at),
-            last_at: at,
-            gap_max: before.map_or(0, |it| it.gap_max.max(at - it.last_at)),
+        match before {
+            Some(before) => SentTimes {
+                first_at: before.first_at,
+                last_at: at,
+                gap_max: before.gap_max.max(at - before.last_at),
+            },
+            None => SentTimes {
+                first_at: at,
+                last_at: at,
+                gap_max: 0,
+            },
         }
     }
 }
@@ -68,7 +75,9 @@ pub(super) fn write(file: &Path, manifest: &Manifest) -> Result<(), DaemonError>
 pub(super) fn stored(states: &[StateRow]) -> Option<HostState> {
     let is_of_storage = |state: &&StateRow| state.meter == meters::STORAGE_CONNECTIVITY.name;
     let storage = states.iter().find(is_of_storage)?;
-    let present = states.iter().filter(|it| it.place == Some(Place::There));
+    let present = states
+        .iter()
+        .filter(|state| state.place == Some(Place::There));
     let is_double = storage.verdict.reason() == Some(UnknownReason::IdentityConflict);
     Some(HostState {
         epoch: storage.epoch,
@@ -99,17 +108,18 @@ pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Opt
         ));
     }
     // Unchanged readings advance only the timestamp, which may lag by a poll and a quarter.
-    let is_repeated = stored
-        .sent
-        .zip(reported.sent)
-        .is_some_and(|(stored, sent)| stored.last_at >= sent.last_at - sent.gap_max * 3 / 2);
+    let is_repeated = match (stored.sent, reported.sent) {
+        (Some(stored), Some(sent)) => stored.last_at >= sent.last_at - sent.gap_max * 3 / 2,
+        _ => false,
+    };
     if stored.seq > reported.seq || (stored.seq < reported.seq && !is_repeated) {
         return Some(format!(
             "last sequence number is {}, expected {}",
             stored.seq, reported.seq
         ));
     }
-    if let (Some(stored), Some(reported)) = (stored.instances, reported.instances)
+    if let Some(stored) = stored.instances
+        && let Some(reported) = reported.instances
         && stored != reported
     {
         return Some(format!("found {stored} instances, expected {reported}"));
@@ -119,16 +129,21 @@ pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Opt
         (Some(true), Some(false)) => return Some("found two agents, expected one".to_owned()),
         _ => {}
     }
+    // Check the timestamp only for a storage loss. After a gap in reporting, the recorded start of a healthy state may
+    // be later than the real start.
+    if reported.storage != 0 {
+        return None;
+    }
     let late = UtcTime::from_unix_micros(stored.since)
         .seconds_since(UtcTime::from_unix_micros(reported.since));
     // If a storage loss were recorded as earlier than it happened, a client would end its grace period too soon.
-    if reported.storage == 0 && -late > LOSS_TIME_TOLERANCE_SECONDS {
+    if -late > LOSS_TIME_TOLERANCE_SECONDS {
         return Some(format!("storage loss recorded {:.1} s too early", -late));
     }
-    // Check the timestamp only for a storage loss. After a gap in reporting, the recorded start of a healthy state may
-    // be later than the real start.
-    (reported.storage == 0 && late > LOSS_TIME_TOLERANCE_SECONDS)
-        .then(|| format!("storage loss recorded {late:.1} s late"))
+    if late > LOSS_TIME_TOLERANCE_SECONDS {
+        return Some(format!("storage loss recorded {late:.1} s late"));
+    }
+    None
 }
 
 #[cfg(test)]

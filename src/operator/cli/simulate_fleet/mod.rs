@@ -180,15 +180,16 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
         options,
         |_, signing, sending, stop| {
             let mut hosts = hosts(fleet, signing);
-            let mut observers =
-                Vec::from_iter((1..=fleet.observers).map(|it| SimulatedObserver::new(it, signing)));
+            let mut observers: Vec<_> = (1..=fleet.observers)
+                .map(|number| SimulatedObserver::new(number, signing))
+                .collect();
             let (sent, late) = send_all(fleet, &mut hosts, &mut observers, sending, stop);
             if let Some(file) = &fleet.manifest {
                 let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
                 let reported = reporting.map(|host| (host.name.clone(), host.reported));
                 manifest::write(file, &reported.collect())?;
             }
-            let what = format!(
+            let summary = format!(
                 "{} readings from {} hosts in {} messages, {} bytes; maximum send delay {:.1} s",
                 sent.sent,
                 hosts.len(),
@@ -196,7 +197,7 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
                 sent.bytes,
                 late.as_secs_f64()
             );
-            Ok((what, sent))
+            Ok((summary, sent))
         },
     )
 }
@@ -206,7 +207,7 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
 fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
     let epoch = clock::utc().unix_millis();
     let faults = fleet.faults().into_iter();
-    let mut faults = faults.flat_map(|(hosts, fault)| (0..hosts).map(move |_| fault));
+    let mut faults = faults.flat_map(|(count, fault)| (0..count).map(move |_| fault));
     let host = |number: u32| {
         let name = format!("simulated-{number:05}");
         let fault = faults.next().unwrap_or(Fault::None);
@@ -253,62 +254,51 @@ fn send_all(
     stop: &Stop,
 ) -> (Sent, Duration) {
     let started = clock::now();
-    let middle = started + fleet.faults_after.unwrap_or(fleet.length / 2);
+    let faults_at = started + fleet.faults_after.unwrap_or(fleet.length / 2);
+    // The hosts' polls are spread evenly over the interval.
     let spacing = fleet.interval / fleet.hosts;
-    let instances_every = rounds_between(INSTANCES_EVERY, fleet.interval);
-    let mtu_every = rounds_between(shipped::MTU_EVERY, fleet.interval);
-    let (mut late, mut last_progress) = (Duration::ZERO, started);
+    let mut late = Duration::ZERO;
+    let mut last_progress = started;
     'all: for round in 0_u32.. {
         let round_at = started + fleet.interval * round;
         if round_at >= started + fleet.length {
             break;
         }
-        let probed = probed(
-            hosts,
-            observers,
-            round_at - started,
-            round_at.checked_duration_since(middle),
-        );
-        for (number, host) in (0..).zip(&mut *hosts) {
-            let due = round_at + spacing * number;
+        let probed = if observers.is_empty() {
+            Vec::new()
+        } else {
+            probed(
+                hosts,
+                round_at - started,
+                round_at.checked_duration_since(faults_at),
+            )
+        };
+        for (position, host) in (0..).zip(&mut *hosts) {
+            let due = round_at + spacing * position;
             let now = clock::now();
-            if now + SLEEP_MIN < due && stop.wait_until(due) || stop.is_set() {
+            let is_early = now + SLEEP_MIN < due;
+            if (is_early && stop.wait_until(due)) || stop.is_set() {
                 break 'all;
             }
             late = late.max(now.saturating_duration_since(due));
-            for (turn, observer) in (0..).zip(&mut *observers) {
-                if number == turn * fleet.hosts / fleet.observers {
+            // The observers' rounds are spread evenly among the hosts' polls.
+            for (index, observer) in (0..).zip(&mut *observers) {
+                if position == index * fleet.hosts / fleet.observers {
                     observer.send(fleet, round, &probed, &mut sending, stop);
                 }
             }
-            let has_failed = due >= middle;
+            let has_failed = due >= faults_at;
             let begins_at = started + host.start_delay;
             if due < begins_at || (has_failed && host.fault == Fault::Silent) {
                 continue;
             }
-            // Stagger the instance polls across rounds, like agents that started at different times.
-            let has_instances = (round + number) % instances_every == 0;
-            if has_failed && host.fault == Fault::Lossy && round % LOSS_EVERY == 0 {
-                host.health(fleet, has_failed, drop);
-                drop(has_instances.then(|| host.instance_poll(fleet, false)));
-                continue;
-            }
-            sending.pretend(&host.signing, host.address);
-            host.send_health(fleet, has_failed, &mut sending, stop);
-            if fleet.complete && (round + number) % mtu_every == 0 {
-                let samples = shipped::mtu_checks(&host.storage(fleet, true, host.now()));
-                sending.send(&host.emit(shipped::MTU_EVERY, samples), stop);
-            }
-            if has_instances {
-                let turn = (round + number) / instances_every + host.number;
-                let has_meters =
-                    host.reported.instances.is_none() || turn.is_multiple_of(METERS_EVERY);
-                if fleet.complete {
-                    let details = shipped::host_info(&host.name, host.number, host.now());
-                    sending.send(&host.emit(INSTANCES_EVERY, vec![details]), stop);
-                }
-                sending.send(&host.instance_poll(fleet, has_meters), stop);
-                host.reported.instances = Some(fleet.instances);
+            // Stagger the slower polls across rounds, like agents that started at different times.
+            let own_round = round + position;
+            let is_lost = has_failed && host.fault == Fault::Lossy && round % LOSS_EVERY == 0;
+            if is_lost {
+                host.lose_round(fleet, own_round);
+            } else {
+                host.send_round(fleet, own_round, has_failed, &mut sending, stop);
             }
         }
         let now = clock::now();
@@ -325,20 +315,22 @@ fn send_all(
 /// The hosts that the observers probe, in name order, at this time since the start and since the faults began.
 fn probed(
     hosts: &[SimulatedHost],
-    observers: &[SimulatedObserver],
     since_start: Duration,
     since_faults: Option<Duration>,
 ) -> Vec<Probed> {
-    let started = hosts
-        .iter()
-        .filter(|it| !observers.is_empty() && it.start_delay <= since_start);
-    let mut probed = Vec::from_iter(started.map(|host| {
-        let answers = match since_faults.filter(|_| host.fault == Fault::Silent) {
-            Some(silence) => (silence >= UNDECIDED).then_some(false),
-            None => Some(true),
+    let mut probed = Vec::new();
+    for host in hosts.iter().filter(|host| host.start_delay <= since_start) {
+        let answers = match (host.fault, since_faults) {
+            (Fault::Silent, Some(silence)) if silence < UNDECIDED => None,
+            (Fault::Silent, Some(_)) => Some(false),
+            _ => Some(true),
         };
-        (host.name.clone(), host.number, answers)
-    }));
+        probed.push(Probed {
+            name: host.name.clone(),
+            number: host.number,
+            answers,
+        });
+    }
     probed.sort_unstable();
     probed
 }
@@ -349,10 +341,47 @@ fn rounds_between(every: Duration, interval: Duration) -> u32 {
     u32::try_from(rounds).unwrap_or(u32::MAX).max(1)
 }
 
-/// Produces one poll's samples for a given time.
-type Pollster<'p> = &'p dyn Fn(UtcTime) -> Vec<Sample>;
-
 impl SimulatedHost {
+    /// Sends all polls that are due in this round.
+    fn send_round(
+        &mut self,
+        fleet: &FleetArgs,
+        round: u32,
+        has_failed: bool,
+        sending: &mut CommandPublishers,
+        stop: &Stop,
+    ) {
+        sending.pretend(&self.signing, self.address);
+        self.send_health(fleet, has_failed, sending, stop);
+        if fleet.complete
+            && round.is_multiple_of(rounds_between(shipped::MTU_EVERY, fleet.interval))
+        {
+            let samples = shipped::mtu_checks(&self.storage(fleet, true, self.now()));
+            sending.send(&self.emit(shipped::MTU_EVERY, samples), stop);
+        }
+        let instances_every = rounds_between(INSTANCES_EVERY, fleet.interval);
+        if round.is_multiple_of(instances_every) {
+            let poll_number = round / instances_every + self.number;
+            let is_first_poll = self.reported.instances.is_none();
+            let has_meters = is_first_poll || poll_number.is_multiple_of(METERS_EVERY);
+            if fleet.complete {
+                let details = shipped::host_info(&self.name, self.number, self.now());
+                sending.send(&self.emit(INSTANCES_EVERY, vec![details]), stop);
+            }
+            sending.send(&self.instance_poll(fleet, has_meters), stop);
+            self.reported.instances = Some(fleet.instances);
+        }
+    }
+
+    /// Emits a round's polls without sending them. Like a loss in transit, this leaves a gap in the sequence numbers.
+    fn lose_round(&mut self, fleet: &FleetArgs, round: u32) {
+        self.health(fleet, true, drop);
+        if round.is_multiple_of(rounds_between(INSTANCES_EVERY, fleet.interval)) {
+            self.instance_poll(fleet, false);
+        }
+    }
+
+    /// Sends the health polls, from the template if there is one.
     fn send_health(
         &mut self,
         fleet: &FleetArgs,
@@ -360,9 +389,9 @@ impl SimulatedHost {
         sending: &mut CommandPublishers,
         stop: &Stop,
     ) {
-        let (now, template) = (clock::utc(), self.template.as_ref());
-        if let Some((frames, seq)) =
-            template.and_then(|it| it.next(&self.emitter, &self.signing, now))
+        let now = clock::utc();
+        if let Some(template) = &self.template
+            && let Some((frames, seq)) = template.next(&self.emitter, &self.signing, now)
         {
             self.reported.seq = seq;
             self.reported.sent = Some(SentTimes::with(self.reported.sent, now.unix_micros()));
@@ -384,7 +413,8 @@ impl SimulatedHost {
 
     fn emit(&self, interval: Duration, samples: Vec<Sample>) -> Batch {
         let mut batch = Batch::from([]);
-        self.emitter.emit(interval, samples, |it| batch = it.into());
+        self.emitter
+            .emit(interval, samples, |readings| batch = readings.into());
         batch
     }
 
@@ -393,14 +423,16 @@ impl SimulatedHost {
         let interval = fleet.interval * rounds_between(INSTANCES_EVERY, fleet.interval);
         let mut samples = self.instances(fleet, self.now());
         if fleet.complete {
+            // The last sample is the one that counts the instances.
             let round = samples.pop();
-            let states = Vec::from_iter(samples.into_iter().map(shipped::with_disks));
-            let meters = states
-                .iter()
-                .filter(|_| has_meters)
-                .flat_map(|it| shipped::ceilometer_meters(&self.name, it));
-            samples = Vec::from_iter(meters);
-            samples.extend(states.into_iter().chain(round));
+            let states: Vec<_> = samples.drain(..).map(shipped::with_disks).collect();
+            if has_meters {
+                for state in &states {
+                    samples.extend(shipped::ceilometer_meters(&self.name, state));
+                }
+            }
+            samples.extend(states);
+            samples.extend(round);
         }
         self.emit(interval, samples)
     }
@@ -415,6 +447,7 @@ impl SimulatedHost {
     ) -> HostState {
         let mut reported = self.reported;
         if has_failed && self.fault == Fault::Restart {
+            // The agent restarts only once.
             self.fault = Fault::None;
             self.emitter.begin(clock::utc().unix_millis());
         }
@@ -428,36 +461,38 @@ impl SimulatedHost {
             });
             let uptime =
                 Duration::from_millis(now.unix_millis().saturating_sub(second_agent.epoch()));
-            reported.is_double = (uptime > DUPLICATE_DETECTION_TIME).then_some(true);
+            reported.is_double = if uptime > DUPLICATE_DETECTION_TIME {
+                Some(true)
+            } else {
+                None
+            };
         }
         let is_up = !(has_failed && self.fault == Fault::Cut);
         let host = self.name.as_str();
-        let one = |meter, volume, now| vec![Sample::of_host(meter, volume, host, now)];
-        let pollsters: [Pollster<'_>; 3] = [
-            &|now| self.storage(fleet, is_up, now),
-            &|now| {
-                if fleet.complete {
-                    vec![shipped::heartbeat(host, false, now)]
-                } else {
-                    one(meters::HEARTBEAT, 0, now)
-                }
-            },
-            &|now| one(meters::HYPERVISOR_CONNECTIVITY, 1, now),
-        ];
-        for (pollster, poll) in pollsters.iter().enumerate() {
-            // Each pollster gets its own timestamp.
-            let now = self.now();
-            let batch = self.emit(fleet.interval, poll(now));
-            if let (0, Some(first)) = (pollster, batch.first()) {
-                let storage = i64::from(is_up);
-                if reported.storage != storage || reported.since == 0 {
-                    (reported.storage, reported.since) = (storage, now.unix_micros() - self.skew);
-                }
-                (reported.epoch, reported.seq) = (first.identity.epoch, first.identity.seq);
-                reported.sent = Some(SentTimes::with(reported.sent, now.unix_micros()));
+        // Each pollster gets its own timestamp.
+        let now = self.now();
+        let batch = self.emit(fleet.interval, self.storage(fleet, is_up, now));
+        if let Some(first) = batch.first() {
+            let storage = i64::from(is_up);
+            if reported.storage != storage || reported.since == 0 {
+                reported.storage = storage;
+                reported.since = now.unix_micros() - self.skew;
             }
-            send(batch);
+            reported.epoch = first.identity.epoch;
+            reported.seq = first.identity.seq;
+            reported.sent = Some(SentTimes::with(reported.sent, now.unix_micros()));
         }
+        send(batch);
+
+        let heartbeat = if fleet.complete {
+            shipped::heartbeat(host, false, self.now())
+        } else {
+            Sample::of_host(meters::HEARTBEAT, 0, host, self.now())
+        };
+        send(self.emit(fleet.interval, vec![heartbeat]));
+
+        let hypervisor = Sample::of_host(meters::HYPERVISOR_CONNECTIVITY, 1, host, self.now());
+        send(self.emit(fleet.interval, vec![hypervisor]));
         reported
     }
 
@@ -520,10 +555,8 @@ fn rtt_at(now: UtcTime) -> i64 {
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds = text
-        .parse()
-        .ok()
-        .filter(|seconds| (0.05..=86_400.0).contains(seconds));
-    let seconds: f64 = seconds.ok_or("expected seconds from 0.05 to 86400")?;
-    Ok(Duration::from_secs_f64(seconds))
+    match text.parse::<f64>() {
+        Ok(seconds) if (0.05..=86_400.0).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
+        _ => Err("expected seconds from 0.05 to 86400".to_owned()),
+    }
 }

@@ -54,17 +54,18 @@ impl SimulatedObserver {
         );
         let heartbeat = shipped::heartbeat(&self.name, true, clock::utc());
         sending.send(&self.emit(fleet.interval, vec![heartbeat]), stop);
-        let latest = self.latest.as_ref().filter(|(results, _)| results == hosts);
-        match latest.and_then(|(_, it)| it.next(&self.emitter, &self.signing, clock::utc())) {
-            Some((frames, _)) => sending.send_frames(frames),
-            None => {
-                let polls = [self.emit(fleet.interval, shipped::probes(hosts, clock::utc()))];
-                sending.send_together(&polls, stop);
-                let template = sending
-                    .frames(&polls)
-                    .map(|it| FrameTemplate::new(it, &polls));
-                self.latest = template.map(|it| (hosts.to_vec(), it));
-            }
+        // While the results stay the same, the frames are derived from the previous ones, which is cheaper.
+        if let Some((results, template)) = &self.latest
+            && results == hosts
+            && let Some((frames, _)) = template.next(&self.emitter, &self.signing, clock::utc())
+        {
+            sending.send_frames(frames);
+        } else {
+            let polls = [self.emit(fleet.interval, shipped::probes(hosts, clock::utc()))];
+            sending.send_together(&polls, stop);
+            self.latest = sending
+                .frames(&polls)
+                .map(|frames| (hosts.to_vec(), FrameTemplate::new(frames, &polls)));
         }
         if round.is_multiple_of(rounds_between(INSTANCES_EVERY, fleet.interval)) {
             let details = shipped::host_info(&self.name, u32::MAX - self.number, clock::utc());
@@ -74,7 +75,8 @@ impl SimulatedObserver {
 
     fn emit(&self, interval: Duration, samples: Vec<Sample>) -> Batch {
         let mut batch = Batch::from([]);
-        self.emitter.emit(interval, samples, |it| batch = it.into());
+        self.emitter
+            .emit(interval, samples, |readings| batch = readings.into());
         batch
     }
 }

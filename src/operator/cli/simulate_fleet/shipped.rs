@@ -30,9 +30,9 @@ pub(super) fn heartbeat(host: &str, is_observer: bool, now: UtcTime) -> Sample {
         ("version", env!("CARGO_PKG_VERSION").into()),
         ("boot_id", id(host, u32::MAX).into()),
     ]));
-    sample
-        .metadata
-        .extend(is_observer.then(|| ("role".to_owned(), "observer".into())));
+    if is_observer {
+        sample.metadata.insert("role".to_owned(), "observer".into());
+    }
     sample
 }
 
@@ -44,7 +44,7 @@ pub(super) fn host_info(host: &str, number: u32, now: UtcTime) -> Sample {
         ("system_uuid", id(host, u32::MAX - 1).into()),
         (
             "addresses",
-            list(NETWORKS.map(|it| format!("{}/16", address(it, number)))),
+            list(NETWORKS.map(|network| format!("{}/16", address(network, number)))),
         ),
     ]));
     sample
@@ -58,7 +58,7 @@ pub(super) fn with_disks(mut state: Sample) -> Sample {
         id("ceph", 0),
         id(&state.resource_id, 0)
     )];
-    let monitors = [1, 2, 3].map(|it| format!("192.0.2.{it}:6789"));
+    let monitors = [1, 2, 3].map(|octet| format!("192.0.2.{octet}:6789"));
     state.metadata.extend(metadata([
         ("project", project.as_str().into()),
         ("disks", list(disks)),
@@ -76,8 +76,12 @@ pub(super) fn with_disks(mut state: Sample) -> Sample {
 /// Ceilometer's meters `instance` and `power.state` for the instance of an `instance.state` sample.
 pub(super) fn ceilometer_meters(host: &str, state: &Sample) -> [Sample; 2] {
     let map = |entries: Metadata| Value::Map(entries.into_iter().collect());
-    let sizes =
-        |names: [&str; 5]| Metadata::from_iter(names.map(|it| (it.to_owned(), Value::Int(20))));
+    let sizes = |names: [&str; 5]| -> Metadata {
+        names
+            .into_iter()
+            .map(|name| (name.to_owned(), Value::Int(20)))
+            .collect()
+    };
     let mut flavor = sizes(["vcpus", "ram", "disk", "ephemeral", "swap"]);
     flavor.extend(metadata([
         ("id", "m1.medium".into()),
@@ -119,7 +123,7 @@ pub(super) const MTU_EVERY: Duration = Duration::from_secs(10);
 pub(super) fn mtu_checks(storage: &[Sample]) -> Vec<Sample> {
     let gateways = storage
         .iter()
-        .filter(|it| it.meter == meters::GATEWAY_STATUS);
+        .filter(|sample| sample.meter == meters::GATEWAY_STATUS);
     let check = |status: &Sample| {
         let mut check = status.clone();
         check.meter = meters::GATEWAY_MTU;
@@ -129,34 +133,46 @@ pub(super) fn mtu_checks(storage: &[Sample]) -> Vec<Sample> {
     gateways.map(check).collect()
 }
 
-/// A host's name, its number, and whether it answers; None while that is undecided.
-pub(super) type Probed = (String, u32, Option<bool>);
+/// The result of probing a host.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Probed {
+    pub(super) name: String,
+    pub(super) number: u32,
+    /// Whether the host answers, or `None` while that is undecided.
+    pub(super) answers: Option<bool>,
+}
 
 /// One round of an observer.
 pub(super) fn probes(hosts: &[Probed], now: UtcTime) -> Vec<Sample> {
-    let decided = || {
-        hosts
-            .iter()
-            .filter_map(|(host, number, answers)| Some((host, *number, i64::from((*answers)?))))
-    };
-    let of_hosts = decided()
-        .map(|(host, _, answers)| Sample::of_host(meters::HOST_CONNECTIVITY, answers, host, now));
-    let of_networks = NETWORKS.into_iter().flat_map(|network| {
-        decided().map(move |(host, number, answers)| {
+    let decided: Vec<(&Probed, i64)> = hosts
+        .iter()
+        .filter_map(|host| host.answers.map(|answers| (host, i64::from(answers))))
+        .collect();
+    let mut samples = Vec::new();
+    for &(host, volume) in &decided {
+        samples.push(Sample::of_host(
+            meters::HOST_CONNECTIVITY,
+            volume,
+            &host.name,
+            now,
+        ));
+    }
+    for network in NETWORKS {
+        for &(host, volume) in &decided {
             let about = metadata([
-                ("node", host.as_str().into()),
+                ("node", host.name.as_str().into()),
                 ("network", format!("{network}/16").into()),
-                ("address", address(network, number).to_string().into()),
+                ("address", address(network, host.number).to_string().into()),
             ]);
-            let resource = format!("{host}/{network}/16");
-            Sample::new(
+            let resource = format!("{}/{network}/16", host.name);
+            samples.push(Sample::new(
                 meters::HOST_NETWORK_CONNECTIVITY,
-                Volume::Int(answers),
+                Volume::Int(volume),
                 resource,
                 now,
                 about,
-            )
-        })
-    });
-    of_hosts.chain(of_networks).collect()
+            ));
+        }
+    }
+    samples
 }

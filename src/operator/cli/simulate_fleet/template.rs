@@ -30,13 +30,15 @@ impl FrameTemplate {
     pub(super) fn new(frames: Vec<Vec<Datagram>>, polls: &[Batch]) -> Self {
         let samples = polls
             .iter()
-            .flat_map(|poll| poll.iter().map(|it| &it.sample));
+            .flat_map(|poll| poll.iter().map(|reading| &reading.sample));
         let mut first_at = None;
         let readings = samples.map(|sample| {
-            let reported = match &sample.meter {
-                meter if *meter == meters::GATEWAY_RTT => Reported::RoundTripTime,
-                meter if *meter == meters::HEARTBEAT => Reported::SequenceNumber,
-                _ => Reported::Constant(sample.volume),
+            let reported = if sample.meter == meters::GATEWAY_RTT {
+                Reported::RoundTripTime
+            } else if sample.meter == meters::HEARTBEAT {
+                Reported::SequenceNumber
+            } else {
+                Reported::Constant(sample.volume)
             };
             let at = sample.timestamp.unix_micros();
             (reported, at - *first_at.get_or_insert(at))
@@ -65,17 +67,19 @@ impl FrameTemplate {
             let at = UtcTime::from_unix_micros(now.unix_micros() + offset);
             ((seq, at), volume)
         });
-        let derive = |frames: &Vec<Datagram>| {
-            let mut measurements = measurements.clone();
-            let next = |earlier: &Datagram| {
+        let mut all_frames = Vec::with_capacity(self.frames.len());
+        for earlier_frames in &self.frames {
+            // Each publisher gets all measurements, divided among its frames as before.
+            let mut remaining = measurements.clone();
+            let mut frames = Vec::with_capacity(earlier_frames.len());
+            for earlier in earlier_frames {
                 let frame = Frame::open(&earlier.bytes).ok()?;
-                let own = measurements.by_ref().take(earlier.messages);
-                Some(ha_wire::with_measurements(&frame, own, signing))
-            };
-            frames.iter().map(next).collect()
-        };
-        let frames: Option<_> = self.frames.iter().map(derive).collect();
-        Some((frames?, first))
+                let own = remaining.by_ref().take(earlier.messages);
+                frames.push(ha_wire::with_measurements(&frame, own, signing));
+            }
+            all_frames.push(frames);
+        }
+        Some((all_frames, first))
     }
 }
 
@@ -90,7 +94,8 @@ mod tests {
     #[test]
     fn derived_frames_match_frames_encoded_by_the_agent() {
         let signing = Signing::new("openstack", Secret::new("secret"));
-        let [agent, simulated] = [(); 2].map(|()| Emitter::new("node-1", 7, Metadata::new()));
+        let agent = Emitter::new("node-1", 7, Metadata::new());
+        let simulated = Emitter::new("node-1", 7, Metadata::new());
         let encoded = |emitter: &Emitter, micros: i64| {
             let at = |offset| UtcTime::from_unix_micros(micros + offset);
             let sample = |meter, volume, at| Sample::of_host(meter, volume, "node-1", at);
@@ -105,7 +110,9 @@ mod tests {
                 sample(meters::HEARTBEAT, 0, at(3)),
             ];
             let mut poll = Batch::from([]);
-            emitter.emit(Duration::from_secs(1), samples, |it| poll = it.into());
+            emitter.emit(Duration::from_secs(1), samples, |readings| {
+                poll = readings.into();
+            });
             let frames = [("udp://a", 1200), ("udp://b", 1)]
                 .map(|(path, limit)| ha_wire::frames(poll.iter(), path, &signing, limit));
             assert!(frames[1].len() > 1);
@@ -114,8 +121,13 @@ mod tests {
         encoded(&agent, 1_000_000);
         let (frames, poll) = encoded(&simulated, 1_000_000);
         let template = FrameTemplate::new(frames, &[poll]);
-        let bytes =
-            |all: Vec<Vec<Datagram>>| Vec::from_iter(all.into_iter().flatten().map(|it| it.bytes));
+        let bytes = |frames: Vec<Vec<Datagram>>| -> Vec<_> {
+            frames
+                .into_iter()
+                .flatten()
+                .map(|frame| frame.bytes)
+                .collect()
+        };
         for micros in (2..50).map(|second| second * 1_000_013) {
             let (expected, poll) = encoded(&agent, micros);
             let now = UtcTime::from_unix_micros(micros);

@@ -52,17 +52,17 @@ async fn differences(settings: &Settings, manifest: &Manifest) -> Result<Vec<Str
     with_database("reading the database", database, async |database| {
         let mut wrong = Vec::new();
         let mut samples = history::read(database, manifest).await?;
-        let interval = settings
-            .database
-            .history()
-            .interval(database.is_taken_over().await?);
+        let is_taken_over = database.is_taken_over().await?;
+        let interval = settings.database.history().interval(is_taken_over);
         for (host, reported) in manifest {
             let stored = stored(&database.states_of(host).await?);
             let difference = difference(*reported, stored.as_ref()).or_else(|| {
                 let mut samples = samples.remove(host).unwrap_or_default();
                 history::difference(reported, &mut samples, interval, manifest.len())
             });
-            wrong.extend(difference.map(|difference| format!("{host}: {difference}")));
+            if let Some(difference) = difference {
+                wrong.push(format!("{host}: {difference}"));
+            }
         }
         Ok(wrong)
     })
