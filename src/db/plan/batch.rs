@@ -116,6 +116,17 @@ pub(crate) struct StateKey<'a> {
     pub(crate) resource_id: &'a str,
 }
 
+impl<'a> StateKey<'a> {
+    /// The state that a row's reading reports.
+    pub(crate) fn of(row: &Row<'a>, reading: &AgentReading<'a>) -> Self {
+        StateKey {
+            observer: reading.observer,
+            meter: &row.received.meter.name,
+            resource_id: &row.received.resource_id,
+        }
+    }
+}
+
 /// The sorted paths over which a reading was received. Most states share the same few lists.
 pub(crate) type ReceivePaths = Arc<[String]>;
 
@@ -150,8 +161,9 @@ pub(crate) struct RoundPlace {
 impl KnownState {
     /// Whether both have the same value and metadata, from the same run of the agent.
     pub(crate) fn is_like(&self, other: &KnownState) -> bool {
-        let content = |it: &KnownState| (it.run.order.epoch, it.run.volume.to_bits(), it.tags);
-        content(self) == content(other)
+        self.run.order.epoch == other.run.order.epoch
+            && self.run.volume.to_bits() == other.run.volume.to_bits()
+            && self.tags == other.tags
     }
 
     /// The state after a newer reading.
@@ -176,6 +188,48 @@ impl KnownState {
             tags: rows::tags(row.received),
         }
     }
+
+    /// Applies a newer reading. Returns the new state, and whether the reading belongs in `ha_change`.
+    fn advance(
+        before: Option<KnownState>,
+        row: &Row<'_>,
+        reading: &AgentReading<'_>,
+    ) -> (Self, bool) {
+        let meter = row.received.meter.name.as_str();
+        let was_unknown = before
+            .as_ref()
+            .is_none_or(|before| before.run.is_overdue(reading));
+        let old_tags = before.as_ref().map(|before| before.tags);
+        let mut state = KnownState::moved(before, row, reading);
+
+        if meter == meters::INSTANCE_STATE.name {
+            let observed_at = reading.observed_at.unix_micros();
+            let clock_went_back = state
+                .in_history
+                .is_some_and(|sample| sample.at > observed_at);
+            // The instance reappeared, or its host's clock was set back, so restart its downsampling.
+            if was_unknown || clock_went_back {
+                state.in_history = None;
+            }
+        }
+
+        let begins_run = state.run.began == reading.order;
+        let is_event = begins_run && (was_unknown || meters::is_state(meter));
+        // This metadata says where Nova keeps disks, and the decider must learn of a lost mount at once.
+        let has_new_storage =
+            meter == meters::INSTANCE_ROUND.name && old_tags.is_some_and(|tags| tags != state.tags);
+        (state, is_event || has_new_storage)
+    }
+
+    /// Records that the current reading has also arrived over this path. Returns whether the path was added.
+    fn add_path(&mut self, path: &String) -> bool {
+        if self.paths.contains(path) || self.paths.len() >= MAX_PATHS {
+            return false;
+        }
+        let paths: BTreeSet<&String> = self.paths.iter().chain([path]).collect();
+        self.paths = paths.into_iter().cloned().collect();
+        true
+    }
 }
 
 /// A batch's readings for one state, in batch order, with new readings before duplicates.
@@ -183,7 +237,18 @@ impl KnownState {
 pub(crate) struct Readings<'g, 'r, 'a>(&'g mut [StateReading<'r, 'a>]);
 
 /// A reading that may affect a state.
-type StateReading<'r, 'a> = (&'r Row<'a>, &'r AgentReading<'a>, Role);
+#[derive(Debug, Clone, Copy)]
+struct StateReading<'r, 'a> {
+    row: &'r Row<'a>,
+    reading: &'r AgentReading<'a>,
+    role: Role,
+}
+
+impl<'a> StateReading<'_, 'a> {
+    fn key(&self) -> StateKey<'a> {
+        StateKey::of(self.row, self.reading)
+    }
+}
 
 /// A batch's readings that may affect states, sorted by state.
 #[derive(Debug)]
@@ -212,29 +277,33 @@ impl<'r, 'a> ByState<'r, 'a> {
         let duplicates = sorted
             .duplicates
             .iter()
-            .filter(|row| row.held_back.is_none());
-        let all = new.chain(duplicates.map(|row| (row, Role::Duplicate)));
-        let all = all.filter(|(row, _)| !is_done(row));
-        let all = all.filter_map(|(row, role)| Some((row, row.reading.as_ref()?, role)));
+            .filter(|row| row.held_back.is_none())
+            .map(|row| (row, Role::Duplicate));
+        let candidates = new
+            .chain(duplicates)
+            .filter(|(row, _)| !is_done(row))
+            .filter_map(|(row, role)| {
+                let reading = row.reading.as_ref()?;
+                Some(StateReading { row, reading, role })
+            });
         let mut by_state = Vec::with_capacity(sorted.new.len());
-        for (_, mut readings) in grouped(all, |(_, reading, _)| reading.observer) {
-            readings.sort_by_key(|(row, ..)| (&row.received.meter.name, &row.received.resource_id));
-            by_state.append(&mut readings);
+        for (_, mut of_observer) in grouped(candidates, |candidate| candidate.reading.observer) {
+            // The sort is stable, so each state's readings keep their order.
+            of_observer.sort_by_key(|candidate| {
+                let received = candidate.row.received;
+                (&received.meter.name, &received.resource_id)
+            });
+            by_state.append(&mut of_observer);
         }
         ByState(by_state)
     }
 
     /// Each state with its readings.
     pub(crate) fn states(&mut self) -> Vec<(StateKey<'a>, Readings<'_, 'r, 'a>)> {
-        let key = |(row, reading, _): &StateReading<'r, 'a>| StateKey {
-            observer: reading.observer,
-            meter: &row.received.meter.name,
-            resource_id: &row.received.resource_id,
-        };
-        let states = self.0.chunk_by_mut(|one, next| key(one) == key(next));
-        let states =
-            states.filter_map(|readings| Some((key(readings.first()?), Readings(readings))));
-        states.collect()
+        self.0
+            .chunk_by_mut(|a, b| a.key() == b.key())
+            .filter_map(|readings| Some((readings.first()?.key(), Readings(readings))))
+            .collect()
     }
 }
 
@@ -251,12 +320,24 @@ const HISTORY_BUDGET: usize = 1000;
 pub(crate) struct HistoryPart {
     /// The indexes of the readings.
     pub(crate) rows: BTreeSet<usize>,
-    /// The remaining budget for deferrable samples.
-    budget: usize,
-    /// The remaining budget for the first samples of states.
-    first_sample_budget: usize,
-    /// The parts of the first-sample budget and the deferrable budget that are reserved for complete instance polls.
-    reserved: [usize; 2],
+    /// The budget for the first samples of states.
+    first_samples: Budget,
+    /// The budget for later samples, which can be deferred.
+    later_samples: Budget,
+}
+
+/// A number of samples that a transaction may still write.
+#[derive(Debug)]
+struct Budget {
+    left: usize,
+    /// The part that is reserved for complete instance polls.
+    reserved: usize,
+}
+
+impl Budget {
+    fn new(left: usize) -> Self {
+        Budget { left, reserved: 0 }
+    }
 }
 
 impl HistoryPart {
@@ -271,36 +352,65 @@ impl HistoryPart {
         let budget = HISTORY_BUDGET * HISTORY_BUDGET / readings.len().max(HISTORY_BUDGET);
         HistoryPart {
             rows: BTreeSet::new(),
-            reserved: [0, 0],
-            budget: budget.max(2 * needed),
-            first_sample_budget: firsts,
+            first_samples: Budget::new(firsts),
+            later_samples: Budget::new(budget.max(2 * needed)),
         }
     }
 
     /// The remaining budget for first samples.
     pub(crate) fn firsts_left(&self) -> usize {
-        self.first_sample_budget
+        self.first_samples.left
     }
 
     /// Returns the budget for first samples if `is_first` is set, and otherwise the budget for later samples.
-    fn budget_mut(&mut self, is_first: bool) -> &mut usize {
+    fn budget_mut(&mut self, is_first: bool) -> &mut Budget {
         if is_first {
-            &mut self.first_sample_budget
+            &mut self.first_samples
         } else {
-            &mut self.budget
+            &mut self.later_samples
         }
     }
 
     /// Reserves `samples` from the budget for first samples if `are_firsts` is set, and otherwise from the budget for
     /// later samples. Returns whether any of that budget was still unreserved.
     pub(crate) fn reserve(&mut self, are_firsts: bool, samples: usize) -> bool {
-        let (budget, reserved) = match (are_firsts, &mut self.reserved) {
-            (true, [reserved, _]) => (self.first_sample_budget, reserved),
-            (false, [_, reserved]) => (self.budget, reserved),
-        };
-        let has_budget = samples > 0 && *reserved < budget;
-        *reserved += samples;
+        let budget = self.budget_mut(are_firsts);
+        let has_budget = samples > 0 && budget.reserved < budget.left;
+        budget.reserved += samples;
         has_budget
+    }
+
+    /// Adds a reading to history if downsampling selects it. `state` is its state after the reading.
+    fn offer(
+        &mut self,
+        candidate: StateReading<'_, '_>,
+        state: Option<&mut KnownState>,
+        has_new_value: bool,
+        downsampling: Downsampling,
+    ) {
+        let StateReading { row, reading, role } = candidate;
+        let meter = row.received.meter.name.as_str();
+        let is_deferrable = match role {
+            Role::Duplicate => return,
+            Role::New => !(has_new_value && meter == meters::INSTANCE_STATE.name),
+            // The next backlog reading may belong to a different downsampling interval.
+            Role::Backlog => false,
+        };
+        let is_selected = match state {
+            Some(state) => {
+                let mut unlimited = usize::MAX;
+                let budget = if is_deferrable {
+                    &mut self.budget_mut(state.in_history.is_none()).left
+                } else {
+                    &mut unlimited
+                };
+                downsampling.selects(meter, reading, &mut state.in_history, budget)
+            }
+            None => downsampling.selects_by_time(meter, reading),
+        };
+        if is_selected {
+            self.rows.insert(row.index);
+        }
     }
 }
 
@@ -326,9 +436,16 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
     pub(crate) fn late(&self, stored: Option<&KnownState>) -> usize {
         let mut newest = stored.map(|stored| stored.run.order);
         let mut late = 0;
-        for (_, reading, _) in self.0.iter().filter(|(.., it)| *it == Role::New) {
-            late += usize::from(newest > Some(reading.order));
-            newest = newest.max(Some(reading.order));
+        for candidate in &*self.0 {
+            if candidate.role != Role::New {
+                continue;
+            }
+            let order = candidate.reading.order;
+            if newest.is_some_and(|newest| newest > order) {
+                late += 1;
+            } else {
+                newest = Some(order);
+            }
         }
         late
     }
@@ -341,73 +458,47 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
         downsampling: Downsampling,
         history: &mut HistoryPart,
     ) -> Option<StateChange<'r, 'a>> {
-        self.0.sort_by_key(|(_, reading, _)| reading.order);
+        self.0.sort_by_key(|candidate| candidate.reading.order);
         let mut state = stored.cloned();
-        let (mut shown, mut is_moved, mut changes) = (None, false, Vec::new());
-        for &(row, reading, role) in &*self.0 {
-            let meter = row.received.meter.name.as_str();
-            let path = row.received.path.as_ref();
-            let is_instance = meter == meters::INSTANCE_STATE.name;
-            let is_change = state
-                .as_ref()
-                .is_some_and(|it| it.run.differs_from(reading));
-            let order = match &state {
-                Some(state) => reading.order.cmp(&state.run.order),
+        let mut shown = None;
+        let mut is_moved = false;
+        let mut changes = Vec::new();
+        for &candidate in &*self.0 {
+            let StateReading { row, reading, role } = candidate;
+            let previous_run = state.as_ref().map(|state| state.run);
+            let has_new_value = previous_run.is_some_and(|run| run.differs_from(reading));
+            let order = match previous_run {
+                Some(run) => reading.order.cmp(&run.order),
                 None => Ordering::Greater,
             };
-            match (order, &mut state) {
-                (Ordering::Less, Some(state)) => state.run = state.run.after_late(reading),
-                _ if role == Role::Backlog => {}
-                (Ordering::Greater, before) if role == Role::New => {
-                    let was = before.as_ref().map(|before| before.run);
-                    let old_tags = before.as_ref().map(|before| before.tags);
-                    let mut moved = KnownState::moved(before.take(), row, reading);
-                    let is_unseen = was.is_none_or(|was| was.is_overdue(reading));
-                    let is_before = |it: NewestSample| it.at > reading.observed_at.unix_micros();
-                    if is_instance && (is_unseen || moved.in_history.is_some_and(is_before)) {
-                        // The instance reappeared, or its host's clock was set back, so restart its downsampling.
-                        moved.in_history = None;
-                    }
-                    let begins_run = moved.run.began == reading.order;
-                    let is_event = begins_run && (is_unseen || meters::is_state(meter));
-                    // This metadata says where Nova keeps disks, and the decider must learn of a lost mount at once.
-                    let has_new_storage = meter == meters::INSTANCE_ROUND.name
-                        && old_tags.is_some_and(|tags| tags != moved.tags);
-                    if is_event || has_new_storage {
-                        changes.push((*reading, was));
-                    }
-                    state = Some(moved);
-                    (shown, is_moved) = (Some((row, reading)), true);
-                }
-                (Ordering::Equal, Some(state)) => {
-                    let further = path.filter(|path| !state.paths.contains(*path));
-                    if let Some(path) = further.filter(|_| state.paths.len() < MAX_PATHS) {
-                        let paths: BTreeSet<&String> = state.paths.iter().chain([path]).collect();
-                        state.paths = paths.into_iter().cloned().collect();
+            match (order, role, &mut state) {
+                (Ordering::Less, _, Some(state)) => state.run = state.run.after_late(reading),
+                (Ordering::Equal, Role::New | Role::Duplicate, Some(state)) => {
+                    if let Some(path) = &row.received.path
+                        && state.add_path(path)
+                    {
                         shown = Some((row, reading));
                     }
                 }
+                (Ordering::Greater, Role::New, _) => {
+                    let (advanced, is_change) = KnownState::advance(state.take(), row, reading);
+                    if is_change {
+                        changes.push((*reading, previous_run));
+                    }
+                    state = Some(advanced);
+                    shown = Some((row, reading));
+                    is_moved = true;
+                }
+                // Only a new reading may advance a state, and one from a backlog adds no path.
                 _ => {}
             }
-            let mut unlimited = usize::MAX;
-            let is_first = state.as_ref().is_some_and(|it| it.in_history.is_none());
-            let budget = match role {
-                Role::Duplicate => continue,
-                Role::New if is_instance && is_change => &mut unlimited,
-                Role::New => history.budget_mut(is_first),
-                // This sample cannot be deferred, because the next backlog reading may belong to a different
-                // downsampling interval.
-                Role::Backlog => &mut unlimited,
-            };
-            let is_selected = match &mut state {
-                Some(state) => downsampling.selects(meter, reading, &mut state.in_history, budget),
-                None => downsampling.selects_by_time(meter, reading),
-            };
-            if is_selected {
-                history.rows.insert(row.index);
-            }
+            history.offer(candidate, state.as_mut(), has_new_value, downsampling);
         }
-        let state = state.filter(|state| shown.is_some() || stored != Some(state))?;
+
+        let state = state?;
+        if shown.is_none() && stored == Some(&state) {
+            return None;
+        }
         Some(StateChange {
             is_same_run: stored.is_some_and(|stored| stored.run == state.run),
             state,
@@ -424,7 +515,9 @@ pub(crate) fn newest_by_path<'a>(
 ) -> Vec<((&'a str, &'a str), AgentReading<'a>)> {
     let mut newest = HashMap::default();
     for row in sorted.new.iter().chain(&sorted.duplicates) {
-        if let (Some(reading), Some(path)) = (row.live(), &row.received.path) {
+        if let Some(reading) = row.live()
+            && let Some(path) = &row.received.path
+        {
             let stored = newest
                 .entry((reading.observer, path.as_str()))
                 .or_insert(reading);
@@ -459,7 +552,7 @@ pub(crate) fn distinct<K: Ord>(keys: impl Iterator<Item = K>) -> Vec<K> {
 }
 
 fn in_order<K: Ord, V>(map: HashMap<K, V>) -> Vec<(K, V)> {
-    let mut entries = Vec::from_iter(map);
-    entries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    let mut entries: Vec<(K, V)> = map.into_iter().collect();
+    entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
     entries
 }

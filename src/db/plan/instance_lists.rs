@@ -70,9 +70,11 @@ pub(crate) struct InstancePoll<'r, 'a> {
 
 /// Whether a state belongs to its host's instance list, or reports that polling the instances failed.
 pub(crate) fn concerns_list(meter: &str, resource_id: &str) -> bool {
-    let (state, round) = (&meters::INSTANCE_STATE.name, &meters::INSTANCE_ROUND.name);
-    let has_failed = || meter == meters::POLLSTER_FAILED.name && resource_id.ends_with(&**round);
-    meter == state || meter == round || has_failed()
+    let round_meter = &*meters::INSTANCE_ROUND.name;
+    if meter == meters::INSTANCE_STATE.name || meter == round_meter {
+        return true;
+    }
+    meter == meters::POLLSTER_FAILED.name && resource_id.ends_with(round_meter)
 }
 
 /// Lists the hosts whose instance states the batch may change. A host's poll is included only if the batch contains
@@ -82,53 +84,110 @@ pub(crate) fn polls<'r, 'a>(
     sorted: &'r Deduplicated<'a>,
     deduplicated: bool,
 ) -> Vec<(&'a str, Option<InstancePoll<'r, 'a>>)> {
-    let new = sorted.new.iter();
-    let new = new.filter(|row| matches!(row.held_back, None | Some(HeldBack::Backlog)));
-    let copies = sorted.duplicates.iter();
-    let copies = copies.filter(|row| row.held_back.is_none());
-    let all = new.map(|row| (row, true));
-    let all = all.chain(copies.map(|row| (row, false)));
-    let all = all.filter_map(|(row, is_new)| {
-        let is_relevant = concerns_list(&row.received.meter.name, &row.received.resource_id);
-        Some((row, row.reading.as_ref().filter(|_| is_relevant)?, is_new))
-    });
-    let hosts = grouped(all, |(_, reading, _)| reading.observer).into_iter();
-    let poll = |readings| deduplicated.then(|| InstancePoll::of(readings)).flatten();
-    Vec::from_iter(hosts.map(|(host, readings)| (host, poll(readings))))
+    let new = sorted
+        .new
+        .iter()
+        .filter(|row| matches!(row.held_back, None | Some(HeldBack::Backlog)))
+        .filter_map(|row| Arrival::of(row, true));
+    let duplicates = sorted
+        .duplicates
+        .iter()
+        .filter(|row| row.held_back.is_none())
+        .filter_map(|row| Arrival::of(row, false));
+    let by_host = grouped(new.chain(duplicates), |arrival| arrival.reading.observer);
+    by_host
+        .into_iter()
+        .map(|(host, arrivals)| {
+            let poll = if deduplicated {
+                InstancePoll::of(arrivals)
+            } else {
+                None
+            };
+            (host, poll)
+        })
+        .collect()
 }
 
-/// A reading, and whether it is new rather than a duplicate.
-type Arrival<'r, 'a> = (&'r Row<'a>, &'r AgentReading<'a>, bool);
+/// One copy of a reading that concerns its host's instance list.
+struct Arrival<'r, 'a> {
+    row: &'r Row<'a>,
+    reading: &'r AgentReading<'a>,
+    /// Whether the reading is new rather than a duplicate.
+    is_new: bool,
+}
+
+impl<'r, 'a> Arrival<'r, 'a> {
+    fn of(row: &'r Row<'a>, is_new: bool) -> Option<Self> {
+        if !concerns_list(&row.received.meter.name, &row.received.resource_id) {
+            return None;
+        }
+        let reading = row.reading.as_ref()?;
+        Some(Arrival {
+            row,
+            reading,
+            is_new,
+        })
+    }
+
+    /// Whether this is a new reading with the number `seq`, in the poll that ends with the reading `round`.
+    fn belongs_at(&self, seq: i64, round: &AgentReading<'_>) -> bool {
+        let Arrival {
+            row,
+            reading,
+            is_new,
+        } = *self;
+        let meter = &row.received.meter.name;
+        let has_expected_meter = if seq == round.order.seq {
+            *meter == meters::INSTANCE_ROUND.name && row.received.resource_id == reading.observer
+        } else {
+            *meter == meters::INSTANCE_STATE.name
+        };
+        let updates_state = is_new && row.held_back.is_none();
+        let is_of_poll = reading.order == ReadingOrder { seq, ..round.order }
+            && reading.observed_at == round.observed_at
+            && reading.interval == round.interval;
+        has_expected_meter && updates_state && is_of_poll
+    }
+}
+
+/// The oldest of the instances' latest samples. None if an instance has no sample.
+fn oldest_sample(samples: impl Iterator<Item = Option<NewestSample>>) -> Option<NewestSample> {
+    // `None` sorts before every time.
+    samples
+        .min_by_key(|sample| sample.map(|sample| sample.at))
+        .flatten()
+}
 
 impl<'r, 'a> InstancePoll<'r, 'a> {
+    /// None unless the readings are exactly one new poll, and all of them arrived over the same paths.
     fn of(mut arrivals: Vec<Arrival<'r, 'a>>) -> Option<Self> {
-        arrivals.sort_by_key(|(_, reading, _)| reading.order);
-        let (_, &round, _) = *arrivals.last()?;
+        // The sort is stable, so a new reading stays ahead of its duplicates.
+        arrivals.sort_by_key(|arrival| arrival.reading.order);
+        let round = *arrivals.last()?.reading;
         let first_seq = round.order.seq - i64::from(as_count(round.volume)?);
-        let readings = arrivals.chunk_by(|a, b| a.1.order == b.1.order);
+        let readings = arrivals.chunk_by(|a, b| a.reading.order == b.reading.order);
+
         let mut hasher = foldhash::quality::FixedState::default().build_hasher();
-        let (mut rows, mut paths) = (Vec::with_capacity(arrivals.len()), None);
+        let mut rows = Vec::with_capacity(arrivals.len());
+        let mut paths: Option<BTreeSet<&String>> = None;
         for (copies, seq) in readings.zip(first_seq..=round.order.seq) {
-            let &(row, reading, is_new) = copies.first()?;
-            let (meter, resource) = (&row.received.meter.name, &row.received.resource_id);
-            let is_in_place = if seq == round.order.seq {
-                *meter == meters::INSTANCE_ROUND.name && resource == reading.observer
-            } else {
-                *meter == meters::INSTANCE_STATE.name
-            };
-            let received_paths =
-                BTreeSet::from_iter(copies.iter().flat_map(|it| &it.0.received.path));
-            let belongs = is_in_place
-                && is_new
-                && row.held_back.is_none()
-                && reading.order == ReadingOrder { seq, ..round.order }
-                && (reading.observed_at, reading.interval) == (round.observed_at, round.interval)
-                && *paths.get_or_insert_with(|| received_paths.clone()) == received_paths;
-            if !belongs {
+            let arrival = copies.first()?;
+            if !arrival.belongs_at(seq, &round) {
                 return None;
             }
-            (resource, reading.volume.to_bits(), rows::tags(row.received)).hash(&mut hasher);
-            rows.push(row);
+            let own_paths: BTreeSet<&String> = copies
+                .iter()
+                .filter_map(|copy| copy.row.received.path.as_ref())
+                .collect();
+            match &paths {
+                None => paths = Some(own_paths),
+                Some(paths) if *paths != own_paths => return None,
+                Some(_) => {}
+            }
+            let received = arrival.row.received;
+            let volume = arrival.reading.volume.to_bits();
+            (&received.resource_id, volume, rows::tags(received)).hash(&mut hasher);
+            rows.push(arrival.row);
         }
         Some(InstancePoll {
             rows,
@@ -160,7 +219,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
             samples.push(state.in_history);
         }
         let round_sample = samples.pop()?;
-        let oldest = samples.into_iter().min_by_key(|it| it.map(|it| it.at));
+
         Some(InstanceList {
             digest: self.digest,
             paths: ReceivePaths::clone(&self.paths),
@@ -169,7 +228,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
             order: self.round.order,
             observed_at: self.round.observed_at.unix_micros(),
             received_at: self.round.received_at,
-            instance_sample: oldest.flatten(),
+            instance_sample: oldest_sample(samples.into_iter()),
             round_sample,
         })
     }
@@ -178,34 +237,36 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
 impl InstanceList {
     /// Rebuilds the list from a host's rows. None unless the newest of them are exactly one complete poll.
     pub(crate) fn from_rows(mut rows: Vec<ListedState>) -> Option<Self> {
-        rows.sort_by_key(|it| it.state.run.order);
-        let round = rows
-            .last()
-            .filter(|it| it.meter == meters::INSTANCE_ROUND.name)?;
-        let (stored, count) = (round.state.run.order, as_count(round.state.run.volume)?);
-        let poll = rows.get(rows.len().checked_sub(usize::try_from(count).ok()? + 1)?..)?;
+        rows.sort_by_key(|row| row.state.run.order);
+        let (round, earlier) = rows.split_last()?;
+        if round.meter != meters::INSTANCE_ROUND.name {
+            return None;
+        }
+        let stored = round.state.run.order;
+        let count = as_count(round.state.run.volume)?;
+        let first = earlier.len().checked_sub(usize::try_from(count).ok()?)?;
+        let instances = earlier.get(first..)?;
+
+        // The digest must equal the one that `InstancePoll::of` computes from the same readings.
         let mut hasher = foldhash::quality::FixedState::default().build_hasher();
-        for (row, seq) in poll.iter().zip(stored.seq - i64::from(count)..) {
-            if row.state.run.order != (ReadingOrder { seq, ..stored }) {
+        let first_seq = stored.seq - i64::from(count);
+        for (row, seq) in instances.iter().chain([round]).zip(first_seq..) {
+            let KnownState { run, tags, .. } = row.state;
+            if run.order != (ReadingOrder { seq, ..stored }) {
                 return None;
             }
-            (
-                &row.resource_id,
-                row.state.run.volume.to_bits(),
-                row.state.tags,
-            )
-                .hash(&mut hasher);
+            (&row.resource_id, run.volume.to_bits(), tags).hash(&mut hasher);
         }
-        let samples = poll.iter().rev().skip(1).map(|it| it.state.in_history);
-        let oldest = samples.min_by_key(|it| it.map(|it| it.at)).flatten();
+
+        let mut instance_sample =
+            oldest_sample(instances.iter().rev().map(|row| row.state.in_history));
+        // Only the `instance.round` row records the samples of repeated polls.
+        if let Some(sample) = &mut instance_sample
+            && let Some(round_sample) = round.state.in_history
+        {
+            sample.at = sample.at.max(round_sample.at);
+        }
         let (advance, repeats) = round.repeats.unwrap_or_default();
-        let later = |own: NewestSample| NewestSample {
-            at: round
-                .state
-                .in_history
-                .map_or(own.at, |it| it.at.max(own.at)),
-            ..own
-        };
         Some(InstanceList {
             digest: hasher.finish(),
             paths: ReceivePaths::clone(&round.state.paths),
@@ -217,7 +278,7 @@ impl InstanceList {
             },
             observed_at: round.observed_at,
             received_at: round.state.run.received_at,
-            instance_sample: oldest.map(later),
+            instance_sample,
             round_sample: round.state.in_history,
         })
     }
@@ -228,12 +289,12 @@ impl InstanceList {
         let round = &poll.round;
         let expires_at = self.received_at.saturating_add(round.believed_for);
         let first = poll.rows.first().and_then(|row| row.reading);
-        poll.digest == self.digest
-            && (is_quiet || poll.paths == self.paths)
-            && round.order.epoch == self.order.epoch
+        let is_same = poll.digest == self.digest && (is_quiet || poll.paths == self.paths);
+        let is_later = round.order.epoch == self.order.epoch
             && first.is_some_and(|first| first.order > self.order)
-            && round.observed_at.unix_micros() > self.observed_at
-            && (self.received_at..=expires_at).contains(&round.received_at)
+            && round.observed_at.unix_micros() > self.observed_at;
+        let is_in_time = (self.received_at..=expires_at).contains(&round.received_at);
+        is_same && is_later && is_in_time
     }
 
     /// Records a poll that repeats this list. Returns None if a history sample is due, because the rows of the states
@@ -252,28 +313,34 @@ impl InstanceList {
             (&meters::INSTANCE_STATE, instances, self.instance_sample),
             (&meters::INSTANCE_ROUND, &[*round_row], self.round_sample),
         ];
-        let (mut kept, mut sampled_at) = (Vec::new(), None);
+        let mut kept = Vec::new();
+        let mut sampled_at = None;
         for (meter, rows, newest) in parts {
             match downsampling.is_due(&meter.name, round, newest) {
+                // The meter is not downsampled, so no row tracks its samples.
                 None => kept.extend(rows.iter().map(|row| row.index)),
                 Some(true) if is_quiet && newest.is_some() => {
                     kept.extend(rows.iter().map(|row| row.index));
                     sampled_at = Some(round.observed_at.unix_micros());
                 }
                 Some(true) if history.reserve(newest.is_none(), rows.len()) => return None,
+                // No sample is due, or it is deferred for lack of budget.
                 Some(_) => {}
             }
         }
         history.rows.extend(kept);
-        for sample in [&mut self.instance_sample, &mut self.round_sample]
-            .into_iter()
-            .flatten()
-        {
-            sample.at = sampled_at.unwrap_or(sample.at);
+        if let Some(at) = sampled_at {
+            if let Some(sample) = &mut self.instance_sample {
+                sample.at = at;
+            }
+            if let Some(sample) = &mut self.round_sample {
+                sample.at = at;
+            }
         }
         self.repeats += 1;
         self.order = round.order;
-        (self.observed_at, self.received_at) = (round.observed_at.unix_micros(), round.received_at);
+        self.observed_at = round.observed_at.unix_micros();
+        self.received_at = round.received_at;
         Some(Repeat {
             advance: round.order.seq - self.stored_seq,
             repeats: self.repeats,

@@ -40,10 +40,11 @@ pub(crate) struct Overload {
 
 impl Overload {
     pub(crate) fn note_backlog(&mut self, now: Instant) {
-        let ongoing = self
-            .signs
-            .filter(|(_, latest)| now < *latest + OVERLOAD_LINGER);
-        self.signs = Some((ongoing.map_or(now, |(first, _)| first), now));
+        let first = match self.signs {
+            Some((first, latest)) if now < latest + OVERLOAD_LINGER => first,
+            _ => now,
+        };
+        self.signs = Some((first, now));
     }
 
     /// A long wait for the write lock prolongs an overload, but begins none.

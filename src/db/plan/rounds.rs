@@ -41,7 +41,11 @@ impl SharedRound {
     pub(crate) fn shows(&self, own: &KnownState) -> Option<KnownState> {
         let at = own.place?;
         let order = self.order(at.place);
+        if order <= own.run.order {
+            return None;
+        }
         let run = match self.volumes.get(&at.place) {
+            // A measurement that changed has held its value only since this poll.
             Some(volume) => ValueRun {
                 volume: *volume,
                 since: self.received_at,
@@ -54,7 +58,7 @@ impl SharedRound {
                 ..own.run
             },
         };
-        (order > own.run.order).then(|| KnownState {
+        Some(KnownState {
             run: ValueRun {
                 order,
                 received_at: self.received_at,
@@ -73,16 +77,25 @@ impl SharedRound {
             && run.since == before.run.since
             && run.rounds == self.count - at.before;
         let is_measured = run.rounds == 1 && !meters::is_state(state.meter);
-        let is_absorbed = (is_unchanged || is_measured)
-            && run.order.seq == self.first.seq + at.place
+        if !is_unchanged && !is_measured {
+            return false;
+        }
+        // The row has only one base sequence number, timeout and list of paths for all its states.
+        let fits_round = run.order.seq == self.first.seq + at.place
             && state.reading.believed_for == self.believed_for
-            && state.after.paths == self.paths
-            && !(state.is_row_read && needs_refresh(state.meter, before.run, run))
-            && state.after.tags == before.tags;
-        if is_absorbed && !is_unchanged {
+            && state.after.paths == self.paths;
+        if !fits_round {
+            return false;
+        }
+        let is_refresh_due = state.is_row_read && needs_refresh(state.meter, before.run, run);
+        let has_new_tags = state.after.tags != before.tags;
+        if is_refresh_due || has_new_tags {
+            return false;
+        }
+        if !is_unchanged {
             self.volumes.insert(at.place, run.volume);
         }
-        is_absorbed
+        true
     }
 
     /// The epoch and sequence number of the reading at an offset.
@@ -117,6 +130,27 @@ pub(crate) struct Moved<'s> {
     pub(crate) meter: &'s str,
     /// Whether released queries read the state's own row, and not a view that applies the round.
     pub(crate) is_row_read: bool,
+}
+
+impl Moved<'_> {
+    /// The state's position before the batch, if it was in this round.
+    fn place_in(&self, round: i64) -> Option<RoundPlace> {
+        self.before?.place.filter(|place| place.round == round)
+    }
+
+    /// How many polls the state has had since `round` counted `stored_count`. None if its value is new.
+    fn polls_since(&self, round: i64, stored_count: i64) -> Option<i64> {
+        let before = self.before?.run;
+        let after = self.after.run;
+        if before.began != after.began {
+            return None;
+        }
+        let counted = match self.place_in(round) {
+            Some(place) => before.rounds.min(stored_count - place.before),
+            None => before.rounds,
+        };
+        Some(after.rounds - counted)
+    }
 }
 
 /// How a state of a polled group is stored.
@@ -188,54 +222,35 @@ pub(crate) fn write_round(
     if !may_span(earliest.reading.order.seq, last_seq) {
         return None;
     }
-    let whole = usual_round(group).filter(|(round, group)| members.get(round) == Some(group));
-    let round = match (is_heartbeat, whole) {
-        (true, _) => HEARTBEAT_ROUND,
-        (false, Some((round, _))) => round,
+    let round = if is_heartbeat {
+        HEARTBEAT_ROUND
+    } else if let Some((round, present)) = usual_round(group)
+        && members.get(&round) == Some(&present)
+    {
+        round
+    } else {
         // An unused round may still have a stale row. Reuse its number only if that row is older than the states in
         // this group.
-        (false, None) => free.find(|round| {
+        free.find(|round| {
             let stored = rounds.get(round);
             stored.is_none_or(|stored| stored.order(FIRST_PLACE) < earliest.reading.order)
-        })?,
+        })?
     };
-    let place_of = |state: &Moved<'_>| state.before?.place.filter(|place| place.round == round);
-    let mut positioned = group
-        .iter()
-        .filter_map(|state| Some((state, place_of(state)?)));
-    let (first, place) = positioned
-        .next()
-        .map_or((earliest, FIRST_PLACE), |(state, at)| (state, at.place));
     let stored_count = rounds.get(&round).map_or(0, |stored| stored.count);
-    // A batch may hold several polls, or follow polls that only a watermark has counted.
-    let rounds_more = |state: &Moved<'_>| {
-        let (before, after) = (state.before?.run, state.after.run);
-        let counted = place_of(state).map_or(before.rounds, |at| stored_count - at.before);
-        (before.began == after.began).then(|| after.rounds - counted.min(before.rounds))
-    };
-    let more = group.iter().find_map(rounds_more).unwrap_or(1);
-    let received = group.iter().map(|state| state.after.run.received_at);
-    let mut row = SharedRound {
-        first: ReadingOrder {
-            seq: first.reading.order.seq - place,
-            ..first.reading.order
-        },
-        observed_at: first.reading.observed_at.unix_micros(),
-        // Use the earliest arrival, so that no state appears fresher than it is.
-        received_at: received.min().unwrap_or(first.reading.received_at),
-        believed_for: first.reading.believed_for,
-        count: stored_count + more,
-        paths: Arc::clone(&first.after.paths),
-        volumes: BTreeMap::new(),
-    };
-    let carried = group.iter().map(|state| {
-        let before = state.before?;
-        row.absorb(state, before, place_of(state)?)
-            .then_some(before)
-    });
-    let carried: Vec<Option<&KnownState>> = carried.collect();
+    let mut row = next_row(group, earliest, round, stored_count);
+
+    // The previous content of each state that the row can represent.
+    let carried: Vec<Option<&KnownState>> = group
+        .iter()
+        .map(|state| {
+            let before = state.before?;
+            let place = state.place_in(round)?;
+            row.absorb(state, before, place).then_some(before)
+        })
+        .collect();
     let is_written = is_heartbeat || carried.iter().any(Option::is_some);
     if !is_written {
+        // The positions below must refer to the count that stays in the database.
         row.count = stored_count;
     }
     let states = group.iter().zip(carried).map(|(state, before)| {
@@ -252,6 +267,39 @@ pub(crate) fn write_round(
         states: states.collect(),
         row: is_written.then_some(row),
     })
+}
+
+/// Builds a round's row after the group's poll, without the changed measurements.
+fn next_row(
+    group: &[Moved<'_>],
+    earliest: &Moved<'_>,
+    round: i64,
+    stored_count: i64,
+) -> SharedRound {
+    // A state that is already in the round keeps its offset, which fixes the base sequence number.
+    let (anchor, offset) = group
+        .iter()
+        .find_map(|state| Some((state, state.place_in(round)?.place)))
+        .unwrap_or((earliest, FIRST_PLACE));
+    // A batch may hold several polls, or follow polls that only a watermark has counted.
+    let new_polls = group
+        .iter()
+        .find_map(|state| state.polls_since(round, stored_count))
+        .unwrap_or(1);
+    let arrivals = group.iter().map(|state| state.after.run.received_at);
+    SharedRound {
+        first: ReadingOrder {
+            seq: anchor.reading.order.seq - offset,
+            ..anchor.reading.order
+        },
+        observed_at: anchor.reading.observed_at.unix_micros(),
+        // Use the earliest arrival, so that no state appears fresher than it is.
+        received_at: arrivals.min().unwrap_or(anchor.reading.received_at),
+        believed_for: anchor.reading.believed_for,
+        count: stored_count + new_polls,
+        paths: Arc::clone(&anchor.after.paths),
+        volumes: BTreeMap::new(),
+    }
 }
 
 /// Whether an unchanged state's own row must be rewritten. The `present` query documented by release 0.1 reads

@@ -93,7 +93,11 @@ pub(crate) struct Row<'a> {
 impl<'a> Row<'a> {
     /// The agent's reading, if it may update current state.
     pub(crate) fn live(&self) -> Option<AgentReading<'a>> {
-        self.reading.filter(|_| self.held_back.is_none())
+        if self.held_back.is_some() {
+            None
+        } else {
+            self.reading
+        }
     }
 }
 
@@ -133,21 +137,28 @@ pub(crate) fn rows_of<'a>(
     messages: &[&'a Received],
     refused: &mut Vec<(usize, RowRefusal)>,
 ) -> Vec<Row<'a>> {
-    let rows = messages.iter().enumerate().filter_map(|(index, received)| {
-        let row = check(received).and_then(|()| row_of(index, received));
-        row.map_err(|refusal| refused.push((index, refusal))).ok()
-    });
-    rows.collect()
+    let mut rows = Vec::new();
+    for (index, received) in messages.iter().enumerate() {
+        match check(received).and_then(|()| row_of(index, received)) {
+            Ok(row) => rows.push(row),
+            Err(refusal) => refused.push((index, refusal)),
+        }
+    }
+    rows
 }
 
 /// Converts readings to rows for a state-only update, omitting those that cannot update current state.
 pub(crate) fn states_of(readings: &[Arc<Received>]) -> Vec<Row<'_>> {
-    let rows = readings.iter().enumerate().filter_map(|(index, received)| {
-        check(received).ok()?;
-        let row = row_of(index, received).ok()?;
-        row.live().map(|_| row)
-    });
-    rows.collect()
+    let mut rows = Vec::new();
+    for (index, received) in readings.iter().enumerate() {
+        if check(received).is_ok()
+            && let Ok(row) = row_of(index, received)
+            && row.live().is_some()
+        {
+            rows.push(row);
+        }
+    }
+    rows
 }
 
 /// The validated fields of an agent's message from which current state is built.
@@ -225,7 +236,11 @@ impl Hash for ResourceOf<'_> {
 /// Rejects the rows that contain NaN or infinity, for an engine that cannot store them.
 pub(crate) fn retain_finite(rows: &mut Vec<Row<'_>>, refused: &mut Vec<(usize, RowRefusal)>) {
     rows.retain(|row| {
-        let refusal = if row.received.volume.is_some_and(|it| !it.is_finite()) {
+        let refusal = if row
+            .received
+            .volume
+            .is_some_and(|volume| !volume.is_finite())
+        {
             RowRefusal::VolumeNotFinite
         } else if !is_finite(&row.received.metadata) {
             RowRefusal::MetadataNotFinite
@@ -269,10 +284,12 @@ pub(crate) fn resource_of(received: &Received) -> (ResourceKey, Option<Arc<str>>
         source: received.source.clone(),
         metadata_md5: Md5::digest(&metadata).into(),
     };
-    (
-        key,
-        (*received.metadata != Value::Null).then(|| metadata.into()),
-    )
+    let text = if *received.metadata == Value::Null {
+        None
+    } else {
+        Some(metadata.into())
+    };
+    (key, text)
 }
 
 fn agent_reading(received: &Received) -> Result<Option<AgentReading<'_>>, RowRefusal> {
@@ -323,6 +340,7 @@ fn check(received: &Received) -> Result<(), RowRefusal> {
     }
     let mut values_left = MAX_METADATA_VALUES;
     check_value(&received.metadata, 0, MAX_METADATA_DEPTH, &mut values_left)?;
+    // The cheap upper bound spares nearly all messages the serialization.
     let is_too_long = json::length_max(&received.metadata) > MAX_METADATA_BYTES
         && json::write(&received.metadata, NonFinite::AsPython).len() > MAX_METADATA_BYTES;
     if is_too_long {
@@ -354,10 +372,8 @@ fn check_texts(received: &Received) -> Result<(), RowRefusal> {
         .into_iter()
         .flatten();
     let observer = identity.iter().map(|identity| &identity.observer);
-    let fits = required
-        .chain(optional)
-        .chain(observer)
-        .all(|text| is_within(text, MAX_TEXT))
+    let mut names = required.chain(optional).chain(observer);
+    let fits = names.all(|text| is_within(text, MAX_TEXT))
         && is_within(message_id, MAX_MESSAGE_ID)
         && is_within(signature, MAX_SIGNATURE);
     if fits {
@@ -368,45 +384,57 @@ fn check_texts(received: &Received) -> Result<(), RowRefusal> {
 }
 
 fn is_within(text: &str, characters: usize) -> bool {
+    // The length in bytes is an upper bound, and needs no decoding.
     text.len() <= characters || text.chars().nth(characters).is_none()
 }
 
-/// Checks a metadata value whose flattened key is `key` characters long.
+/// Checks a metadata value whose flattened key is `key_chars` characters long.
 fn check_value(
     value: &Value,
-    key: usize,
-    depth: usize,
+    key_chars: usize,
+    depth_left: usize,
     values_left: &mut usize,
 ) -> Result<(), RowRefusal> {
-    let left = values_left.checked_sub(1);
-    *values_left = left.ok_or(RowRefusal::MetadataTooLarge)?;
-    let below = depth.checked_sub(1).ok_or(RowRefusal::MetadataTooDeep);
+    *values_left = values_left
+        .checked_sub(1)
+        .ok_or(RowRefusal::MetadataTooLarge)?;
+    let inner_depth = depth_left.checked_sub(1).ok_or(RowRefusal::MetadataTooDeep);
     match value {
         Value::Map(entries) => {
-            let below = below?;
-            let key = key + usize::from(key > 0);
-            entries.iter().try_for_each(|(name, value)| {
-                let characters = if name.is_ascii() {
+            let inner_depth = inner_depth?;
+            // A dot follows the parent's key, unless that is empty.
+            let prefix_chars = if key_chars == 0 { 0 } else { key_chars + 1 };
+            for (name, value) in entries {
+                let name_chars = if name.is_ascii() {
                     name.len()
                 } else {
                     name.chars().count()
                 };
-                check_value(value, key + characters, below, values_left)
-            })
+                check_value(value, prefix_chars + name_chars, inner_depth, values_left)?;
+            }
         }
         Value::List(items) => {
-            let below = below?;
+            let inner_depth = inner_depth?;
+            // Every item is checked with the longest index.
             let digits = items.len().saturating_sub(1).to_string().len();
-            let key = key + digits + "[]".len();
-            let mut items = items.iter();
-            items.try_for_each(|item| check_value(item, key, below, values_left))
+            let item_key_chars = key_chars + digits + "[]".len();
+            for item in items {
+                check_value(item, item_key_chars, inner_depth, values_left)?;
+            }
         }
-        _ if key > MAX_TEXT => Err(RowRefusal::MetadataKeyTooLong),
-        Value::Int(number) if i64::try_from(*number).is_err() => {
-            Err(RowRefusal::MetadataOutOfRange)
+        // Only the other values become rows.
+        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => {
+            if key_chars > MAX_TEXT {
+                return Err(RowRefusal::MetadataKeyTooLong);
+            }
+            if let Value::Int(number) = value
+                && i64::try_from(*number).is_err()
+            {
+                return Err(RowRefusal::MetadataOutOfRange);
+            }
         }
-        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => Ok(()),
     }
+    Ok(())
 }
 
 /// Hashes a message's authentication method and metadata. The hash detects changes to a state's row that do not affect
@@ -428,14 +456,16 @@ fn hash(value: &Value, hasher: &mut impl Hasher) {
         Value::Text(text) => text.hash(hasher),
         Value::List(items) => {
             items.len().hash(hasher);
-            items.iter().for_each(|item| hash(item, hasher));
+            for item in items {
+                hash(item, hasher);
+            }
         }
         Value::Map(entries) => {
             entries.len().hash(hasher);
-            entries.iter().for_each(|(key, value)| {
+            for (key, value) in entries {
                 key.hash(hasher);
                 hash(value, hasher);
-            });
+            }
         }
     }
 }

@@ -49,6 +49,7 @@ impl SeqSet {
         if left.as_ref().is_some_and(|run| run.last >= seq) {
             return false;
         }
+        // The number extends each neighbouring range that it touches.
         let left = left.filter(|run| run.last.checked_add(1) == Some(seq));
         let right = after
             .first_mut()
@@ -101,7 +102,12 @@ impl SeqSet {
 
     /// The number of missing ranges below the highest number.
     pub(crate) fn gaps(&self) -> usize {
-        self.runs.len() - usize::from(self.starts_at_first_seq())
+        // A gap precedes every range, except one that begins at the first sequence number.
+        if self.starts_at_first_seq() {
+            self.runs.len() - 1
+        } else {
+            self.runs.len()
+        }
     }
 
     /// Closes the oldest gaps until at most `max` are left; returns how many were closed.
@@ -111,7 +117,11 @@ impl SeqSet {
             return 0;
         }
         // Closing the gap before the first range, if there is one, merges no ranges.
-        let joined = excess - usize::from(!self.starts_at_first_seq());
+        let joined = if self.starts_at_first_seq() {
+            excess
+        } else {
+            excess - 1
+        };
         self.runs.drain(..joined);
         if let Some(run) = self.runs.first_mut() {
             run.first = 0;
@@ -122,12 +132,15 @@ impl SeqSet {
     /// Counts the numbers from `first` to `last` that have certainly been seen. A range that begins at 0 contains
     /// closed gaps, so none of its numbers are counted.
     pub(crate) fn count_within(&self, first: u64, last: u64) -> u64 {
-        let certain = self.runs.iter().filter(|run| run.first >= FIRST_SEQ);
-        let overlaps = certain.filter_map(|run| {
-            let (from, to) = (run.first.max(first), run.last.min(last));
-            to.checked_sub(from).map(|steps| steps.saturating_add(1))
-        });
-        overlaps.sum()
+        let mut count = 0;
+        for run in self.runs.iter().filter(|run| run.first >= FIRST_SEQ) {
+            let from = run.first.max(first);
+            let to = run.last.min(last);
+            if from <= to {
+                count += (to - from).saturating_add(1);
+            }
+        }
+        count
     }
 
     /// Encodes the set for the database: the format byte, then for each range its distance from the end of the previous
@@ -164,6 +177,7 @@ impl SeqSet {
 fn take_run(rest: &mut &[u8], before: Option<&SeqRun>) -> Result<SeqRun, DamagedRuns> {
     let distance = leb128::read(rest).ok_or(DamagedRuns)?;
     let end = before.map_or(0, |run| run.last);
+    // At least one number is missing between two ranges.
     if before.is_some() && distance < 2 {
         return Err(DamagedRuns);
     }
@@ -192,12 +206,12 @@ mod tests {
 
     /// Densely packed numbers, so that ranges merge, and a few at the extremes.
     fn seqs() -> impl Strategy<Value = Vec<u64>> {
-        let one = prop_oneof![
+        let seq = prop_oneof![
             20 => 0..60u64,
             2 => 1000..1010u64,
             1 => (u64::MAX - 3)..=u64::MAX,
         ];
-        prop::collection::vec(one, 0..120)
+        prop::collection::vec(seq, 0..120)
     }
 
     proptest! {
@@ -247,13 +261,13 @@ mod tests {
             prop_assert_eq!(closed, gaps - set.gaps());
 
             let seen: HashSet<u64> = seqs.iter().copied().collect();
-            let mut unseen_met = 0;
+            let mut has_passed_gap = false;
             for seq in (0..60).chain(1000..1010) {
                 let inserted = set.clone().insert(seq);
                 prop_assert!(!(inserted && seen.contains(&seq)), "{} was forgotten", seq);
-                unseen_met += usize::from(inserted);
+                has_passed_gap |= inserted;
                 // After the first open gap, every unseen number must still be insertable.
-                if unseen_met > 0 && !seen.contains(&seq) {
+                if has_passed_gap && !seen.contains(&seq) {
                     prop_assert!(inserted, "{} was closed before an older one", seq);
                 }
             }

@@ -69,8 +69,10 @@ impl ValueRun {
 
     /// Whether the value had expired by the time this newer reading arrived.
     pub(crate) fn is_overdue(&self, next: &AgentReading<'_>) -> bool {
-        next.unbroken_since.unwrap_or(next.received_at)
-            > self.received_at.saturating_add(next.believed_for)
+        let expires_at = self.received_at.saturating_add(next.believed_for);
+        // Readings that the collector dropped for lack of room did arrive, so they leave no gap.
+        let arrived_at = next.unbroken_since.unwrap_or(next.received_at);
+        arrived_at > expires_at
     }
 
     /// Whether a reading has a different value.
@@ -157,9 +159,9 @@ mod tests {
             let all: Vec<_> = (1..).zip(&volumes).map(|(seq, volume)| reading(1, seq, f64::from(*volume), seq)).collect();
             let trailing = |known: &[AgentReading<'_>]| {
                 let mut known = known.to_vec();
-                known.sort_by_key(|one| std::cmp::Reverse(one.order));
-                let same = known.iter().take_while(|one| one.volume == known[0].volume);
-                same.map(|one| one.received_at).collect::<Vec<_>>()
+                known.sort_by_key(|reading| std::cmp::Reverse(reading.order));
+                let same = known.iter().take_while(|reading| reading.volume == known[0].volume);
+                same.map(|reading| reading.received_at).collect::<Vec<_>>()
             };
             let whole = trailing(&all);
             prop_assert_eq!(run(&all), (*whole.last().unwrap(), i64::try_from(whole.len()).unwrap()));

@@ -109,18 +109,28 @@ impl Observer {
         members: &BTreeMap<i64, usize>,
     ) -> impl Iterator<Item = i64> + use<> {
         let known = self.rounds.keys().copied();
-        let mut unused: Vec<i64> = known.filter(|it| !members.contains_key(it)).collect();
+        let mut unused: Vec<i64> = known.filter(|round| !members.contains_key(round)).collect();
         unused.sort_unstable();
-        let last = members.keys().next_back().max(unused.last()).copied();
-        unused
-            .into_iter()
-            .chain(last.unwrap_or(HEARTBEAT_ROUND) + 1..)
+        let highest = members.keys().next_back().max(unused.last()).copied();
+        let first_new = highest.unwrap_or(HEARTBEAT_ROUND) + 1;
+        unused.into_iter().chain(first_new..)
     }
 
     /// Looks up a cached state.
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
         let (_, state) = self.states.get(self.find(key).ok()?)?;
         Some(state)
+    }
+
+    /// The resource name for a new state at this index. The states of one resource are adjacent, and share one copy.
+    fn resource_name(&self, index: usize, resource: &str) -> Arc<str> {
+        let neighbours = self.states.iter().skip(index.saturating_sub(1)).take(2);
+        for (name, _) in neighbours {
+            if &*name.resource == resource {
+                return Arc::clone(&name.resource);
+            }
+        }
+        resource.into()
     }
 
     /// The index of a state, or the index at which to insert it.
@@ -151,15 +161,14 @@ impl WriterCache {
     /// Whether this collector is known to own the observer.
     pub(crate) fn owns(&self, observer: &str) -> bool {
         let known = self.observer(observer);
-        known.is_some_and(|it| it.owned_in == Some(self.generation))
+        known.is_some_and(|known| known.owned_in == Some(self.generation))
     }
 
     /// Records that no other collector owns the observer.
     pub(crate) fn confirm_ownership(&mut self, observer: &str) {
         // Without a row in `ha_observer`, another collector's writes leave no claim.
-        if self
-            .observer(observer)
-            .is_some_and(|it| it.current_epoch.is_none())
+        if let Some(known) = self.observer(observer)
+            && known.current_epoch.is_none()
         {
             self.forget_observer(observer);
         }
@@ -169,7 +178,11 @@ impl WriterCache {
     /// Clears the cached data of one observer.
     pub(crate) fn forget_observer(&mut self, observer: &str) {
         if let Some(known) = self.observers.remove(observer) {
-            let runs: usize = known.windows.values().map(|it| it.seen.weight()).sum();
+            let runs: usize = known
+                .windows
+                .values()
+                .map(|window| window.seen.weight())
+                .sum();
             let bytes = known.states.len() * ENTRY_BYTES + runs * RUN_BYTES;
             self.bytes = self.bytes.saturating_sub(bytes);
         }
@@ -239,10 +252,7 @@ impl WriterCache {
         let meter = intern(&mut self.meter_names, key.meter);
         let known = self.observer_mut(key.observer);
         let at = known.find(key).unwrap_or_else(|at| at);
-        let neighbours = known.states.get(at.saturating_sub(1)..).unwrap_or_default();
-        let mut neighbours = neighbours.iter().take(2).map(|(name, _)| &name.resource);
-        let resource = neighbours.find(|it| ***it == *key.resource_id).cloned();
-        let resource = resource.unwrap_or_else(|| key.resource_id.into());
+        let resource = known.resource_name(at, key.resource_id);
         let name = StateName { resource, meter };
         if known.states.len() == known.states.capacity() {
             // Most hosts have about a dozen states, so doubling would waste half of the capacity.
@@ -269,14 +279,14 @@ impl WriterCache {
 }
 
 /// Returns the shared copy of a value, adding it to `known` if necessary.
-fn intern<T: ?Sized + Hash + Eq>(known: &mut HashSet<Arc<T>>, one: &T) -> Arc<T>
+fn intern<T: ?Sized + Hash + Eq>(known: &mut HashSet<Arc<T>>, value: &T) -> Arc<T>
 where
     for<'t> Arc<T>: From<&'t T>,
 {
-    if let Some(known) = known.get(one) {
+    if let Some(known) = known.get(value) {
         return Arc::clone(known);
     }
-    let copy: Arc<T> = one.into();
+    let copy: Arc<T> = value.into();
     known.insert(Arc::clone(&copy));
     copy
 }

@@ -9,9 +9,9 @@ use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, HistoryPart, StateChange, StateKey};
 use crate::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
 use crate::plan::rounds;
-use crate::plan::rows::{AgentReading, Row};
+use crate::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::schema;
-use crate::session::{OnConflict, SqlColumn, SqlTable, UpdateClauses, table};
+use crate::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, UpdateClauses, table};
 
 const REPEATS: SqlTable = table(
     "ha_state",
@@ -27,9 +27,29 @@ const ROUND_ROW: &str = "ha_state.observer = wanted.key_observer AND ha_state.me
 const INSTANCE_ROWS: &str = "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
      AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last";
 
-/// The columns of an `instance.round` row that has repeats: epoch, sequence number, instance count, sequence number
-/// advance, repeat count, `observed_at` and `received_at`.
-type RepeatedRound = (i64, i64, f64, i64, i64, i64, i64);
+/// An `instance.round` row that has repeats.
+struct RepeatedRound {
+    /// The position of the stored poll's `instance.round` reading.
+    order: ReadingOrder,
+    instances: f64,
+    repeat: Repeat,
+}
+
+impl FromRow for RepeatedRound {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(RepeatedRound {
+            order: ReadingOrder::from_row(row)?,
+            instances: row.read()?,
+            repeat: Repeat {
+                advance: row.read()?,
+                repeats: row.read()?,
+                observed_at: row.read()?,
+                received_at: row.read()?,
+                sampled_at: None,
+            },
+        })
+    }
+}
 
 /// The instance polls of a batch, split into repeats and others.
 #[derive(Default)]
@@ -64,19 +84,17 @@ impl Transaction {
             self.read_instance_lists(complete.map(|(host, _)| *host).collect())
                 .await?;
         }
-        let (mut polls, mut rows, mut sampled) = (InstancePolls::default(), Vec::new(), Vec::new());
+        let mut polls = InstancePolls::default();
+        let mut rows = Vec::new();
+        let mut sampled = Vec::new();
         for (host, poll) in all {
-            let repeat = match &poll {
-                Some(poll) => self.repeat(host, poll, history).await?,
-                None => None,
-            };
-            if let Some((repeat, poll)) = repeat.zip(poll.as_ref()) {
+            if let Some(poll) = &poll
+                && let Some(repeat) = self.repeat(host, poll, history).await?
+            {
                 rows.push(repeat_row(host, repeat));
-                sampled.extend(
-                    repeat
-                        .sampled_at
-                        .map(|at| vec![("key_observer", host.into()), ("at", at.into())]),
-                );
+                if let Some(at) = repeat.sampled_at {
+                    sampled.push(vec![("key_observer", host.into()), ("at", at.into())]);
+                }
                 polls.repeated.push(host);
                 polls.readings += poll.readings();
             } else {
@@ -85,22 +103,10 @@ impl Transaction {
         }
         let set = "rounds = ha_state.rounds + 1, round_place = wanted.advance, round_before = wanted.repeats, \
              observed_at = wanted.observed, received_at = wanted.received";
-        self.session
-            .change(
-                &self.layout.table(&REPEATS),
-                UpdateClauses { set, on: ROUND_ROW },
-                rows,
-            )
-            .await?;
+        self.update_states(set, ROUND_ROW, rows).await?;
         let set = "history_at = wanted.at, history_volume = ha_state.volume";
-        self.session
-            .change(
-                &self.layout.table(&REPEATS),
-                UpdateClauses { set, on: ROUND_ROW },
-                sampled,
-            )
-            .await?;
-        let others = Vec::from_iter(polls.others.iter().map(|(host, _)| *host));
+        self.update_states(set, ROUND_ROW, sampled).await?;
+        let others: Vec<&str> = polls.others.iter().map(|(host, _)| *host).collect();
         self.apply_repeats(&others).await?;
         Ok(polls)
     }
@@ -114,7 +120,7 @@ impl Transaction {
         let is_copy = |row: &mut Row<'_>| {
             row.live().is_some() && !rounds::may_share(&row.received.meter.name)
         };
-        let copies = Vec::from_iter(sorted.duplicates.extract_if(.., is_copy));
+        let copies: Vec<Row<'_>> = sorted.duplicates.extract_if(.., is_copy).collect();
         let arrivals = copies
             .iter()
             .filter_map(|row| Some((row.received.path.as_deref()?, row.reading?)));
@@ -138,6 +144,7 @@ impl Transaction {
         }
     }
 
+    /// Records a poll in its host's cached list. None if it is no repeat, or must be written row by row anyway.
     async fn repeat(
         &mut self,
         host: &str,
@@ -147,7 +154,7 @@ impl Transaction {
         let list = self
             .cache
             .observer(host)
-            .and_then(|it| it.instances.as_ref());
+            .and_then(|known| known.instances.as_ref());
         if !list.is_some_and(|list| list.is_repeated_by(poll, self.is_quiet)) {
             return Ok(None);
         }
@@ -155,9 +162,10 @@ impl Transaction {
         if !self.cache.is_migrated {
             self.cache.is_migrated = schema::is_migrated(&mut self.session).await?;
         }
-        let is_migrated = self.cache.is_migrated;
+        if !self.cache.is_migrated {
+            return Ok(None);
+        }
         let list = self.cache.observer_mut(host).instances.as_mut();
-        let list = list.filter(|_| is_migrated);
         Ok(list.and_then(|list| list.repeat(poll, self.downsampling, self.is_quiet, history)))
     }
 
@@ -172,50 +180,44 @@ impl Transaction {
         let columns = "epoch, seq, volume, round_place, round_before, observed_at, received_at";
         let condition = "round_place IS NOT NULL AND round_before IS NOT NULL";
         let states = self.layout.table(&STATES);
-        let find = self
+        let found: Vec<(&&str, RepeatedRound)> = self
             .session
-            .find_where(&states, columns, condition, hosts, key);
-        let found: Vec<(&&str, RepeatedRound)> = find.await?;
-        let (mut instances, mut rounds) = (Vec::new(), Vec::new());
-        for (host, (epoch, seq, count, advance, repeats, observed_at, received_at)) in found {
-            let repeat = Repeat {
-                advance,
-                repeats,
-                observed_at,
-                received_at,
-                sampled_at: None,
-            };
-            let first = seq - i64::from(as_count(count).unwrap_or(0));
-            let mut row = repeat_row(host, repeat);
-            row.extend(
-                [("key_epoch", epoch), ("first", first), ("last", seq)]
-                    .map(|(name, it)| (name, it.into())),
-            );
+            .find_where(&states, columns, condition, hosts, key)
+            .await?;
+        let mut instances = Vec::new();
+        let mut rounds = Vec::new();
+        for (host, round) in found {
+            let ReadingOrder { epoch, seq } = round.order;
+            let first = seq - i64::from(as_count(round.instances).unwrap_or(0));
+            let mut row = repeat_row(host, round.repeat);
+            row.extend([
+                ("key_epoch", epoch.into()),
+                ("first", first.into()),
+                ("last", seq.into()),
+            ]);
             instances.push(row);
             rounds.push(vec![
                 ("key_observer", (*host).into()),
-                ("last", (seq + advance).into()),
+                ("last", (seq + round.repeat.advance).into()),
             ]);
         }
         let set = "seq = ha_state.seq + wanted.advance, rounds = ha_state.rounds + wanted.repeats, \
              observed_at = wanted.observed, received_at = wanted.received, confirmed_at = wanted.received";
-        self.session
-            .change(
-                &self.layout.table(&REPEATS),
-                UpdateClauses {
-                    set,
-                    on: INSTANCE_ROWS,
-                },
-                instances,
-            )
-            .await?;
+        self.update_states(set, INSTANCE_ROWS, instances).await?;
         let set = "seq = wanted.last, round_place = NULL, round_before = NULL";
+        self.update_states(set, ROUND_ROW, rounds).await
+    }
+
+    /// Updates the rows of `ha_state` that the condition `on` joins to the keys.
+    async fn update_states(
+        &mut self,
+        set: &str,
+        on: &str,
+        keys: Vec<Vec<SqlColumn>>,
+    ) -> Result<(), StoreError> {
+        let states = self.layout.table(&REPEATS);
         self.session
-            .change(
-                &self.layout.table(&REPEATS),
-                UpdateClauses { set, on: ROUND_ROW },
-                rounds,
-            )
+            .change(&states, UpdateClauses { set, on }, keys)
             .await
     }
 }

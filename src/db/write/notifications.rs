@@ -19,18 +19,18 @@ impl Transaction {
         &mut self,
         notifications: &[NovaNotification],
     ) -> Result<(), StoreError> {
-        let row = |one: &NovaNotification| {
+        let row = |notification: &NovaNotification| {
             // Clamp future timestamps, which would otherwise never expire.
-            let sent_at = one.sent_at.unix_micros().min(self.now);
+            let sent_at = notification.sent_at.unix_micros().min(self.now);
             vec![
-                ("message_id", one.message_id.as_str().into()),
+                ("message_id", notification.message_id.as_str().into()),
                 ("sent_at", sent_at.into()),
-                ("event", one.event.as_str().into()),
-                ("host", one.host.as_deref().into()),
-                ("destination", one.destination.as_deref().into()),
-                ("instance_id", one.instance_id.as_deref().into()),
-                ("display_name", one.display_name.as_deref().into()),
-                ("reason", one.reason.as_deref().into()),
+                ("event", notification.event.as_str().into()),
+                ("host", notification.host.as_deref().into()),
+                ("destination", notification.destination.as_deref().into()),
+                ("instance_id", notification.instance_id.as_deref().into()),
+                ("display_name", notification.display_name.as_deref().into()),
+                ("reason", notification.reason.as_deref().into()),
             ]
         };
         let rows = notifications.iter().map(row);

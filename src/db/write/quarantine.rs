@@ -48,7 +48,8 @@ impl Transaction {
         if !rows.is_empty() {
             self.session.put(&QUARANTINE, rows).await?;
             // Count again, because engines differ in whether an existing row counts as affected.
-            let before = std::mem::replace(&mut size, count(&mut self.session).await?);
+            let before = size;
+            size = count(&mut self.session).await?;
             report.quarantined += size.saturating_sub(before);
             let dropped = self.trim_quarantine().await?;
             report.quarantine_dropped += dropped;
@@ -62,10 +63,10 @@ impl Transaction {
     async fn trim_quarantine(&mut self) -> Result<u64, StoreError> {
         let operation = "failed to delete the oldest quarantined messages";
         let text = "SELECT id FROM ha_quarantine ORDER BY id DESC LIMIT 1 OFFSET ?";
-        let fetch = self
+        let excess: Vec<i64> = self
             .session
-            .fetch_all(operation, text, values![QUARANTINE_ROWS_MAX]);
-        let excess: Vec<i64> = fetch.await?;
+            .fetch_all(operation, text, values![QUARANTINE_ROWS_MAX])
+            .await?;
         let Some(newest) = excess.first() else {
             return Ok(0);
         };

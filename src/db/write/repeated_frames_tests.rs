@@ -63,17 +63,21 @@ fn ticks() -> impl Strategy<Value = Vec<Tick>> {
     let fates = prop::collection::vec(0..80_u8, 8);
     let changes = (rarely(), 1..3_i64, instances, rarely(), rarely());
     let faults = (rarely(), rarely(), pause, fates, prop::bool::weighted(0.2));
-    let tick = (changes, faults).prop_map(|(changes, faults)| Tick {
-        toggles_storage: changes.0,
-        rtt: changes.1,
-        instances: changes.2,
-        libvirt_fails: changes.3,
-        is_retagged: changes.4,
-        agent_restarts: faults.0,
-        collector_restarts: faults.1,
-        pause: faults.2,
-        fates: faults.3,
-        shares_batch_with_next: faults.4,
+    let tick = (changes, faults).prop_map(|(changes, faults)| {
+        let (toggles_storage, rtt, instances, libvirt_fails, is_retagged) = changes;
+        let (agent_restarts, collector_restarts, pause, fates, shares_batch_with_next) = faults;
+        Tick {
+            toggles_storage,
+            rtt,
+            instances,
+            libvirt_fails,
+            is_retagged,
+            agent_restarts,
+            collector_restarts,
+            pause,
+            fates,
+            shares_batch_with_next,
+        }
     });
     prop::collection::vec(tick, 1..30)
 }
@@ -101,8 +105,12 @@ impl Agent {
     /// Builds the datagrams for one second: one with the health readings and, every other second, the instance readings
     /// in groups of three.
     fn poll(&mut self, tick: &Tick, second: i64) -> Vec<Vec<Reading>> {
-        self.storage ^= i64::from(tick.toggles_storage);
-        self.instances = tick.instances.clone().unwrap_or(self.instances.clone());
+        if tick.toggles_storage {
+            self.storage ^= 1;
+        }
+        if let Some(instances) = &tick.instances {
+            self.instances.clone_from(instances);
+        }
         if tick.is_retagged {
             let cluster = second.to_string().into();
             self.emitter.retag(metadata([("cluster", cluster)]));
@@ -121,10 +129,9 @@ impl Agent {
         // arrivals, so that jitter cannot affect the result.
         let emit = |seconds: u64, samples| {
             let mut all = Vec::new();
+            let interval = Duration::from_millis(seconds * 1000 + 167);
             self.emitter
-                .emit(Duration::from_millis(seconds * 1000 + 167), samples, |it| {
-                    all = it;
-                });
+                .emit(interval, samples, |readings| all = readings);
             all
         };
         let rtt = about(format!("{host}/g"), own(meters::GATEWAY_RTT, tick.rtt, 0));
@@ -173,7 +180,9 @@ pub(super) fn repeated_frame(
         path: frame.path.to_owned(),
         proof: Proof::SharedSecret,
         layout: frame.layout_id(hasher),
-        measurements: measurements.map(|it| (it, arrived_at)).collect(),
+        measurements: measurements
+            .map(|measurement| (measurement, arrived_at))
+            .collect(),
         datagram: bytes.into(),
     }
 }
@@ -184,11 +193,12 @@ pub(super) async fn store_frames(
     frames: &[RepeatedFrame],
     adjust: impl FnOnce(&mut Transaction),
 ) {
-    let readings = Vec::from_iter(frames.iter().flat_map(RepeatedFrame::readings));
+    let readings: Vec<Received> = frames.iter().flat_map(RepeatedFrame::readings).collect();
     if let Some(whole) = BatchParts::of(readings.len()).take() {
         let mut transaction = writer.begin().await.unwrap();
         adjust(&mut transaction);
-        let (batch, mut report) = (Vec::from_iter(&readings), StoreReport::default());
+        let batch: Vec<&Received> = readings.iter().collect();
+        let mut report = StoreReport::default();
         let stored = transaction.store(&batch, &whole, &mut report).await;
         writer.end(transaction, stored).await.unwrap();
     }
@@ -224,11 +234,14 @@ impl Pair {
     }
 
     async fn run(&mut self, host: &str, ticks: &[Tick], paths: usize) {
-        let (mut agent, mut second) = (Agent::new(host), clock::utc().unix_micros() / SECOND - 400);
-        let (mut batch, mut late) = (Vec::new(), Vec::new());
+        let mut agent = Agent::new(host);
+        let mut second = clock::utc().unix_micros() / SECOND - 400;
+        let mut batch = Vec::new();
+        let mut late = Vec::new();
         for (index, tick) in ticks.iter().enumerate() {
             second += 1 + tick.pause;
-            let (mut arriving, mut fates) = (Vec::new(), tick.fates.iter());
+            let mut arriving = Vec::new();
+            let mut fates = tick.fates.iter();
             let overdue: Vec<Delivery> = std::mem::take(&mut late);
             for readings in agent.poll(tick, second) {
                 for path in &PATHS[..paths] {
@@ -241,7 +254,9 @@ impl Pair {
                     }
                 }
             }
-            batch.extend(arriving.into_iter().chain(overdue).map(|it| (it, second)));
+            for delivery in arriving.into_iter().chain(overdue) {
+                batch.push((delivery, second));
+            }
             if tick.collector_restarts {
                 self.databases[0].close().await;
             }
@@ -253,7 +268,8 @@ impl Pair {
 
     async fn store(&mut self, batch: &[(Delivery, i64)]) {
         let verifier = Verifier::new(Secret::new("secret"));
-        let (mut frames, mut messages) = (Vec::new(), Vec::<Received>::new());
+        let mut frames = Vec::new();
+        let mut messages: Vec<Received> = Vec::new();
         for ((readings, path), second) in batch {
             let arrived_at = UtcTime::from_unix_micros(second * SECOND);
             frames.push(repeated_frame(readings, path, arrived_at, &self.hasher));
@@ -266,12 +282,12 @@ impl Pair {
                 messages.push(message);
             }
         }
-        let decoded = Vec::from_iter(frames.iter().flat_map(RepeatedFrame::readings));
+        let decoded: Vec<Received> = frames.iter().flat_map(RepeatedFrame::readings).collect();
         let report = self.databases[0].store(&decoded).await.unwrap();
         self.databases[1].close().await;
         let expected = self.databases[1].store(&messages).await.unwrap();
-        let counts = [report, expected].map(|it| (it.stored, it.duplicates, it.thinned));
-        assert_eq!(counts[0], counts[1]);
+        let counts = |report: &StoreReport| (report.stored, report.duplicates, report.thinned);
+        assert_eq!(counts(&report), counts(&expected));
     }
 
     async fn rows(&self, database: usize, query: &str, host: &str) -> Vec<String> {
@@ -298,11 +314,12 @@ fn converges(history_seconds: u64) {
         ..Config::default()
     };
     let random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
-    let outcome = TestRunner::new_with_rng(config, random).run(&(ticks(), 1..3_usize), |case| {
+    let mut runner = TestRunner::new_with_rng(config, random);
+    let outcome = runner.run(&(ticks(), 1..3_usize), |(ticks, paths)| {
         let (pair, cases) = &mut *pair.borrow_mut();
         *cases += 1;
         let host = format!("node-{cases}");
-        runtime.block_on(pair.run(&host, &case.0, case.1));
+        runtime.block_on(pair.run(&host, &ticks, paths));
         runtime.block_on(pair.assert_same(&host));
         Ok(())
     });

@@ -9,7 +9,9 @@ use parking_lot::Mutex;
 use super::cache::WriterCache;
 use super::report::StoreReport;
 use crate::error::StoreError;
-use crate::plan::batch::{self, Deduplicated, EpochKey, EpochWindow, Windows, distinct};
+use crate::plan::batch::{
+    self, Deduplicated, EpochKey, EpochWindow, HistoryPart, Windows, distinct,
+};
 use crate::plan::history::downsampling::Downsampling;
 use crate::plan::history::first_samples::FirstSamples;
 use crate::plan::liveness::listening::Receptions;
@@ -98,11 +100,15 @@ impl Transaction {
     ) -> Result<(), StoreError> {
         // The indexes are relative to the part.
         let mut refused = Vec::new();
-        let mut rows = Vec::new();
-        match (&part.rejection, batch.get(part.range.clone())) {
-            (None, Some(messages)) => rows = rows::rows_of(messages, &mut refused),
-            _ => refused.push((0, RowRefusal::DatabaseRefused)),
-        }
+        let mut rows = if part.rejection.is_none()
+            && let Some(messages) = batch.get(part.range.clone())
+        {
+            rows::rows_of(messages, &mut refused)
+        } else {
+            // Bisection has narrowed the part to the one message that the database rejects.
+            refused.push((0, RowRefusal::DatabaseRefused));
+            Vec::new()
+        };
         if self.engine == Engine::Mysql {
             rows::retain_finite(&mut rows, &mut refused);
         }
@@ -123,29 +129,16 @@ impl Transaction {
         if self.is_quiet {
             self.drop_instance_copies(&mut sorted).await?;
         }
-        for row in sorted.new.iter().filter(|row| row.reading.is_some()) {
-            let reasons = HeldBack::ALL.iter().zip(&mut report.held_back);
-            let reason = reasons.filter(|(reason, _)| row.held_back == Some(**reason));
-            reason.for_each(|(_, count)| *count += 1);
-        }
+        count_held_back(&sorted.new, report);
 
         report.thins = self.downsampling != Downsampling::default();
         let advanced = self.supersede(&sorted, &registered).await?;
         let changes = self.state_changes(&sorted, advanced, true, report).await?;
-        let history = sorted
+        let mut history: Vec<&Row<'_>> = sorted
             .new
             .iter()
-            .filter(|row| match (row.reading, row.held_back) {
-                (None, _) => true,
-                (Some(_), None | Some(HeldBack::Backlog)) => {
-                    changes.history.rows.contains(&row.index)
-                }
-                // This reading must not affect its state's downsampling, so decide by timestamp alone.
-                (Some(reading), Some(_)) => self
-                    .downsampling
-                    .selects_by_time(&row.received.meter.name, &reading),
-            });
-        let mut history: Vec<&Row<'_>> = history.collect();
+            .filter(|row| self.is_sample(row, &changes.history))
+            .collect();
         self.settle_samples(&mut history, &registered, &mut windows);
         report.thinned += sorted.new.len() - history.len();
         self.put_history(&history).await?;
@@ -154,10 +147,26 @@ impl Transaction {
         self.correct_postdated(&sorted).await?;
         self.put_windows(&sorted, windows).await?;
         self.quarantine(batch, part, &refused, report).await?;
-        let refused = refused.into_iter();
-        let refused = refused.map(|(index, reason)| (part.range.start + index, reason));
-        report.refused.extend(refused);
+        let in_batch = refused
+            .into_iter()
+            .map(|(index, reason)| (part.range.start + index, reason));
+        report.refused.extend(in_batch);
         Ok(())
+    }
+
+    /// Whether a new row is stored in history. `selected` has the choice among the readings that may affect a state.
+    fn is_sample(&self, row: &Row<'_>, selected: &HistoryPart) -> bool {
+        // Plain Ceilometer samples are not downsampled.
+        let Some(reading) = &row.reading else {
+            return true;
+        };
+        match row.held_back {
+            None | Some(HeldBack::Backlog) => selected.rows.contains(&row.index),
+            // This reading must not affect its state's downsampling, so decide by timestamp alone.
+            Some(_) => self
+                .downsampling
+                .selects_by_time(&row.received.meter.name, reading),
+        }
     }
 
     /// Updates current state from these readings before their history is stored. Returns the number of states updated.
@@ -219,10 +228,10 @@ impl Transaction {
         let engine = self.engine;
         let operation = "failed to look up authenticated hosts";
         let query = "1 FROM ha_host_key WHERE observer = ?";
-        let fetch = self
+        let found: Vec<(&&str, i64)> = self
             .session
-            .fetch_each(operation, query, &names, |name| values![engine.text(name)]);
-        let found: Vec<(&&str, i64)> = fetch.await?;
+            .fetch_each(operation, query, &names, |name| values![engine.text(name)])
+            .await?;
         let authenticated: HashSet<&str> = found.into_iter().map(|(name, _)| *name).collect();
         rows.retain(|row| {
             let is_plain = row.reading.is_none();
@@ -238,8 +247,8 @@ impl Transaction {
 
     /// Loads the deduplication record of each observer and epoch in the batch.
     async fn windows<'a>(&mut self, rows: &[Row<'a>]) -> Result<Windows<'a>, StoreError> {
-        let reading = rows.iter().filter_map(|row| row.reading);
-        let keys = distinct(reading.map(|reading| (reading.observer, reading.order.epoch)));
+        let readings = rows.iter().filter_map(|row| row.reading);
+        let keys = distinct(readings.map(|reading| (reading.observer, reading.order.epoch)));
         self.windows_of(keys).await
     }
 
@@ -253,19 +262,25 @@ impl Transaction {
         let key = |(observer, epoch): &EpochKey<'_>| {
             vec![("observer", (*observer).into()), ("epoch", (*epoch).into())]
         };
-        let find = self.session.find(&SEEN, "runs, retired_seq", &unknown, key);
-        let found: Vec<(&EpochKey<'_>, (Vec<u8>, i64))> = find.await?;
+        let found: Vec<(&EpochKey<'_>, (Vec<u8>, i64))> = self
+            .session
+            .find(&SEEN, "runs, retired_seq", &unknown, key)
+            .await?;
         for ((observer, epoch), (runs, retired_seq)) in found {
             let seen = seen_of(observer, *epoch, &runs);
             let window = EpochWindow { seen, retired_seq };
             self.cache.set_window((observer, *epoch), window);
         }
+        // An epoch without a row is either new, or so old that its row was deleted.
         let is_new = |key: &&EpochKey<'_>| self.cache.window(**key).is_none();
         let new: Vec<EpochKey<'_>> = unknown.iter().filter(is_new).copied().collect();
         let forgotten = self.forgotten(&new).await?;
         let window = |key: EpochKey<'a>| {
-            let window = self.cache.window(key).cloned();
-            let window = window.or_else(|| (!forgotten.contains(&key)).then(EpochWindow::default));
+            let window = match self.cache.window(key) {
+                Some(window) => Some(window.clone()),
+                None if forgotten.contains(&key) => None,
+                None => Some(EpochWindow::default()),
+            };
             (key, window)
         };
         Ok(keys.into_iter().map(window).collect())
@@ -278,18 +293,20 @@ impl Transaction {
     ) -> Result<HashSet<EpochKey<'a>>, StoreError> {
         let operation = "failed to count agent epochs";
         let query = "count(*), min(epoch) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
-        let fetch = self
+        let found: Vec<(&EpochKey<'a>, (i64, Option<i64>))> = self
             .session
             .fetch_each(operation, query, new, |(observer, _)| {
                 values![*observer, RETIRED]
-            });
-        let found: Vec<(&EpochKey<'a>, (i64, Option<i64>))> = fetch.await?;
-        let is_forgotten = |(_, epoch): &EpochKey<'_>, count, oldest: Option<i64>| {
-            count >= MAX_EPOCHS && oldest.is_some_and(|oldest| *epoch < oldest)
-        };
-        let found = found.into_iter();
-        let forgotten = found.filter(|(key, (count, oldest))| is_forgotten(key, *count, *oldest));
-        Ok(forgotten.map(|(key, _)| *key).collect())
+            })
+            .await?;
+        let mut forgotten = HashSet::new();
+        for (&(observer, epoch), (count, oldest)) in found {
+            // Records are deleted only at the limit, and oldest first.
+            if count >= MAX_EPOCHS && oldest.is_some_and(|oldest| epoch < oldest) {
+                forgotten.insert((observer, epoch));
+            }
+        }
+        Ok(forgotten)
     }
 
     /// Stores the updated deduplication records.
@@ -299,32 +316,40 @@ impl Transaction {
         mut windows: Windows<'_>,
     ) -> Result<(), StoreError> {
         let new = sorted.new.iter().filter_map(|row| row.reading);
-        let changed =
-            distinct(new.map(|reading| (reading.observer, reading.order.epoch))).into_iter();
-        let changed: Vec<(EpochKey<'_>, EpochWindow)> = changed
-            .filter_map(|key| Some((key, windows.remove(&key)??)))
+        let keys = distinct(new.map(|reading| (reading.observer, reading.order.epoch)));
+        let changed = keys
+            .into_iter()
+            .filter_map(|key| {
+                let window = windows.remove(&key).flatten()?;
+                Some((key, window))
+            })
             .collect();
         self.put_changed_windows(changed).await
     }
 
+    /// Stores and caches deduplication records, and deletes the oldest ones of observers that have too many.
     pub(super) async fn put_changed_windows(
         &mut self,
         changed: Vec<(EpochKey<'_>, EpochWindow)>,
     ) -> Result<(), StoreError> {
-        let rows = changed.iter();
-        let rows =
-            rows.map(|((host, epoch), window)| seen_row(host, *epoch, &window.seen, self.now));
+        let rows = changed
+            .iter()
+            .map(|((host, epoch), window)| seen_row(host, *epoch, &window.seen, self.now));
         self.session.put(&SEEN, rows).await?;
-        let mut new = Vec::new();
+        let mut with_new_epoch = Vec::new();
         for (key, window) in changed {
             if self.cache.window(key).is_none() {
-                new.push(key.0);
+                let (observer, _) = key;
+                with_new_epoch.push(observer);
             }
             self.cache.set_window(key, window);
         }
         let query = "count(*) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
         let values = |observer: &&str| values![*observer, RETIRED];
-        for observer in self.over_limit(query, MAX_EPOCHS, &new, values).await? {
+        for observer in self
+            .over_limit(query, MAX_EPOCHS, &with_new_epoch, values)
+            .await?
+        {
             self.trim_epochs(observer).await?;
         }
         Ok(())
@@ -339,8 +364,10 @@ impl Transaction {
         values: impl Fn(&&'o str) -> Vec<SqlValue>,
     ) -> Result<Vec<&'o str>, StoreError> {
         let operation = "failed to count rows per host";
-        let fetch = self.session.fetch_each(operation, query, observers, values);
-        let found: Vec<(&&str, i64)> = fetch.await?;
+        let found: Vec<(&&str, i64)> = self
+            .session
+            .fetch_each(operation, query, observers, values)
+            .await?;
         let over_limit = found.into_iter().filter(|(_, count)| *count > limit);
         Ok(over_limit.map(|(observer, _)| *observer).collect())
     }
@@ -367,8 +394,10 @@ impl Transaction {
         let ids = plain.map(|row| row.received.message_id.as_str());
         let ids = distinct(ids.filter(|id| !id.is_empty()));
         let key = |id: &&str| vec![("message_id", (*id).into())];
-        let find = self.session.find(&SEEN_MESSAGES, "seen_at", &ids, key);
-        let found: Vec<(&&str, i64)> = find.await?;
+        let found: Vec<(&&str, i64)> = self
+            .session
+            .find(&SEEN_MESSAGES, "seen_at", &ids, key)
+            .await?;
         let horizon = self.now - MESSAGE_HORIZON_MICROS;
         let known = found.iter().filter(|(_, seen_at)| *seen_at >= horizon);
         let known: HashSet<&str> = known.map(|(id, _)| **id).collect();
@@ -377,6 +406,17 @@ impl Transaction {
         let rows = fresh.clone().map(row);
         self.session.put(&SEEN_MESSAGES, rows).await?;
         Ok(fresh.map(|id| (*id).to_owned()).collect())
+    }
+}
+
+/// Adds the readings that must not update current state to the report, by reason.
+fn count_held_back(rows: &[Row<'_>], report: &mut StoreReport) {
+    for row in rows.iter().filter(|row| row.reading.is_some()) {
+        for (reason, count) in HeldBack::ALL.iter().zip(&mut report.held_back) {
+            if row.held_back == Some(*reason) {
+                *count += 1;
+            }
+        }
     }
 }
 
@@ -419,8 +459,10 @@ const SLASHES: [char; 2] = ['/', '\u{ff0f}'];
 fn hosts_in(received: &Received) -> impl Iterator<Item = &str> {
     let resource = received.resource_id.as_str();
     let owner = resource.split_once(SLASHES).map(|(owner, _)| owner);
-    let metadata = received.metadata.as_map().unwrap_or_default().iter();
-    let named = metadata.filter(|(key, _)| HOST_KEYS.contains(&key.as_str()));
-    let named = named.filter_map(|(_, value)| Value::as_str(value));
+    let metadata = received.metadata.as_map().unwrap_or_default();
+    let named = metadata
+        .iter()
+        .filter(|(key, _)| HOST_KEYS.contains(&key.as_str()))
+        .filter_map(|(_, value)| Value::as_str(value));
     [resource].into_iter().chain(owner).chain(named)
 }

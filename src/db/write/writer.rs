@@ -99,8 +99,10 @@ impl Writer {
             if !is_data_error(&error) {
                 return Err(error);
             }
+            // The transaction was rolled back, so its counts are void.
             report = before;
-            let (first, message) = (part.range.start, Chain(&error).to_string());
+            let first = part.range.start;
+            let message = Chain(&error).to_string();
             if !parts.refused(part, is_foreign_key_error(&error), &message) {
                 report.refused.push((first, RowRefusal::DatabaseRefused));
                 report.quarantine_dropped += 1;
@@ -149,8 +151,13 @@ impl Writer {
         self.began_at = clock::now();
         let idle = self.began_at.saturating_duration_since(self.ended_at);
         let (mut session, is_reused) = self.connection.take().await?;
-        let known = self.is_taken_over.filter(|_| is_reused);
-        let (others, now, is_taken_over) = match begin(&mut session, durability, known).await {
+        // A new connection may lead to another database.
+        let known = if is_reused { self.is_taken_over } else { None };
+        let Begun {
+            others,
+            now,
+            is_taken_over,
+        } = match begin(&mut session, durability, known).await {
             Ok(begun) => begun,
             Err(error) => {
                 // SQLite reports another connection's writes only once, perhaps to the failed call.
@@ -161,24 +168,11 @@ impl Writer {
             }
         };
         self.is_taken_over = Some(is_taken_over);
-        let mut cache = std::mem::take(&mut self.cache);
-        match others {
-            _ if !is_reused => cache = WriterCache::default(),
-            OtherWriters::Nobody => {}
-            OtherWriters::Collectors => cache.doubt_ownership(),
-            OtherWriters::Unknown => cache.forget(),
-        }
-        cache.clear_if_full();
+        let mut cache = self.take_cache(others, is_reused);
         let locked_at = clock::now();
-        let is_known = |(layout, at): &(Layout, Instant)| {
-            *layout == Layout::Quiet || locked_at < *at + LAYOUT_EVERY
-        };
-        let layout = match cache.layout.filter(is_known) {
-            Some((layout, _)) => layout,
-            None => match Layout::read(&mut session).await {
-                Ok(layout) => cache.layout.insert((layout, locked_at)).0,
-                Err(error) => return self.connection.put_back(session, Err(error)).await,
-            },
+        let layout = match read_layout(&mut session, &mut cache, locked_at).await {
+            Ok(layout) => layout,
+            Err(error) => return self.connection.put_back(session, Err(error)).await,
         };
         let downsampling = Downsampling::from(self.history.get().interval(is_taken_over));
         let downsampling = downsampling.sparse(*self.is_history_sparse.get());
@@ -188,14 +182,7 @@ impl Writer {
         self.quiet_frames
             .lock()
             .configure(is_quiet.then_some(downsampling));
-        match others {
-            OtherWriters::Collectors if locked_at > self.began_at + LOCK_WAIT_MAX => {
-                self.overload.note_lock_wait(locked_at);
-            }
-            // A collector of an earlier release would take a discarded frame's host for silent.
-            OtherWriters::Unknown => self.overload = Overload::default(),
-            OtherWriters::Collectors | OtherWriters::Nobody => {}
-        }
+        self.note_other_writers(others, locked_at);
         Ok(Transaction {
             engine: session.engine(),
             session,
@@ -218,6 +205,33 @@ impl Writer {
         })
     }
 
+    /// Takes the cache for a new transaction, without what may have become stale since the last one.
+    fn take_cache(&mut self, others: OtherWriters, is_reused: bool) -> WriterCache {
+        let mut cache = std::mem::take(&mut self.cache);
+        if !is_reused {
+            return WriterCache::default();
+        }
+        match others {
+            OtherWriters::Nobody => {}
+            OtherWriters::Collectors => cache.doubt_ownership(),
+            OtherWriters::Unknown => cache.forget(),
+        }
+        cache.clear_if_full();
+        cache
+    }
+
+    /// Prolongs or ends an overload, given who has written before the lock was acquired.
+    fn note_other_writers(&mut self, others: OtherWriters, locked_at: Instant) {
+        match others {
+            OtherWriters::Collectors if locked_at > self.began_at + LOCK_WAIT_MAX => {
+                self.overload.note_lock_wait(locked_at);
+            }
+            // A collector of an earlier release would take a discarded frame's host for silent.
+            OtherWriters::Unknown => self.overload = Overload::default(),
+            OtherWriters::Collectors | OtherWriters::Nobody => {}
+        }
+    }
+
     /// Commits the transaction if `result` is Ok, and otherwise rolls it back. The cache is kept only after a
     /// successful commit.
     pub(crate) async fn end<T>(
@@ -229,7 +243,8 @@ impl Writer {
             Ok(value) => commit(&mut transaction).await.map(|()| value),
             Err(error) => Err(error),
         };
-        (self.first_samples, self.ended_at) = (transaction.first_samples, clock::now());
+        self.first_samples = transaction.first_samples;
+        self.ended_at = clock::now();
         if transaction.is_backlogged {
             self.overload.note_backlog(self.ended_at);
             if self.overload.is_lasting(self.ended_at)
@@ -275,13 +290,37 @@ async fn commit(transaction: &mut Transaction) -> Result<(), StoreError> {
     session.commit("failed to commit the transaction").await
 }
 
-/// Begins a write transaction and returns three values: who else has written, the database's clock after the lock was
-/// acquired, and whether the database was adopted. The last value is queried only if `is_taken_over` is None.
+/// Returns the cached layout, or reads it if the database may have been switched to the quiet one meanwhile.
+async fn read_layout(
+    session: &mut DbSession,
+    cache: &mut WriterCache,
+    now: Instant,
+) -> Result<Layout, StoreError> {
+    if let Some((layout, read_at)) = cache.layout
+        && (layout == Layout::Quiet || now < read_at + LAYOUT_EVERY)
+    {
+        return Ok(layout);
+    }
+    let layout = Layout::read(session).await?;
+    cache.layout = Some((layout, now));
+    Ok(layout)
+}
+
+/// What is read at the start of a write transaction.
+struct Begun {
+    others: OtherWriters,
+    /// The database's clock after the lock was acquired.
+    now: i64,
+    /// Whether the database was adopted.
+    is_taken_over: bool,
+}
+
+/// Begins a write transaction. Whether the database was adopted is queried only if `is_taken_over` is None.
 async fn begin(
     session: &mut DbSession,
     durability: Durability,
     is_taken_over: Option<bool>,
-) -> Result<(OtherWriters, i64, bool), StoreError> {
+) -> Result<Begun, StoreError> {
     session.set_durability(durability).await?;
     let others = session
         .begin_write("failed to start a write transaction")
@@ -290,5 +329,9 @@ async fn begin(
         Some(known) => known,
         None => schema::is_taken_over(session).await?,
     };
-    Ok((others, session.now().await?, is_taken_over))
+    Ok(Begun {
+        others,
+        now: session.now().await?,
+        is_taken_over,
+    })
 }

@@ -93,14 +93,21 @@ impl Downsampling {
         };
         let is_required = newest.is_some_and(is_other)
             && meter_properties::of(meter).history == History::OnChange;
-        let is_selected = is_required || (is_due && *budget > 0);
-        if is_selected {
-            let volume = reading.volume;
-            *newest = (*newest).filter(|newest| newest.at > at);
-            newest.get_or_insert(NewestSample { at, volume });
-            *budget = budget.saturating_sub(usize::from(!is_required));
+        let is_affordable = is_due && *budget > 0;
+        if !is_required && !is_affordable {
+            return false;
         }
-        is_selected
+        // A late reading does not replace a newer sample.
+        if newest.is_none_or(|newest| newest.at <= at) {
+            *newest = Some(NewestSample {
+                at,
+                volume: reading.volume,
+            });
+        }
+        if !is_required {
+            *budget -= 1;
+        }
+        true
     }
 
     /// Whether history lacks a sample of the reading's interval; None if the meter is not downsampled.
@@ -111,11 +118,13 @@ impl Downsampling {
         newest: Option<NewestSample>,
     ) -> Option<bool> {
         let period = self.for_meter(meter).period(reading.interval)?;
-        Some(newest.is_none_or(|newest| {
-            let number = |at| period_number(reading.observer, at, period);
-            let periods = number(reading.observed_at.unix_micros()) - number(newest.at);
-            periods > 0 || (periods < 0 && is_first(period, reading))
-        }))
+        let Some(newest) = newest else {
+            return Some(true);
+        };
+        let number = |at| period_number(reading.observer, at, period);
+        let periods = number(reading.observed_at.unix_micros()) - number(newest.at);
+        // It is unknown whether an earlier period has a sample, so the timestamp alone decides there.
+        Some(periods > 0 || (periods < 0 && is_first(period, reading)))
     }
 
     /// Like [`Self::selects`], but decides by the timestamp alone. Used when the state's newest sample is unknown.
@@ -127,11 +136,13 @@ impl Downsampling {
 
     /// How many of a thousand readings with this polling interval are the first of their downsampling period.
     pub(crate) fn per_mille(self, meter: &str, interval: Option<i64>) -> usize {
-        let thinned = interval.zip(self.for_meter(meter).period(interval));
-        let share = thinned.map_or(0, |(interval, period)| {
-            interval.saturating_mul(1000) / period
-        });
-        usize::try_from(share).unwrap_or_default()
+        if let Some(period) = self.for_meter(meter).period(interval)
+            && let Some(interval) = interval
+        {
+            usize::try_from(interval.saturating_mul(1000) / period).unwrap_or_default()
+        } else {
+            0
+        }
     }
 
     /// The period for a meter. Instance states and sparse meters use a longer period than the others.
@@ -154,7 +165,8 @@ impl Downsampling {
     /// The length of a downsampling period; None if every reading with this polling interval is kept.
     fn period(self, interval: Option<i64>) -> Option<i64> {
         let period = self.period_micros;
-        (period != 0 && interval? < period).then_some(period)
+        let is_thinned = period != 0 && interval? < period;
+        is_thinned.then_some(period)
     }
 }
 
@@ -245,7 +257,7 @@ mod tests {
 
     #[test]
     fn an_instance_is_sampled_on_change_and_every_ten_minutes() {
-        let value = |n| f64::from(u8::from((7..30).contains(&n)));
+        let value = |n| if (7..30).contains(&n) { 1.0 } else { 0.0 };
         let rounds: Vec<(f64, f64)> = (0..60).map(|n| (f64::from(n) * 30.0, value(n))).collect();
         let taken = history(30, "instance.state", &rounds, 30);
         assert_eq!(taken, [0.0, 210.0, 600.0, 900.0, 1200.0]);

@@ -41,13 +41,12 @@ impl FirstSamples {
 
     /// The number of first samples allowed in a transaction with `decoded` readings, in a fleet of this size.
     pub(crate) fn limit(self, hosts: usize, decoded: usize) -> usize {
-        let earned = usize::try_from(self.0.as_micros() / COST.as_micros()).unwrap_or_default();
-        match hosts {
-            ..=SMALL_FLEET => usize::MAX,
-            _ => earned
-                .max(PER_TRANSACTION)
-                .max(decoded / READINGS_PER_SAMPLE),
+        if hosts <= SMALL_FLEET {
+            return usize::MAX;
         }
+        let earned = usize::try_from(self.0.as_micros() / COST.as_micros()).unwrap_or_default();
+        let guaranteed = PER_TRANSACTION.max(decoded / READINGS_PER_SAMPLE);
+        earned.max(guaranteed)
     }
 
     /// The allowance that remains after a transaction left `left` samples of its [`Self::limit`] unused.
@@ -63,7 +62,8 @@ mod tests {
 
     #[test]
     fn the_first_sample_allowance_grows_with_idle_time() {
-        let (millis, large) = (Duration::from_millis, SMALL_FLEET + 1);
+        let millis = Duration::from_millis;
+        let large = SMALL_FLEET + 1;
         let after = |busy, idle| FirstSamples::default().after(millis(busy), millis(idle));
         assert_eq!(after(100, 50).limit(large, 0), PER_TRANSACTION);
         assert_eq!(after(100, 50).limit(SMALL_FLEET, 0), usize::MAX);

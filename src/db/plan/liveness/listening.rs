@@ -62,8 +62,12 @@ impl Period {
         lost_at: Option<i64>,
     ) -> Self {
         // A clock that was set back also restarts the period.
-        let is_unbroken = |it: &Period| (0..=HEARTBEAT_GAP_MICROS).contains(&(sent_at - it.until));
-        let since = before.filter(is_unbroken).map_or(sent_at, |it| it.since);
+        let since = match before {
+            Some(before) if (0..=HEARTBEAT_GAP_MICROS).contains(&(sent_at - before.until)) => {
+                before.since
+            }
+            _ => sent_at,
+        };
         Period {
             since: since.max(lost_at.unwrap_or(since)),
             until: sent_at,
@@ -95,7 +99,8 @@ impl Listener {
     /// The time since the last report on a path that several hosts use. None until that time exceeds their timeout.
     pub(crate) fn interrupted_for(&self, sent_at: i64) -> Option<i64> {
         let lasted = sent_at - self.period.until;
-        (self.hosts >= HOSTS_TOGETHER && lasted > self.timeout).then_some(lasted)
+        let is_interrupted = self.hosts >= HOSTS_TOGETHER && lasted > self.timeout;
+        is_interrupted.then_some(lasted)
     }
 
     /// The listener after a heartbeat, given the collector's own period and the path's traffic.
@@ -105,26 +110,34 @@ impl Listener {
         traffic: Option<Traffic>,
         own: Period,
     ) -> Option<Listener> {
-        let (received_at, timeout) = traffic
-            .map(|it| (it.received_at, it.timeout))
-            .or(before.map(|it| (it.received_at, it.timeout)))?;
-        let witnessed = traffic.and_then(|it| it.witnessed);
-        let seen = traffic.map_or(0, |it| it.hosts);
-        let hosts = before.map_or(0, |it| it.hosts).max(seen);
-        let first_arrival = witnessed.map_or(received_at, |it| it.since);
-        let since = before.map_or(first_arrival, |it| it.period.since);
+        let (received_at, timeout) = match (traffic, before) {
+            (Some(traffic), _) => (traffic.received_at, traffic.timeout),
+            (None, Some(before)) => (before.received_at, before.timeout),
+            (None, None) => return None,
+        };
+        let witnessed = traffic.and_then(|traffic| traffic.witnessed);
+        let seen = traffic.map_or(0, |traffic| traffic.hosts);
+        let hosts = before.map_or(0, |before| before.hosts).max(seen);
+
+        // A path's period begins within the collector's own.
+        let first_arrival = witnessed.map_or(received_at, |witnessed| witnessed.since);
+        let since = before.map_or(first_arrival, |before| before.period.since);
         let since = since.min(own.until).max(own.since);
-        let period = match (hosts >= HOSTS_TOGETHER || is_broker(path), witnessed) {
-            (false, _) => Period { since, ..own },
-            (true, Some(witnessed)) => Period {
+        // A UDP path with one host has no other host whose readings could show that it works.
+        let needs_witnesses = hosts >= HOSTS_TOGETHER || is_broker(path);
+        let period = if !needs_witnesses {
+            Period { since, ..own }
+        } else if let Some(witnessed) = witnessed {
+            Period {
                 since: since.max(witnessed.since),
                 until: witnessed.until.min(own.until),
-            },
+            }
+        } else {
             // The collector has restarted and received nothing since.
-            (true, None) => Period {
+            Period {
                 since: own.until,
-                until: before.map_or(own.until, |it| it.period.until.min(own.until)),
-            },
+                until: before.map_or(own.until, |before| before.period.until.min(own.until)),
+            }
         };
         // After an interruption, keep the earlier host count until every host has had time to report again.
         let is_settled = period.until - period.since >= timeout;
@@ -133,7 +146,7 @@ impl Listener {
             received_at,
             timeout,
             hosts: if is_settled { seen } else { hosts },
-            is_remote: witnessed.is_some() || before.is_some_and(|it| it.is_remote),
+            is_remote: witnessed.is_some() || before.is_some_and(|before| before.is_remote),
         })
     }
 }
@@ -188,11 +201,14 @@ impl Receptions {
 
     /// Records a reading that is being stored `now`.
     pub(crate) fn record(&mut self, path: &str, reading: &AgentReading<'_>, now: i64) {
-        let (host, at, timeout) = (reading.observer, reading.received_at, reading.believed_for);
+        let host = reading.observer;
+        let at = reading.received_at;
+        let timeout = reading.believed_for;
         let Some(own_host) = &self.own_host else {
             return;
         };
         let is_host = may_be_host(host);
+        // A reading counts as delayed if it has waited for longer than its polling interval.
         if is_host && now - at > timeout / 3 {
             self.unusable.insert(host.to_owned(), (now, "delayed"));
         }
@@ -230,10 +246,19 @@ impl Receptions {
     /// Whether a reading that a host sent over a UDP path at time `at` reached another collector, even though this
     /// collector was receiving on that path. DNS or a load balancer can spread one URL over several collectors.
     pub(crate) fn went_elsewhere(&self, host: &str, path: &str, at: i64) -> bool {
-        let is_own = |own: &String| is_same_host(host, own);
-        let log = self.paths.get(path).filter(|_| !is_broker(path));
-        log.is_some_and(|log| at > log.began_at && !log.served.contains(host))
-            && !self.own_host.as_ref().is_some_and(is_own)
+        if is_broker(path) {
+            return false;
+        }
+        let Some(log) = self.paths.get(path) else {
+            return false;
+        };
+        let was_missed = at > log.began_at && !log.served.contains(host);
+        // The collector's own machine is never recorded in `served`.
+        was_missed
+            && !self
+                .own_host
+                .as_ref()
+                .is_some_and(|own_host| is_same_host(host, own_host))
     }
 
     /// The traffic on each path.
@@ -244,25 +269,35 @@ impl Receptions {
         let horizon = now + HEARTBEAT_GAP_MICROS;
         self.paths
             .retain(|_, log| log.traffic.received_at <= horizon);
-        let paths = self.paths.iter_mut();
-        let traffic = paths.map(|(path, log)| (path.clone(), log.summarize()));
-        traffic.collect()
+        self.paths
+            .iter_mut()
+            .map(|(path, log)| (path.clone(), log.summarize()))
+            .collect()
     }
 
     /// The end of the first imminent timeout, among the hosts that have stopped reporting on all their paths.
     pub(crate) fn imminent_timeout(&self, now: i64) -> Option<i64> {
-        let end = |log: &HostLog| log.received_at + log.timeout;
         let mut imminent = BTreeMap::new();
-        for (host, log) in self.paths.values().flat_map(|it| &it.hosts) {
-            let mut all_paths = self.paths.values().filter_map(|it| it.hosts.get(host));
-            if (end(log) - now).abs() < IMMINENT_MICROS
-                && all_paths.all(|it| it.received_at <= log.received_at)
+        for (host, log) in self.paths.values().flat_map(|path| &path.hosts) {
+            let ends_at = log.received_at + log.timeout;
+            if (ends_at - now).abs() < IMMINENT_MICROS
+                && !self.has_reported_after(host, log.received_at)
             {
-                imminent.insert(host, end(log));
+                imminent.insert(host, ends_at);
             }
         }
-        let first = imminent.values().copied().min();
-        first.filter(|_| imminent.len() <= IMMINENT_MAX)
+        if imminent.len() > IMMINENT_MAX {
+            return None;
+        }
+        imminent.into_values().min()
+    }
+
+    /// Whether a later reading of the host has arrived on any path.
+    fn has_reported_after(&self, host: &str, at: i64) -> bool {
+        self.paths
+            .values()
+            .filter_map(|path| path.hosts.get(host))
+            .any(|log| log.received_at > at)
     }
 
     /// Forgets a path that no longer leads to this collector.
@@ -291,11 +326,16 @@ impl PathLog {
         let traffic = &mut self.traffic;
         traffic.timeout = traffic.timeout.min(timeout);
         // A timeout equals three polling intervals, so an outage shorter than two intervals cannot make a host overdue.
-        let is_unbroken = |it: &Period| at - it.until <= traffic.timeout * 3 / 5;
-        let before = traffic.witnessed.filter(is_unbroken);
-        traffic.witnessed = Some(Period {
-            since: before.map_or(at, |it| it.since),
-            until: before.map_or(at, |it| it.until.max(at)),
+        let gap_max = traffic.timeout * 3 / 5;
+        traffic.witnessed = Some(match traffic.witnessed {
+            Some(before) if at - before.until <= gap_max => Period {
+                since: before.since,
+                until: before.until.max(at),
+            },
+            _ => Period {
+                since: at,
+                until: at,
+            },
         });
         let Some(log) = self.hosts.get_mut(host) else {
             let log = HostLog {
@@ -310,13 +350,15 @@ impl PathLog {
             return;
         };
         log.received_at = log.received_at.max(at);
+        // A longer timeout applies only once the host's fastest source has stopped reporting.
         if timeout <= log.timeout || at - log.timeout_at > TOGETHER_MICROS {
-            (log.timeout, log.timeout_at) = (timeout, at);
+            log.timeout = timeout;
+            log.timeout_at = at;
         }
     }
 
     fn summarize(&mut self) -> Traffic {
-        let last = self.traffic.witnessed.map_or(0, |it| it.until);
+        let last = self.traffic.witnessed.map_or(0, |period| period.until);
         self.hosts
             .retain(|_, log| log.received_at > last - TOGETHER_MICROS);
         let timeouts = self.hosts.values().map(|log| log.timeout);
@@ -351,8 +393,10 @@ mod tests {
     #[test]
     fn a_timeout_is_imminent_only_around_its_end_on_the_last_path() {
         let receptions = receptions(&[("a", "n1", 0), ("b", "n1", 5)]);
-        let seconds = (0..20).filter(|it| receptions.imminent_timeout(it * SECOND).is_some());
-        assert_eq!(Vec::from_iter(seconds), [8]);
+        let seconds: Vec<i64> = (0..20)
+            .filter(|second| receptions.imminent_timeout(second * SECOND).is_some())
+            .collect();
+        assert_eq!(seconds, [8]);
         assert_eq!(receptions.imminent_timeout(7_500_000), Some(8 * SECOND));
     }
 

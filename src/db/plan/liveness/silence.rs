@@ -12,6 +12,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::cmp::Reverse;
+
 use super::listening::Period;
 
 /// How long a collector's heartbeat, and with it a proof of silence, remains valid.
@@ -50,28 +52,47 @@ impl OverdueHost {
         sent_at: i64,
         stored_through: i64,
     ) -> Option<Silence> {
-        let valid = self.proof.filter(|proof| {
-            let lasts = proof.until - sent_at;
-            proof.since >= self.last_seen && (0..=2 * VALID_MICROS).contains(&lasts)
-        });
-        let proofs = periods.filter_map(|period| {
-            let start = period.since.max(self.last_seen);
-            let since = match valid {
-                // Renew the existing proof after one interval of listening, because a recovered host would have
-                // reported within that time.
-                Some(proof) => (period.until - start >= self.timeout / 3).then_some(proof.since),
-                None => (period.until.min(stored_through) - start > self.timeout).then_some(start),
-            };
-            let until = sent_at.min(period.until + self.timeout) + VALID_MICROS;
-            Some(Silence {
-                since: since?,
-                until,
+        let valid = self.valid_proof(sent_at);
+        let must_outlast = match valid {
+            Some(proof) => proof.until + RENEWAL_MICROS,
+            None => sent_at,
+        };
+        periods
+            .filter_map(|period| {
+                let since = self.silent_since(period, valid, stored_through)?;
+                let until = sent_at.min(period.until + self.timeout) + VALID_MICROS;
+                Some(Silence { since, until })
             })
-        });
-        let renews =
-            |new: &Silence| new.until > valid.map_or(sent_at, |old| old.until + RENEWAL_MICROS);
-        proofs
-            .filter(renews)
-            .min_by_key(|proof| (proof.since, -proof.until))
+            .filter(|proof| proof.until > must_outlast)
+            // Prefer the proof that begins first, and among those the one that lasts longest.
+            .min_by_key(|proof| (proof.since, Reverse(proof.until)))
+    }
+
+    /// The stored proof, unless a later message has voided it, it has lapsed, or it ends implausibly far ahead.
+    fn valid_proof(&self, sent_at: i64) -> Option<Silence> {
+        let proof = self.proof?;
+        let is_unbroken = proof.since >= self.last_seen;
+        let is_current = (0..=2 * VALID_MICROS).contains(&(proof.until - sent_at));
+        (is_unbroken && is_current).then_some(proof)
+    }
+
+    /// Since when a listening period shows the host to be silent. None if the period is too short.
+    fn silent_since(
+        &self,
+        period: Period,
+        valid: Option<Silence>,
+        stored_through: i64,
+    ) -> Option<i64> {
+        let start = period.since.max(self.last_seen);
+        if let Some(proof) = valid {
+            // Renew the existing proof after one interval of listening, because a recovered host would have reported
+            // within that time.
+            let has_missed_poll = period.until - start >= self.timeout / 3;
+            return has_missed_poll.then_some(proof.since);
+        }
+        // After `stored_through`, another collector may have received a message that it has not stored yet.
+        let end = period.until.min(stored_through);
+        let has_timed_out = end - start > self.timeout;
+        has_timed_out.then_some(start)
     }
 }

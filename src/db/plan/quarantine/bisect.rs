@@ -48,13 +48,13 @@ impl BatchParts {
             return false;
         }
         if is_foreign_key_error && !part.is_second_try {
-            let is_second_try = true;
             self.0.push(BatchPart {
-                is_second_try,
+                is_second_try: true,
                 ..part
             });
         } else if part.range.len() > 1 {
             let middle = part.range.start + part.range.len() / 2;
+            // The earlier half is pushed last, so that the messages are stored in order.
             for range in [middle..part.range.end, part.range.start..middle] {
                 let part = part.clone();
                 self.0.push(BatchPart { range, ..part });
@@ -82,7 +82,9 @@ mod tests {
         fn bisection_isolates_exactly_the_bad_messages(size in 1..200_usize, bad in prop::collection::btree_set(0..200_usize, 0..8)) {
             let bad: BTreeSet<usize> = bad.into_iter().filter(|index| *index < size).collect();
             let mut parts = BatchParts::of(size);
-            let (mut stored, mut quarantined, mut tries) = (Vec::new(), BTreeSet::new(), 0);
+            let mut stored = Vec::new();
+            let mut quarantined = BTreeSet::new();
+            let mut tries = 0;
             while let Some(part) = parts.take() {
                 tries += 1;
                 if part.rejection.is_some() {

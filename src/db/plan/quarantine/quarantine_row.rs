@@ -25,7 +25,10 @@ pub(crate) fn quarantine_row(
     detail: &str,
 ) -> Vec<SqlColumn> {
     let whole = json_of(received);
-    let observer = received.identity.as_ref().map(|it| it.observer.as_str());
+    let observer = received
+        .identity
+        .as_ref()
+        .map(|identity| identity.observer.as_str());
     vec![
         ("digest", digest(received, &whole).into()),
         ("reason", reason.as_str().into()),
@@ -80,7 +83,7 @@ fn json_of(received: &Received) -> String {
         metadata,
     } = received;
     let text = |text: &str| Value::from(text);
-    let optional = |it: &Option<String>| it.as_deref().map_or(Value::Null, text);
+    let optional = |field: &Option<String>| field.as_deref().map_or(Value::Null, text);
     let mut entries = vec![
         ("message_id", text(message_id)),
         ("message_signature", text(signature)),
@@ -110,8 +113,8 @@ fn json_of(received: &Received) -> String {
 }
 
 fn object(entries: Vec<(&str, Value)>) -> String {
-    let entries = entries.into_iter();
     let entries: Vec<(String, Value)> = entries
+        .into_iter()
         .map(|(key, value)| (key.to_owned(), value))
         .collect();
     json::write_map(&entries, NonFinite::Quoted)
@@ -222,36 +225,36 @@ mod tests {
 
     #[test]
     fn digest_uses_the_same_message_identity_as_deduplication() {
-        let one = message(1.0, Value::Null);
+        let original = message(1.0, Value::Null);
         let digest = |received: &Received| line(received, "")["digest"].clone();
         let by_another_path = Received {
             path: Some("p".into()),
             message_id: "other".into(),
-            ..one.clone()
+            ..original.clone()
         };
         assert_eq!(
-            digest(&one),
+            digest(&original),
             digest(&by_another_path),
             "identified by sequence number"
         );
-        assert_eq!(digest(&one).len(), 32);
-        let old = |id: &str, volume| Received {
+        assert_eq!(digest(&original).len(), 32);
+        let plain = |id: &str, volume| Received {
             identity: None,
             message_id: id.into(),
             volume: Some(volume),
-            ..one.clone()
+            ..original.clone()
         };
         assert_eq!(
-            digest(&old("a", 1.0)),
-            digest(&old("a", 2.0)),
+            digest(&plain("a", 1.0)),
+            digest(&plain("a", 2.0)),
             "identified by message ID"
         );
-        assert_ne!(digest(&old("a", 1.0)), digest(&old("b", 1.0)));
+        assert_ne!(digest(&plain("a", 1.0)), digest(&plain("b", 1.0)));
         assert_ne!(
-            digest(&old("", 1.0)),
-            digest(&old("", 2.0)),
+            digest(&plain("", 1.0)),
+            digest(&plain("", 2.0)),
             "identified by content"
         );
-        assert_ne!(digest(&one), digest(&old("m", 1.0)));
+        assert_ne!(digest(&original), digest(&plain("m", 1.0)));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ha_model::{Received, UtcTime};
 use ha_wire::RepeatedFrame;
 
-use super::series::{Kept, Poll, Series};
+use super::series::{Kept, Poll, Series, Timing};
 use super::state_set::Interruption;
 use super::stored::{Fresh, Repeated, StoredReadings};
 use super::watermark::{Registration, RowKey, Watermarks};
@@ -29,7 +29,7 @@ pub struct Arrival {
     order: ReadingOrder,
     observed_at: i64,
     received_at: i64,
-    timing: (Option<i64>, i64),
+    timing: Timing,
 }
 
 impl Arrival {
@@ -42,8 +42,8 @@ impl Arrival {
             observed_at: UtcTime::from_unix_micros(self.observed_at),
             received_at: self.received_at,
             unbroken_since: None,
-            interval: self.timing.0,
-            believed_for: self.timing.1,
+            interval: self.timing.interval,
+            believed_for: self.timing.believed_for,
         }
     }
 }
@@ -60,6 +60,7 @@ pub(crate) struct DueSamples {
     pub(crate) seqs: SeqSet,
 }
 
+/// What a collector keeps in memory about one host.
 #[derive(Debug, Default)]
 pub(super) struct Host {
     series: Vec<Series>,
@@ -74,6 +75,7 @@ pub(super) struct Host {
 }
 
 impl Host {
+    /// Hands a frame to its series. The frames that must be stored are added to `others`, oldest first.
     pub(super) fn keep(
         &mut self,
         frame: RepeatedFrame,
@@ -81,31 +83,30 @@ impl Host {
         room: usize,
         others: &mut Vec<RepeatedFrame>,
     ) {
-        if self.series.iter().any(|it| it.shows_path(&frame.path))
-            && let Some(series) = self.series.iter_mut().find(|it| it.has_copy_of(&frame))
+        // A copy adds only its path, so it can be dropped if another series shows that this path delivers.
+        let is_path_shown = self
+            .series
+            .iter()
+            .any(|series| series.shows_path(&frame.path));
+        if is_path_shown
+            && let Some(series) = self
+                .series
+                .iter_mut()
+                .find(|series| series.has_copy_of(&frame))
         {
             series.dropped.copies += frame.measurements.len();
             return;
         }
-        let known = self
-            .series
-            .iter()
-            .position(|it| it.layout == frame.layout && it.path == frame.path);
-        if known.is_none() && self.series.len() < SERIES_MAX {
-            self.series.reserve_exact(1);
-            self.series.push(Series::new(&frame, downsampling));
-        } else if known.is_none() {
-            return others.push(frame);
-        }
-        let index = known.unwrap_or(self.series.len() - 1);
-        let Some(series) = self.series.get_mut(index) else {
+        let Some(series) = series_for(&mut self.series, &frame, downsampling) else {
+            others.push(frame);
             return;
         };
         self.ended
             .extend(series.keep(frame, downsampling, room, others));
-        if let Some(interruption) = others
-            .last()
-            .and_then(|it| series.interruption(&it.observer))
+
+        // A frame that begins a run ends the other series with its states. Their frames are older, so they go first.
+        if let Some(last) = others.last()
+            && let Some(interruption) = series.interruption(&last.observer)
         {
             let frame = others.pop();
             self.interrupt(&interruption, others);
@@ -114,25 +115,22 @@ impl Host {
     }
 
     pub(super) fn interrupt(&mut self, by: &Interruption, others: &mut Vec<RepeatedFrame>) {
-        self.ended.extend(
-            self.series
-                .iter_mut()
-                .filter_map(|it| it.interrupt(by, others)),
-        );
+        for series in &mut self.series {
+            self.ended.extend(series.interrupt(by, others));
+        }
     }
 
     pub(super) fn unbroken_since(&self, message: &Received, order: ReadingOrder) -> Option<i64> {
         self.series
             .iter()
-            .find_map(|it| it.unbroken_since(message, order))
+            .find_map(|series| series.unbroken_since(message, order))
     }
 
     pub(super) fn period_start(&self, message: &Received, next: ReadingOrder) -> Option<Poll> {
-        let polls = self
-            .series
+        self.series
             .iter()
-            .filter_map(|it| it.period_start(message, next));
-        polls.max_by_key(|it| it.last_seq)
+            .filter_map(|series| series.period_start(message, next))
+            .max_by_key(|poll| poll.last_seq)
     }
 
     pub(super) fn series(&self) -> usize {
@@ -148,7 +146,9 @@ impl Host {
     }
 
     pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
-        self.series.iter_mut().for_each(|it| it.return_pending(to));
+        for series in &mut self.series {
+            series.return_pending(to);
+        }
     }
 
     pub(super) fn into_pending(mut self) -> Vec<RepeatedFrame> {
@@ -158,16 +158,18 @@ impl Host {
     }
 
     pub(super) fn abandon(&mut self) {
-        (self.paths, self.ended, self.is_due_taken) = (Vec::new(), Vec::new(), false);
+        self.paths = Vec::new();
+        self.ended = Vec::new();
+        self.is_due_taken = false;
         // The record must contain every sample, or another collector would store it too. It must not contain a frame
         // that is pending again, since that would make it a duplicate.
         for pending in self.series.iter_mut().filter_map(Series::abandon) {
             self.due
                 .frames
-                .retain(|it| seqs_of(it).ne(seqs_of(&pending)));
+                .retain(|frame| seqs_of(frame).ne(seqs_of(&pending)));
         }
         self.due.seqs = SeqSet::default();
-        for seq in self.due.frames.iter().flat_map(|it| seqs_of(it)) {
+        for seq in self.due.frames.iter().flat_map(|frame| seqs_of(frame)) {
             self.due.seqs.insert(seq);
         }
     }
@@ -182,31 +184,39 @@ impl Host {
     }
 
     pub(super) fn keys<'h>(&'h self, name: &'h str) -> impl Iterator<Item = RowKey> + 'h {
-        let of_series = self.series.iter().filter_map(|it| it.registration.as_ref());
+        let of_series = self
+            .series
+            .iter()
+            .filter_map(|series| series.registration.as_ref());
         of_series
             .chain(&self.paths)
             .chain(&self.ended)
-            .map(move |it| it.key(name))
+            .map(move |registration| registration.key(name))
     }
 
     pub(super) fn registrations(&mut self) -> impl Iterator<Item = &mut Registration> {
         let of_series = self
             .series
             .iter_mut()
-            .filter_map(|it| it.registration.as_mut());
+            .filter_map(|series| series.registration.as_mut());
         of_series.chain(&mut self.paths)
     }
 
+    /// Drops a registration without closing its rows, because another transaction has ended it.
     pub(super) fn revoke(&mut self, key: &RowKey, watermarks: &mut Watermarks) {
-        let of_series = self.series.iter_mut();
-        let mut revoked = Vec::from_iter(
-            of_series.filter_map(|it| it.registration.take_if(|it| it.has_key(key))),
-        );
-        revoked.extend(self.paths.extract_if(.., |it| it.has_key(key)));
-        revoked.extend(self.ended.extract_if(.., |it| it.has_key(key)));
-        revoked.iter().for_each(|it| watermarks.remove(it));
+        let has_key = |registration: &mut Registration| registration.has_key(key);
+        let of_series = self
+            .series
+            .iter_mut()
+            .filter_map(|series| series.registration.take_if(has_key));
+        let of_paths = self.paths.extract_if(.., has_key);
+        let ended = self.ended.extract_if(.., has_key);
+        for registration in of_series.chain(of_paths).chain(ended) {
+            watermarks.remove(&registration);
+        }
     }
 
+    /// Accounts for the kept frames of registered series, and closes the registrations that are over.
     pub(super) fn advance(
         &mut self,
         name: &str,
@@ -219,25 +229,25 @@ impl Host {
             out.dropped.take_from(&mut series.dropped);
             // Frames are left over if a checkpoint is due.
             let is_due = series.pending_readings() > 0;
-            self.ended.extend(
-                series
-                    .registration
-                    .take_if(|it| is_due || watermarks.is_overdue(it)),
-            );
+            let ended = series
+                .registration
+                .take_if(|registration| is_due || watermarks.is_overdue(registration));
+            self.ended.extend(ended);
         }
         for registration in self.ended.drain(..) {
             // The path has delivered at least as late as its ended series.
-            let paths = self.paths.iter_mut();
-            for path in paths.filter(|it| watermarks.share_path(it, &registration)) {
-                path.received_at = path.received_at.max(registration.received_at);
+            for path in &mut self.paths {
+                if watermarks.share_path(path, &registration) {
+                    path.received_at = path.received_at.max(registration.received_at);
+                }
             }
             watermarks.close(name, registration, out);
         }
-        self.series.retain(|it| !it.is_over(clock));
+        self.series.retain(|series| !series.is_over(clock));
     }
 
     pub(super) fn wants_base(&self, clock: Clock) -> bool {
-        self.series.iter().any(|it| it.wants_base(clock))
+        self.series.iter().any(|series| series.wants_base(clock))
     }
 
     /// Returns what the new registrations account for. `epoch` is the host's current one.
@@ -251,16 +261,28 @@ impl Host {
         out: &mut Publication,
     ) -> Vec<Fresh> {
         let mut fresh = Vec::new();
-        for series in self.series.iter_mut().filter(|it| it.wants_base(clock)) {
-            // A second agent with this name is detected from its stored readings.
-            let stored = Some(readings).filter(|_| epoch == Some(series.epoch));
-            if series.register(stored, clock, &mut *watermark).is_some() {
-                account(series, clock, &mut self.due, out);
-                fresh.extend(series.registration.iter().map(|it| Fresh {
-                    key: it.key(name),
+        for series in self
+            .series
+            .iter_mut()
+            .filter(|series| series.wants_base(clock))
+        {
+            // Only the current epoch can have a base, because a second agent with this name is detected from its stored
+            // readings.
+            let stored = if epoch == Some(series.epoch) {
+                Some(readings)
+            } else {
+                None
+            };
+            if !series.register(stored, clock, &mut *watermark) {
+                continue;
+            }
+            account(series, clock, &mut self.due, out);
+            if let Some(registration) = &series.registration {
+                fresh.push(Fresh {
+                    key: registration.key(name),
                     path: series.path.clone(),
-                    received_at: it.received_at,
-                }));
+                    received_at: registration.received_at,
+                });
             }
         }
         fresh
@@ -274,35 +296,41 @@ impl Host {
         out: &mut Publication,
     ) {
         for series in &mut self.series {
-            let Some((own, at)) = series.registration.as_ref().zip(series.completed_at.take())
-            else {
+            let Some(at) = series.completed_at.take() else {
+                continue;
+            };
+            let Some(own) = &series.registration else {
                 continue;
             };
             let mut fresh = Registration::new(own.watermark, own.epoch, None);
             let mut paths = self.paths.iter_mut();
-            let Some(path) = paths.find(|it| watermarks.share_path(it, own)) else {
+            let Some(path) = paths.find(|path| watermarks.share_path(path, own)) else {
                 fresh.received_at = at;
                 self.paths.push(fresh);
                 continue;
             };
             path.received_at = path.received_at.max(at);
+            // A path follows the watermark with the shortest timeout.
             if watermarks.timeout(own) < watermarks.timeout(path) {
                 fresh.received_at = path.received_at;
                 watermarks.close(name, std::mem::replace(path, fresh), out);
             }
         }
-        for path in Vec::from_iter(self.paths.extract_if(.., |it| watermarks.is_overdue(it))) {
+        let overdue: Vec<Registration> = self
+            .paths
+            .extract_if(.., |path| watermarks.is_overdue(path))
+            .collect();
+        for path in overdue {
             watermarks.close(name, path, out);
         }
     }
 
     /// The watermarks that stand for the host's paths.
     pub(super) fn punctual_paths(&self, epoch: i64) -> impl Iterator<Item = i64> {
-        let paths = self
-            .paths
+        self.paths
             .iter()
-            .filter(move |it| it.epoch == epoch && it.is_following());
-        paths.map(|it| it.watermark)
+            .filter(move |path| path.epoch == epoch && path.is_following())
+            .map(|path| path.watermark)
     }
 
     pub(super) fn has_due_samples(&self) -> bool {
@@ -327,36 +355,62 @@ impl Host {
         next: ReadingOrder,
         clock: Clock,
     ) -> Option<Repeated> {
-        let repeats = self
-            .series
+        self.series
             .iter()
-            .filter_map(|it| it.repeat_before(stored, next, clock));
-        repeats.reduce(Repeated::max)
+            .filter_map(|series| series.repeat_before(stored, next, clock))
+            .reduce(Repeated::max)
     }
 }
 
+/// Finds or adds the series of a frame. None if the host has too many.
+fn series_for<'s>(
+    all: &'s mut Vec<Series>,
+    frame: &RepeatedFrame,
+    downsampling: Downsampling,
+) -> Option<&'s mut Series> {
+    let known = all
+        .iter()
+        .position(|series| series.layout == frame.layout && series.path == frame.path);
+    if let Some(index) = known {
+        return all.get_mut(index);
+    }
+    if all.len() >= SERIES_MAX {
+        return None;
+    }
+    all.reserve_exact(1);
+    all.push(Series::new(frame, downsampling));
+    all.last_mut()
+}
+
 fn seqs_of(frame: &RepeatedFrame) -> impl Iterator<Item = u64> {
-    frame.measurements.iter().map(|(it, _)| it.seq)
+    frame
+        .measurements
+        .iter()
+        .map(|(measurement, _)| measurement.seq)
 }
 
 /// Moves the frames that a series' registration accounts for into the publication.
 fn account(series: &mut Series, clock: Clock, due: &mut DueSamples, out: &mut Publication) {
-    let (epoch, timing) = (series.epoch, series.timing());
-    for Kept {
-        frame,
-        poll,
-        begins_period,
-    } in series.account(clock)
-    {
+    let epoch = series.epoch;
+    let timing = series.timing();
+    for kept in series.account(clock) {
+        let Kept {
+            frame,
+            poll,
+            begins_period,
+        } = kept;
         if due.epoch != epoch {
             *due = DueSamples {
                 epoch,
                 ..DueSamples::default()
             };
         }
+        // A frame without a new sequence number has already arrived on another path.
         let mut is_copy = true;
         for seq in seqs_of(&frame) {
-            is_copy &= !due.seqs.insert(seq);
+            if due.seqs.insert(seq) {
+                is_copy = false;
+            }
         }
         due.seqs.close_gaps(MAX_GAPS);
         let received_at = clock.convert(poll.completed_at);

@@ -41,7 +41,7 @@ pub(crate) use self::host::{Arrival, DueSamples};
 pub(crate) use self::state_set::Interruption;
 pub(crate) use self::stored::{Repeated, StoredHost, StoredReadings, StoredRow, repeats_of};
 use self::watermark::Watermarks;
-pub(crate) use self::watermark::{Bounds, RegistrationRow, RowKey, Watermark};
+pub(crate) use self::watermark::{Bounds, ExpectedWatermark, RegistrationRow, RowKey, Watermark};
 use super::history::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
 
@@ -151,30 +151,40 @@ impl QuietFrames {
     /// Keeps a frame if it may need no storing. Returns the frames to store, which may include earlier ones of its host.
     pub(crate) fn keep(&mut self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
         let mut others = Vec::new();
-        match (self.downsampling, &mut self.held) {
-            (Some(_), Some(held)) if held.len() < HELD_MAX => held.push(Held::Frame(frame)),
-            (Some(downsampling), None) => {
-                let room = PENDING_PER_SERIES.max(PENDING_MAX / self.series.max(1));
-                let host = match self.hosts.get_mut(&frame.observer) {
-                    Some(host) => host,
-                    None => self.hosts.entry(frame.observer.clone()).or_default(),
-                };
-                let known = host.series();
-                host.keep(frame, downsampling, room, &mut others);
-                self.series += host.series() - known;
+        let Some(downsampling) = self.downsampling else {
+            others.push(frame);
+            return others;
+        };
+        // The series must not change during a publication.
+        if let Some(held) = &mut self.held {
+            if held.len() < HELD_MAX {
+                held.push(Held::Frame(frame));
+            } else {
+                others.push(frame);
             }
-            _ => others.push(frame),
+            return others;
         }
+        let room = PENDING_PER_SERIES.max(PENDING_MAX / self.series.max(1));
+        // Look the host up first, because `entry` needs a copy of its name.
+        let host = match self.hosts.get_mut(&frame.observer) {
+            Some(host) => host,
+            None => self.hosts.entry(frame.observer.clone()).or_default(),
+        };
+        let series_before = host.series();
+        host.keep(frame, downsampling, room, &mut others);
+        self.series += host.series() - series_before;
         others
     }
 
     /// Ends the series that a decoded frame follows. Returns their kept frames, which must be stored before it.
     pub(crate) fn interrupt(&mut self, by: Interruption) -> Vec<RepeatedFrame> {
         let mut others = Vec::new();
-        match (&mut self.held, self.hosts.get_mut(&by.observer)) {
-            (Some(held), _) if held.len() < HELD_MAX => held.push(Held::Interruption(by)),
-            (None, Some(host)) => host.interrupt(&by, &mut others),
-            _ => {}
+        if let Some(held) = &mut self.held {
+            if held.len() < HELD_MAX {
+                held.push(Held::Interruption(by));
+            }
+        } else if let Some(host) = self.hosts.get_mut(&by.observer) {
+            host.interrupt(&by, &mut others);
         }
         others
     }
@@ -208,7 +218,10 @@ impl QuietFrames {
             poll.observed_at,
             reading.observed_at.unix_micros(),
         );
-        (poll.is_consecutive && !is_earlier).then(|| poll.seqs())
+        if is_earlier || !poll.is_consecutive {
+            return None;
+        }
+        Some(poll.seqs())
     }
 
     /// Begins a publication. The series do not change until [`Self::resume`], so that its steps see the same frames.
@@ -225,10 +238,11 @@ impl QuietFrames {
             };
             self.returned.extend(others);
         }
-        // Nobody takes them while publications fail.
+        // The returned frames are not taken while publications fail, so their number must be bounded.
         let excess = self.returned.len().saturating_sub(HELD_MAX);
-        let excess = self.returned.drain(..excess);
-        self.dropped.samples += excess.map(|it| it.measurements.len()).sum::<usize>();
+        for frame in self.returned.drain(..excess) {
+            self.dropped.samples += frame.measurements.len();
+        }
     }
 
     /// The number of hosts that send unchanged frames.
@@ -243,10 +257,13 @@ impl QuietFrames {
 
     /// The number of kept readings that no row accounts for yet.
     pub(crate) fn pending_readings(&self) -> usize {
-        let returned = self.returned.iter().map(|it| it.measurements.len());
-        returned
-            .chain(self.hosts.values().map(Host::pending_readings))
-            .sum()
+        let returned: usize = self
+            .returned
+            .iter()
+            .map(|frame| frame.measurements.len())
+            .sum();
+        let kept: usize = self.hosts.values().map(Host::pending_readings).sum();
+        returned + kept
     }
 
     /// Takes the frames that must be stored after all.
@@ -267,9 +284,8 @@ impl QuietFrames {
         self.series = self.hosts.values().map(Host::series).sum();
     }
 
-    /// The ID, newest arrival and number of open rows of each watermark that the database should hold. None if its clock
-    /// was set back.
-    pub(crate) fn expected(&self, clock: Clock) -> Option<Vec<(i64, i64, i64)>> {
+    /// The watermarks that the database should hold. None if its clock was set back.
+    pub(crate) fn expected(&self, clock: Clock) -> Option<Vec<ExpectedWatermark>> {
         let is_continuous = clock.now >= self.published_at - CLOCK_SLACK_MICROS;
         is_continuous.then(|| self.watermarks.expected())
     }
@@ -328,10 +344,10 @@ impl QuietFrames {
             host.return_pending(&mut self.returned);
             host.update_paths(name, &mut self.watermarks, out);
         }
-        let registrations = self
-            .hosts
-            .iter_mut()
-            .flat_map(|(name, host)| host.registrations().map(move |it| (name.as_str(), it)));
+        let registrations = self.hosts.iter_mut().flat_map(|(name, host)| {
+            host.registrations()
+                .map(move |registration| (name.as_str(), registration))
+        });
         self.watermarks
             .publish(registrations.collect(), clock.now, out);
     }
@@ -344,7 +360,7 @@ impl QuietFrames {
     /// The hosts whose kept frames include a history sample, or whose sequence numbers must be recorded.
     pub(crate) fn sampled_hosts(&self) -> Vec<String> {
         let hosts = self.hosts.iter().filter(|(_, host)| {
-            host.has_due_samples() || self.is_closing && host.has_unrecorded_frames()
+            host.has_due_samples() || (self.is_closing && host.has_unrecorded_frames())
         });
         hosts.map(|(name, _)| name.clone()).collect()
     }
@@ -374,8 +390,9 @@ impl QuietFrames {
     /// this one.
     pub(crate) fn covers_path(&self, path: &str, reading: &AgentReading<'_>) -> bool {
         let is_faster = |id| {
-            let watermark = self.watermarks.get(id);
-            watermark.is_some_and(|it| it.path == path && it.believed_for < reading.believed_for)
+            self.watermarks.get(id).is_some_and(|watermark| {
+                watermark.path == path && watermark.believed_for < reading.believed_for
+            })
         };
         let host = self.hosts.get(reading.observer);
         host.is_some_and(|host| host.punctual_paths(reading.order.epoch).any(is_faster))

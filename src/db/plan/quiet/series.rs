@@ -45,11 +45,17 @@ const THINNED_RUNS: usize = 8;
 /// How long a series without frames is remembered: longer than any timeout.
 const FORGOTTEN_MICROS: i64 = 200_000_000;
 
+/// The polling interval and the timeout of a frame's readings.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Timing {
+    pub(super) interval: Option<i64>,
+    pub(super) believed_for: i64,
+}
+
 /// What all frames of a series have in common.
 #[derive(Debug)]
 struct Shape {
-    interval: Option<i64>,
-    believed_for: i64,
+    timing: Timing,
     /// For each reading, whether its value differs in every poll without meaning a change.
     is_volatile: Box<[bool]>,
 }
@@ -61,23 +67,29 @@ impl Shape {
         readings: &[Received],
         downsampling: Downsampling,
     ) -> Option<Self> {
-        let rows = rows::rows_of(&Vec::from_iter(readings), &mut Vec::new());
+        let messages: Vec<&Received> = readings.iter().collect();
+        let rows = rows::rows_of(&messages, &mut Vec::new());
         let first = rows.first()?.live()?;
-        let is_plain = rows.iter().all(|row| {
+        let are_all_valid = rows.len() == frame.measurements.len();
+        let are_all_plain = rows.iter().all(|row| {
             let meter = &row.received.meter.name;
-            row.live().is_some_and(|it| it.interval == first.interval)
-                && rounds::may_share(meter)
-                && *meter != meters::SHUTDOWN.name
+            let has_same_interval = row
+                .live()
+                .is_some_and(|reading| reading.interval == first.interval);
+            has_same_interval && rounds::may_share(meter) && *meter != meters::SHUTDOWN.name
         });
-        let fits = is_plain
-            && rows.len() == frame.measurements.len()
-            && downsampling.thins(first.interval);
-        fits.then(|| Shape {
-            interval: first.interval,
-            believed_for: first.believed_for,
+        // Without downsampling, history needs every reading anyway.
+        if !are_all_valid || !are_all_plain || !downsampling.thins(first.interval) {
+            return None;
+        }
+        Some(Shape {
+            timing: Timing {
+                interval: first.interval,
+                believed_for: first.believed_for,
+            },
             is_volatile: readings
                 .iter()
-                .map(|it| meter_properties::of(&it.meter.name).is_volatile)
+                .map(|reading| meter_properties::of(&reading.meter.name).is_volatile)
                 .collect(),
         })
     }
@@ -86,11 +98,13 @@ impl Shape {
     fn values(&self, frame: &RepeatedFrame) -> u64 {
         let mut hasher = foldhash::quality::FixedState::default().build_hasher();
         for ((measurement, _), is_volatile) in frame.measurements.iter().zip(&self.is_volatile) {
-            hasher.write_u64(if *is_volatile {
+            let stable_part = if *is_volatile {
+                // A value that is not finite must end the series, because its reading is invalid.
                 measurement.volume.is_finite().into()
             } else {
                 measurement.volume.to_bits()
-            });
+            };
+            hasher.write_u64(stable_part);
         }
         hasher.finish()
     }
@@ -117,15 +131,25 @@ pub(super) struct Poll {
 
 impl Poll {
     fn of(frame: &RepeatedFrame) -> Option<Self> {
-        let measurements = || frame.measurements.iter().map(|(it, _)| it);
+        let measurements = || {
+            frame
+                .measurements
+                .iter()
+                .map(|(measurement, _)| measurement)
+        };
+        let seqs = || measurements().map(|measurement| measurement.seq);
         let arrivals = || frame.measurements.iter().map(|(_, at)| at.unix_micros());
-        let first_seq = i64::try_from(measurements().map(|it| it.seq).min()?).ok()?;
-        let last_seq = i64::try_from(measurements().map(|it| it.seq).max()?).ok()?;
+        let first_seq = i64::try_from(seqs().min()?).ok()?;
+        let last_seq = i64::try_from(seqs().max()?).ok()?;
+        // In `ha_steady`, a first sequence number of 0 stands for a whole path.
+        if first_seq == 0 {
+            return None;
+        }
         let observed_at = measurements()
-            .map(|it| it.observed_at.unix_micros())
+            .map(|measurement| measurement.observed_at.unix_micros())
             .max()?;
         let number = |period| downsampling::period_number(&frame.observer, observed_at, period);
-        (first_seq > 0).then_some(Poll {
+        Some(Poll {
             first_seq,
             last_seq,
             is_consecutive: usize::try_from(last_seq - first_seq)
@@ -165,6 +189,25 @@ struct ThinnedRun {
     began_at: i64,
 }
 
+/// How often a series has looked for a base in the latest period in which it did.
+#[derive(Debug, Default)]
+struct Attempts {
+    period: i64,
+    count: u8,
+}
+
+impl Attempts {
+    fn made_in(&self, period: i64) -> u8 {
+        if self.period == period { self.count } else { 0 }
+    }
+
+    fn record(&mut self, period: i64) {
+        self.count = self.made_in(period) + 1;
+        self.period = period;
+    }
+}
+
+/// One kind of frame of one host on one path, and its current run of unchanged frames.
 #[derive(Debug)]
 pub(super) struct Series {
     pub(super) layout: u64,
@@ -202,20 +245,26 @@ pub(super) struct Series {
     pub(super) dropped: Dropped,
     /// The latest frame of a publication that is not known to be committed.
     unconfirmed: Option<Kept>,
-    /// A period's number, and how often the series has looked for a base in it.
-    attempts: (i64, u8),
+    attempts: Attempts,
 }
 
 impl Series {
     pub(super) fn new(frame: &RepeatedFrame, downsampling: Downsampling) -> Self {
         let epoch = i64::try_from(frame.epoch).ok();
         let readings = frame.readings();
+        let shape = if epoch.is_some() {
+            Shape::of(frame, &readings, downsampling)
+        } else {
+            None
+        };
         Series {
             layout: frame.layout,
             path: frame.path.clone(),
             epoch: epoch.unwrap_or_default(),
-            shape: epoch.and_then(|_| Shape::of(frame, &readings, downsampling)),
-            is_of_instances: !readings.iter().any(|it| rounds::may_share(&it.meter.name)),
+            shape,
+            is_of_instances: !readings
+                .iter()
+                .any(|reading| rounds::may_share(&reading.meter.name)),
             states: StateSet::of(&readings),
             is_interrupted: false,
             clock_offset: 0,
@@ -234,24 +283,27 @@ impl Series {
             pending: Vec::new(),
             dropped: Dropped::default(),
             unconfirmed: None,
-            attempts: (0, 0),
+            attempts: Attempts::default(),
         }
     }
 
-    /// The polling interval and the timeout of its readings.
-    pub(super) fn timing(&self) -> (Option<i64>, i64) {
+    pub(super) fn timing(&self) -> Timing {
         self.shape
             .as_ref()
-            .map_or((None, 0), |it| (it.interval, it.believed_for))
+            .map(|shape| shape.timing)
+            .unwrap_or_default()
     }
 
     /// Whether the frame is about instances, and this series has passed on the same readings from another path.
     pub(super) fn has_copy_of(&self, frame: &RepeatedFrame) -> bool {
-        self.is_of_instances
-            && self.layout == frame.layout
+        if !self.is_of_instances {
+            return false;
+        }
+        let is_same_kind =
+            self.layout == frame.layout && u64::try_from(self.epoch) == Ok(frame.epoch);
+        is_same_kind
             && self.path != frame.path
-            && u64::try_from(self.epoch) == Ok(frame.epoch)
-            && Poll::of(frame).is_some_and(|it| Some(it.first_seq) == self.latest_seq)
+            && Poll::of(frame).is_some_and(|poll| Some(poll.first_seq) == self.latest_seq)
     }
 
     /// Whether the frames of this series show that the path delivers.
@@ -268,47 +320,35 @@ impl Series {
         room: usize,
         others: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
-        let (poll, latest) = (Poll::of(&frame), self.recent.back().copied());
-        self.seen_at = poll.map_or(self.seen_at, |it| it.arrived_at);
-        self.latest_seq = poll.map(|it| it.first_seq);
-        let newer = poll.filter(|poll| latest.is_none_or(|it| poll.first_seq > it.last_seq));
-        let Some((shape, mut poll)) = self.shape.as_ref().zip(newer) else {
+        let poll = Poll::of(&frame);
+        let latest = self.recent.back().copied();
+        self.seen_at = poll.map_or(self.seen_at, |poll| poll.arrived_at);
+        self.latest_seq = poll.map(|poll| poll.first_seq);
+
+        // A duplicate or a late frame is stored as usual, and leaves the run as it is.
+        let newer =
+            poll.filter(|poll| latest.is_none_or(|latest| poll.first_seq > latest.last_seq));
+        let (Some(shape), Some(mut poll)) = (&self.shape, newer) else {
             others.push(frame);
             return None;
         };
         let values = shape.values(&frame);
-        let gap = -SAME_ARRIVAL_MICROS..=shape.believed_for;
-        let continued = latest.filter(|it| {
-            !self.is_interrupted
-                && (poll.clock_offset() - self.clock_offset).abs() <= CLOCK_STEP_MICROS
-                && values == self.values
-                && gap.contains(&(poll.completed_at - it.arrived_at))
-        });
-        let Some(previous) = continued else {
+        let Some(previous) = latest.filter(|latest| self.continues_run(&poll, values, latest))
+        else {
             self.return_pending(others);
-            (self.values, self.began_at, self.base) = (values, poll.arrived_at, None);
-            (self.is_interrupted, self.is_thinned) = (false, false);
-            self.clock_offset = poll.clock_offset();
-            self.recent = VecDeque::from([poll]);
+            self.begin_run(poll, values);
             others.push(frame);
-            self.passed_on = Some(poll);
             return self.registration.take();
         };
+
         poll.number = previous.number + 1;
-        if self.recent.len() == RECENT_POLLS {
-            self.recent.pop_front();
-        }
-        self.recent.push_back(poll);
         let begins_period = poll.period != previous.period
             || downsampling.differ_in_period(
                 &frame.observer,
                 previous.observed_at,
                 poll.observed_at,
             );
-        if begins_period {
-            self.period_starts.truncate(RECENT_POLLS - 1);
-            self.period_starts.push_front(poll);
-        }
+        self.extend_run(poll, begins_period);
         if self.registration.is_some() || self.may_look_for_base() {
             self.make_room(room);
             self.pending.push(Kept {
@@ -324,16 +364,54 @@ impl Series {
         None
     }
 
+    /// Whether a frame with these values repeats the `latest` one before that has expired.
+    fn continues_run(&self, poll: &Poll, values: u64, latest: &Poll) -> bool {
+        if self.is_interrupted || values != self.values {
+            return false;
+        }
+        let is_clock_steady = (poll.clock_offset() - self.clock_offset).abs() <= CLOCK_STEP_MICROS;
+        let allowed_gap = -SAME_ARRIVAL_MICROS..=self.timing().believed_for;
+        is_clock_steady && allowed_gap.contains(&(poll.completed_at - latest.arrived_at))
+    }
+
+    /// Begins a run with a frame that is passed on to be stored.
+    fn begin_run(&mut self, poll: Poll, values: u64) {
+        self.values = values;
+        self.began_at = poll.arrived_at;
+        self.base = None;
+        self.is_interrupted = false;
+        self.is_thinned = false;
+        self.clock_offset = poll.clock_offset();
+        self.recent = VecDeque::from([poll]);
+        self.passed_on = Some(poll);
+    }
+
+    fn extend_run(&mut self, poll: Poll, begins_period: bool) {
+        if self.recent.len() == RECENT_POLLS {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(poll);
+        if begins_period {
+            self.period_starts.truncate(RECENT_POLLS - 1);
+            self.period_starts.push_front(poll);
+        }
+    }
+
+    /// The position in the host's stream of a reading of this series.
+    fn order(&self, seq: i64) -> ReadingOrder {
+        ReadingOrder {
+            epoch: self.epoch,
+            seq,
+        }
+    }
+
     /// Describes its latest frame, if that has begun a run.
     pub(super) fn interruption(&self, observer: &str) -> Option<Interruption> {
-        let poll = self.recent.back().filter(|it| it.number == 0)?;
+        let poll = self.recent.back().filter(|poll| poll.number == 0)?;
         Some(Interruption {
             observer: observer.to_owned(),
             path: self.path.clone(),
-            order: ReadingOrder {
-                epoch: self.epoch,
-                seq: poll.first_seq,
-            },
+            order: self.order(poll.first_seq),
             states: self.states.clone(),
         })
     }
@@ -344,10 +422,7 @@ impl Series {
         by: &Interruption,
         others: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
-        let latest = ReadingOrder {
-            epoch: self.epoch,
-            seq: self.recent.back()?.last_seq,
-        };
+        let latest = self.order(self.recent.back()?.last_seq);
         if latest >= by.order || self.path != by.path || !self.states.overlaps(&by.states) {
             return None;
         }
@@ -361,85 +436,95 @@ impl Series {
         let run = self
             .thinned_runs
             .iter()
-            .find(|it| it.seqs.contains(&order.seq))?;
-        (order.epoch == self.epoch && self.states.contains(message)).then_some(run.began_at)
+            .find(|run| run.seqs.contains(&order.seq))?;
+        let is_of_series = order.epoch == self.epoch && self.states.contains(message);
+        is_of_series.then_some(run.began_at)
     }
 
     /// Drops the oldest frame that only repeats its predecessor, or else the oldest history sample.
     fn make_room(&mut self, room: usize) {
         while self.pending.len() >= room.max(1) {
-            let repeat = self.pending.iter().position(|it| !it.begins_period);
+            let repeat = self.pending.iter().position(|kept| !kept.begins_period);
             let dropped = self.pending.remove(repeat.unwrap_or(0));
             self.is_thinned = true;
-            *if dropped.begins_period {
-                &mut self.dropped.samples
+            let readings = dropped.frame.measurements.len();
+            if dropped.begins_period {
+                self.dropped.samples += readings;
             } else {
-                &mut self.dropped.repeats
-            } += dropped.frame.measurements.len();
+                self.dropped.repeats += readings;
+            }
         }
     }
 
     fn may_look_for_base(&self) -> bool {
-        self.recent.back().is_some_and(|latest| {
-            let is_settled = latest.number >= SETTLED_POLLS
-                && latest.arrived_at - self.began_at >= SETTLED_MICROS;
-            !self.is_interrupted
-                && is_settled
-                && (self.attempts.0 != latest.period || self.attempts.1 < ATTEMPTS_MAX)
-        })
+        let Some(latest) = self.recent.back() else {
+            return false;
+        };
+        let is_settled =
+            latest.number >= SETTLED_POLLS && latest.arrived_at - self.began_at >= SETTLED_MICROS;
+        let has_attempts_left = self.attempts.made_in(latest.period) < ATTEMPTS_MAX;
+        is_settled && has_attempts_left && !self.is_interrupted
     }
 
     /// Whether it has no registration, and should have one.
     pub(super) fn wants_base(&self, clock: Clock) -> bool {
-        let is_current = self.seen_at + clock.ahead >= clock.now - self.timing().1;
-        self.registration.is_none()
-            && (is_current || !self.pending.is_empty())
-            && self.may_look_for_base()
+        let is_current = self.seen_at + clock.ahead >= clock.now - self.timing().believed_for;
+        let is_active = is_current || !self.pending.is_empty();
+        self.registration.is_none() && is_active && self.may_look_for_base()
     }
 
-    /// Registers the series if one of its frames is the stored current state.
+    /// Registers the series if one of its frames is the stored current state. Returns whether it did.
     pub(super) fn register(
         &mut self,
         stored: Option<&StoredReadings>,
         clock: Clock,
         watermark: impl FnOnce(&str, i64) -> Option<i64>,
-    ) -> Option<()> {
-        let latest = *self.recent.back()?;
-        let made = if self.attempts.0 == latest.period {
-            self.attempts.1
-        } else {
-            0
+    ) -> bool {
+        let Some(&latest) = self.recent.back() else {
+            return false;
         };
-        self.attempts = (latest.period, made + 1);
-        let stored = stored?;
-        let is_base = |poll: &&Poll| {
-            let is_stored = |seq| {
-                let arrival = stored.get(&ReadingOrder {
-                    epoch: self.epoch,
-                    seq,
-                });
-                let possible =
-                    poll.arrived_at - SAME_ARRIVAL_MICROS..=poll.completed_at + SAME_ARRIVAL_MICROS;
-                arrival.is_some_and(|at| possible.contains(&(at - clock.ahead)))
-            };
-            poll.is_consecutive
-                && poll.checkpoint == latest.checkpoint
-                && poll.seqs().all(is_stored)
+        self.attempts.record(latest.period);
+        let Some(base) = stored.and_then(|stored| self.find_base(stored, &latest, clock)) else {
+            return false;
         };
-        let pending = self.pending.iter().map(|it| &it.poll);
-        let known = self.recent.iter().chain(&self.base).chain(&self.passed_on);
-        let base = *known.chain(pending).find(is_base)?;
-        let id = watermark(&self.path, self.timing().1)?;
-        (self.base, self.registration) = (
-            Some(base),
-            Some(Registration::new(id, self.epoch, Some(base.seqs()))),
-        );
+        let Some(id) = watermark(&self.path, self.timing().believed_for) else {
+            return false;
+        };
+        self.base = Some(base);
+        self.registration = Some(Registration::new(id, self.epoch, Some(base.seqs())));
         self.advance_to(latest, clock);
-        Some(())
+        true
+    }
+
+    /// Finds a frame of this run whose readings are all the stored current state.
+    fn find_base(&self, stored: &StoredReadings, latest: &Poll, clock: Clock) -> Option<Poll> {
+        let is_stored = |poll: &Poll| {
+            let plausible =
+                poll.arrived_at - SAME_ARRIVAL_MICROS..=poll.completed_at + SAME_ARRIVAL_MICROS;
+            poll.seqs().all(|seq| {
+                let arrival = stored.get(&self.order(seq));
+                arrival.is_some_and(|at| plausible.contains(&(at - clock.ahead)))
+            })
+        };
+        let pending = self.pending.iter().map(|kept| &kept.poll);
+        let mut candidates = self
+            .recent
+            .iter()
+            .chain(&self.base)
+            .chain(&self.passed_on)
+            .chain(pending);
+        // A registration names a range of sequence numbers, and lasts only until the next checkpoint.
+        candidates
+            .find(|poll| {
+                poll.is_consecutive && poll.checkpoint == latest.checkpoint && is_stored(poll)
+            })
+            .copied()
     }
 
     fn advance_to(&mut self, poll: Poll, clock: Clock) {
-        if let Some((registration, base)) = self.registration.as_mut().zip(self.base) {
+        if let Some(registration) = &mut self.registration
+            && let Some(base) = self.base
+        {
             registration.received_at = clock.convert(poll.arrived_at);
             registration.polls = poll.number - base.number;
             self.completed_at = Some(clock.convert(poll.completed_at));
@@ -448,24 +533,42 @@ impl Series {
 
     /// Takes the kept frames that the registration accounts for: those before its base is due for a checkpoint.
     pub(super) fn account(&mut self, clock: Clock) -> Drain<'_, Kept> {
-        let base = self.base.filter(|_| self.registration.is_some());
-        let is_covered = |it: &Kept| base.is_some_and(|base| it.poll.checkpoint == base.checkpoint);
-        let last = self.pending.iter().rposition(is_covered);
-        if let Some(kept) = last.and_then(|it| self.pending.get(it)).cloned() {
-            self.advance_to(kept.poll, clock);
-            self.unconfirmed = Some(kept);
+        let covered = self.covered_frames();
+        if let Some(last) = self.pending.iter().take(covered).next_back().cloned() {
+            self.advance_to(last.poll, clock);
+            self.unconfirmed = Some(last);
         }
-        self.pending.drain(..last.map_or(0, |it| it + 1))
+        self.pending.drain(..covered)
+    }
+
+    /// How many of the oldest pending frames the registration can account for.
+    fn covered_frames(&self) -> usize {
+        if self.registration.is_some()
+            && let Some(base) = self.base
+        {
+            let is_covered = |kept: &Kept| kept.poll.checkpoint == base.checkpoint;
+            self.pending
+                .iter()
+                .rposition(is_covered)
+                .map_or(0, |last| last + 1)
+        } else {
+            0
+        }
     }
 
     pub(super) fn pending_readings(&self) -> usize {
-        let frames = self.pending.iter().map(|it| &it.frame);
-        frames.map(|it| it.measurements.len()).sum()
+        self.pending
+            .iter()
+            .map(|kept| kept.frame.measurements.len())
+            .sum()
     }
 
+    /// Gives up the kept frames, which must then be stored as usual.
     pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
+        // Remember that the frames missing between these did arrive, so that the writer sees no expiry.
         if self.is_thinned
-            && let Some((first, last)) = self.pending.first().zip(self.pending.last())
+            && let Some(first) = self.pending.first()
+            && let Some(last) = self.pending.last()
         {
             self.thinned_runs.push_front(ThinnedRun {
                 seqs: first.poll.first_seq..=last.poll.last_seq,
@@ -473,15 +576,18 @@ impl Series {
             });
             self.thinned_runs.truncate(THINNED_RUNS);
         }
-        self.passed_on = self.pending.last().map(|it| it.poll).or(self.passed_on);
-        let frames = self.pending.drain(..).map(|it| it.frame);
+        if let Some(last) = self.pending.last() {
+            self.passed_on = Some(last.poll);
+        }
+        let frames = self.pending.drain(..).map(|kept| kept.frame);
         to.extend(frames.map(Arc::unwrap_or_clone));
     }
 
     /// Drops the registration without a write. Returns the frame whose publication may have failed, which is pending
     /// again.
     pub(super) fn abandon(&mut self) -> Option<Arc<RepeatedFrame>> {
-        (self.registration, self.attempts) = (None, (0, 0));
+        self.registration = None;
+        self.attempts = Attempts::default();
         let kept = self.unconfirmed.take()?;
         self.pending.insert(0, kept.clone());
         Some(kept.frame)
@@ -502,7 +608,7 @@ impl Series {
         let poll = self
             .period_starts
             .iter()
-            .find(|it| self.epoch == next.epoch && it.last_seq < next.seq)?;
+            .find(|poll| self.epoch == next.epoch && poll.last_seq < next.seq)?;
         self.states.contains(message).then_some(*poll)
     }
 
@@ -513,18 +619,19 @@ impl Series {
         next: ReadingOrder,
         clock: Clock,
     ) -> Option<Repeated> {
-        let base = self
-            .base
-            .filter(|it| stored.epoch == self.epoch && it.seqs().contains(&stored.seq))?;
-        let is_earlier = |poll: &&Poll| {
-            ReadingOrder {
-                epoch: self.epoch,
-                seq: poll.last_seq,
-            } < next
-        };
-        let latest = self.recent.iter().rev().find(is_earlier)?;
+        let base = self.base?;
+        if stored.epoch != self.epoch || !base.seqs().contains(&stored.seq) {
+            return None;
+        }
+        let latest = self
+            .recent
+            .iter()
+            .rfind(|poll| self.order(poll.last_seq) < next)?;
         let received_at = latest.arrived_at + clock.ahead;
-        (latest.number > base.number && received_at <= clock.now).then_some(Repeated {
+        if latest.number <= base.number || received_at > clock.now {
+            return None;
+        }
+        Some(Repeated {
             received_at,
             polls: latest.number - base.number,
         })

@@ -14,7 +14,7 @@ pub(super) struct StateSet(Box<[u64]>);
 
 impl StateSet {
     pub(super) fn of(readings: &[Received]) -> Self {
-        let mut hashes = Box::<[u64]>::from_iter(readings.iter().map(hash));
+        let mut hashes: Box<[u64]> = readings.iter().map(hash).collect();
         hashes.sort_unstable();
         StateSet(hashes)
     }
@@ -24,7 +24,9 @@ impl StateSet {
     }
 
     pub(super) fn overlaps(&self, other: &StateSet) -> bool {
-        self.0.iter().any(|it| other.0.binary_search(it).is_ok())
+        self.0
+            .iter()
+            .any(|state| other.0.binary_search(state).is_ok())
     }
 }
 

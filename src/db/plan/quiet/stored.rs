@@ -46,6 +46,32 @@ impl StoredRow {
             && self.key.epoch == order.epoch
             && (self.key.first_seq..=self.last_seq).contains(&order.seq)
     }
+
+    fn covers_any(&self, readings: &StoredReadings) -> bool {
+        let RowKey {
+            epoch, first_seq, ..
+        } = self.key;
+        let first = ReadingOrder {
+            epoch,
+            seq: first_seq,
+        };
+        // `range` panics if its end precedes its start, as it could in a corrupt row.
+        let last = ReadingOrder {
+            epoch,
+            seq: self.last_seq.max(first_seq),
+        };
+        readings.range(first..=last).next().is_some()
+    }
+
+    /// Whether a fresh registration states at least as much, on another watermark of the same path.
+    fn is_replaced_by(&self, fresh: &Fresh) -> bool {
+        let is_successor = fresh.path == self.path
+            && fresh.key.watermark != self.key.watermark
+            && fresh.received_at >= self.latest;
+        let has_same_base =
+            fresh.key.epoch == self.key.epoch && fresh.key.first_seq == self.key.first_seq;
+        is_successor && (self.is_of_path() || has_same_base)
+    }
 }
 
 /// What the database holds about one host.
@@ -77,28 +103,16 @@ impl StoredHost {
         now: i64,
     ) -> Vec<RowKey> {
         let is_useless = |row: &&StoredRow| {
-            let RowKey {
-                epoch,
-                first_seq,
-                watermark,
-                ..
-            } = row.key;
-            let order = |seq| ReadingOrder { epoch, seq };
             let is_needed = if row.is_of_path() {
-                self.epoch == Some(epoch)
+                self.epoch == Some(row.key.epoch)
             } else {
-                readings
-                    .range(order(first_seq)..=order(row.last_seq.max(first_seq)))
-                    .next()
-                    .is_some()
+                row.covers_any(readings)
             };
-            let replaces = |it: &Fresh| {
-                it.path == row.path
-                    && it.key.watermark != watermark
-                    && it.received_at >= row.latest
-                    && (row.is_of_path() || (it.key.epoch, it.key.first_seq) == (epoch, first_seq))
-            };
-            !is_needed || (row.latest < now - row.believed_for && fresh.iter().any(replaces))
+            if !is_needed {
+                return true;
+            }
+            let is_expired = row.latest < now - row.believed_for;
+            is_expired && fresh.iter().any(|fresh| row.is_replaced_by(fresh))
         };
         self.rows
             .iter()
@@ -112,22 +126,26 @@ impl StoredHost {
     /// The sequence numbers of such frames are recorded only every half minute, and a restarted collector does not know
     /// the host's clock. Without this, replaying the last of them would make a dead host look alive.
     pub(crate) fn first_arrival(&self, reading: &AgentReading<'_>) -> Option<i64> {
-        let epoch = self.epoch.filter(|it| *it == reading.order.epoch)?;
-        let is_set_back = reading.order.seq > self.seq
-            && reading.observed_at.unix_micros() < self.observed_at - reading.believed_for;
+        let epoch = reading.order.epoch;
+        if self.epoch != Some(epoch) {
+            return None;
+        }
+        // After the host's clock was set back, the stored offset predicts nothing.
+        let observed_at = reading.observed_at.unix_micros();
+        let is_set_back =
+            reading.order.seq > self.seq && observed_at < self.observed_at - reading.believed_for;
         if is_set_back {
             return None;
         }
-        let of_paths = self
+        let until = self
             .rows
             .iter()
-            .filter(|it| it.is_of_path() && it.key.epoch == epoch);
-        let until = of_paths.map(|it| it.latest).max()?;
-        let predicted = reading
-            .observed_at
-            .unix_micros()
-            .saturating_add(self.clock_offset);
-        let is_replay = until < reading.received_at - STOPPED_MICROS
+            .filter(|row| row.is_of_path() && row.key.epoch == epoch)
+            .map(|row| row.latest)
+            .max()?;
+        let predicted = observed_at.saturating_add(self.clock_offset);
+        let has_stopped = until < reading.received_at - STOPPED_MICROS;
+        let is_replay = has_stopped
             && predicted <= until + PREDICTION_MICROS
             && reading.order.seq <= self.last_accounted_seq(reading);
         is_replay.then_some(predicted)
@@ -138,20 +156,20 @@ impl StoredHost {
         let stored_at = self.observed_at.saturating_add(self.clock_offset);
         // Several collectors register the same frame.
         let mut by_frame: BTreeMap<i64, i64> = BTreeMap::new();
-        for row in self
-            .rows
-            .iter()
-            .filter(|it| !it.is_of_path() && it.key.epoch == reading.order.epoch)
-        {
-            let own_interval = reading
-                .interval
-                .filter(|_| reading.believed_for == row.believed_for);
-            let interval = own_interval.unwrap_or(row.believed_for / 3).max(1);
-            let polls = (row.latest + PREDICTION_MICROS - stored_at).div_euclid(interval) + 1;
-            let readings = by_frame.entry(row.key.first_seq).or_default();
-            *readings = polls
-                .saturating_mul(row.last_seq - row.key.first_seq + 1)
-                .max(*readings);
+        for row in &self.rows {
+            if row.is_of_path() || row.key.epoch != reading.order.epoch {
+                continue;
+            }
+            // Only a registration's timeout is stored, which is three polling intervals.
+            let interval = match reading.interval {
+                Some(interval) if reading.believed_for == row.believed_for => interval,
+                _ => row.believed_for / 3,
+            };
+            let polls =
+                (row.latest + PREDICTION_MICROS - stored_at).div_euclid(interval.max(1)) + 1;
+            let readings = polls.saturating_mul(row.last_seq - row.key.first_seq + 1);
+            let most = by_frame.entry(row.key.first_seq).or_default();
+            *most = readings.max(*most);
         }
         by_frame.into_values().fold(self.seq, i64::saturating_add)
     }
@@ -184,8 +202,11 @@ impl Repeated {
         // Another collector may already have accounted for frames that follow `next`.
         let received_at = self.received_at.min(next.received_at);
         let interval = next.interval.unwrap_or(next.believed_for).max(1);
-        let later_polls = (self.received_at - received_at + interval / 2) / interval
-            + i64::from(self.received_at > next.received_at - interval / 2);
+        let mut later_polls = (self.received_at - received_at + interval / 2) / interval;
+        let includes_next = self.received_at > next.received_at - interval / 2;
+        if includes_next {
+            later_polls += 1;
+        }
         state.run.received_at = state.run.received_at.max(received_at);
         state.run.rounds += (self.polls - later_polls).max(0);
         // The periods of the repeats have their samples. The margin keeps jitter from skipping a period.
@@ -201,10 +222,11 @@ impl Repeated {
 
 /// The repeats of a stored reading, according to these registrations.
 pub(crate) fn repeats_of(rows: &[StoredRow], stored: ReadingOrder) -> Option<Repeated> {
-    let covering = rows.iter().filter(|row| row.covers(stored));
-    let repeats = covering.map(|row| Repeated {
-        received_at: row.earliest,
-        polls: row.polls,
-    });
-    repeats.reduce(Repeated::max)
+    rows.iter()
+        .filter(|row| row.covers(stored))
+        .map(|row| Repeated {
+            received_at: row.earliest,
+            polls: row.polls,
+        })
+        .reduce(Repeated::max)
 }

@@ -45,6 +45,14 @@ pub(crate) struct Watermark {
     judged_at: i64,
 }
 
+/// What the database should hold about a watermark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ExpectedWatermark {
+    pub(crate) id: i64,
+    pub(crate) newest: i64,
+    pub(crate) open_rows: i64,
+}
+
 /// Identifies the rows of one registration.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct RowKey {
@@ -125,7 +133,9 @@ impl Registration {
     }
 
     pub(super) fn has_key(&self, key: &RowKey) -> bool {
-        (self.epoch, self.first_seq(), self.watermark) == (key.epoch, key.first_seq, key.watermark)
+        self.epoch == key.epoch
+            && self.first_seq() == key.first_seq
+            && self.watermark == key.watermark
     }
 
     fn first_seq(&self) -> i64 {
@@ -142,7 +152,23 @@ impl Registration {
 
     /// The number of its open rows.
     fn open_rows(&self) -> usize {
-        usize::from(self.written != Written::Nothing) * self.blocks().count()
+        match self.written {
+            Written::Nothing => 0,
+            Written::Following(_) | Written::Own(_) => self.blocks().count(),
+        }
+    }
+
+    fn is_of_path(&self) -> bool {
+        self.seqs.is_none()
+    }
+
+    /// The highest count that its watermark can state without overstating its repeats. None for a path, and unless it
+    /// follows the watermark.
+    fn watermark_polls(&self) -> Option<i64> {
+        match self.written {
+            Written::Following(offset) if !self.is_of_path() => Some(self.polls - offset),
+            _ => None,
+        }
     }
 
     fn write(&mut self, observer: &str, written: Written, is_open: bool, out: &mut Publication) {
@@ -168,7 +194,7 @@ pub(super) struct Watermarks(Vec<Watermark>);
 
 impl Watermarks {
     pub(super) fn get(&self, id: i64) -> Option<&Watermark> {
-        self.0.iter().find(|it| it.id == id)
+        self.0.iter().find(|watermark| watermark.id == id)
     }
 
     /// The ID of the watermark for a path and timeout. None if there would be too many.
@@ -181,9 +207,12 @@ impl Watermarks {
         let known = self
             .0
             .iter()
-            .find(|it| it.path == path && it.believed_for == believed_for);
-        if known.is_some() || self.0.len() == WATERMARKS_MAX {
-            return known.map(|it| it.id);
+            .find(|watermark| watermark.path == path && watermark.believed_for == believed_for);
+        if let Some(known) = known {
+            return Some(known.id);
+        }
+        if self.0.len() == WATERMARKS_MAX {
+            return None;
         }
         let id = new_id();
         self.0.push(Watermark {
@@ -199,30 +228,43 @@ impl Watermarks {
 
     /// Whether two registrations are about the same path and epoch.
     pub(super) fn share_path(&self, first: &Registration, second: &Registration) -> bool {
-        let path = |it: &Registration| self.get(it.watermark).map(|it| &it.path);
+        let path = |id| self.get(id).map(|watermark| &watermark.path);
         first.epoch == second.epoch
-            && (first.watermark == second.watermark || path(first) == path(second))
+            && (first.watermark == second.watermark
+                || path(first.watermark) == path(second.watermark))
     }
 
     pub(super) fn timeout(&self, registration: &Registration) -> Option<i64> {
-        self.get(registration.watermark).map(|it| it.believed_for)
+        self.get(registration.watermark)
+            .map(|watermark| watermark.believed_for)
     }
 
-    pub(super) fn expected(&self) -> Vec<(i64, i64, i64)> {
-        let expected =
-            |it: &Watermark| Some((it.id, it.bounds?.newest, it.open_rows.try_into().ok()?));
-        self.0.iter().filter_map(expected).collect()
+    /// Describes the watermarks that have been written.
+    pub(super) fn expected(&self) -> Vec<ExpectedWatermark> {
+        self.0
+            .iter()
+            .filter_map(|watermark| {
+                Some(ExpectedWatermark {
+                    id: watermark.id,
+                    newest: watermark.bounds?.newest,
+                    open_rows: watermark.open_rows.try_into().ok()?,
+                })
+            })
+            .collect()
     }
 
     /// Whether a registration's readings had expired at the previous publication.
     pub(super) fn is_overdue(&self, registration: &Registration) -> bool {
-        let watermark = self.get(registration.watermark);
-        watermark.is_none_or(|it| registration.received_at < it.judged_at - it.believed_for)
+        let Some(watermark) = self.get(registration.watermark) else {
+            return true;
+        };
+        registration.received_at < watermark.judged_at - watermark.believed_for
     }
 
     /// Accounts for a registration whose rows are no longer open.
     pub(super) fn remove(&mut self, registration: &Registration) {
-        if let Some(watermark) = self.0.iter_mut().find(|it| it.id == registration.watermark) {
+        let id = registration.watermark;
+        if let Some(watermark) = self.0.iter_mut().find(|watermark| watermark.id == id) {
             watermark.open_rows = watermark.open_rows.saturating_sub(registration.open_rows());
         }
     }
@@ -246,7 +288,9 @@ impl Watermarks {
         out: &mut Publication,
     ) {
         for watermark in &mut self.0 {
-            let own = all.extract_if(.., |(_, it)| it.watermark == watermark.id);
+            let own = all.extract_if(.., |(_, registration)| {
+                registration.watermark == watermark.id
+            });
             watermark.publish(own.collect(), now, out);
         }
     }
@@ -261,60 +305,80 @@ impl Watermark {
     ) {
         // A timeout is three polling intervals, so this is one and a quarter.
         let late_after = self.believed_for * 5 / 12;
-        let arrivals = || own.iter().map(|(_, it)| it.received_at);
-        let late = arrivals().filter(|at| *at < now - late_after).count();
-        let wait = if late > LATE_TOGETHER && 2 * late > own.len() {
-            WAIT_MICROS
-        } else {
-            QUEUED_MICROS
-        };
-        self.judged_at = arrivals().max().unwrap_or(now).max(now - wait);
-        let is_punctual = |it: &Registration| it.received_at >= self.judged_at - late_after;
-        let punctual = || own.iter().map(|(_, it)| &**it).filter(|it| is_punctual(it));
-        let counts = punctual()
-            .filter(|it| it.seqs.is_some())
-            .filter_map(|it| match it.written {
-                Written::Following(offset) => Some(it.polls - offset),
-                Written::Own(_) | Written::Nothing => None,
-            });
-        let before = self.bounds.unwrap_or(Bounds {
-            oldest: now,
-            newest: now,
-            polls: 0,
-        });
-        let current = Bounds {
-            oldest: punctual()
-                .map(|it| it.received_at)
-                .min()
-                .unwrap_or(before.oldest),
-            newest: punctual()
-                .map(|it| it.received_at)
-                .max()
-                .unwrap_or(before.newest),
-            polls: counts.min().unwrap_or(before.polls),
-        };
-        // Only the registrations of paths decide when a host was last seen. The others may lag by half an interval.
-        let may_lag = |written: &Bounds| {
-            (0..self.believed_for / 6).contains(&(current.oldest - written.oldest))
-                && punctual().all(|it| it.seqs.is_some())
-        };
-        let bounds = self.bounds.filter(may_lag).unwrap_or(current);
+        self.judged_at = judging_time(&own, now, late_after);
+        let punctual_from = self.judged_at - late_after;
+        let bounds = self.next_bounds(&own, punctual_from, now);
+
         for (observer, registration) in &mut own {
-            let wanted = match (is_punctual(registration), registration.written) {
-                (true, Written::Following(_)) => continue,
+            let wanted = if registration.received_at < punctual_from {
+                Written::Own(registration.received_at)
+            } else if registration.is_following() {
+                continue;
+            } else {
                 // The extra poll keeps a stream of newcomers from holding back the count of all others.
-                (true, _) => Written::Following(registration.polls - bounds.polls - 1),
-                (false, _) => Written::Own(registration.received_at),
+                Written::Following(registration.polls - bounds.polls - 1)
             };
             if wanted != registration.written {
                 registration.write(observer, wanted, true, out);
             }
         }
-        self.open_rows = own.iter().map(|(_, it)| it.open_rows()).sum();
+        self.open_rows = own
+            .iter()
+            .map(|(_, registration)| registration.open_rows())
+            .sum();
         match self.bounds.replace(bounds) {
             None => out.created.push(self.clone()),
             Some(before) if before != bounds => out.advanced.push((self.id, bounds)),
             Some(_) => {}
         }
     }
+
+    /// Computes the bounds that hold for all registrations whose last arrival is `punctual_from` or later.
+    fn next_bounds(
+        &self,
+        own: &[(&str, &mut Registration)],
+        punctual_from: i64,
+        now: i64,
+    ) -> Bounds {
+        let punctual = || {
+            own.iter()
+                .map(|(_, registration)| &**registration)
+                .filter(|registration| registration.received_at >= punctual_from)
+        };
+        let arrivals = || punctual().map(|registration| registration.received_at);
+        let polls = punctual().filter_map(Registration::watermark_polls).min();
+        let before = self.bounds.unwrap_or(Bounds {
+            oldest: now,
+            newest: now,
+            polls: 0,
+        });
+        let current = Bounds {
+            oldest: arrivals().min().unwrap_or(before.oldest),
+            newest: arrivals().max().unwrap_or(before.newest),
+            polls: polls.unwrap_or(before.polls),
+        };
+        let Some(written) = self.bounds else {
+            return current;
+        };
+        // Only the registrations of paths decide when a host was last seen. The others may lag by half an interval.
+        let lags_little = (0..self.believed_for / 6).contains(&(current.oldest - written.oldest));
+        if lags_little && !punctual().any(Registration::is_of_path) {
+            written
+        } else {
+            current
+        }
+    }
+}
+
+/// The time against which the registrations' arrivals are judged: the newest of them, unless that is too long ago.
+fn judging_time(own: &[(&str, &mut Registration)], now: i64, late_after: i64) -> i64 {
+    let arrivals = || own.iter().map(|(_, registration)| registration.received_at);
+    let late = arrivals().filter(|at| *at < now - late_after).count();
+    let are_late_together = late > LATE_TOGETHER && 2 * late > own.len();
+    let wait = if are_late_together {
+        WAIT_MICROS
+    } else {
+        QUEUED_MICROS
+    };
+    arrivals().max().unwrap_or(now).max(now - wait)
 }

@@ -68,22 +68,23 @@ pub(crate) fn after_readings<'a>(
     let epoch = known.map_or(newest.order.epoch, |known| known.epoch);
     let of_epoch = new.iter().filter(|reading| reading.order.epoch == epoch);
     let arrivals = of_epoch.map(|reading| reading.received_at);
-    let began_at = known.map(|known| known.began_at);
-    let last_seen_at = known.map(|known| known.last_seen_at);
-    let current_epoch = ObserverEpoch {
-        epoch,
-        began_at: began_at
-            .or_else(|| arrivals.clone().min())
-            .unwrap_or(newest.received_at),
-        last_seen_at: arrivals
-            .chain(last_seen_at)
-            .max()
-            .unwrap_or(newest.received_at),
+    let current_epoch = match known {
+        Some(known) => ObserverEpoch {
+            last_seen_at: arrivals.fold(known.last_seen_at, i64::max),
+            ..known
+        },
+        None => ObserverEpoch {
+            epoch,
+            began_at: arrivals.clone().min().unwrap_or(newest.received_at),
+            last_seen_at: arrivals.max().unwrap_or(newest.received_at),
+        },
     };
+
+    // The stored epoch can be the rival too, if its late readings were stored before the new epoch's first.
     let sightings = new
         .iter()
-        .map(|reading| (reading.order.epoch, reading.received_at));
-    let sightings = sightings.chain(stored.map(|stored| (stored.epoch, stored.last_seen_at)));
+        .map(|reading| (reading.order.epoch, reading.received_at))
+        .chain(stored.map(|stored| (stored.epoch, stored.last_seen_at)));
     let is_rival = |(epoch, last_seen_at): &(i64, i64)| {
         *epoch < current_epoch.epoch
             && *last_seen_at > current_epoch.began_at.saturating_add(RIVAL_SLACK_MICROS)

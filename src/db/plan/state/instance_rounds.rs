@@ -48,7 +48,9 @@ pub(crate) fn by_observer<'a>(sorted: &Deduplicated<'a>) -> BTreeMap<&'a str, Ve
         if meter == meters::INSTANCE_ROUND.name {
             if let Some((observer, round)) = round_of(row) {
                 let rounds = rounds.entry(observer).or_default();
-                rounds.extend(row.live().map(|_| round));
+                if row.live().is_some() {
+                    rounds.push(round);
+                }
             }
         } else if meter == meters::INSTANCE_STATE.name
             && let Some(reading) = row.reading
@@ -66,10 +68,15 @@ pub(crate) fn settle(
     new: &[InstanceRound],
     windows: &Windows<'_>,
 ) -> SettledRounds {
-    let all = new.iter().chain(stored).map(|round| (round.order, *round));
-    let all: BTreeMap<ReadingOrder, InstanceRound> = all.collect();
+    // A stored round replaces a new copy of it, and so keeps its count of missing readings.
+    let all: BTreeMap<ReadingOrder, InstanceRound> = new
+        .iter()
+        .chain(stored)
+        .map(|round| (round.order, *round))
+        .collect();
     let mut settled = SettledRounds::default();
-    let (mut complete, mut waiting) = (None, Vec::new());
+    let mut newest_complete = None;
+    let mut waiting = Vec::new();
     for mut round in all.into_values() {
         let window = windows.get(&(observer, round.order.epoch));
         if let Some(Some(window)) = window
@@ -77,18 +84,19 @@ pub(crate) fn settle(
         {
             // An earlier transaction may have counted readings that are not marked as seen yet.
             round.missing = missing(&window.seen, &round).min(round.missing);
-            settled
-                .completed
-                .extend((round.missing == 0).then_some(round));
+            if round.missing == 0 {
+                settled.completed.push(round);
+            }
         }
-        match round.missing {
-            0 => complete = Some(round),
-            _ => waiting.push(round),
+        if round.missing == 0 {
+            newest_complete = Some(round);
+        } else {
+            waiting.push(round);
         }
     }
     let excess = waiting.len().saturating_sub(ROUNDS_WAITING_MAX);
     settled.kept = waiting.split_off(excess);
-    settled.kept.extend(complete);
+    settled.kept.extend(newest_complete);
     settled.kept.sort_unstable_by_key(|round| round.order);
     settled
 }
@@ -102,12 +110,10 @@ impl InstanceRound {
 
 /// Counts the round's instance readings that are not known to have arrived.
 fn missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
-    let [first, end] = [round.first(), round.order.seq].map(i64::unsigned_abs);
-    let arrived = seen.count_within(first, end.saturating_sub(1));
-    round.instances
-        - i64::try_from(arrived)
-            .unwrap_or(i64::MAX)
-            .min(round.instances)
+    let first = round.first().unsigned_abs();
+    let last = round.order.seq.unsigned_abs().saturating_sub(1);
+    let arrived = i64::try_from(seen.count_within(first, last)).unwrap_or(i64::MAX);
+    round.instances - arrived.min(round.instances)
 }
 
 /// Parses an `instance.round` row into the round that it ends. Returns None if the row concerns another host or its
@@ -116,15 +122,16 @@ fn round_of<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
     let reading = row.reading?;
     let instances = i64::from(as_count(reading.volume)?);
     let is_own = row.received.resource_id == reading.observer;
-    (is_own && instances <= reading.order.seq).then_some((
-        reading.observer,
-        InstanceRound {
-            order: reading.order,
-            instances,
-            missing: instances,
-            received_at: reading.received_at,
-        },
-    ))
+    if !is_own || instances > reading.order.seq {
+        return None;
+    }
+    let round = InstanceRound {
+        order: reading.order,
+        instances,
+        missing: instances,
+        received_at: reading.received_at,
+    };
+    Some((reading.observer, round))
 }
 
 #[cfg(test)]
@@ -161,7 +168,8 @@ mod tests {
         for seq in seen {
             set.insert(*seq);
         }
-        let windows = Windows::from_iter([(("n", 7), window(set))]);
+        let mut windows = Windows::default();
+        windows.insert(("n", 7), window(set));
         let settled = settle("n", stored, new, &windows);
         (seqs(&settled.kept), seqs(&settled.completed))
     }
@@ -243,7 +251,9 @@ mod tests {
             set.insert(seq);
         }
         set.close_gaps(0);
-        let windows = Windows::from_iter([(("n", 7), window(set)), (("n", 8), None)]);
+        let mut windows = Windows::default();
+        windows.insert(("n", 7), window(set));
+        windows.insert(("n", 8), None);
         let other_epoch = InstanceRound {
             order: ReadingOrder { epoch: 8, seq: 3 },
             ..round(3, 2, 2)

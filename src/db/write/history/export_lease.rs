@@ -3,8 +3,7 @@
 //! The `sample` table is the queue; `ha_gnocchi` records the lease holder and the last exported ID.
 
 use crate::error::StoreError;
-use crate::session::DbSession;
-use crate::session::values;
+use crate::session::{DbSession, values};
 use crate::write::transaction::Transaction;
 
 /// How long the export lease lasts before another collector may take it over. One export batch takes a few seconds.
@@ -34,7 +33,12 @@ impl Transaction {
         if !is_holder && self.now - claimed_at < CLAIM_MICROS {
             return Ok(None);
         }
-        let sent = sent.filter(|_| is_holder).unwrap_or(before);
+        // A collector that takes the lease over continues where the previous holder stopped.
+        let sent = if is_holder {
+            sent.unwrap_or(before)
+        } else {
+            before
+        };
         let text = "UPDATE ha_gnocchi SET sent_id = ?, collector = ?, claimed_at = ?";
         let values = values![sent, &self.collector, self.now];
         self.session.run(operation, text, values).await?;

@@ -41,8 +41,15 @@ pub(crate) const METADATA: [SqlTable; 4] = [
     ),
 ];
 
-/// An uncached resource: its cache key, a message that needs it, its row key and its metadata.
-type Uncached<'a> = (ResourceHash, &'a Received, (ResourceKey, Option<Arc<str>>));
+/// A resource whose ID is not cached.
+struct Uncached<'a> {
+    hash: ResourceHash,
+    /// A message that needs the resource.
+    received: &'a Received,
+    key: ResourceKey,
+    /// The text for the column `resource_metadata`.
+    metadata: Option<Arc<str>>,
+}
 
 impl Transaction {
     /// Stores rows in Ceilometer's tables.
@@ -59,16 +66,11 @@ impl Transaction {
         let recorded_at: Arc<str> = engine
             .format_time(UtcTime::from_unix_micros(self.now))
             .into();
-        let ids = new.iter().zip(&hashes).map(|(row, hash)| {
-            let Received {
-                meter, resource_id, ..
-            } = row.received;
-            let meter_id = self.cache.meters.get(meter).ok_or(());
-            let found = self.cache.resources.get(hash).ok_or(());
-            let meter_id = *intact("meter", &meter.name, meter_id)?;
-            Ok((meter_id, *intact("resource", resource_id, found)?))
-        });
-        let ids: Vec<(i64, i64)> = ids.collect::<Result<_, StoreError>>()?;
+        let ids: Vec<(i64, i64)> = new
+            .iter()
+            .zip(&hashes)
+            .map(|(row, hash)| self.cached_ids(row.received, *hash))
+            .collect::<Result<_, _>>()?;
         let samples = new.iter().zip(ids).map(|(row, (meter_id, resource_id))| {
             let received = row.received;
             let timestamp = received.timestamp.map(|at| engine.format_time(at));
@@ -85,12 +87,27 @@ impl Transaction {
         self.session.put(&SAMPLES, samples).await
     }
 
+    /// The IDs of a message's meter and resource, which must have been resolved.
+    fn cached_ids(
+        &self,
+        received: &Received,
+        hash: ResourceHash,
+    ) -> Result<(i64, i64), StoreError> {
+        let meter_id = self.cache.meters.get(&received.meter).ok_or(());
+        let meter_id = intact("meter", &received.meter.name, meter_id)?;
+        let resource_id = self.cache.resources.get(&hash).ok_or(());
+        let resource_id = intact("resource", &received.resource_id, resource_id)?;
+        Ok((*meter_id, *resource_id))
+    }
+
+    /// Caches a meter's ID, and inserts the meter if it is new.
     async fn resolve_meter(&mut self, meter: &ReceivedMeter) -> Result<(), StoreError> {
         if self.cache.meters.contains_key(meter) {
             return Ok(());
         }
         let ReceivedMeter { name, kind, unit } = meter;
-        let [kind, unit] = [kind, unit].map(|word| word.as_deref().map(|it| self.engine.text(it)));
+        let kind = kind.as_deref().map(|kind| self.engine.text(kind));
+        let unit = unit.as_deref().map(|unit| self.engine.text(unit));
         let values = values![self.engine.text(name), kind, unit];
         // Type and unit may be null. MySQL ignores letter case and trailing spaces here, as does the table's unique
         // key.
@@ -99,82 +116,108 @@ impl Transaction {
             "SELECT min(id) FROM meter WHERE name = ? AND type <=> ? AND unit <=> ?",
         );
         let operation = "failed to look up a meter";
-        let find = self.session.fetch_one(operation, text, values.clone());
-        let id = match find.await? {
+        let found: Option<i64> = self
+            .session
+            .fetch_one(operation, text, values.clone())
+            .await?;
+        let id = match found {
             Some(id) => id,
             None => {
                 let text = "INSERT INTO meter (name, type, unit) VALUES (?,?,?)";
-                let put = self.session.run("failed to store a meter", text, values);
-                put.await?.last_id
+                let done = self
+                    .session
+                    .run("failed to store a meter", text, values)
+                    .await?;
+                done.last_id
             }
         };
         self.cache.meters.insert(meter.clone(), id);
         Ok(())
     }
 
+    /// Caches the IDs of the rows' resources, and inserts those that are new.
     async fn resolve_resources(
         &mut self,
         new: &[&Row<'_>],
         hashes: &[ResourceHash],
     ) -> Result<(), StoreError> {
         let engine = self.engine;
-        let (mut uncached, mut seen) = (Vec::new(), HashSet::new());
-        for (row, hash) in new.iter().zip(hashes) {
-            if !self.cache.resources.contains_key(hash) && seen.insert(*hash) {
-                uncached.push((*hash, row.received, rows::resource_of(row.received)));
+        let mut uncached = Vec::new();
+        let mut seen = HashSet::new();
+        for (row, &hash) in new.iter().zip(hashes) {
+            if !self.cache.resources.contains_key(&hash) && seen.insert(hash) {
+                let (key, metadata) = rows::resource_of(row.received);
+                uncached.push(Uncached {
+                    hash,
+                    received: row.received,
+                    key,
+                    metadata,
+                });
             }
         }
         // The `resource_id` index finds the candidates. A unary plus stops SQLite from choosing another index, and
         // MySQL needs a binary comparison for an exact match.
-        let same = |column| {
+        let exact_match = |column| {
             let mysql = format!("CAST({column} AS BINARY) <=> CAST(? AS BINARY)");
             engine.choose(format!("+{column} IS ?"), mysql)
         };
         let columns = "user_id project_id source_id metadata_hash resource_id";
-        let same: Vec<String> = columns.split(' ').map(same).collect();
-        let same = same.join(" AND ");
+        let conditions: Vec<String> = columns.split(' ').map(exact_match).collect();
+        let same = conditions.join(" AND ");
         let query = format!("min(internal_id) FROM resource WHERE resource_id = ? AND {same}");
-        let key = |(_, _, (key, _)): &Uncached<'_>| {
-            let mut values = key_values(key, engine);
+        let parameters = |resource: &Uncached<'_>| {
+            // The query compares `resource_id` twice: first for the index, and last for the exact match.
+            let mut values = key_values(&resource.key, engine);
             values.extend(values.first().cloned());
             values
         };
         let operation = "failed to look up resources";
-        let fetch = self.session.fetch_each(operation, &query, &uncached, key);
-        let found: Vec<(&Uncached<'_>, Option<i64>)> = fetch.await?;
-        let found = found.into_iter();
-        let found = found.filter_map(|((hash, ..), id)| Some((*hash, id?)));
-        self.cache.resources.extend(found);
+        let found: Vec<(&Uncached<'_>, Option<i64>)> = self
+            .session
+            .fetch_each(operation, &query, &uncached, parameters)
+            .await?;
+        for (resource, id) in found {
+            if let Some(id) = id {
+                self.cache.resources.insert(resource.hash, id);
+            }
+        }
         self.put_resources(&uncached).await
     }
 
     /// Inserts the resources that do not exist yet.
     async fn put_resources(&mut self, uncached: &[Uncached<'_>]) -> Result<(), StoreError> {
         let engine = self.engine;
-        let (mut made, mut metadata) = (HashMap::new(), Vec::new());
-        for (hash, received, (key, text)) in uncached {
-            if self.cache.resources.contains_key(hash) {
+        let mut inserted = HashMap::new();
+        let mut metadata = Vec::new();
+        for resource in uncached {
+            if self.cache.resources.contains_key(&resource.hash) {
                 continue;
             }
-            let id = match made.get(key) {
-                Some(id) => *id,
-                None => {
-                    let mut values = key_values(key, engine);
-                    values.push(text.as_ref().into());
-                    let text = "INSERT INTO resource \
-                         (resource_id, user_id, project_id, source_id, metadata_hash, resource_metadata) \
-                         VALUES (?,?,?,?,?,?)";
-                    let put = self.session.run("failed to store a resource", text, values);
-                    let id = put.await?.last_id;
-                    for (table, key, value) in rows::flatten(&received.metadata, engine) {
-                        let (id, key) = (("id", id.into()), ("meta_key", key.into()));
-                        metadata.push((table, vec![id, key, ("value", value)]));
-                    }
-                    made.insert(key, id);
-                    id
-                }
-            };
-            self.cache.resources.insert(*hash, id);
+            // Metadata that differs only in key order has another hash, but must share the row.
+            if let Some(id) = inserted.get(&resource.key) {
+                self.cache.resources.insert(resource.hash, *id);
+                continue;
+            }
+            let mut values = key_values(&resource.key, engine);
+            values.push(resource.metadata.as_ref().into());
+            let text = "INSERT INTO resource \
+                 (resource_id, user_id, project_id, source_id, metadata_hash, resource_metadata) \
+                 VALUES (?,?,?,?,?,?)";
+            let done = self
+                .session
+                .run("failed to store a resource", text, values)
+                .await?;
+            let id = done.last_id;
+            for (table, key, value) in rows::flatten(&resource.received.metadata, engine) {
+                let row = vec![
+                    ("id", id.into()),
+                    ("meta_key", key.into()),
+                    ("value", value),
+                ];
+                metadata.push((table, row));
+            }
+            inserted.insert(&resource.key, id);
+            self.cache.resources.insert(resource.hash, id);
         }
         for table in &METADATA {
             let of_table = metadata.extract_if(.., |(name, _)| *name == table.name);
@@ -194,8 +237,8 @@ fn key_values(key: &ResourceKey, engine: Engine) -> Vec<SqlValue> {
         source,
         metadata_md5: _,
     } = key;
-    let [user_id, project_id] = [user_id, project_id].map(|id| id.as_deref());
-    let [user_id, project_id] = [user_id, project_id].map(|id| id.map(|id| engine.text(id)));
+    let user_id = user_id.as_deref().map(|id| engine.text(id));
+    let project_id = project_id.as_deref().map(|id| engine.text(id));
     values![
         engine.text(resource_id),
         user_id,

@@ -28,9 +28,33 @@ impl Transaction {
         &mut self,
         sorted: &Deduplicated<'_>,
     ) -> Result<(), StoreError> {
-        let uses = self.cache.key_uses.iter();
-        let written = uses.filter(|(_, at)| **at == self.now);
-        let written: HashSet<&str> = written.map(|((host, _), _)| host.as_str()).collect();
+        let hosts = self.newly_authenticated(sorted).await?;
+        let Some(from) = hosts.iter().map(|(_, first)| *first).min() else {
+            return Ok(());
+        };
+        let mut plain = self.plain_samples(sorted, from).await?;
+        for (host, first) in hosts {
+            let mut samples = plain.remove(host).unwrap_or_default();
+            samples.retain(|(at, _)| *at >= first);
+            samples.sort_unstable();
+            self.move_before(host, first, &samples).await?;
+        }
+        Ok(())
+    }
+
+    /// Lists the hosts that first authenticated in this transaction, each with its earliest timestamp in the batch.
+    async fn newly_authenticated<'a>(
+        &mut self,
+        sorted: &Deduplicated<'a>,
+    ) -> Result<Vec<(&'a str, UtcTime)>, StoreError> {
+        // Only a host whose key use this transaction has written can be new.
+        let written: HashSet<&str> = self
+            .cache
+            .key_uses
+            .iter()
+            .filter(|(_, at)| **at == self.now)
+            .map(|((host, _), _)| host.as_str())
+            .collect();
         let mut earliest: BTreeMap<&str, UtcTime> = BTreeMap::new();
         let readings = sorted.new.iter().filter_map(Row::live);
         for reading in readings.filter(|reading| written.contains(reading.observer)) {
@@ -38,20 +62,31 @@ impl Transaction {
             let known = earliest.entry(reading.observer).or_insert(at);
             *known = at.min(*known);
         }
-        let hosts = Vec::from_iter(earliest);
+        let hosts: Vec<(&str, UtcTime)> = earliest.into_iter().collect();
+
         let engine = self.engine;
         let operation = "failed to look up newly authenticated hosts";
         let query = "min(first_used_at) FROM ha_host_key WHERE observer = ?";
-        let fetch = self
+        let found: Vec<(&(&str, UtcTime), Option<i64>)> = self
             .session
             .fetch_each(operation, query, &hosts, |(host, _)| {
                 values![engine.text(host)]
-            });
-        let mut new: Vec<(&(&str, UtcTime), Option<i64>)> = fetch.await?;
-        new.retain(|(_, authenticated_at)| *authenticated_at == Some(self.now));
-        let Some(from) = new.iter().map(|((_, first), _)| *first).min() else {
-            return Ok(());
-        };
+            })
+            .await?;
+        Ok(found
+            .into_iter()
+            .filter(|(_, first_used_at)| *first_used_at == Some(self.now))
+            .map(|(host, _)| *host)
+            .collect())
+    }
+
+    /// Reads the timestamps and IDs of the plain samples about newly authenticated hosts, dated `from` or later.
+    async fn plain_samples(
+        &mut self,
+        sorted: &Deduplicated<'_>,
+        from: UtcTime,
+    ) -> Result<BTreeMap<String, Vec<(UtcTime, i64)>>, StoreError> {
+        let engine = self.engine;
         // Use one query for all hosts, because a whole fleet can authenticate at once. As in the "last six" query, the
         // database compares the names. The unary plus makes SQLite use the timestamp index.
         let text = "SELECT ha_host_key.observer, sample.id, sample.message_id, sample.timestamp FROM sample \
@@ -69,25 +104,22 @@ impl Transaction {
         ];
         let found: Vec<(String, i64, Option<String>, String)> =
             self.session.fetch_all(OPERATION, text, values).await?;
-        let own = sorted.new.iter();
-        let own = own
-            .filter_map(|row| Some((row.reading?.observer, engine.text(&row.received.message_id))));
-        let own: HashSet<_> = own.collect();
-        let mut plain: BTreeMap<&str, Vec<(UtcTime, i64)>> = BTreeMap::new();
-        for (host, id, message_id, timestamp) in &found {
-            let is_own = |id: &str| own.contains(&(host.as_str(), id.into()));
-            if !message_id.as_deref().is_some_and(is_own) {
-                let samples = plain.entry(host).or_default();
-                samples.extend(engine.read_timestamp(timestamp).map(|at| (at, *id)));
+        // The query also finds the hosts' own samples, which this batch has just stored.
+        let own: HashSet<_> = sorted
+            .new
+            .iter()
+            .filter_map(|row| Some((row.reading?.observer, engine.text(&row.received.message_id))))
+            .collect();
+        let mut plain: BTreeMap<String, Vec<(UtcTime, i64)>> = BTreeMap::new();
+        for (host, id, message_id, timestamp) in found {
+            let is_own = message_id
+                .as_deref()
+                .is_some_and(|message_id| own.contains(&(host.as_str(), message_id.into())));
+            if !is_own && let Some(at) = engine.read_timestamp(&timestamp) {
+                plain.entry(host).or_default().push((at, id));
             }
         }
-        for ((host, first), _) in new {
-            let mut samples = plain.remove(host).unwrap_or_default();
-            samples.retain(|(at, _)| at >= first);
-            samples.sort_unstable();
-            self.move_before(host, *first, &samples).await?;
-        }
-        Ok(())
+        Ok(plain)
     }
 
     /// Moves the timestamps of samples to just before `first`. `samples` holds (timestamp, ID) pairs in ascending

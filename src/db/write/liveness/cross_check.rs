@@ -39,71 +39,107 @@ impl Corrections {
     }
 }
 
+/// The combined result of the probes of one host.
+#[derive(Default)]
+struct ProbeResult {
+    /// Whether any probe is answered.
+    answers: bool,
+    /// The latest time at which a probe's result changed.
+    since: i64,
+}
+
+const OPERATION: &str = "failed to compare external probes with agent readings";
+
 /// Finds the rows that need to change.
 pub(crate) async fn find(session: &mut DbSession) -> Result<Corrections, StoreError> {
-    let operation = "failed to compare external probes with agent readings";
     let text = "SELECT resource_id, min(volume) FROM ha_state WHERE meter = 'host.connectivity' GROUP BY resource_id";
-    let probed: Vec<(String, f64)> = session.fetch_all(operation, text, vec![]).await?;
+    let probed: Vec<(String, f64)> = session.fetch_all(OPERATION, text, vec![]).await?;
     if probed.is_empty() {
         return Ok(Corrections::default());
     }
     let text = "SELECT agent.observer, liveness.ping_failed_at FROM ha_observer AS agent \
          LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
-    let agents: Vec<(String, Option<i64>)> = session.fetch_all(operation, text, vec![]).await?;
+    let agents: Vec<(String, Option<i64>)> = session.fetch_all(OPERATION, text, vec![]).await?;
     let text = "SELECT alias, observer FROM ha_host_alias";
-    let stored: Vec<(String, String)> = session.fetch_all(operation, text, vec![]).await?;
+    let stored: Vec<(String, String)> = session.fetch_all(OPERATION, text, vec![]).await?;
 
-    let names: HostNames<'_> = agents.iter().map(|agent| agent.0.as_str()).collect();
-    let resolved = names.resolve_all(probed.iter().map(|probe| probe.0.as_str()));
+    let names: HostNames<'_> = agents.iter().map(|(name, _)| name.as_str()).collect();
+    let resolved = names.resolve_all(probed.iter().map(|(name, _)| name.as_str()));
     let agent_of = |name: &str| match resolved.get(name) {
         Some(Resolved::Host(agent)) => Some(*agent),
         _ => None,
     };
     // Evaluating a probe is expensive, and can change nothing for a host that has never failed one.
-    let failing = probed.iter().filter(|(_, lowest)| *lowest != 1.0);
-    let failing = failing.map(|(name, _)| agent_of(name).unwrap_or(name));
-    let marked = agents.iter().filter(|(_, failed_at)| failed_at.is_some());
-    let doubtful = BTreeSet::from_iter(failing.chain(marked.map(|(host, _)| host.as_str())));
-    let has_doubts = !doubtful.is_empty();
-    let spellings = probed.iter().map(|(name, _)| name.as_str());
-    let spellings =
-        Vec::from_iter(spellings.filter(|name| doubtful.contains(agent_of(name).unwrap_or(name))));
+    let failing = probed
+        .iter()
+        .filter(|(_, lowest)| *lowest != 1.0)
+        .map(|(name, _)| agent_of(name).unwrap_or(name));
+    let marked = agents
+        .iter()
+        .filter(|(_, failed_at)| failed_at.is_some())
+        .map(|(host, _)| host.as_str());
+    let doubtful: BTreeSet<&str> = failing.chain(marked).collect();
+    let spellings: Vec<&str> = probed
+        .iter()
+        .map(|(name, _)| name.as_str())
+        .filter(|name| doubtful.contains(agent_of(name).unwrap_or(name)))
+        .collect();
+
     let text = "SELECT observer, host, verdict, since FROM ha_present \
          WHERE meter = 'host.connectivity' AND resource IN (*)";
     let probes: Vec<(String, String, String, i64)> = session
-        .fetch_for(operation, text, vec![], &spellings)
+        .fetch_for(OPERATION, text, vec![], &spellings)
         .await?;
-    let text = "SELECT agent.observer, agent.received_at, liveness.ping_failed_at FROM ha_observer AS agent \
-         LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer WHERE agent.observer IN (*)";
-    let agents: Vec<(String, i64, Option<i64>)> = session
-        .fetch_for(operation, text, vec![], &Vec::from_iter(doubtful))
-        .await?;
-    // For each host: whether any probe is answered, and the latest time at which a probe's result changed.
-    let mut results: BTreeMap<&str, (bool, i64)> = BTreeMap::new();
+    let mut results: BTreeMap<&str, ProbeResult> = BTreeMap::new();
     for (observer, name, verdict, since) in &probes {
         let host = agent_of(name).unwrap_or(name);
+        // As in `ha_host`, a host's probe of itself does not count.
         if host != observer && verdict != "unknown" {
             let result = results.entry(host).or_default();
-            *result = (result.0 || verdict == "up", result.1.max(*since));
+            result.answers |= verdict == "up";
+            result.since = result.since.max(*since);
         }
     }
-    let ping_failed = agents.iter().filter_map(|(host, received_at, failed_at)| {
-        let (answers, since) = *results.get(host.as_str())?;
-        let value = match failed_at {
-            Some(_) => answers.then_some(None),
-            None => (!answers && *received_at > since + CONTRADICTION_MICROS)
-                .then_some(Some(*received_at)),
-        };
-        Some((host.clone(), value?))
-    });
-    let aliases = resolved.keys();
-    let aliases = aliases.filter_map(|name| Some(((*name).to_owned(), agent_of(name)?.to_owned())));
-    let aliases: BTreeSet<(String, String)> = aliases.collect();
+    let doubtful: Vec<&str> = doubtful.into_iter().collect();
+    let ping_failed = changed_marks(session, &doubtful, &results).await?;
+
+    let aliases: BTreeSet<(String, String)> = resolved
+        .keys()
+        .filter_map(|name| Some(((*name).to_owned(), agent_of(name)?.to_owned())))
+        .collect();
+    let stored: BTreeSet<(String, String)> = stored.into_iter().collect();
     Ok(Corrections {
-        ping_failed: ping_failed.collect(),
-        aliases: (aliases != BTreeSet::from_iter(stored)).then_some(aliases),
-        has_doubts,
+        ping_failed,
+        aliases: (aliases != stored).then_some(aliases),
+        has_doubts: !doubtful.is_empty(),
     })
+}
+
+/// Returns the new `ping_failed_at` of each of these hosts for which it must change.
+async fn changed_marks(
+    session: &mut DbSession,
+    hosts: &[&str],
+    results: &BTreeMap<&str, ProbeResult>,
+) -> Result<Vec<(String, Option<i64>)>, StoreError> {
+    let text = "SELECT agent.observer, agent.received_at, liveness.ping_failed_at FROM ha_observer AS agent \
+         LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer WHERE agent.observer IN (*)";
+    let agents: Vec<(String, i64, Option<i64>)> =
+        session.fetch_for(OPERATION, text, vec![], hosts).await?;
+    let mut changed = Vec::new();
+    for (host, received_at, failed_at) in agents {
+        let Some(result) = results.get(host.as_str()) else {
+            continue;
+        };
+        let is_marked = failed_at.is_some();
+        if is_marked && result.answers {
+            changed.push((host, None));
+        } else if !is_marked && !result.answers && received_at > result.since + CONTRADICTION_MICROS
+        {
+            // The host keeps reporting although it answers no probe.
+            changed.push((host, Some(received_at)));
+        }
+    }
+    Ok(changed)
 }
 
 impl Transaction {
@@ -115,13 +151,13 @@ impl Transaction {
             let row = |(alias, host): (String, String)| {
                 vec![("alias", alias.into()), ("observer", host.into())]
             };
-            let rows = Vec::from_iter(aliases.into_iter().map(row));
+            let rows: Vec<_> = aliases.into_iter().map(row).collect();
             self.session.put(&ALIASES, rows).await?;
         }
         let row = |(host, at): (String, Option<i64>)| {
             vec![("observer", host.into()), ("ping_failed_at", at.into())]
         };
-        let rows = Vec::from_iter(corrections.ping_failed.into_iter().map(row));
+        let rows: Vec<_> = corrections.ping_failed.into_iter().map(row).collect();
         self.session.put(&LIVENESS, rows).await
     }
 }

@@ -9,7 +9,7 @@ use sqlx::AssertSqlSafe;
 use super::silence::{self, Overdue};
 use crate::error::StoreError;
 use crate::overdue::OverdueSearch;
-use crate::plan::liveness::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
+use crate::plan::liveness::listening::{HEARTBEAT_GAP_MICROS, Listener, Period, Traffic};
 use crate::schema;
 use crate::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
 use crate::schema::switch::WRITES_QUIETLY;
@@ -107,8 +107,10 @@ impl ListeningCollector {
     /// Whether another collector uses the same name. Two such collectors would be credited with each other's paths, so
     /// neither proves any host silent until it is restarted.
     fn is_double(&mut self, sent_at: Option<i64>) -> bool {
-        let newer = sent_at.zip(self.written);
-        if newer.is_some_and(|(found, written)| found > written) {
+        if let Some(found) = sent_at
+            && let Some(written) = self.written
+            && found > written
+        {
             self.foreign_heartbeats = self.foreign_heartbeats.saturating_add(1);
         } else if self.foreign_heartbeats < FOREIGN_HEARTBEATS_MAX {
             self.foreign_heartbeats = 0;
@@ -162,13 +164,16 @@ pub(crate) async fn read_reception(
     // by their last heartbeat.
     let text = "SELECT collector, sent_at FROM ha_collector";
     let mut others: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
-    let own = others.iter().position(|it| it.0 == listener.collector);
+    let own = others
+        .iter()
+        .position(|(name, _)| *name == listener.collector);
     let previous = own.map(|index| others.swap_remove(index).1);
     let (running, stopped): (Vec<_>, Vec<_>) = others
         .into_iter()
         .partition(|(_, sent_at)| *sent_at >= now - HEARTBEAT_GAP_MICROS);
     // A collector that is late itself would take an overload for stopped collectors and idle paths, and prolong it.
-    let stopped = (previous >= Some(now - HEARTBEAT_GAP_MICROS)).then_some(stopped);
+    let is_punctual = previous.is_some_and(|sent_at| sent_at >= now - HEARTBEAT_GAP_MICROS);
+    let stopped = is_punctual.then_some(stopped);
     let read = read_liveness(session, listener, stopped, now).await;
     Ok(Reception {
         now,
@@ -192,14 +197,17 @@ async fn read_liveness(
         .fetch_all(operation, text, values![&listener.collector])
         .await?;
     let mut tables = LivenessTables {
-        listeners: rows.into_iter().map(|row| (row.0, row.1)).collect(),
+        listeners: rows
+            .into_iter()
+            .map(|ListenerRow(path, listener)| (path, listener))
+            .collect(),
         overdue: silence::overdue_hosts(session, &mut listener.overdue, now).await?,
         ..LivenessTables::default()
     };
     let Some(stopped) = stopped else {
         return Ok(tables);
     };
-    let is_idle = |it: &Listener| it.is_remote && it.is_idle(now);
+    let is_idle = |listener: &Listener| listener.is_remote && listener.is_idle(now);
     if tables.listeners.values().any(is_idle) {
         let text = "SELECT path, max(received_at) FROM ha_path GROUP BY path";
         let rows: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
@@ -254,37 +262,27 @@ impl Transaction {
             stored_through,
             liveness,
         } = reception;
-        let ago = |age: Duration| now - i64::try_from(age.as_micros()).unwrap_or(i64::MAX);
-        let sent_at = ago(heartbeat.age);
+        let sent_at = time_before(now, heartbeat.age);
         let is_double = collector.is_double(previous);
-        let is_broken = is_double || self.is_rolled_back(collector, previous).await?;
-        let lost_at = heartbeat.lost.map(ago).max(is_broken.then_some(now));
+        // A shared name or a rollback counts as a loss of messages, which restarts the listening period.
+        let lost_at = if is_double || self.is_rolled_back(collector, previous).await? {
+            Some(now)
+        } else {
+            heartbeat.lost.map(|age| time_before(now, age))
+        };
         let is_migrated = liveness.is_some();
         let mut tables = liveness.unwrap_or_default();
-        let before = tables.listeners.remove(OWN).map(|it| it.period);
-        let before = before.or(collector.own_period.filter(|_| !is_migrated));
-        let own = Period::after_heartbeat(before, sent_at, lost_at);
-        let traffic = {
-            let mut receptions = self.receptions.lock();
-            for (host, reason, age) in &collector.refused_hosts {
-                receptions.record_refusal(host, ago(*age), reason);
-            }
-            let remaining =
-                |end: i64| Duration::from_micros((end - self.now).try_into().unwrap_or(0));
-            collector.silence_due_in = receptions.imminent_timeout(self.now).map(remaining);
-            receptions.summarize(self.now)
+        let previous_period = if is_migrated {
+            tables.listeners.remove(OWN).map(|listener| listener.period)
+        } else {
+            collector.own_period
         };
-        let known = tables.listeners.keys().chain(traffic.keys());
-        let listeners = known.filter_map(|path| {
-            let (before, traffic) = (tables.listeners.get(path), traffic.get(path));
-            let listener = Listener::after(before.copied(), path, traffic.copied(), own)?;
-            Some((path.clone(), listener))
-        });
-        let mut listeners: BTreeMap<String, Listener> = listeners.collect();
+        let own = Period::after_heartbeat(previous_period, sent_at, lost_at);
+        let traffic = self.summarize_receptions(collector, now);
+        let mut listeners = updated_listeners(&tables.listeners, &traffic, own);
 
         let name = collector.collector.as_str();
-        self.record_clock_skew(heartbeat.clocks_off.iter().map(|it| (it, ago(it.age))))
-            .await?;
+        self.record_clock_skew(&heartbeat.clocks_off, now).await?;
         if is_migrated {
             if collector.written.is_none() {
                 self.delete_unused_collectors(now).await?;
@@ -298,20 +296,61 @@ impl Transaction {
                 .await?;
             let period = |host: &str, path: &str| {
                 let listener = listeners.get(path)?;
-                (listener.is_remote || is_same_host(host, &collector.host))
-                    .then_some(listener.period)
+                // A path that only this machine has used may lead elsewhere from other hosts.
+                let leads_here = listener.is_remote || is_same_host(host, &collector.host);
+                leads_here.then_some(listener.period)
             };
             let through = stored_through.unwrap_or(sent_at);
             self.put_silence(&tables.overdue, period, sent_at, through)
                 .await?;
             self.correct_future_times(collector.written).await?;
         }
+
         // The collector's own row takes its listening period from the path with the most recent traffic from other
         // machines.
-        let best = listeners.values();
-        let best = best.max_by_key(|it| (it.is_remote, it.period.until, it.hosts));
-        let (period, hosts) = best.map_or((own, 0), |it| (it.period, it.hosts));
-        let refused = serde_json::to_string(&heartbeat.refused).unwrap_or_default();
+        let best = listeners
+            .values()
+            .max_by_key(|listener| (listener.is_remote, listener.period.until, listener.hosts));
+        let period = best.map_or(own, |listener| listener.period);
+        let hosts = best.map_or(0, |listener| listener.hosts);
+        self.put_collector(name, sent_at, period, hosts, &heartbeat.refused)
+            .await?;
+        collector.written = Some(sent_at);
+        collector.own_period = Some(own);
+        let deaf_for = best.and_then(|listener| listener.interrupted_for(sent_at));
+        Ok(Listened {
+            hosts: hosts.unsigned_abs(),
+            deaf_for: deaf_for.map(|micros| Duration::from_micros(micros.unsigned_abs())),
+            is_double,
+        })
+    }
+
+    /// Records the collector's refusals, whose ages refer to `read_at`, and when a host's silence can next be proven.
+    /// Returns the traffic on each path.
+    fn summarize_receptions(
+        &self,
+        collector: &mut ListeningCollector,
+        read_at: i64,
+    ) -> BTreeMap<String, Traffic> {
+        let mut receptions = self.receptions.lock();
+        for (host, reason, age) in &collector.refused_hosts {
+            receptions.record_refusal(host, time_before(read_at, *age), reason);
+        }
+        let remaining = |end: i64| Duration::from_micros((end - self.now).try_into().unwrap_or(0));
+        collector.silence_due_in = receptions.imminent_timeout(self.now).map(remaining);
+        receptions.summarize(self.now)
+    }
+
+    /// Writes the collector's row in `ha_collector`.
+    async fn put_collector(
+        &mut self,
+        name: &str,
+        sent_at: i64,
+        period: Period,
+        hosts: i64,
+        refused: &BTreeMap<String, u64>,
+    ) -> Result<(), StoreError> {
+        let refused = serde_json::to_string(refused).unwrap_or_default();
         let row = vec![
             ("collector", name.into()),
             ("sent_at", sent_at.into()),
@@ -321,14 +360,7 @@ impl Transaction {
             ("hosts", hosts.into()),
             ("refused", refused.into()),
         ];
-        self.session.put(&COLLECTORS, vec![row]).await?;
-        (collector.written, collector.own_period) = (Some(sent_at), Some(own));
-        let deaf_for = best.and_then(|it| it.interrupted_for(sent_at));
-        Ok(Listened {
-            hosts: hosts.unsigned_abs(),
-            deaf_for: deaf_for.map(|micros| Duration::from_micros(micros.unsigned_abs())),
-            is_double,
-        })
+        self.session.put(&COLLECTORS, vec![row]).await
     }
 
     /// Whether the database has lost the collector's last heartbeat, in which case it may have lost readings too. This
@@ -344,6 +376,7 @@ impl Transaction {
         let values = values![&collector.collector];
         let rows: Vec<(String, i64)> = self.session.fetch_all(operation, text, values).await?;
         let current = rows.first().map(|(_, sent_at)| *sent_at);
+        // `None` sorts first, so a missing row counts as older than any written heartbeat.
         Ok(previous.min(current) < collector.written)
     }
 
@@ -355,7 +388,8 @@ impl Transaction {
         self.session.run(operation, text, values).await?;
         let text =
             "DELETE FROM ha_listener WHERE collector NOT IN (SELECT collector FROM ha_collector)";
-        self.session.run(operation, text, vec![]).await.map(drop)
+        self.session.run(operation, text, vec![]).await?;
+        Ok(())
     }
 
     /// Drops idle paths that the hosts no longer use, or that now deliver to another collector, as when a virtual IP
@@ -368,12 +402,16 @@ impl Transaction {
         sent_at: i64,
     ) -> Result<(), StoreError> {
         let newest = deliveries.values().max().copied().unwrap_or(sent_at);
-        let is_gone = |path: &String, it: &mut Listener| {
-            let is_elsewhere = |at: &i64| *at > it.received_at + it.timeout;
-            let is_unused = newest - it.received_at > REMEMBERED_MICROS;
-            it.is_remote
-                && it.is_idle(sent_at)
-                && (is_unused || deliveries.get(path).is_none_or(is_elsewhere))
+        let is_gone = |path: &String, listener: &mut Listener| {
+            if !listener.is_remote || !listener.is_idle(sent_at) {
+                return false;
+            }
+            let Some(&delivered_at) = deliveries.get(path) else {
+                return true;
+            };
+            let is_unused = newest - listener.received_at > REMEMBERED_MICROS;
+            let delivers_elsewhere = delivered_at > listener.received_at + listener.timeout;
+            is_unused || delivers_elsewhere
         };
         let gone: Vec<(String, Listener)> = listeners.extract_if(.., is_gone).collect();
         for (path, _) in gone {
@@ -413,7 +451,9 @@ impl Transaction {
         listeners: &BTreeMap<String, Listener>,
         sent_at: i64,
     ) -> Result<(), StoreError> {
-        let is_working = |it: &Listener| it.is_remote && sent_at - it.period.until <= it.timeout;
+        let is_working = |listener: &Listener| {
+            listener.is_remote && sent_at - listener.period.until <= listener.timeout
+        };
         let agents = self.layout.name("ha_observer");
         for (stopped, path) in orphans {
             if listeners.get(path).is_some_and(is_working) {
@@ -432,11 +472,14 @@ impl Transaction {
         Ok(())
     }
 
+    /// Records when hosts last sent unacceptable timestamps. Their ages refer to `read_at`.
     async fn record_clock_skew(
         &mut self,
-        hosts: impl Iterator<Item = (&ClockOff, i64)>,
+        hosts: &[ClockOff],
+        read_at: i64,
     ) -> Result<(), StoreError> {
-        for (off, seen_at) in hosts {
+        for off in hosts {
+            let seen_at = time_before(read_at, off.age);
             // Record the skew only if new readings were stored for the host, which a replay cannot cause. A newer epoch
             // is exempt, because the readings of a refused epoch are never stored.
             let text = AssertSqlSafe(format!(
@@ -454,6 +497,27 @@ impl Transaction {
         }
         Ok(())
     }
+}
+
+/// Converts an age to a time in Unix microseconds.
+fn time_before(now: i64, age: Duration) -> i64 {
+    now - i64::try_from(age.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// The listeners after a heartbeat, for the stored paths and for those with new traffic.
+fn updated_listeners(
+    stored: &BTreeMap<String, Listener>,
+    traffic: &BTreeMap<String, Traffic>,
+    own: Period,
+) -> BTreeMap<String, Listener> {
+    let paths = stored.keys().chain(traffic.keys());
+    paths
+        .filter_map(|path| {
+            let before = stored.get(path).copied();
+            let listener = Listener::after(before, path, traffic.get(path).copied(), own)?;
+            Some((path.clone(), listener))
+        })
+        .collect()
 }
 
 fn listener_row(collector: &str, path: &str, listener: &Listener) -> Vec<SqlColumn> {

@@ -28,22 +28,33 @@ pub(crate) struct Overdue {
 
 impl FromRow for Overdue {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let (name, path, delivered_at) = (row.read()?, row.read()?, row.read()?);
+        let name = row.read()?;
+        let path = row.read()?;
+        let delivered_at = row.read()?;
         let timeout = row.read()?;
-        let seen: [Option<i64>; 5] = [
-            row.read()?,
-            row.read()?,
-            row.read()?,
-            row.read()?,
-            row.read()?,
-        ];
-        let (since, until): (Option<i64>, Option<i64>) = (row.read()?, row.read()?);
+
+        // Any message counts as a sign that the host is running, even one that could not be used.
+        let received_at: Option<i64> = row.read()?;
+        let repeated_at: Option<i64> = row.read()?;
+        let clock_off_at: Option<i64> = row.read()?;
+        let unusable_at: Option<i64> = row.read()?;
+        let unstored_at: Option<i64> = row.read()?;
+        let last_seen = received_at
+            .max(repeated_at)
+            .max(clock_off_at)
+            .max(unusable_at)
+            .max(unstored_at);
+
+        let silent_since: Option<i64> = row.read()?;
+        let silent_until: Option<i64> = row.read()?;
+        let proof = match (silent_since, silent_until) {
+            (Some(since), Some(until)) => Some(Silence { since, until }),
+            _ => None,
+        };
         let host = OverdueHost {
-            last_seen: seen.into_iter().flatten().max().unwrap_or_default(),
+            last_seen: last_seen.unwrap_or_default(),
             timeout,
-            proof: since
-                .zip(until)
-                .map(|(since, until)| Silence { since, until }),
+            proof,
         };
         Ok(Overdue {
             name,
@@ -90,21 +101,22 @@ impl Transaction {
         sent_at: i64,
         stored_through: i64,
     ) -> Result<(), StoreError> {
-        let (mut doubts, mut proofs) = (Vec::new(), Vec::new());
+        let mut doubts = Vec::new();
+        let mut proofs = Vec::new();
         for paths in overdue.chunk_by(|a, b| a.name == b.name) {
             // A path may have delivered a frame that still waits for the host's owner.
-            let Some(Overdue { name, host, .. }) = paths.iter().max_by_key(|it| it.host.last_seen)
-            else {
+            let newest = paths.iter().max_by_key(|row| row.host.last_seen);
+            let Some(Overdue { name, host, .. }) = newest else {
                 continue;
             };
             let receptions = self.receptions.lock();
-            let is_own_path =
-                |it: &&Overdue| !receptions.went_elsewhere(name, &it.path, it.delivered_at);
+            // Listening on a path proves nothing about a host whose readings on it went to another collector.
             let periods = paths
                 .iter()
-                .filter(is_own_path)
-                .filter_map(|it| period(name, &it.path));
-            if let Some((at, reason)) = receptions.unusable(name).filter(|it| it.0 > host.last_seen)
+                .filter(|row| !receptions.went_elsewhere(name, &row.path, row.delivered_at))
+                .filter_map(|row| period(name, &row.path));
+            if let Some((at, reason)) = receptions.unusable(name)
+                && at > host.last_seen
             {
                 doubts.push(vec![
                     ("observer", name.into()),

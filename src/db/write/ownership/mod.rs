@@ -28,14 +28,19 @@ impl Transaction {
         self.observe_backlog(datagrams.filter_map(|row| Some(row.live()?.received_at)));
         let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
         let mut foreign = self.foreign_hosts(hosts).await?;
-        let needed = rows
+        // A single row that the owner lacks makes this collector store all rows of its host.
+        let claimed: HashSet<&str> = rows
             .iter()
-            .filter(|row| !is_dispensable(row, &foreign, self.is_contended));
-        let claimed = HashSet::from_iter(needed.filter_map(|row| Some(row.reading?.observer)));
-        let is_left =
-            |row: &mut Row<'_>| row.reading.is_some_and(|it| !claimed.contains(it.observer));
-        let copies = Vec::from_iter(rows.extract_if(.., is_left));
+            .filter(|row| !is_dispensable(row, &foreign, self.is_contended))
+            .filter_map(|row| Some(row.reading?.observer))
+            .collect();
+        let is_left = |row: &mut Row<'_>| {
+            row.reading
+                .is_some_and(|reading| !claimed.contains(reading.observer))
+        };
+        let copies: Vec<Row<'_>> = rows.extract_if(.., is_left).collect();
         foreign.retain(|host, _| claimed.contains(host.as_str()));
+        // The arrival of a discarded copy still shows that its host is not silent.
         let arrivals = copies
             .iter()
             .filter_map(|row| Some((row.received.path.as_deref()?, row.reading?)));
@@ -114,7 +119,10 @@ impl Transaction {
         let operation = "failed to look up the hosts of other collectors";
         let own = values![&self.collector];
         let rows: Vec<ForeignRow> = self.session.fetch_for(operation, text, own, &hosts).await?;
-        let foreign = HashMap::from_iter(rows.into_iter().map(|row| (row.0, row.1)));
+        let foreign: HashMap<String, ForeignHost> = rows
+            .into_iter()
+            .map(|ForeignRow(name, host)| (name, host))
+            .collect();
         for host in hosts {
             if foreign.contains_key(host) {
                 self.cache.forget_observer(host);
@@ -134,13 +142,19 @@ fn is_dispensable(
     foreign: &HashMap<String, ForeignHost>,
     is_contended: bool,
 ) -> bool {
-    let has_copy = |it: AgentReading<'_>| {
-        foreign.get(it.observer).is_some_and(|host| {
-            host.has_stored(it.order)
-                || (is_contended && is_datagram(row) && host.keeps_up_with(&it))
-        })
+    let Some(reading) = row.live() else {
+        return false;
     };
-    row.live().is_some_and(has_copy) && row.received.meter.name != *meters::SHUTDOWN.name
+    let Some(host) = foreign.get(reading.observer) else {
+        return false;
+    };
+    if row.received.meter.name == *meters::SHUTDOWN.name {
+        return false;
+    }
+    if host.has_stored(reading.order) {
+        return true;
+    }
+    is_contended && is_datagram(row) && host.keeps_up_with(&reading)
 }
 
 fn is_datagram(row: &Row<'_>) -> bool {
@@ -154,14 +168,17 @@ struct ForeignRow(String, ForeignHost);
 
 impl FromRow for ForeignRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let (name, newest, received_at) = (row.read()?, ReadingOrder::from_row(row)?, row.read()?);
-        let (runs, retired_seq): (Option<Vec<u8>>, Option<i64>) = (row.read()?, row.read()?);
+        let name = row.read()?;
+        let newest = ReadingOrder::from_row(row)?;
+        let received_at = row.read()?;
+        let runs: Option<Vec<u8>> = row.read()?;
+        let retired_seq: Option<i64> = row.read()?;
         let host = ForeignHost {
             newest,
             received_at,
             // A corrupt row shows nothing as stored, so its host is taken over and the row rewritten.
             seen: runs
-                .and_then(|it| SeqSet::decode(&it).ok())
+                .and_then(|runs| SeqSet::decode(&runs).ok())
                 .unwrap_or_default(),
             retired_seq: retired_seq.unwrap_or_default(),
         };

@@ -38,13 +38,34 @@ struct Collector {
 }
 
 impl Collector {
+    /// Starts a collector and draws its faults. Only the first one is ever killed.
+    async fn start(number: usize, url: &Secret, has_faults: bool, random: &mut TestRng) -> Self {
+        let name = format!("ctl-{number}");
+        let cut_at = random.random_range(2 * SECOND..12 * SECOND);
+        let cut_steps = if has_faults { 5 * SECOND } else { 0 };
+        Collector {
+            database: Database::open(url).await.unwrap().of_collector(&name),
+            listener: ListeningCollector::new(&name, &name),
+            name,
+            phase: random.random_range(0..FLUSH),
+            killed_at: if has_faults && number == 0 {
+                random.random_range(4 * SECOND..14 * SECOND)
+            } else {
+                STEPS
+            },
+            cut: cut_at..cut_at + cut_steps,
+            queue: Vec::new(),
+            arrivals: BTreeSet::new(),
+        }
+    }
     /// Does what the collector's writer does at a heartbeat.
     async fn flush(&mut self, is_contended: bool) {
         let mut writer = self.database.writer().unwrap().await;
         // The frames' arrival times are already by the database's virtual clock.
         let frames = std::mem::take(&mut self.queue);
-        store_frames(&mut writer, &frames, |it| {
-            (it.ahead, it.is_contended) = (0, is_contended);
+        store_frames(&mut writer, &frames, |transaction| {
+            transaction.ahead = 0;
+            transaction.is_contended = is_contended;
         })
         .await;
         drop(writer);
@@ -69,6 +90,46 @@ async fn rows(connection: &mut SqliteConnection, text: &str) -> Vec<(String, i64
     query.fetch_all(connection).await.unwrap()
 }
 
+fn survivors(collectors: &[Collector]) -> impl Iterator<Item = &Collector> {
+    collectors
+        .iter()
+        .filter(|collector| collector.killed_at == STEPS)
+}
+
+/// Checks that no surviving collector has received a host during the timeout that made it silent.
+fn assert_not_received(silent: &[(String, i64)], collectors: &[Collector], context: &str) {
+    for (host, since) in silent {
+        let from = (since - START_MICROS) / STEP_MICROS + 1;
+        let period = (host.clone(), from + 1)..(host.clone(), from + TIMEOUT - 1);
+        let is_received = survivors(collectors)
+            .any(|collector| collector.arrivals.range(period.clone()).next().is_some());
+        assert!(
+            !is_received,
+            "{host} was received but is silent at {context}"
+        );
+    }
+}
+
+/// Checks that history has each frame exactly once that a surviving collector received after the contention.
+async fn assert_stored_once(
+    sql: &mut SqliteConnection,
+    collectors: &[Collector],
+    contended_until: i64,
+    seed: u8,
+) {
+    let history = "SELECT resource.resource_id, CAST(round(unixepoch(timestamp, 'subsec') * 1e3) AS INTEGER) * 1000 \
+         FROM sample JOIN resource ON internal_id = sample.resource_id";
+    let history = rows(sql, history).await;
+    for (host, step) in survivors(collectors).flat_map(|collector| &collector.arrivals) {
+        if (contended_until..STEPS - TIMEOUT).contains(step) {
+            let copies = history
+                .iter()
+                .filter(|(name, at)| name == host && *at == micros(*step));
+            assert_eq!(copies.count(), 1, "{host} at step {step} of seed {seed}");
+        }
+    }
+}
+
 /// Runs three collectors while host 0 dies. With faults, the first collector is killed, frames are lost, and host 1 is
 /// cut off from each collector for a while. The write lock counts as contended until the given step.
 async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
@@ -84,40 +145,27 @@ async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
 
     let mut collectors = Vec::new();
     for number in 0..3 {
-        let name = format!("ctl-{number}");
-        let cut_at = random.random_range(2 * SECOND..12 * SECOND);
-        collectors.push(Collector {
-            database: Database::open(&url).await.unwrap().of_collector(&name),
-            listener: ListeningCollector::new(&name, &name),
-            name,
-            phase: random.random_range(0..FLUSH),
-            killed_at: if has_faults && number == 0 {
-                random.random_range(4 * SECOND..14 * SECOND)
-            } else {
-                STEPS
-            },
-            cut: cut_at..cut_at + i64::from(has_faults) * 5 * SECOND,
-            queue: Vec::new(),
-            arrivals: BTreeSet::new(),
-        });
+        collectors.push(Collector::start(number, &url, has_faults, &mut random).await);
     }
     let dies_at = random.random_range(6 * SECOND..14 * SECOND);
-    let agents =
-        Vec::from_iter((0..HOSTS).map(|host| Emitter::new(&host.to_string(), 1, Metadata::new())));
+    let agents: Vec<Emitter> = (0..HOSTS)
+        .map(|host| Emitter::new(&host.to_string(), 1, Metadata::new()))
+        .collect();
     let hasher = RandomState::new();
-    let (mut silent, mut owners) = (Vec::new(), BTreeMap::new());
+    let mut silent = Vec::new();
+    let mut owners = BTreeMap::new();
     for step in 0..STEPS {
-        rows(
-            sql,
-            &format!("UPDATE test_clock SET now = {}", micros(step)),
-        )
-        .await;
+        let set_clock = format!("UPDATE test_clock SET now = {}", micros(step));
+        rows(sql, &set_clock).await;
         let host = usize::try_from(step % SECOND).unwrap();
         if host != 0 || step < dies_at {
-            let (name, at) = (host.to_string(), UtcTime::from_unix_micros(micros(step)));
+            let name = host.to_string();
+            let at = UtcTime::from_unix_micros(micros(step));
             let samples = vec![Sample::of_host(meters::HEARTBEAT, 0, &name, at)];
             let mut readings = Vec::new();
-            agents[host].emit(Duration::from_secs(1), samples, |it| readings = it);
+            agents[host].emit(Duration::from_secs(1), samples, |emitted| {
+                readings = emitted;
+            });
             for collector in &mut collectors {
                 let is_lost = has_faults && host < 2 && random.random_bool(0.3);
                 let is_cut = host == 1 && collector.cut.contains(&step);
@@ -137,33 +185,21 @@ async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
         }
 
         let context = format!("step {step} of seed {seed}");
-        for (host, owner) in rows(
-            sql,
-            "SELECT observer, CAST(substr(collector, 5) AS INTEGER) FROM ha_observer",
-        )
-        .await
-        {
+        let text = "SELECT observer, CAST(substr(collector, 5) AS INTEGER) FROM ha_observer";
+        for (host, owner) in rows(sql, text).await {
             let first = *owners.entry(host).or_insert(owner);
             assert!(has_faults || owner == first, "a new owner at {context}");
         }
-        let survivors = || collectors.iter().filter(|it| it.killed_at == STEPS);
-        silent = rows(
-            sql,
-            "SELECT host, since FROM ha_host WHERE state = 'silent'",
-        )
-        .await;
-        for (host, since) in &silent {
-            let from = (since - START_MICROS) / STEP_MICROS + 1;
-            let period = (host.clone(), from + 1)..(host.clone(), from + TIMEOUT - 1);
-            let is_received =
-                survivors().any(|it| it.arrivals.range(period.clone()).next().is_some());
-            assert!(
-                !is_received,
-                "{host} was received but is silent at {context}"
-            );
-        }
+        let text = "SELECT host, since FROM ha_host WHERE state = 'silent'";
+        silent = rows(sql, text).await;
+        assert_not_received(&silent, &collectors, &context);
         let overdue = "SELECT host, 0 FROM ha_host WHERE state <> 'up' AND host IN ('2', '3')";
-        if step > contended_until + SECOND + FLUSH || contended_until == 0 && step > FLUSH {
+        let settled_after = if contended_until == 0 {
+            FLUSH
+        } else {
+            contended_until + SECOND + FLUSH
+        };
+        if step > settled_after {
             assert_eq!(rows(sql, overdue).await, [], "{context}");
         }
         let stale = "SELECT path, 0 FROM ha_path, ha_clock \
@@ -171,22 +207,7 @@ async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
         assert_eq!(rows(sql, stale).await, [], "{context}");
     }
     assert!(silent.iter().any(|(host, _)| host == "0"), "seed {seed}");
-
-    let history = "SELECT resource.resource_id, CAST(round(unixepoch(timestamp, 'subsec') * 1e3) AS INTEGER) * 1000 \
-         FROM sample JOIN resource ON internal_id = sample.resource_id";
-    let history = rows(sql, history).await;
-    for collector in collectors.iter().filter(|it| it.killed_at == STEPS) {
-        for (host, step) in collector
-            .arrivals
-            .iter()
-            .filter(|it| it.1 < STEPS - TIMEOUT && it.1 >= contended_until)
-        {
-            let copies = history
-                .iter()
-                .filter(|it| it.0 == *host && it.1 == micros(*step));
-            assert_eq!(copies.count(), 1, "{host} at step {step} of seed {seed}");
-        }
-    }
+    assert_stored_once(sql, &collectors, contended_until, seed).await;
 }
 
 #[tokio::test]

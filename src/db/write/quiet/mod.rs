@@ -8,7 +8,7 @@ mod tests;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
-use foldhash::HashSet;
+use foldhash::{HashMap, HashSet};
 use ha_model::Received;
 use ha_wire::RepeatedFrame;
 use parking_lot::Mutex;
@@ -17,9 +17,11 @@ use super::report::StoreReport;
 use super::state::state_rows::key_number;
 use super::transaction::Transaction;
 use crate::error::StoreError;
-use crate::plan::batch::StateKey;
+use crate::plan::batch::{StateKey, Windows};
+use crate::plan::ownership::ForeignHost;
 use crate::plan::quiet::{
-    Arrival, Clock, DueSamples, Interruption, Publication, QuietFrames, StoredHost, StoredReadings,
+    Arrival, Clock, DueSamples, ExpectedWatermark, Interruption, Publication, QuietFrames, RowKey,
+    StoredHost, StoredReadings,
 };
 use crate::plan::rows::{self, Row};
 use crate::plan::seq_set::MAX_GAPS;
@@ -48,7 +50,10 @@ impl QuietRoute {
 
     /// Announces the readings of a frame that is stored without being offered. Returns the frames to store before it.
     pub fn announce(&self, readings: &[Received]) -> Vec<RepeatedFrame> {
-        Interruption::by(readings).map_or_else(Vec::new, |it| self.0.lock().interrupt(it))
+        match Interruption::by(readings) {
+            Some(interruption) => self.0.lock().interrupt(interruption),
+            None => Vec::new(),
+        }
     }
 }
 
@@ -77,7 +82,8 @@ impl Transaction {
         // No frame of the publication may have arrived after its time.
         self.quiet_frames.lock().pause();
         self.now = self.session.now().await?;
-        let (clock, mut publication) = (self.clock(), Publication::default());
+        let clock = self.clock();
+        let mut publication = Publication::default();
         self.reconcile().await?;
         let wanted = self.quiet_frames.lock().advance(clock, &mut publication);
         for hosts in wanted.chunks(LOOKUPS_MAX) {
@@ -96,15 +102,16 @@ impl Transaction {
             self.receptions
                 .lock()
                 .record(&arrival.frame.path, &arrival.reading(), self.now);
-            *if arrival.is_copy {
-                &mut report.duplicates
+            let readings = arrival.frame.measurements.len();
+            if arrival.is_copy {
+                report.duplicates += readings;
             } else {
-                &mut report.stored
-            } += arrival.frame.measurements.len();
+                report.stored += readings;
+            }
         }
         let samples = self.put_due_samples(&mut report).await?;
-        (report.thinned, report.moved) =
-            (report.stored.saturating_sub(samples), report.stored as u64);
+        report.thinned = report.stored.saturating_sub(samples);
+        report.moved = report.stored as u64;
         Ok(WatermarkReport {
             report,
             arrivals: publication.arrivals,
@@ -120,35 +127,51 @@ impl Transaction {
             self.quiet_frames.lock().abandon();
             return Ok(());
         };
-        for (id, newest, rows) in expected {
-            let stored = self.watermark_state(id).await?;
-            let Some((_, open)) = stored.filter(|(stored, _)| *stored == newest) else {
-                // The database was restored, or has failed over to a replica that lags.
-                self.quiet_frames.lock().abandon();
-                return Ok(());
+        for watermark in expected {
+            let open_rows = match self.watermark_state(watermark.id).await? {
+                Some((newest, open_rows)) if newest == watermark.newest => open_rows,
+                _ => {
+                    // The database was restored, or has failed over to a replica that lags.
+                    self.quiet_frames.lock().abandon();
+                    return Ok(());
+                }
             };
-            if open == rows {
+            if open_rows == watermark.open_rows {
                 continue;
             }
-            let closed = self.registrations(id, false).await?;
-            closed
-                .iter()
-                .for_each(|key| self.quiet_frames.lock().revoke(key));
+            for key in self.registrations(watermark.id, false).await? {
+                self.quiet_frames.lock().revoke(&key);
+            }
+            // If the closed rows do not explain the difference, others were deleted.
+            let stored = ExpectedWatermark {
+                open_rows,
+                ..watermark
+            };
             let expected = self.expected_watermarks().unwrap_or_default();
-            if !expected.contains(&(id, newest, open)) {
-                let open = HashSet::from_iter(self.registrations(id, true).await?);
-                let mut quiet_frames = self.quiet_frames.lock();
-                let deleted = quiet_frames
-                    .registrations(id)
-                    .into_iter()
-                    .filter(|it| !open.contains(it));
-                deleted.for_each(|key| quiet_frames.revoke(&key));
+            if !expected.contains(&stored) {
+                self.revoke_deleted(watermark.id).await?;
             }
         }
         Ok(())
     }
 
-    fn expected_watermarks(&self) -> Option<Vec<(i64, i64, i64)>> {
+    /// Drops the registrations on a watermark that have no open row any more.
+    async fn revoke_deleted(&mut self, watermark: i64) -> Result<(), StoreError> {
+        let open: HashSet<RowKey> = self
+            .registrations(watermark, true)
+            .await?
+            .into_iter()
+            .collect();
+        let mut quiet_frames = self.quiet_frames.lock();
+        for key in quiet_frames.registrations(watermark) {
+            if !open.contains(&key) {
+                quiet_frames.revoke(&key);
+            }
+        }
+        Ok(())
+    }
+
+    fn expected_watermarks(&self) -> Option<Vec<ExpectedWatermark>> {
         self.quiet_frames.lock().expected(self.clock())
     }
 
@@ -158,19 +181,18 @@ impl Transaction {
         hosts: &[String],
         publication: &mut Publication,
     ) -> Result<(), StoreError> {
-        let names = Vec::from_iter(hosts.iter().map(String::as_str));
-        let (stored, readings) = (
-            self.stored_hosts(&names).await?,
-            self.stored_readings(&names).await?,
-        );
-        let (nothing, no_readings) = (StoredHost::default(), StoredReadings::default());
+        let names: Vec<&str> = hosts.iter().map(String::as_str).collect();
+        let stored = self.stored_hosts(&names).await?;
+        let readings = self.stored_readings(&names).await?;
+        let unknown_host = StoredHost::default();
+        let no_readings = StoredReadings::default();
         // An ID must be unique, but need not be unpredictable. A short one keeps the statements short.
         let mut new_id = || i64::try_from(RandomState::new().hash_one(0) >> 24).unwrap_or_default();
         let mut useless = Vec::new();
         for name in names {
             useless.extend(self.quiet_frames.lock().register(
                 name,
-                stored.get(name).unwrap_or(&nothing),
+                stored.get(name).unwrap_or(&unknown_host),
                 readings.get(name).unwrap_or(&no_readings),
                 self.clock(),
                 &mut new_id,
@@ -185,63 +207,29 @@ impl Transaction {
     async fn put_due_samples(&mut self, report: &mut StoreReport) -> Result<usize, StoreError> {
         let hosts = self.quiet_frames.lock().sampled_hosts();
         let foreign = self.foreign_hosts(hosts.iter().map(String::as_str)).await?;
-        let mut due: Vec<(&str, DueSamples)> = Vec::new();
-        for host in &hosts {
-            let is_done = |it: &DueSamples| {
-                let last = it
-                    .frames
-                    .iter()
-                    .flat_map(|it| &it.measurements)
-                    .map(|(it, _)| it.seq)
-                    .max();
-                foreign.get(host).is_some_and(|owner| {
-                    owner.newest.epoch != it.epoch || Some(owner.seen.last()) >= last
-                })
-            };
-            let is_deferred = |it: &DueSamples| {
-                foreign.contains_key(host)
-                    && !is_done(it)
-                    && (0..OWNER_WAIT_MICROS).contains(&(self.now - it.since))
-            };
-            let samples = self.quiet_frames.lock().take_samples(host, is_deferred);
-            due.extend(
-                samples
-                    .filter(|it| !is_done(it))
-                    .map(|it| (host.as_str(), it)),
-            );
-        }
-        let names = Vec::from_iter(due.iter().map(|(host, _)| *host));
-        self.take_over(Vec::from_iter(
-            names.iter().copied().filter(|it| foreign.contains_key(*it)),
-        ))
-        .await?;
+        let due = self.take_due_samples(&hosts, &foreign);
+        let names: Vec<&str> = due.iter().map(|(host, _)| *host).collect();
+        let taken_over = names
+            .iter()
+            .copied()
+            .filter(|host| foreign.contains_key(*host))
+            .collect();
+        self.take_over(taken_over).await?;
         self.read_states(names).await?;
 
-        let frames = || due.iter().flat_map(|(_, it)| &it.frames);
-        let readings = Vec::from_iter(frames().flat_map(|it| it.readings()));
-        let rows = rows::rows_of(&Vec::from_iter(&readings), &mut Vec::new());
-        let keys = Vec::from_iter(due.iter().map(|(host, it)| (*host, it.epoch)));
-        let mut windows = self.windows_of(keys).await?;
-        let mut is_sample = |row: &&Row<'_>| {
-            let reading = row.reading?;
-            let window = windows
-                .get(&(reading.observer, reading.order.epoch))?
-                .as_ref()?;
-            let key = StateKey {
-                observer: reading.observer,
-                meter: &row.received.meter.name,
-                resource_id: &row.received.resource_id,
-            };
-            let mut state = self.cache.state(key)?.clone();
-            let is_selected = !window.seen.contains(reading.order.seq.unsigned_abs())
-                && self
-                    .downsampling
-                    .selects(key.meter, &reading, &mut state.in_history, &mut 1);
-            // Only the cache records the sample. Another owner finds its sequence number in `ha_seen`.
-            self.cache.set_state(key, state);
-            Some(is_selected)
-        };
-        let samples = Vec::from_iter(rows.iter().filter(|row| is_sample(row) == Some(true)));
+        let frames = || due.iter().flat_map(|(_, samples)| &samples.frames);
+        let readings: Vec<Received> = frames().flat_map(|frame| frame.readings()).collect();
+        let messages: Vec<&Received> = readings.iter().collect();
+        let rows = rows::rows_of(&messages, &mut Vec::new());
+        let epochs = due
+            .iter()
+            .map(|(host, samples)| (*host, samples.epoch))
+            .collect();
+        let mut windows = self.windows_of(epochs).await?;
+        let samples: Vec<&Row<'_>> = rows
+            .iter()
+            .filter(|row| self.select_sample(row, &windows))
+            .collect();
         self.put_history(&samples).await?;
 
         let mut changed = Vec::new();
@@ -253,8 +241,70 @@ impl Transaction {
             }
         }
         self.put_changed_windows(changed).await?;
-        let uses = frames().filter_map(|it| Some((it.observer.as_str(), key_number(it.proof)?)));
+        let uses =
+            frames().filter_map(|frame| Some((frame.observer.as_str(), key_number(frame.proof)?)));
         self.put_key_uses(uses.collect()).await?;
         Ok(samples.len())
     }
+
+    /// Takes the history that this collector must store now. `foreign` has the hosts that other collectors own.
+    fn take_due_samples<'h>(
+        &self,
+        hosts: &'h [String],
+        foreign: &HashMap<String, ForeignHost>,
+    ) -> Vec<(&'h str, DueSamples)> {
+        let mut due = Vec::new();
+        for host in hosts {
+            let owner = foreign.get(host);
+            let is_done = |samples: &DueSamples| owner.is_some_and(|owner| is_past(owner, samples));
+            let is_left_to_owner = |samples: &DueSamples| {
+                owner.is_some()
+                    && !is_done(samples)
+                    && (0..OWNER_WAIT_MICROS).contains(&(self.now - samples.since))
+            };
+            let taken = self
+                .quiet_frames
+                .lock()
+                .take_samples(host, is_left_to_owner);
+            if let Some(samples) = taken
+                && !is_done(&samples)
+            {
+                due.push((host.as_str(), samples));
+            }
+        }
+        due
+    }
+
+    /// Decides whether a reading of a kept frame becomes a sample, and if so notes that in its cached state.
+    fn select_sample(&mut self, row: &Row<'_>, windows: &Windows<'_>) -> bool {
+        let Some(reading) = &row.reading else {
+            return false;
+        };
+        let Some(Some(window)) = windows.get(&(reading.observer, reading.order.epoch)) else {
+            return false;
+        };
+        let key = StateKey::of(row, reading);
+        let Some(mut state) = self.cache.state(key).cloned() else {
+            return false;
+        };
+        let is_stored = window.seen.contains(reading.order.seq.unsigned_abs());
+        let is_selected = !is_stored
+            && self
+                .downsampling
+                .selects(key.meter, reading, &mut state.in_history, &mut 1);
+        // Only the cache records the sample. Another owner finds its sequence number in `ha_seen`.
+        self.cache.set_state(key, state);
+        is_selected
+    }
+}
+
+/// Whether a host's owner has recorded the sequence numbers up to these samples, or stores another epoch.
+fn is_past(owner: &ForeignHost, samples: &DueSamples) -> bool {
+    let last_seq = samples
+        .frames
+        .iter()
+        .flat_map(|frame| &frame.measurements)
+        .map(|(measurement, _)| measurement.seq)
+        .max();
+    owner.newest.epoch != samples.epoch || last_seq.is_none_or(|seq| owner.seen.last() >= seq)
 }

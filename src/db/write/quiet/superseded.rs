@@ -4,7 +4,7 @@ use foldhash::{HashMap, HashSet};
 use ha_model::meter_properties::{self, History};
 
 use crate::error::StoreError;
-use crate::plan::batch::{Deduplicated, StateKey, Windows, distinct};
+use crate::plan::batch::{Deduplicated, KnownState, StateKey, Windows, distinct};
 use crate::plan::quiet::{Repeated, StoredHost, StoredRow, repeats_of};
 use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, Row};
@@ -35,9 +35,8 @@ impl Transaction {
                 self.quiet_frames
                     .lock()
                     .unbroken_since(row.received, reading, self.clock());
-            if let Some(at) = registered
-                .get(reading.observer)
-                .and_then(|it| it.first_arrival(reading))
+            if let Some(host) = registered.get(reading.observer)
+                && let Some(at) = host.first_arrival(reading)
             {
                 reading.received_at = reading.received_at.min(at);
             }
@@ -53,25 +52,22 @@ impl Transaction {
         registered: &Registered,
     ) -> Result<(), StoreError> {
         let new = registered_rows(&sorted.new, registered);
-        self.read_states(distinct(new.iter().map(|(_, reading, _)| reading.observer)))
-            .await?;
-        let (mut copies, mut moved) = (HashSet::default(), HashSet::default());
-        for (row, reading, host) in new {
-            let key = key_of(row, &reading);
-            let Some(state) = self
-                .cache
-                .state(key)
-                .filter(|it| it.run.order < reading.order)
-            else {
+        self.read_states(observers_of(&new)).await?;
+        let mut copies = HashSet::default();
+        let mut moved = HashSet::default();
+        for RegisteredRow { row, reading, host } in new {
+            let key = StateKey::of(row, &reading);
+            let Some(state) = self.state_before(key, &reading) else {
                 continue;
             };
             let is_same = state.run.order.epoch == reading.order.epoch
                 && (!state.run.differs_from(&reading)
                     || meter_properties::of(key.meter).is_volatile);
+            // Once a reading of this batch has updated the state, the registrations no longer describe it.
             let is_copy = is_same
                 && !moved.contains(&key)
                 && repeats_of(&host.rows, state.run.order)
-                    .is_some_and(|it| it.includes(&reading, self.now));
+                    .is_some_and(|repeated| repeated.includes(&reading, self.now));
             if is_copy {
                 copies.insert(row.index);
             } else {
@@ -93,54 +89,62 @@ impl Transaction {
         registered: &Registered,
     ) -> Result<HashSet<StateKey<'a>>, StoreError> {
         let new = registered_rows(&sorted.new, registered);
-        self.read_states(distinct(new.iter().map(|(_, reading, _)| reading.observer)))
-            .await?;
+        self.read_states(observers_of(&new)).await?;
 
         let mut closed: Vec<&StoredRow> = Vec::new();
-        let (mut done, mut advanced) = (HashSet::default(), HashSet::default());
-        for (row, reading, host) in &new {
-            let key = key_of(row, reading);
-            let state = self
-                .cache
-                .state(key)
-                .filter(|it| it.run.order < reading.order);
-            let Some(state) = state.filter(|_| done.insert(key)).cloned() else {
+        let mut done = HashSet::default();
+        let mut advanced = HashSet::default();
+        for RegisteredRow { row, reading, host } in &new {
+            let key = StateKey::of(row, reading);
+            let Some(state) = self.state_before(key, reading) else {
                 continue;
             };
+            // Only the first newer reading of a state follows its repeats.
+            if !done.insert(key) {
+                continue;
+            }
             let stored = state.run.order;
             closed.extend(
                 host.rows
                     .iter()
-                    .filter(|it| it.is_open && it.covers(stored)),
+                    .filter(|row| row.is_open && row.covers(stored)),
             );
+            // This collector may have received repeats that no watermark shows yet.
             let own = self
                 .quiet_frames
                 .lock()
                 .repeat_before(stored, reading, self.clock());
-            if let Some(repeated) = own
-                .into_iter()
-                .chain(repeats_of(&host.rows, stored))
-                .reduce(Repeated::max)
-            {
-                self.cache.set_state(key, repeated.apply(state, reading));
+            let published = repeats_of(&host.rows, stored);
+            if let Some(repeated) = own.into_iter().chain(published).reduce(Repeated::max) {
+                let state = repeated.apply(state.clone(), reading);
+                self.cache.set_state(key, state);
                 advanced.insert(key);
             }
         }
-        for of_host in new.chunk_by(|a, b| a.1.observer == b.1.observer) {
-            if let Some((_, newest, host)) = of_host.last() {
-                closed.extend(self.end_earlier_epochs(newest, host).await?);
+        for of_host in new.chunk_by(|a, b| a.reading.observer == b.reading.observer) {
+            if let Some(newest) = of_host.last() {
+                closed.extend(
+                    self.end_earlier_epochs(&newest.reading, newest.host)
+                        .await?,
+                );
             }
         }
-        closed.sort_by_key(|it| {
-            (
-                &it.key.observer,
-                it.key.epoch,
-                it.key.first_seq,
-                it.key.watermark,
-            )
+
+        // A registration covers several states, and is closed only once.
+        closed.sort_by_key(|row| {
+            let key = &row.key;
+            (&key.observer, key.epoch, key.first_seq, key.watermark)
         });
-        closed.dedup_by_key(|it| &it.key);
-        self.close_registrations(&closed).await.map(|()| advanced)
+        closed.dedup_by_key(|row| &row.key);
+        self.close_registrations(&closed).await?;
+        Ok(advanced)
+    }
+
+    /// The cached state, if it is older than the reading.
+    fn state_before(&self, key: StateKey<'_>, reading: &AgentReading<'_>) -> Option<&KnownState> {
+        self.cache
+            .state(key)
+            .filter(|state| state.run.order < reading.order)
     }
 
     /// Keeps one sample in each period that a kept frame began. If that frame is recorded, it is the sample. Otherwise the
@@ -152,7 +156,8 @@ impl Transaction {
         windows: &mut Windows<'a>,
     ) {
         history.retain(|row| {
-            let Some(reading) = shareable(row).filter(|it| registered.contains_key(it.observer))
+            let Some(reading) =
+                shareable(row).filter(|reading| registered.contains_key(reading.observer))
             else {
                 return true;
             };
@@ -167,14 +172,15 @@ impl Transaction {
             let is_recorded = self
                 .cache
                 .window(key)
-                .is_some_and(|it| it.seen.contains(seqs.end().unsigned_abs()));
+                .is_some_and(|window| window.seen.contains(seqs.end().unsigned_abs()));
             if let Some(Some(window)) = windows.get_mut(&key) {
                 for seq in seqs {
                     window.seen.insert(seq.unsigned_abs());
                 }
             }
             let history = meter_properties::of(&row.received.meter.name).history;
-            !(is_recorded && matches!(history, History::Regular | History::Sparse))
+            let has_sample = is_recorded && matches!(history, History::Regular | History::Sparse);
+            !has_sample
         });
     }
 
@@ -188,13 +194,11 @@ impl Transaction {
         let earlier = host
             .rows
             .iter()
-            .filter(|it| it.key.epoch < newest.order.epoch);
-        let open = Vec::from_iter(earlier.clone().filter(|it| it.is_open));
-        let is_news = !open.is_empty() || host.epoch < Some(newest.order.epoch);
-        if let Some((epoch, at)) = earlier
-            .map(|it| (it.key.epoch, it.latest))
-            .max()
-            .filter(|_| is_news)
+            .filter(|row| row.key.epoch < newest.order.epoch);
+        let open: Vec<&StoredRow> = earlier.clone().filter(|row| row.is_open).collect();
+        let has_just_ended = !open.is_empty() || host.epoch < Some(newest.order.epoch);
+        if has_just_ended
+            && let Some((epoch, at)) = earlier.map(|row| (row.key.epoch, row.latest)).max()
         {
             let text =
                 "UPDATE ha_seen SET seen_at = ? WHERE observer = ? AND epoch = ? AND seen_at < ?";
@@ -209,27 +213,34 @@ impl Transaction {
 
 /// The row's reading, if it may update a state that a registration can cover.
 fn shareable<'a>(row: &Row<'a>) -> Option<AgentReading<'a>> {
-    row.live()
-        .filter(|_| rounds::may_share(&row.received.meter.name))
+    let reading = row.live()?;
+    rounds::may_share(&row.received.meter.name).then_some(reading)
+}
+
+/// A shareable row of a host that has registrations.
+struct RegisteredRow<'r, 'a, 'h> {
+    row: &'r Row<'a>,
+    reading: AgentReading<'a>,
+    host: &'h StoredHost,
 }
 
 /// The shareable rows of the hosts that have registrations, in each host's sequence order.
 fn registered_rows<'r, 'a, 'h>(
     rows: &'r [Row<'a>],
     registered: &'h Registered,
-) -> Vec<(&'r Row<'a>, AgentReading<'a>, &'h StoredHost)> {
-    let mut found = Vec::from_iter(rows.iter().filter_map(|row| {
-        let reading = shareable(row)?;
-        Some((row, reading, registered.get(reading.observer)?))
-    }));
-    found.sort_by_key(|(_, reading, _)| (reading.observer, reading.order));
+) -> Vec<RegisteredRow<'r, 'a, 'h>> {
+    let mut found = Vec::new();
+    for row in rows {
+        if let Some(reading) = shareable(row)
+            && let Some(host) = registered.get(reading.observer)
+        {
+            found.push(RegisteredRow { row, reading, host });
+        }
+    }
+    found.sort_by_key(|row| (row.reading.observer, row.reading.order));
     found
 }
 
-fn key_of<'a>(row: &Row<'a>, reading: &AgentReading<'a>) -> StateKey<'a> {
-    StateKey {
-        observer: reading.observer,
-        meter: &row.received.meter.name,
-        resource_id: &row.received.resource_id,
-    }
+fn observers_of<'a>(rows: &[RegisteredRow<'_, 'a, '_>]) -> Vec<&'a str> {
+    distinct(rows.iter().map(|row| row.reading.observer))
 }

@@ -39,6 +39,9 @@ const READING: &str = "failed to read the registrations of unchanged readings";
 /// How long a watermark without registrations is kept: an hour.
 const UNUSED_MICROS: i64 = 3600 * 1_000_000;
 
+/// How many registrations one statement deletes.
+const DELETED_AT_ONCE: usize = 64;
+
 impl Transaction {
     /// Reads what all collectors have registered about these hosts.
     pub(crate) async fn stored_hosts(
@@ -46,22 +49,11 @@ impl Transaction {
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredHost>, StoreError> {
         let text = "SELECT observer, epoch, received_at - observed_at, seq, observed_at FROM ha_observer_stored WHERE observer IN (*)";
-        let agents: Vec<(String, i64, i64, i64, i64)> =
-            self.session.fetch_for(READING, text, vec![], hosts).await?;
-        let mut found = HashMap::from_iter(agents.into_iter().map(
-            |(name, epoch, clock_offset, seq, observed_at)| {
-                (
-                    name,
-                    StoredHost {
-                        epoch: Some(epoch),
-                        clock_offset,
-                        seq,
-                        observed_at,
-                        rows: Vec::new(),
-                    },
-                )
-            },
-        ));
+        let agents: Vec<AgentRow> = self.session.fetch_for(READING, text, vec![], hosts).await?;
+        let mut found: HashMap<String, StoredHost> = agents
+            .into_iter()
+            .map(|AgentRow(name, host)| (name, host))
+            .collect();
         // The first row of a registration stands for all of them.
         let text = format!(
             "SELECT steady.observer, steady.epoch, steady.first_seq, steady.watermark, steady.last_seq, steady.is_open, \
@@ -74,11 +66,8 @@ impl Transaction {
             .fetch_for(READING, &text, vec![], hosts)
             .await?;
         for row in rows {
-            found
-                .entry(row.key.observer.clone())
-                .or_default()
-                .rows
-                .push(row);
+            let host = found.entry(row.key.observer.clone()).or_default();
+            host.rows.push(row);
         }
         Ok(found)
     }
@@ -159,12 +148,8 @@ impl Transaction {
                 is_open: false,
             })
         });
-        self.session
-            .put(
-                &REGISTRATIONS,
-                Vec::from_iter(rows.map(|it| registration_row(&it))),
-            )
-            .await
+        let rows: Vec<_> = rows.map(|row| registration_row(&row)).collect();
+        self.session.put(&REGISTRATIONS, rows).await
     }
 
     /// Makes all collectors look for new bases of these hosts, after some of their states were deleted.
@@ -173,18 +158,20 @@ impl Transaction {
         hosts: &[&str],
     ) -> Result<(), StoreError> {
         let stored = self.stored_hosts(hosts).await?;
-        let rows = stored.values().flat_map(|it| &it.rows);
-        let open = Vec::from_iter(rows.filter(|it| it.is_open && !it.is_of_path()));
+        let open: Vec<&StoredRow> = stored
+            .values()
+            .flat_map(|host| &host.rows)
+            .filter(|row| row.is_open && !row.is_of_path())
+            .collect();
         self.close_registrations(&open).await
     }
 
     pub(crate) async fn delete_registrations(&mut self, keys: &[RowKey]) -> Result<(), StoreError> {
         let operation = "failed to delete outdated registrations";
-        let is_same_frame =
-            |a: &RowKey, b: &RowKey| (&a.observer, a.epoch) == (&b.observer, b.epoch);
+        let is_same_epoch = |a: &RowKey, b: &RowKey| a.observer == b.observer && a.epoch == b.epoch;
         for of_host in keys
-            .chunk_by(is_same_frame)
-            .flat_map(|keys| keys.chunks(64))
+            .chunk_by(is_same_epoch)
+            .flat_map(|keys| keys.chunks(DELETED_AT_ONCE))
         {
             let Some(first) = of_host.first() else {
                 continue;
@@ -204,10 +191,12 @@ impl Transaction {
         Ok(())
     }
 
+    /// Writes the new and the advanced watermarks, and the registrations that have changed.
     pub(crate) async fn put_publication(
         &mut self,
         publication: &Publication,
     ) -> Result<(), StoreError> {
+        // Only a new watermark makes the table grow, so that is when the unused ones are deleted.
         if !publication.created.is_empty() {
             let text = "DELETE FROM ha_watermark WHERE newest < ? \
                  AND NOT EXISTS (SELECT 1 FROM ha_steady WHERE watermark = ha_watermark.id)";
@@ -219,21 +208,20 @@ impl Transaction {
                 )
                 .await?;
         }
-        let created = publication.created.iter().map(|it| {
-            let bounds = it.bounds.unwrap_or_default();
+        let created = publication.created.iter().map(|watermark| {
+            let bounds = watermark.bounds.unwrap_or_default();
             vec![
-                ("id", it.id.into()),
+                ("id", watermark.id.into()),
                 ("collector", self.collector.as_str().into()),
-                ("path", it.path.as_str().into()),
-                ("believed_for", it.believed_for.into()),
+                ("path", watermark.path.as_str().into()),
+                ("believed_for", watermark.believed_for.into()),
                 ("oldest", bounds.oldest.into()),
                 ("newest", bounds.newest.into()),
                 ("polls", bounds.polls.into()),
             ]
         });
-        self.session
-            .put(&WATERMARKS, Vec::from_iter(created))
-            .await?;
+        let created: Vec<_> = created.collect();
+        self.session.put(&WATERMARKS, created).await?;
         for (id, bounds) in &publication.advanced {
             let text = "UPDATE ha_watermark SET oldest = ?, newest = ?, polls = ? WHERE id = ?";
             let values = values![bounds.oldest, bounds.newest, bounds.polls, *id];
@@ -260,6 +248,23 @@ fn registration_row(row: &RegistrationRow) -> Vec<SqlColumn> {
         ("polls", row.polls.into()),
         ("is_open", row.is_open.into()),
     ]
+}
+
+/// A host's name and its row in `ha_observer`, without its registrations.
+struct AgentRow(String, StoredHost);
+
+impl FromRow for AgentRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let name = row.read()?;
+        let host = StoredHost {
+            epoch: Some(row.read()?),
+            clock_offset: row.read()?,
+            seq: row.read()?,
+            observed_at: row.read()?,
+            rows: Vec::new(),
+        };
+        Ok(AgentRow(name, host))
+    }
 }
 
 impl FromRow for RowKey {

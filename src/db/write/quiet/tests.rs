@@ -54,8 +54,40 @@ struct Collector {
     database: Database,
     listener: ListeningCollector,
     queue: Vec<RepeatedFrame>,
-    /// The storage value and timestamp of the last frame of each layout, as the receiver remembers them.
-    known: HashMap<u64, (u64, u64, i64)>,
+    /// The last frame of each layout, as the receiver remembers it.
+    known: HashMap<u64, KnownFrame>,
+}
+
+/// The first reading of a frame.
+#[derive(Clone, Copy)]
+struct KnownFrame {
+    volume: u64,
+    seq: u64,
+    observed_at: i64,
+}
+
+/// Remembers a frame, and returns whether it repeats the last one of its layout within the timeout.
+fn note_frame(known: &mut HashMap<u64, KnownFrame>, frame: &RepeatedFrame) -> bool {
+    let (first, _) = frame.measurements[0];
+    let current = KnownFrame {
+        volume: first.volume.to_bits(),
+        seq: first.seq,
+        observed_at: first.observed_at.unix_micros(),
+    };
+    let before = known.get(&frame.layout).copied();
+    if before.is_none_or(|before| before.seq < current.seq) {
+        known.insert(frame.layout, current);
+    }
+    let interval = if frame.measurements.len() == 1 {
+        MTU_SECONDS
+    } else {
+        1
+    };
+    before.is_some_and(|before| {
+        before.volume == current.volume
+            && before.seq < current.seq
+            && current.observed_at - before.observed_at <= interval * 3_000_000
+    })
 }
 
 /// A database with three collectors.
@@ -64,8 +96,9 @@ struct Cloud {
     sql: SqliteConnection,
     is_quiet: bool,
     collectors: Vec<Collector>,
-    /// The number of frames that were received, and that were accounted for without being stored.
-    frames: (usize, usize),
+    received_frames: usize,
+    /// The number of frames that were accounted for without being stored.
+    kept_frames: usize,
     /// The latest arrival that the database has ever shown of each state, host and path.
     arrivals: BTreeMap<String, i64>,
     overdue: OverdueSearch,
@@ -85,7 +118,8 @@ impl Cloud {
             sql: SqliteConnection::connect(file).await.unwrap(),
             is_quiet,
             collectors: Vec::new(),
-            frames: (0, 0),
+            received_frames: 0,
+            kept_frames: 0,
             arrivals: BTreeMap::new(),
             overdue: OverdueSearch::default(),
             late: BTreeSet::new(),
@@ -136,6 +170,22 @@ impl Cloud {
         }
     }
 
+    /// Does what a fault requires at this many steps after its start.
+    async fn inject(&mut self, fault: Fault, steps: i64) {
+        match (fault, steps) {
+            (Fault::Replay, 0) => self.restart().await,
+            (Fault::Restore, -24) => {
+                self.for_each_table("CREATE TABLE backup_{} AS SELECT * FROM {}")
+                    .await;
+            }
+            (Fault::Restore, 0) => {
+                self.for_each_table("DELETE FROM {}; INSERT INTO {} SELECT * FROM backup_{}")
+                    .await;
+            }
+            _ => {}
+        }
+    }
+
     /// Does what a collector's receiver and writer do until a heartbeat. `ahead` is the database's clock minus theirs.
     async fn flush(&mut self, index: usize, ahead: i64) {
         let Collector {
@@ -144,43 +194,30 @@ impl Cloud {
             queue,
             known,
         } = &mut self.collectors[index];
-        self.frames.0 += queue.len();
-        let (repeats, others): (Vec<_>, Vec<_>) = queue.drain(..).partition(|frame| {
-            let (first, _) = frame.measurements[0];
-            let seen = (
-                first.volume.to_bits(),
-                first.seq,
-                first.observed_at.unix_micros(),
-            );
-            let before = known.get(&frame.layout).copied();
-            if before.is_none_or(|it| it.1 < seen.1) {
-                known.insert(frame.layout, seen);
-            }
-            let interval = if frame.measurements.len() == 1 {
-                MTU_SECONDS
-            } else {
-                1
-            };
-            let is_repeat = |it: (u64, u64, i64)| {
-                it.0 == seen.0 && it.1 < seen.1 && seen.2 - it.2 <= interval * 3_000_000
-            };
-            self.is_quiet && before.is_some_and(is_repeat)
-        });
-        let mut frames = Vec::from_iter(
-            repeats
-                .into_iter()
-                .flat_map(|it| database.quiet_route().offer(it)),
-        );
+        self.received_frames += queue.len();
+        let (repeats, others): (Vec<_>, Vec<_>) = queue
+            .drain(..)
+            .partition(|frame| note_frame(known, frame) && self.is_quiet);
+        let mut frames: Vec<RepeatedFrame> = repeats
+            .into_iter()
+            .flat_map(|frame| database.quiet_route().offer(frame))
+            .collect();
         let mut writer = database.writer().unwrap().await;
-        store_frames(&mut writer, &others, |it| it.ahead = ahead).await;
+        store_frames(&mut writer, &others, |transaction| {
+            transaction.ahead = ahead;
+        })
+        .await;
         if self.is_quiet {
             let mut transaction = writer.begin().await.unwrap();
             transaction.ahead = ahead;
             let advanced = writer.advance_watermarks_in(transaction).await.unwrap();
-            self.frames.1 += advanced.arrivals.len();
+            self.kept_frames += advanced.arrivals.len();
             frames.extend(advanced.returned);
         }
-        store_frames(&mut writer, &frames, |it| it.ahead = ahead).await;
+        store_frames(&mut writer, &frames, |transaction| {
+            transaction.ahead = ahead;
+        })
+        .await;
         drop(writer);
         let heartbeat = CollectorHeartbeat {
             age: Duration::ZERO,
@@ -209,18 +246,18 @@ fn poll(emitter: &Emitter, host: &str, storage: i64, at: UtcTime) -> Vec<Reading
     ];
     let mut readings = Vec::new();
     for samples in polls {
-        emitter.emit(Duration::from_secs(1), samples, |it| readings.extend(it));
+        emitter.emit(Duration::from_secs(1), samples, |emitted| {
+            readings.extend(emitted);
+        });
     }
     readings
 }
 
 fn mtu_check(emitter: &Emitter, host: &str, at: UtcTime) -> Vec<Reading> {
-    let (samples, mut readings) = (
-        vec![Sample::of_host(meters::GATEWAY_MTU, 1, host, at)],
-        Vec::new(),
-    );
+    let samples = vec![Sample::of_host(meters::GATEWAY_MTU, 1, host, at)];
+    let mut readings = Vec::new();
     let interval = Duration::from_secs(MTU_SECONDS.unsigned_abs());
-    emitter.emit(interval, samples, |it| readings.extend(it));
+    emitter.emit(interval, samples, |emitted| readings.extend(emitted));
     readings
 }
 
@@ -241,7 +278,7 @@ async fn compare_overdue(quiet: &mut Cloud, context: &str) {
     let text = format!(
         "SELECT agent.observer, 0 FROM ha_observer AS agent WHERE agent.received_at < {now} - {TIMEOUT_MICROS_MIN}"
     );
-    let expected = BTreeMap::from_iter(quiet.rows(&text).await);
+    let expected: BTreeMap<_, _> = quiet.rows(&text).await.into_iter().collect();
     let database = &quiet.collectors.last().unwrap().database;
     let found = async {
         with_reader!(database, |session| async {
@@ -249,15 +286,26 @@ async fn compare_overdue(quiet: &mut Cloud, context: &str) {
             let late = quiet.overdue.late(session, now).await?;
             quiet
                 .late
-                .extend(late.into_iter().filter(|it| !expected.contains_key(it)));
+                .extend(late.into_iter().filter(|host| !expected.contains_key(host)));
             quiet.overdue.fetch(session, text, Vec::new()).await
         })
     };
     let found: Vec<(String, i64)> = found.await.unwrap();
-    assert_eq!(BTreeMap::from_iter(found), expected, "{context}");
+    let found: BTreeMap<_, _> = found.into_iter().collect();
+    assert_eq!(found, expected, "{context}");
 }
 
 async fn compare(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, context: &str) {
+    compare_arrivals(quiet, exact, context).await;
+    compare_overdue(quiet, context).await;
+    compare_silence(quiet, exact, is_calm, context).await;
+    if is_calm {
+        compare_calm_host(quiet, exact, context).await;
+    }
+}
+
+/// Checks that nothing appears fresher than when every reading is stored.
+async fn compare_arrivals(quiet: &mut Cloud, exact: &mut Cloud, context: &str) {
     // A restore makes the exact database forget arrivals, and a clock jump shifts only the later ones.
     let unshifted = |at: i64| {
         if at > START_SECONDS * 1_000_000 + 1_800_000_000 {
@@ -273,18 +321,20 @@ async fn compare(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, context: &
     for (what, at) in quiet.rows(ARRIVALS).await {
         let latest = exact.arrivals.get(&what);
         assert!(
-            latest.is_some_and(|it| unshifted(at) <= *it),
+            latest.is_some_and(|latest| unshifted(at) <= *latest),
             "{what} is fresher at {context}"
         );
     }
-    compare_overdue(quiet, context).await;
-    let silent = BTreeMap::from_iter(exact.rows(SILENT).await);
-    let found = BTreeMap::from_iter(quiet.rows(SILENT).await);
+}
+
+/// Checks that no host is silent earlier than when every reading is stored, and a dead one not much later.
+async fn compare_silence(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, context: &str) {
+    let silent: BTreeMap<_, _> = exact.rows(SILENT).await.into_iter().collect();
+    let found: BTreeMap<_, _> = quiet.rows(SILENT).await.into_iter().collect();
     let now = quiet.rows("SELECT '', now FROM ha_clock").await[0].1;
     if is_calm
-        && silent
-            .get("dying")
-            .is_some_and(|since| now - since > SILENT_WITHIN_MICROS)
+        && let Some(since) = silent.get("dying")
+        && now - since > SILENT_WITHIN_MICROS
     {
         assert!(
             found.contains_key("dying"),
@@ -293,21 +343,122 @@ async fn compare(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, context: &
     }
     for (host, since) in found {
         assert!(
-            silent.get(&host).is_some_and(|it| since >= *it),
+            silent.get(&host).is_some_and(|exact| since >= *exact),
             "{host} is silent earlier at {context}"
         );
     }
-    if is_calm {
-        let (found, expected) = (quiet.rows(CALM).await, exact.rows(CALM).await);
-        assert_eq!(found.len(), 4, "a healthy host is unknown at {context}");
-        for ((meter, rounds), (_, all)) in found.iter().zip(expected) {
-            assert!(
-                (all - 6..=all).contains(rounds),
-                "{meter} has {rounds} of {all} rounds at {context}"
-            );
-        }
-        assert_eq!(quiet.rows(CALM_BUT_OLD).await, [], "{context}");
+}
+
+async fn compare_calm_host(quiet: &mut Cloud, exact: &mut Cloud, context: &str) {
+    let found = quiet.rows(CALM).await;
+    let expected = exact.rows(CALM).await;
+    assert_eq!(found.len(), 4, "a healthy host is unknown at {context}");
+    for ((meter, rounds), (_, all)) in found.iter().zip(expected) {
+        assert!(
+            (all - 6..=all).contains(rounds),
+            "{meter} has {rounds} of {all} rounds at {context}"
+        );
     }
+    assert_eq!(quiet.rows(CALM_BUT_OLD).await, [], "{context}");
+}
+
+/// A datagram on its way to a collector.
+struct Datagram {
+    arrives_in_step: i64,
+    collector: usize,
+    readings: Vec<Reading>,
+    sent_at: UtcTime,
+}
+
+/// The agents of [`HOSTS`], and their datagrams in transit.
+struct Senders {
+    agents: [Emitter; 4],
+    /// The storage value of the changing host.
+    storage: i64,
+    /// The step in which the dying host stops.
+    dies_at: i64,
+    /// The frames of the dying host.
+    recorded: Vec<Vec<Reading>>,
+    transit: Vec<Datagram>,
+}
+
+impl Senders {
+    fn send(
+        &mut self,
+        arrives_in_step: i64,
+        collector: usize,
+        readings: &[Reading],
+        sent_at: UtcTime,
+    ) {
+        self.transit.push(Datagram {
+            arrives_in_step,
+            collector,
+            readings: readings.to_vec(),
+            sent_at,
+        });
+    }
+
+    /// Sends the poll of the host whose turn it is.
+    fn send_poll(&mut self, step: i64, at: UtcTime, random: &mut TestRng) {
+        let index = usize::try_from(step % SECOND).unwrap();
+        let host = HOSTS[index];
+        let agent = &mut self.agents[index];
+        if host == "changing" && random.random_bool(0.15) {
+            if random.random_bool(0.2) {
+                agent.begin(agent.epoch() + 1);
+            } else {
+                self.storage ^= 1;
+            }
+        }
+        if host == "dying" && step >= self.dies_at {
+            return;
+        }
+        let storage = if host == "changing" { self.storage } else { 1 };
+        let readings = poll(agent, host, storage, at);
+        if host == "dying" {
+            self.recorded.push(readings.clone());
+        }
+        for collector in 0..3 {
+            // A delayed datagram is dated by its timestamp, as the receiver does.
+            let delay = match (host, random.random_range(0..20)) {
+                ("changing" | "lossy", 0..3) => continue,
+                ("lossy", 3) => SECOND + 1,
+                _ => 0,
+            };
+            self.send(step + delay, collector, &readings, at);
+        }
+    }
+
+    /// Sends the MTU check of the host that polled in the previous step, if one is due.
+    fn send_mtu_check(&mut self, step: i64, at: UtcTime) {
+        let index = usize::try_from((step - 1).rem_euclid(SECOND)).unwrap();
+        let host = HOSTS[index];
+        let is_due = (1..=SECOND).contains(&(step % (MTU_SECONDS * SECOND)));
+        let is_dead = host == "dying" && step >= self.dies_at;
+        if is_due && !is_dead {
+            let readings = mtu_check(&self.agents[index], host, at);
+            for collector in 0..3 {
+                self.send(step, collector, &readings, at);
+            }
+        }
+    }
+
+    /// Sends the `nth` of the dying host's last twelve frames to the second collector again.
+    fn replay(&mut self, nth: i64, step: i64, at: UtcTime) {
+        let index = self.recorded.len().saturating_sub(12) + usize::try_from(nth).unwrap();
+        if let Some(readings) = self.recorded.get(index).cloned() {
+            self.send(step, 1, &readings, at);
+        }
+    }
+}
+
+/// A start time from which the calm host is due for a checkpoint during the run.
+fn start_micros() -> i64 {
+    let checkpoint = |at| period_number("calm", at, CHECKPOINT_MICROS);
+    (START_SECONDS..)
+        .map(|second| second * 1_000_000)
+        .find(|at| checkpoint(*at) != checkpoint(at + 12_000_000))
+        .unwrap()
 }
 
 async fn simulate(seed: u8, fault: Fault) {
@@ -318,96 +469,47 @@ async fn simulate(seed: u8, fault: Fault) {
         Cloud::new(&file("quiet"), true).await,
         Cloud::new(&file("exact"), false).await,
     ];
-    // The calm host is due for a checkpoint during the run.
-    let times = (START_SECONDS..).map(|second: i64| second * 1_000_000);
-    let checkpoint = |at| period_number("calm", at, CHECKPOINT_MICROS);
-    let start = times
-        .into_iter()
-        .find(|at| checkpoint(*at) != checkpoint(at + 12_000_000))
-        .unwrap();
+    let start = start_micros();
     let phases: [i64; 3] = std::array::from_fn(|_| random.random_range(0..FLUSH));
     let dies_at = random.random_range(21 * SECOND..27 * SECOND);
     let fails_at = match fault {
         Fault::Replay => dies_at + random.random_range(0..2 * SECOND),
         _ => random.random_range(15 * SECOND..25 * SECOND),
     };
-    let agents = HOSTS.map(|host| Emitter::new(host, 1, Metadata::new()));
+    let mut senders = Senders {
+        agents: HOSTS.map(|host| Emitter::new(host, 1, Metadata::new())),
+        storage: 1,
+        dies_at,
+        recorded: Vec::new(),
+        transit: Vec::new(),
+    };
     let hasher = RandomState::new();
-    let (mut storage, mut ahead) = (1, 0);
-    // The frames of the dying host, and the datagrams in transit with their step of arrival and their collector.
-    let mut recorded: Vec<Vec<Reading>> = Vec::new();
-    let mut transit: Vec<(i64, usize, Vec<Reading>, UtcTime)> = Vec::new();
+    let mut ahead = 0;
     for step in 0..STEPS {
         let at = UtcTime::from_unix_micros(start + step * STEP_MICROS);
-        let index = usize::try_from(step % SECOND).unwrap();
-        let host = HOSTS[index];
-        if host == "changing" && random.random_bool(0.15) {
-            if random.random_bool(0.2) {
-                agents[index].begin(agents[index].epoch() + 1);
-            } else {
-                storage ^= 1;
-            }
+        senders.send_poll(step, at, &mut random);
+        senders.send_mtu_check(step, at);
+        if fault == Fault::Replay && step >= fails_at + 3 * SECOND && step % SECOND == 0 {
+            senders.replay((step - fails_at) / SECOND - 3, step, at);
         }
-        if host != "dying" || step < dies_at {
-            let readings = poll(
-                &agents[index],
-                host,
-                if host == "changing" { storage } else { 1 },
-                at,
-            );
-            recorded.extend((host == "dying").then(|| readings.clone()));
-            for collector in 0..3 {
-                // A delayed datagram is dated by its timestamp, as the receiver does.
-                let delay = match (host, random.random_range(0..20)) {
-                    ("changing" | "lossy", 0..3) => continue,
-                    ("lossy", 3) => SECOND + 1,
-                    _ => 0,
-                };
-                transit.push((step + delay, collector, readings.clone(), at));
-            }
-        }
-        let previous = (index + HOSTS.len() - 1) % HOSTS.len();
-        if (1..=SECOND).contains(&(step % (MTU_SECONDS * SECOND)))
-            && (previous != 0 || step < dies_at)
+        if let Fault::ClockJump(micros) = fault
+            && step == fails_at
         {
-            let readings = mtu_check(&agents[previous], HOSTS[previous], at);
-            transit.extend((0..3).map(|collector| (step, collector, readings.clone(), at)));
-        }
-        if fault == Fault::Replay && step >= fails_at + 3 * SECOND && index == 0 {
-            let oldest = recorded.len().saturating_sub(12);
-            let replayed =
-                recorded.get(oldest + usize::try_from((step - fails_at) / SECOND - 3).unwrap());
-            transit.extend(replayed.map(|it| (step, 1, it.clone(), at)));
-        }
-        if let (Fault::ClockJump(micros), true) = (fault, step == fails_at) {
             ahead = micros;
         }
-        let arrived = Vec::from_iter(transit.extract_if(.., |it| it.0 == step));
+        let arrived: Vec<Datagram> = senders
+            .transit
+            .extract_if(.., |datagram| datagram.arrives_in_step == step)
+            .collect();
         for cloud in &mut clouds {
-            cloud
-                .run(&format!(
-                    "UPDATE test_clock SET now = {}",
-                    at.unix_micros() + ahead
-                ))
-                .await;
-            match (fault, step - fails_at) {
-                (Fault::Replay, 0) => cloud.restart().await,
-                (Fault::Restore, -24) => {
-                    cloud
-                        .for_each_table("CREATE TABLE backup_{} AS SELECT * FROM {}")
-                        .await;
-                }
-                (Fault::Restore, 0) => {
-                    cloud
-                        .for_each_table("DELETE FROM {}; INSERT INTO {} SELECT * FROM backup_{}")
-                        .await;
-                }
-                _ => {}
-            }
-            for (_, collector, readings, at) in &arrived {
-                let frame =
-                    repeated_frame(readings, &format!("udp://ctl-{collector}"), *at, &hasher);
-                cloud.collectors[*collector].queue.push(frame);
+            let set_clock = format!("UPDATE test_clock SET now = {}", at.unix_micros() + ahead);
+            cloud.run(&set_clock).await;
+            cloud.inject(fault, step - fails_at).await;
+            for datagram in &arrived {
+                let collector = datagram.collector;
+                let path = format!("udp://ctl-{collector}");
+                let frame = repeated_frame(&datagram.readings, &path, datagram.sent_at, &hasher);
+                cloud.collectors[collector].queue.push(frame);
             }
             for (collector, phase) in phases.into_iter().enumerate() {
                 let is_killed = fault == Fault::Kill && collector == 0 && step >= fails_at;
@@ -444,7 +546,7 @@ async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, co
     for (change, seq) in exact.rows(changes).await {
         let is_found = found
             .iter()
-            .any(|it| it.0 == change && (it.1 - seq).abs() <= 3);
+            .any(|(name, found_seq)| *name == change && (found_seq - seq).abs() <= 3);
         assert!(
             is_found,
             "the change {change} at {seq} is missing with {context}"
@@ -467,10 +569,11 @@ async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, co
         );
     }
     if fault == Fault::None {
-        let late = ["dying", "calm"].map(|it| quiet.late.contains(it));
+        let late = ["dying", "calm"].map(|host| quiet.late.contains(host));
         assert_eq!(late, [true, false], "{context}");
     }
-    let (received, kept) = quiet.frames;
+    let received = quiet.received_frames;
+    let kept = quiet.kept_frames;
     assert!(
         3 * kept > received,
         "only {kept} of {received} frames were kept with {context}"
@@ -479,7 +582,7 @@ async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, co
 
 /// Runs one seed, or as many as `QUIET_SEEDS` says.
 async fn simulate_seeds(fault: Fault) {
-    let seeds = std::env::var("QUIET_SEEDS").map_or(1, |it| it.parse().unwrap());
+    let seeds = std::env::var("QUIET_SEEDS").map_or(1, |count| count.parse().unwrap());
     for seed in 0..seeds {
         simulate(seed, fault).await;
     }
@@ -512,7 +615,8 @@ async fn a_database_outage_interrupts_no_unchanged_state_and_loses_no_history() 
 
 /// Frames of one host, one for each second, each with one reading.
 fn heartbeats(seconds: i64) -> Vec<RepeatedFrame> {
-    let (agent, hasher) = (Emitter::new("calm", 1, Metadata::new()), RandomState::new());
+    let agent = Emitter::new("calm", 1, Metadata::new());
+    let hasher = RandomState::new();
     let frame = |second| {
         let at = UtcTime::from_unix_micros((START_SECONDS + second) * 1_000_000);
         let readings = poll(&agent, "calm", 1, at);
@@ -529,7 +633,8 @@ fn keeper() -> QuietFrames {
 
 #[test]
 fn frames_that_arrive_during_a_publication_are_taken_in_after_it() {
-    let (mut quiet_frames, frames) = (keeper(), heartbeats(2));
+    let mut quiet_frames = keeper();
+    let frames = heartbeats(2);
     quiet_frames.pause();
     for frame in &frames {
         assert_eq!(quiet_frames.keep(frame.clone()), []);
@@ -543,8 +648,11 @@ fn frames_that_arrive_during_a_publication_are_taken_in_after_it() {
 fn a_sample_is_either_recorded_or_stored_as_usual_after_a_failed_publication() {
     // One of these lengths ends with the first frame of a period.
     for seconds in 20..30 {
-        let (mut quiet_frames, frames) = (keeper(), heartbeats(seconds));
-        let stored = Vec::from_iter(frames.into_iter().flat_map(|it| quiet_frames.keep(it)));
+        let mut quiet_frames = keeper();
+        let stored: Vec<RepeatedFrame> = heartbeats(seconds)
+            .into_iter()
+            .flat_map(|frame| quiet_frames.keep(frame))
+            .collect();
         let (base, arrived_at) = stored.last().unwrap().measurements[0];
         let order = ReadingOrder {
             epoch: 1,
@@ -567,14 +675,15 @@ fn a_sample_is_either_recorded_or_stored_as_usual_after_a_failed_publication() {
         let due = quiet_frames.take_samples("calm", |_| false).unwrap();
         let is_recorded = |frame: &RepeatedFrame| due.seqs.contains(frame.measurements[0].0.seq);
         assert!(!due.frames.is_empty());
-        assert!(due.frames.iter().all(|it| is_recorded(it)));
+        assert!(due.frames.iter().all(|frame| is_recorded(frame)));
         assert!(!is_recorded(&quiet_frames.take_returned()[0]));
     }
 }
 
 #[test]
 fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
-    let (mut quiet_frames, frames) = (keeper(), heartbeats(100));
+    let mut quiet_frames = keeper();
+    let frames = heartbeats(100);
     for host in 0..10_000 {
         quiet_frames.keep(RepeatedFrame {
             observer: host.to_string(),
@@ -583,10 +692,11 @@ fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
     }
     let stored = frames
         .iter()
-        .flat_map(|it| quiet_frames.keep(it.clone()))
+        .flat_map(|frame| quiet_frames.keep(frame.clone()))
         .count();
     let kept = quiet_frames.pending_readings();
-    let (clock, mut out) = (Clock { now: 0, ahead: 0 }, Publication::default());
+    let clock = Clock { now: 0, ahead: 0 };
+    let mut out = Publication::default();
     quiet_frames.advance(clock, &mut out);
     quiet_frames.publish(clock, &mut out);
     let returned = quiet_frames.take_returned();
@@ -599,7 +709,8 @@ fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
 
     // The dropped frames leave no gap.
     let readings = returned[0].readings();
-    let rows = crate::plan::rows::rows_of(&Vec::from_iter(&readings), &mut Vec::new());
+    let messages: Vec<_> = readings.iter().collect();
+    let rows = crate::plan::rows::rows_of(&messages, &mut Vec::new());
     let clock = Clock {
         now: i64::MAX,
         ahead: 0,

@@ -48,19 +48,19 @@ impl Transaction {
         hosts.retain(|host| {
             self.cache
                 .observer(host)
-                .is_none_or(|it| it.instances.is_none())
+                .is_none_or(|known| known.instances.is_none())
         });
         let columns =
             format!("meter, resource_id, observed_at, round_place, round_before, {KNOWN_COLUMNS}");
         let condition = "meter IN ('instance.state', 'instance.round', 'pollster.failed')";
         let states = self.layout.table(&STATES);
-        let find = self
+        let found: Vec<(&&str, ListedState)> = self
             .session
-            .find_where(&states, &columns, condition, &hosts, of_observer);
-        let found: Vec<(&&str, ListedState)> = find.await?;
+            .find_where(&states, &columns, condition, &hosts, of_observer)
+            .await?;
         let listed = found
             .into_iter()
-            .filter(|(_, it)| concerns_list(&it.meter, &it.resource_id));
+            .filter(|(_, row)| concerns_list(&row.meter, &row.resource_id));
         for (host, rows) in grouped(listed, |(host, _)| **host) {
             let rows = rows.into_iter().map(|(_, row)| row).collect();
             self.cache.observer_mut(host).instances = InstanceList::from_rows(rows);
@@ -77,22 +77,23 @@ impl Transaction {
         };
         unread.retain(|observer| !is_read(observer));
         let columns = "round, epoch, first_seq, observed_at, received_at, believed_for, count, paths, volumes";
-        let find = self
+        let found: Vec<(&&str, NumberedRound)> = self
             .session
-            .find(&SHARED_ROUNDS, columns, &unread, of_observer);
-        let found: Vec<(&&str, NumberedRound)> = find.await?;
+            .find(&SHARED_ROUNDS, columns, &unread, of_observer)
+            .await?;
         for (observer, NumberedRound(number, round)) in found {
             let known = self.cache.observer_mut(observer);
             known.rounds.insert(number, round);
         }
         let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
-        let (states, may_share) = (self.layout.table(&STATES), rounds::may_share_condition());
-        let find = self
+        let states = self.layout.table(&STATES);
+        let may_share = rounds::may_share_condition();
+        let found: Vec<(&&str, OwnRow)> = self
             .session
-            .find_where(&states, &columns, &may_share, &unread, of_observer);
-        let found: Vec<(&&str, OwnRow)> = find.await?;
-        for (observer, own) in found {
-            let OwnRow(meter, resource_id, own) = own;
+            .find_where(&states, &columns, &may_share, &unread, of_observer)
+            .await?;
+        for (observer, OwnRow(meter, resource_id, own)) in found {
+            // A state's round may be newer than its own row.
             let known = self.cache.observer(observer);
             let round = own.place.and_then(|at| known?.rounds.get(&at.round));
             let state = round.and_then(|round| round.shows(&own)).unwrap_or(own);
@@ -121,11 +122,16 @@ impl FromRow for OwnRow {
 
 impl FromRow for ListedState {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let meter = row.read()?;
+        let resource_id = row.read()?;
+        let observed_at = row.read()?;
+        let advance: Option<i64> = row.read()?;
+        let repeats: Option<i64> = row.read()?;
         Ok(ListedState {
-            meter: row.read()?,
-            resource_id: row.read()?,
-            observed_at: row.read()?,
-            repeats: row.read::<Option<i64>>()?.zip(row.read()?),
+            meter,
+            resource_id,
+            observed_at,
+            repeats: advance.zip(repeats),
             state: KnownState::from_row(row)?,
         })
     }
@@ -147,13 +153,17 @@ impl FromRow for KnownState {
         };
         let paths: String = row.read()?;
         let paths = json::read_texts(&paths);
-        let in_history = match (row.read()?, row.read()?) {
+        let history_at: Option<i64> = row.read()?;
+        let history_volume: Option<f64> = row.read()?;
+        let in_history = match (history_at, history_volume) {
             (Some(at), Some(volume)) => Some(NewestSample { at, volume }),
             _ => None,
         };
-        let place: [Option<i64>; 3] = [row.read()?, row.read()?, row.read()?];
-        let place = match place {
-            [Some(round), Some(place), Some(before)] => Some(RoundPlace {
+        let round: Option<i64> = row.read()?;
+        let round_place: Option<i64> = row.read()?;
+        let round_before: Option<i64> = row.read()?;
+        let place = match (round, round_place, round_before) {
+            (Some(round), Some(place), Some(before)) => Some(RoundPlace {
                 round,
                 place,
                 before,
@@ -163,7 +173,7 @@ impl FromRow for KnownState {
         };
         let tags: Option<i64> = row.read()?;
         // Treat the tags of a corrupt row as unknown, which forces a rewrite.
-        let tags = tags.filter(|_| paths.is_ok());
+        let tags = if paths.is_ok() { tags } else { None };
         Ok(KnownState {
             run,
             paths: paths.unwrap_or_default().into_iter().collect(),

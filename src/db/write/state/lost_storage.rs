@@ -20,23 +20,25 @@ pub(crate) fn rows(
     before: Option<&KnownState>,
     change: &StateChange<'_, '_>,
 ) -> Vec<Vec<SqlColumn>> {
-    let is_new =
-        || !change.changes.is_empty() || before.is_none_or(|it| it.tags != change.state.tags);
-    let is_verdict = key.resource_id == key.observer;
-    let Some((row, reading)) = change
-        .shown
-        .filter(|(_, reading)| is_verdict && reading.volume == 0.0 && change.is_moved && is_new())
-    else {
+    let Some((row, reading)) = change.shown else {
         return Vec::new();
     };
+    let is_about_host = key.resource_id == key.observer;
+    let reports_loss = change.is_moved && is_about_host && reading.volume == 0.0;
+    let is_new =
+        !change.changes.is_empty() || before.is_none_or(|before| before.tags != change.state.tags);
+    if !reports_loss || !is_new {
+        return Vec::new();
+    }
     let metadata = row.received.metadata.as_map().unwrap_or_default();
     let Some((_, Value::List(entries))) = metadata.iter().find(|(key, _)| key == LOST_STORAGE)
     else {
         return Vec::new();
     };
-    let entries = entries.iter().filter_map(Value::as_str);
-    let entries =
-        entries.filter(|entry| entry.len() <= ENTRY_BYTES_MAX && !entry.contains(char::is_control));
+    let entries = entries
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|entry| entry.len() <= ENTRY_BYTES_MAX && !entry.contains(char::is_control));
     let row = |entry: &str| {
         vec![
             ("since", reading.received_at.into()),

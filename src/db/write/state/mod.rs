@@ -117,12 +117,17 @@ const INSTANCE_ROUNDS: SqlTable = table(
 /// would take tens of megabytes.
 const STATES_AT_ONCE: usize = 512;
 
-/// Identifies a group of readings that were polled together. The fields are the epoch, the timestamp, whether the group
-/// is the heartbeat, and the probed host.
+/// Identifies a group of readings that were polled together.
 ///
 /// Probes are grouped per probed host because, with a thousand targets, some results are always late. If a round lacks
 /// one state, a separate row must be written for each of its other states.
-type PollKey<'a> = (i64, UtcTime, bool, Option<&'a str>);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PollKey<'a> {
+    epoch: i64,
+    observed_at: UtcTime,
+    is_heartbeat: bool,
+    probed_host: Option<&'a str>,
+}
 
 /// The effect of a batch on current state.
 pub(crate) struct StateChanges<'r, 'a> {
@@ -151,10 +156,9 @@ impl Transaction {
         self.put_observers(sorted, report).await?;
         self.put_paths(sorted).await?;
         let uses = sorted.new.iter().filter_map(|row| {
-            Some((
-                row.live()?.observer,
-                key_number(row.received.evidence.proof)?,
-            ))
+            let observer = row.live()?.observer;
+            let number = key_number(row.received.evidence.proof)?;
+            Some((observer, number))
         });
         self.put_key_uses(uses.collect()).await?;
         // Instance rounds come after the states that they confirm.
@@ -164,9 +168,12 @@ impl Transaction {
     /// Records the arrivals, including those of readings that another collector has stored.
     fn record_receptions(&self, sorted: &Deduplicated<'_>) {
         let mut receptions = self.receptions.lock();
-        let (mut previous, mut stopped) = (None, Vec::new());
+        let mut previous = None;
+        let mut stopped = Vec::new();
         for row in sorted.new.iter().chain(&sorted.duplicates) {
-            if let (Some(reading), Some(path)) = (row.live(), &row.received.path) {
+            if let Some(reading) = row.live()
+                && let Some(path) = &row.received.path
+            {
                 // The readings of one poll mostly arrive together.
                 let arrival = (
                     reading.received_at,
@@ -174,8 +181,9 @@ impl Transaction {
                     reading.observer,
                     path,
                 );
-                if previous.replace(arrival) != Some(arrival) {
+                if previous != Some(arrival) {
                     receptions.record(path, &reading, self.now);
+                    previous = Some(arrival);
                 }
                 if row.received.meter.name == *meters::SHUTDOWN.name {
                     stopped.push(reading.observer);
@@ -183,9 +191,9 @@ impl Transaction {
             }
         }
         // A host's earlier readings may come later in the batch.
-        stopped
-            .into_iter()
-            .for_each(|it| receptions.record_shutdown(it));
+        for host in stopped {
+            receptions.record_shutdown(host);
+        }
     }
 
     /// Computes a batch's effect on current state. Instance polls can be stored as repeats only if `deduplicated` is
@@ -227,15 +235,20 @@ impl Transaction {
                 unshared.get(&key)
             };
             report.late += readings.late(stored);
-            let change = readings.change(stored, self.downsampling, &mut changes.history);
-            let is_news = |change: &StateChange<'_, '_>| {
-                !self.downsampling.is_history_only(key.meter)
-                    || !stored.is_some_and(|it| it.is_like(&change.state))
+            let Some(change) = readings.change(stored, self.downsampling, &mut changes.history)
+            else {
+                continue;
             };
-            if let Some(change) = change.filter(is_news) {
-                report.moved += u64::from(change.is_moved);
-                changes.by_state.push((key, change));
+            // With sparse history, an unchanged reading of some meters leaves its state alone.
+            if self.downsampling.is_history_only(key.meter)
+                && stored.is_some_and(|stored| stored.is_like(&change.state))
+            {
+                continue;
             }
+            if change.is_moved {
+                report.moved += 1;
+            }
+            changes.by_state.push((key, change));
         }
         self.first_samples = self.first_samples.reduced_to(changes.history.firsts_left());
         changes.by_state.sort_by_key(|(key, _)| *key);
@@ -246,7 +259,9 @@ impl Transaction {
     /// Writes the updated states and records their changes in `ha_change`.
     async fn put_states(&mut self, changes: StateChanges<'_, '_>) -> Result<(), StoreError> {
         let in_rounds = self.put_shared_rounds(&changes.by_state).await?;
-        let (mut states, mut changed, mut sampled) = (Vec::new(), Vec::new(), Vec::new());
+        let mut states = Vec::new();
+        let mut changed = Vec::new();
+        let mut sampled = Vec::new();
         for ((key, change), in_round) in changes.by_state.into_iter().zip(in_rounds) {
             for (reading, before) in &change.changes {
                 changed.push(change_row(key, reading, before.as_ref()));
@@ -257,7 +272,8 @@ impl Transaction {
             let mut state = change.state;
             match in_round {
                 Some(InRound::Carried(shown)) => {
-                    let known = self.cache.state(key).and_then(|it| it.in_history);
+                    // The round represents the state, so its own row needs at most a new history sample.
+                    let known = self.cache.state(key).and_then(|cached| cached.in_history);
                     if known != shown.in_history || changes.advanced.contains(&key) {
                         sampled.push(sample_row(key, &shown));
                     }
@@ -297,28 +313,36 @@ impl Transaction {
         &mut self,
         changes: &[(StateKey<'_>, StateChange<'_, '_>)],
     ) -> Result<Vec<Option<InRound>>, StoreError> {
-        let (mut in_rounds, mut rows) = (Vec::with_capacity(changes.len()), Vec::new());
-        for changes in changes.chunk_by(|(one, _), (next, _)| one.observer == next.observer) {
-            let before = in_rounds.len();
-            in_rounds.resize_with(before + changes.len(), || None);
-            let observer = changes.first().map_or("", |(key, _)| key.observer);
+        let mut in_rounds = Vec::with_capacity(changes.len());
+        let mut rows = Vec::new();
+        for of_observer in changes.chunk_by(|(a, _), (b, _)| a.observer == b.observer) {
+            // The indexes of a poll are relative to its observer's first change.
+            let offset = in_rounds.len();
+            in_rounds.resize_with(offset + of_observer.len(), || None);
+            let observer = of_observer.first().map_or("", |(key, _)| key.observer);
             let known = self.cache.observer_mut(observer);
             let members = known.members();
             let mut free = known.free_rounds(&members);
-            for ((_, _, is_heartbeat, _), indexes) in group_by_poll(changes) {
+            for (poll, indexes) in group_by_poll(of_observer) {
                 let moved = |index: &usize| {
-                    let (key, change) = changes.get(*index)?;
+                    let (key, change) = of_observer.get(*index)?;
+                    let (_, reading) = change.shown?;
                     Some(Moved {
                         before: known.state(*key),
                         after: &change.state,
-                        reading: *change.shown?.1,
+                        reading: *reading,
                         meter: key.meter,
                         is_row_read: self.layout == Layout::Plain,
                     })
                 };
                 let group: Vec<Moved<'_>> = indexes.iter().filter_map(moved).collect();
-                let write =
-                    rounds::write_round(&group, is_heartbeat, &known.rounds, &members, &mut free);
+                let write = rounds::write_round(
+                    &group,
+                    poll.is_heartbeat,
+                    &known.rounds,
+                    &members,
+                    &mut free,
+                );
                 let Some(write) = write else {
                     continue;
                 };
@@ -327,7 +351,7 @@ impl Transaction {
                     known.rounds.insert(write.round, row);
                 }
                 for (index, state) in indexes.into_iter().zip(write.states) {
-                    if let Some(in_round) = in_rounds.get_mut(before + index) {
+                    if let Some(in_round) = in_rounds.get_mut(offset + index) {
                         *in_round = Some(state);
                     }
                 }
@@ -378,8 +402,8 @@ impl Transaction {
             run.rounds,
             run.received_at,
             json::write_texts(&**paths),
-            in_history.map(|it| it.at),
-            in_history.map(|it| it.volume),
+            in_history.map(|sample| sample.at),
+            in_history.map(|sample| sample.volume),
             round.map(|round| round.observed_at),
             round.map(|round| round.believed_for),
             observer,
@@ -387,7 +411,28 @@ impl Transaction {
             resource_id
         ];
         let operation = "failed to update a current state";
-        self.session.run(operation, text, values).await.map(drop)
+        self.session.run(operation, text, values).await?;
+        Ok(())
+    }
+
+    /// Loads the current epochs of the batch's observers into the cache.
+    async fn read_current_epochs(&mut self, sorted: &Deduplicated<'_>) -> Result<(), StoreError> {
+        let live = sorted.new.iter().chain(&sorted.duplicates);
+        let observers = live.filter_map(|row| Some(row.live()?.observer));
+        let unknown = distinct(observers.filter(|observer| self.current_epoch(observer).is_none()));
+        let columns = "epoch, began_at, received_at";
+        let found: Vec<(&&str, (i64, i64, i64))> = self
+            .session
+            .find(&OBSERVERS, columns, &unknown, of_observer)
+            .await?;
+        for (observer, (epoch, began_at, last_seen_at)) in found {
+            self.cache.observer_mut(observer).current_epoch = Some(ObserverEpoch {
+                epoch,
+                began_at,
+                last_seen_at,
+            });
+        }
+        Ok(())
     }
 
     /// Updates each observer's newest reading, and records identity conflicts.
@@ -396,22 +441,9 @@ impl Transaction {
         sorted: &Deduplicated<'_>,
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
-        let live = sorted.new.iter().chain(&sorted.duplicates);
-        let observers = live.filter_map(|row| Some(row.live()?.observer));
-        let unknown = distinct(observers.filter(|it| self.current_epoch(it).is_none()));
-        let columns = "epoch, began_at, received_at";
-        let find = self
-            .session
-            .find(&OBSERVERS, columns, &unknown, of_observer);
-        let found: Vec<(&&str, (i64, i64, i64))> = find.await?;
-        for (observer, (epoch, began_at, last_seen_at)) in found {
-            self.cache.observer_mut(observer).current_epoch = Some(ObserverEpoch {
-                epoch,
-                began_at,
-                last_seen_at,
-            });
-        }
-        let (mut rows, mut rivals) = (Vec::new(), Vec::new());
+        self.read_current_epochs(sorted).await?;
+        let mut rows = Vec::new();
+        let mut rivals = Vec::new();
         for (observer, new) in identity::by_observer(sorted) {
             let Some(change) = identity::after_readings(self.current_epoch(observer), &new) else {
                 continue;
@@ -423,7 +455,9 @@ impl Transaction {
                 ..
             } = change;
             self.cache.observer_mut(observer).current_epoch = Some(current_epoch);
-            rivals.extend(rival.map(|rival| (observer, current_epoch, rival)));
+            if let Some(rival) = rival {
+                rivals.push((observer, current_epoch, rival));
+            }
         }
         self.session
             .put(&self.layout.table(&OBSERVERS), rows)
@@ -492,6 +526,7 @@ impl Transaction {
                 new.push(observer);
             }
         }
+        // Only a new path can take a host over the limit.
         let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
         let query = "count(*) FROM ha_path WHERE observer = ?";
         let values = |observer: &&str| values![*observer];
@@ -507,8 +542,11 @@ impl Transaction {
         newest: impl Iterator<Item = (&'r str, &'r AgentReading<'r>)>,
     ) -> impl Future<Output = Result<(), StoreError>> + Send {
         let quiet_frames = self.quiet_frames.lock();
-        let newest = newest.filter(|(path, reading)| !quiet_frames.covers_path(path, reading));
-        let rows = Vec::from_iter(newest.map(|(path, reading)| path_row(path, reading)));
+        let rows: Vec<_> = newest
+            .filter(|(path, reading)| !quiet_frames.covers_path(path, reading))
+            .map(|(path, reading)| path_row(path, reading))
+            .collect();
+        // The receiver's thread needs this lock, and must not wait for the database.
         drop(quiet_frames);
         async move { self.session.put(&self.layout.table(&PATHS), rows).await }
     }
@@ -518,10 +556,10 @@ impl Transaction {
         let text = "SELECT path FROM ha_path WHERE observer = ? \
              ORDER BY epoch DESC, seq DESC, path LIMIT 4096 OFFSET ?";
         let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
-        let fetch = self
+        let excess: Vec<String> = self
             .session
-            .fetch_all(operation, text, values![observer, limit]);
-        let excess: Vec<String> = fetch.await?;
+            .fetch_all(operation, text, values![observer, limit])
+            .await?;
         for path in excess {
             let text = AssertSqlSafe(format!(
                 "DELETE FROM {} WHERE observer = ? AND path = ?",
@@ -536,10 +574,11 @@ impl Transaction {
 
     /// Records the keys that authenticated live readings, unless they were recorded recently.
     pub(super) async fn put_key_uses(&mut self, uses: Vec<(&str, u32)>) -> Result<(), StoreError> {
-        let (mut uses, now) = (distinct(uses.into_iter()), self.now);
+        let now = self.now;
+        let mut uses = distinct(uses.into_iter());
         uses.retain(|(host, number)| self.cache.record_key_use(host, *number, now));
         let row = |(host, number): (&str, u32)| key_use_row(host, number, now);
-        let rows = Vec::from_iter(uses.into_iter().map(row));
+        let rows: Vec<_> = uses.into_iter().map(row).collect();
         self.session.put(&KEY_USES, rows).await
     }
 
@@ -553,29 +592,33 @@ impl Transaction {
         let new = instance_rounds::by_observer(sorted);
         let observers: Vec<&str> = new.keys().copied().collect();
         let columns = "epoch, seq, instances, missing, received_at";
-        let find = self
+        let found: Vec<(&&str, InstanceRound)> = self
             .session
-            .find(&INSTANCE_ROUNDS, columns, &observers, of_observer);
-        let found: Vec<(&&str, InstanceRound)> = find.await?;
+            .find(&INSTANCE_ROUNDS, columns, &observers, of_observer)
+            .await?;
         let mut stored: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
         for (observer, round) in found {
             stored.entry(observer).or_default().push(round);
         }
-        let (mut changed, mut rows, mut completed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut rows = Vec::new();
+        let mut completed = Vec::new();
         for (observer, new) in &new {
             let mut stored = stored.remove(observer).unwrap_or_default();
             stored.sort_unstable_by_key(|round| round.order);
             let settled = instance_rounds::settle(observer, &stored, new, windows);
-            let is_written = |_: &&InstanceRound| repeated.binary_search(observer).is_err();
-            completed.extend(settled.completed.iter().filter(is_written).map(|round| {
-                vec![
-                    ("key_observer", (*observer).into()),
-                    ("key_epoch", round.order.epoch.into()),
-                    ("first", round.first().into()),
-                    ("last", round.order.seq.into()),
-                    ("at", round.received_at.into()),
-                ]
-            }));
+            // For a repeated poll, `ha_present` takes the confirmation from the host's `instance.round` row.
+            if repeated.binary_search(observer).is_err() {
+                for round in &settled.completed {
+                    completed.push(vec![
+                        ("key_observer", (*observer).into()),
+                        ("key_epoch", round.order.epoch.into()),
+                        ("first", round.first().into()),
+                        ("last", round.order.seq.into()),
+                        ("at", round.received_at.into()),
+                    ]);
+                }
+            }
             if settled.kept != stored {
                 changed.push(*observer);
                 rows.extend(settled.kept.iter().map(|round| round_row(observer, round)));
@@ -585,10 +628,9 @@ impl Transaction {
             .change(&self.layout.table(&CONFIRMED), CONFIRM, completed)
             .await?;
         let text = "DELETE FROM ha_instance_round WHERE observer IN (*)";
-        let drop = self
-            .session
-            .run_for(INSTANCE_ROUNDS.operation, text, &changed);
-        drop.await?;
+        self.session
+            .run_for(INSTANCE_ROUNDS.operation, text, &changed)
+            .await?;
         self.session.put(&INSTANCE_ROUNDS, rows).await
     }
 }
@@ -599,18 +641,17 @@ fn group_by_poll<'a>(
 ) -> BTreeMap<PollKey<'a>, Vec<usize>> {
     let mut polls: BTreeMap<PollKey<'_>, Vec<usize>> = BTreeMap::new();
     for (index, (key, change)) in changes.iter().enumerate() {
-        if let Some((_, reading)) = change.shown.filter(|_| change.is_moved)
+        if change.is_moved
+            && let Some((_, reading)) = change.shown
             && rounds::may_share(key.meter)
         {
-            let is_heartbeat =
-                key.meter == meters::HEARTBEAT.name && key.resource_id == key.observer;
-            let other = probed_host::host_of(key.observer, key.meter, key.resource_id);
-            let poll = (
-                reading.order.epoch,
-                reading.observed_at,
-                is_heartbeat,
-                other,
-            );
+            let poll = PollKey {
+                epoch: reading.order.epoch,
+                observed_at: reading.observed_at,
+                is_heartbeat: key.meter == meters::HEARTBEAT.name
+                    && key.resource_id == key.observer,
+                probed_host: probed_host::host_of(key.observer, key.meter, key.resource_id),
+            };
             polls.entry(poll).or_default().push(index);
         }
     }

@@ -21,14 +21,15 @@ pub(crate) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
 pub(crate) fn state_row(
     received: &Received,
     reading: &AgentReading<'_>,
-    KnownState {
+    state: &KnownState,
+) -> Vec<SqlColumn> {
+    let KnownState {
         run,
         paths,
         in_history,
         place,
         tags,
-    }: &KnownState,
-) -> Vec<SqlColumn> {
+    } = state;
     let quality = match received.evidence.proof.into() {
         Authentication::Legacy => "legacy",
         Authentication::SharedSecret => "shared_secret",
@@ -49,8 +50,11 @@ pub(crate) fn state_row(
         ("observed_at", reading.observed_at.unix_micros().into()),
         ("received_at", run.received_at.into()),
         ("believed_for", reading.believed_for.into()),
-        ("history_at", in_history.map(|it| it.at).into()),
-        ("history_volume", in_history.map(|it| it.volume).into()),
+        ("history_at", in_history.map(|sample| sample.at).into()),
+        (
+            "history_volume",
+            in_history.map(|sample| sample.volume).into(),
+        ),
         ("round", place.map(|at| at.round).into()),
         ("round_place", place.map(|at| at.place).into()),
         ("round_before", place.map(|at| at.before).into()),
@@ -70,8 +74,11 @@ pub(crate) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn
         ("key_observer", key.observer.into()),
         ("key_meter", key.meter.into()),
         ("key_resource", key.resource_id.into()),
-        ("at", state.in_history.map(|it| it.at).into()),
-        ("sample_volume", state.in_history.map(|it| it.volume).into()),
+        ("at", state.in_history.map(|sample| sample.at).into()),
+        (
+            "sample_volume",
+            state.in_history.map(|sample| sample.volume).into(),
+        ),
     ]
 }
 
