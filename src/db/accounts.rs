@@ -44,6 +44,9 @@ pub enum AccountError {
 /// A privilege on a table, or on the whole database if the table is empty.
 type Grant = (String, String);
 
+/// The table of a [`Grant`] on the whole database.
+const ALL_TABLES: &str = "";
+
 /// Brings the database, its schema and the accounts into the wanted state. Returns one line for each change. A dry run
 /// lists the changes that it can foresee.
 pub async fn set_up(
@@ -59,10 +62,10 @@ pub async fn set_up(
     }
     let mut changes = Vec::new();
     let text = "SELECT count(*) FROM information_schema.schemata WHERE schema_name = ?";
-    let exists = server
-        .fetch_one::<i64>(READING, text, values![database.clone()])
-        .await?
-        > 0;
+    let found: i64 = server
+        .fetch_one(READING, text, values![database.clone()])
+        .await?;
+    let exists = found > 0;
     if !exists {
         changes.push(format!("create the database {database}"));
         if !is_dry_run {
@@ -84,12 +87,12 @@ pub async fn set_up(
     let is_due = is_readable && switch::inspect(&target).await? == SwitchState::Due;
     if is_due {
         changes.push("switch to the quiet layout".to_owned());
-    }
-    if is_due && !is_dry_run {
-        // The collectors need their privileges on the renamed tables from the moment of the switch.
-        switch::reserve_names(&target).await?;
-        changes.extend(set_up_accounts(&mut server, accounts, false).await?);
-        switch::to_quiet(&target).await?;
+        if !is_dry_run {
+            // The collectors need their privileges on the renamed tables from the moment of the switch.
+            switch::reserve_names(&target).await?;
+            changes.extend(set_up_accounts(&mut server, accounts, false).await?);
+            switch::to_quiet(&target).await?;
+        }
     }
     for change in set_up_accounts(&mut server, accounts, is_dry_run).await? {
         if !changes.contains(&change) {
@@ -146,24 +149,30 @@ fn is_journal(table: &str) -> bool {
     JOURNAL.contains(&table)
 }
 
+/// The privileges that an account needs. Every account may read all tables.
 fn wanted(role: Account, tables: &[String]) -> BTreeSet<Grant> {
-    let written = match role {
+    let writable_tables = match role {
         Account::Shared => Vec::new(),
-        Account::Collector => Vec::from_iter(
-            tables
-                .iter()
-                .map(String::as_str)
-                .filter(|it| !is_journal(it)),
-        ),
-        Account::Decider => vec![""],
+        Account::Collector => tables
+            .iter()
+            .map(String::as_str)
+            .filter(|table| !is_journal(table))
+            .collect(),
+        Account::Decider => vec![ALL_TABLES],
     };
-    let writes = written
-        .into_iter()
-        .flat_map(|table| WRITE.map(|privilege| (table, privilege)));
-    let grants = writes.chain([("", "SELECT")]);
+    let mut grants = BTreeSet::from([(ALL_TABLES.to_owned(), "SELECT".to_owned())]);
+    for table in writable_tables {
+        for privilege in WRITE {
+            grants.insert((table.to_owned(), privilege.to_owned()));
+        }
+    }
     grants
-        .map(|(table, privilege)| (table.to_owned(), privilege.to_owned()))
-        .collect()
+}
+
+/// Whether a name can be put into a statement without escaping.
+fn is_plain_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-".contains(c);
+    (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed)
 }
 
 fn check_urls(
@@ -171,22 +180,15 @@ fn check_urls(
     accounts: &[(Account, MysqlConnection)],
 ) -> Result<(), AccountError> {
     let refused = |why: String| Err(AccountError::Refused(why));
-    let is_plain = |name: &str| {
-        (1..=NAME_CHARS_MAX).contains(&name.len())
-            && name
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
-    };
     let mut users = BTreeSet::from([&admin.user]);
     for (_, account) in accounts {
         let user = &account.user;
-        if let Some(name) = [user, &account.database]
-            .into_iter()
-            .find(|name| !is_plain(name))
-        {
-            return refused(format!(
-                "{name:?} is not a name of up to {NAME_CHARS_MAX} letters, digits, _ and -"
-            ));
+        for name in [user, &account.database] {
+            if !is_plain_name(name) {
+                return refused(format!(
+                    "{name:?} is not a name of up to {NAME_CHARS_MAX} letters, digits, _ and -"
+                ));
+            }
         }
         if !users.insert(user) {
             return refused(format!(
@@ -194,14 +196,11 @@ fn check_urls(
                  database_connection_file of [collector] and of [decider] need one each"
             ));
         }
-        if account
-            .password
-            .as_ref()
-            .is_none_or(|it| it.expose().is_empty())
-        {
+        let password = account.password.as_ref().map_or("", Secret::expose);
+        if password.is_empty() {
             return refused(format!("the URL of {user} has no password"));
         }
-        if (&account.database, &account.endpoints) != (&admin.database, &admin.endpoints) {
+        if account.database != admin.database || account.endpoints != admin.endpoints {
             return refused(format!(
                 "the URL of {user} names another server or database than [database] connection"
             ));
@@ -280,8 +279,10 @@ async fn plan(
     account: &MysqlConnection,
     wanted: &BTreeSet<Grant>,
 ) -> Result<Vec<(String, Secret)>, StoreError> {
-    let (user, name) = (&account.user, grantee(account));
+    let user = &account.user;
+    let name = grantee(account);
     let mut changes = Vec::new();
+    // A successful login shows that the user exists and already has this password.
     match outside_database(account).connect(Access::Read).await {
         Ok(session) => session.close().await,
         Err(_) => {
@@ -298,20 +299,23 @@ async fn plan(
             ));
         }
     }
-    let held = privileges(server, account).await?.into_iter();
-    let held = BTreeSet::from_iter(held.map(|(_, table, privilege)| (table, privilege)));
-    let on = |table: &str| match table {
-        "" => format!("`{}`.*", account.database),
+    let held: BTreeSet<Grant> = privileges(server, account)
+        .await?
+        .into_iter()
+        .map(|(_, table, privilege)| (table, privilege))
+        .collect();
+    let scope = |table: &str| match table {
+        ALL_TABLES => format!("`{}`.*", account.database),
         table => format!("`{}`.`{}`", account.database, table.replace('`', "``")),
     };
     // Grant first, so that a running program never lacks a privilege.
     let missing = wanted
         .difference(&held)
-        .map(|(table, it)| format!("GRANT {it} ON {} TO {name}", on(table)));
+        .map(|(table, privilege)| format!("GRANT {privilege} ON {} TO {name}", scope(table)));
     let surplus = held
         .difference(wanted)
-        .map(|(table, it)| format!("REVOKE {it} ON {} FROM {name}", on(table)));
-    let statements = Vec::from_iter(missing.chain(surplus));
+        .map(|(table, privilege)| format!("REVOKE {privilege} ON {} FROM {name}", scope(table)));
+    let statements: Vec<String> = missing.chain(surplus).collect();
     if !statements.is_empty() {
         changes.push((
             format!("set the privileges of {user}"),
@@ -324,7 +328,8 @@ async fn plan(
 /// Logs in as the account, because a role, or an account of the same name for this host, may give it other privileges.
 async fn verify(role: Account, account: &MysqlConnection) -> Result<(), AccountError> {
     let may_write = !writable_journal(account).await?.is_empty();
-    if may_write == (role == Account::Decider) {
+    let should_write = role == Account::Decider;
+    if may_write == should_write {
         Ok(())
     } else {
         Err(AccountError::Refused(format!(
@@ -343,16 +348,16 @@ mod tests {
         let created = include_str!("sql/003_decider.sql")
             .split("CREATE TABLE IF NOT EXISTS ")
             .skip(1);
-        let mut tables =
-            Vec::from_iter(created.map(|rest| rest.split(' ').next().unwrap().to_owned()));
+        let mut tables: Vec<String> = created
+            .map(|rest| rest.split(' ').next().unwrap().to_owned())
+            .collect();
         assert_eq!(tables.len(), JOURNAL.len());
         tables.push("ha_state".to_owned());
-        let granted = wanted(Account::Collector, &tables)
+        let granted: BTreeSet<String> = wanted(Account::Collector, &tables)
             .into_iter()
-            .map(|(table, _)| table);
-        assert_eq!(
-            Vec::from_iter(BTreeSet::from_iter(granted)),
-            ["", "ha_state"]
-        );
+            .map(|(table, _)| table)
+            .collect();
+        let granted: Vec<String> = granted.into_iter().collect();
+        assert_eq!(granted, ["", "ha_state"]);
     }
 }

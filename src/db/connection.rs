@@ -40,7 +40,9 @@ impl ManagedConnection {
         }
         let mut session = self.target.connect(self.access).await?;
         schema::check(&mut session, &self.target).await?;
-        if let (Access::Write, DbSession::Sqlite(sqlite)) = (self.access, &mut session) {
+        if self.access == Access::Write
+            && let DbSession::Sqlite(sqlite) = &mut session
+        {
             sqlite.enable_write_ahead_log().await?;
         }
         // The queries above created SQLite's log and index files; this call records their inodes.
@@ -56,7 +58,7 @@ impl ManagedConnection {
         mut session: DbSession,
         result: Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let is_good = match &result {
+        let is_reusable = match &result {
             Ok(_) => true,
             Err(error) if error.kind() == StoreErrorKind::Passing => session
                 .rollback("failed to roll back the transaction")
@@ -64,7 +66,7 @@ impl ManagedConnection {
                 .is_ok(),
             Err(_) => false,
         };
-        self.session = is_good.then_some(session);
+        self.session = is_reusable.then_some(session);
         result
     }
 

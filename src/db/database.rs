@@ -96,18 +96,20 @@ impl Database {
     pub fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
         let target = DbTarget::of(connection)?;
         let history = Shared::new(HistorySettings::EVERYTHING);
-        let (is_history_sparse, receptions, quiet_frames) =
-            (Shared::new(false), Arc::default(), Arc::default());
-        let writer = || {
-            Writer::new(
+        let is_history_sparse = Shared::new(false);
+        let receptions = Arc::default();
+        let quiet_frames = Arc::default();
+        let writer = if is_written {
+            Some(Mutex::new(Writer::new(
                 target.clone(),
                 history.clone(),
                 is_history_sparse.clone(),
                 Arc::clone(&receptions),
                 Arc::clone(&quiet_frames),
-            )
+            )))
+        } else {
+            None
         };
-        let writer = is_written.then(|| Mutex::new(writer()));
         let reader = || ManagedConnection::new(target.clone(), Access::Read);
         Ok(Database {
             reader: Mutex::new(reader()),

@@ -179,8 +179,10 @@ pub fn is_conflict(error: &StoreError) -> bool {
 
 /// Whether an error from SQLite is `SQLITE_BUSY`: another connection holds a lock.
 pub(crate) fn is_sqlite_busy(error: &sqlx::Error) -> bool {
-    error.as_database_error().and_then(primary_code) == Some(5)
+    error.as_database_error().and_then(primary_code) == Some(SQLITE_BUSY)
 }
+
+const SQLITE_BUSY: u32 = 5;
 
 /// SQLite's transient primary result codes (sqlite.org/rescode.html): BUSY, LOCKED, NOMEM, INTERRUPT, IOERR, FULL,
 /// CANTOPEN.

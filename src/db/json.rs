@@ -39,16 +39,18 @@ pub(crate) fn write(value: &Value, non_finite: NonFinite) -> String {
 /// An upper bound on a value's serialized length, which is cheaper than serializing it.
 pub(crate) fn length_max(value: &Value) -> usize {
     // A character needs at most a six-byte escape; a number with separator and brackets needs under 48 bytes.
-    let text = |text: &str| 6 * text.len();
-    48 + match value {
-        Value::Text(content) => text(content),
+    const BYTES_PER_VALUE: usize = 48;
+    let escaped_length = |text: &str| 6 * text.len();
+    let content_length = match value {
+        Value::Text(text) => escaped_length(text),
         Value::List(items) => items.iter().map(length_max).sum(),
-        Value::Map(entries) => {
-            let entry = |(key, value): &(String, Value)| text(key) + length_max(value);
-            entries.iter().map(entry).sum()
-        }
+        Value::Map(entries) => entries
+            .iter()
+            .map(|(key, value)| escaped_length(key) + length_max(value))
+            .sum(),
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) => 0,
-    }
+    };
+    BYTES_PER_VALUE + content_length
 }
 
 /// Serializes a list of strings.
@@ -142,10 +144,12 @@ fn push_list(text: &mut String, items: &[Value], non_finite: NonFinite) {
 /// Appends the shortest digits that round-trip, with an exponent where Python uses one: `1e-07`, `1e+16`.
 fn push_float(text: &mut String, number: f64, non_finite: NonFinite) {
     if !number.is_finite() {
-        let word = match number {
-            number if number.is_nan() => "NaN",
-            number if number > 0.0 => "Infinity",
-            _ => "-Infinity",
+        let word = if number.is_nan() {
+            "NaN"
+        } else if number > 0.0 {
+            "Infinity"
+        } else {
+            "-Infinity"
         };
         match non_finite {
             NonFinite::AsNull => text.push_str("null"),

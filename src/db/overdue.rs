@@ -11,7 +11,7 @@ use crate::error::StoreError;
 use crate::plan::quiet::PATH_BLOCK;
 use crate::schema::conditions::{CONFLICT_MICROS, FUTURE_MICROS_MAX};
 use crate::schema::layout::Layout;
-use crate::session::{DbSession, FromRow, SqlValue, values};
+use crate::session::{DbSession, FromRow, SqlRow, SqlValue, values};
 
 /// The shortest timeout of any reading. Queries compare with it first, which avoids the joins for nearly all hosts.
 pub const TIMEOUT_MICROS_MIN: i64 = 3_000_000;
@@ -27,7 +27,10 @@ const OPERATION: &str = "failed to list hosts with overdue readings";
 
 /// Remembers which agents need the view, until the watermark no longer shows that the others are current.
 #[derive(Debug, Clone, Default)]
-pub struct OverdueSearch(Option<Doubtful>);
+pub struct OverdueSearch {
+    /// None if every agent needs the view.
+    doubtful: Option<Doubtful>,
+}
 
 #[derive(Debug, Clone)]
 struct Doubtful {
@@ -45,14 +48,17 @@ impl OverdueSearch {
         session: &mut DbSession,
         now: i64,
     ) -> Result<Layout, StoreError> {
-        self.0.take_if(|it| !it.valid.contains(&now));
-        if self.0.is_some() {
+        if let Some(doubtful) = &self.doubtful
+            && doubtful.valid.contains(&now)
+        {
+            // Only the quiet layout has watermarks, so there is no need to read the layout again.
             return Ok(Layout::Quiet);
         }
+        self.doubtful = None;
         let layout = Layout::read(session).await?;
         if layout == Layout::Quiet {
             let doubtful = doubtful_agents(session, now).await?;
-            self.0 = doubtful.filter(|it| it.agents.len() <= DOUBTFUL_MAX);
+            self.doubtful = doubtful.filter(|doubtful| doubtful.agents.len() <= DOUBTFUL_MAX);
         }
         Ok(layout)
     }
@@ -60,7 +66,7 @@ impl OverdueSearch {
     /// Lists the agents whose unchanged readings have just failed to arrive on every path. This is only a hint, and finds
     /// none without the quiet layout.
     pub async fn late(&self, session: &mut DbSession, now: i64) -> Result<Vec<String>, StoreError> {
-        let Some(doubtful) = &self.0 else {
+        let Some(doubtful) = &self.doubtful else {
             return Ok(Vec::new());
         };
         let text = AssertSqlSafe(format!(
@@ -89,14 +95,36 @@ impl OverdueSearch {
         text: String,
         values: Vec<SqlValue>,
     ) -> Result<Vec<T>, StoreError> {
-        let Some(doubtful) = &self.0 else {
+        let Some(doubtful) = &self.doubtful else {
             return session
                 .fetch_all(OPERATION, AssertSqlSafe(text), values)
                 .await;
         };
-        let names = Vec::from_iter(doubtful.agents.iter().map(String::as_str));
+        let names: Vec<&str> = doubtful.agents.iter().map(String::as_str).collect();
         let text = format!("{text} AND agent.observer IN (*)");
         session.fetch_for(OPERATION, &text, values, &names).await
+    }
+}
+
+/// A watermark that has advanced within the shortest timeout.
+struct CurrentWatermark {
+    id: i64,
+    oldest: i64,
+    newest: i64,
+    /// The number of hosts on the watermark's collector and path.
+    hosts: i64,
+    believed_for: i64,
+}
+
+impl FromRow for CurrentWatermark {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(CurrentWatermark {
+            id: row.read()?,
+            oldest: row.read()?,
+            newest: row.read()?,
+            hosts: row.read()?,
+            believed_for: row.read()?,
+        })
     }
 }
 
@@ -109,14 +137,18 @@ async fn doubtful_agents(
          FROM ha_watermark AS mark \
          LEFT JOIN ha_listener AS listener ON listener.collector = mark.collector AND listener.path = mark.path \
          WHERE mark.oldest >= ?";
-    let current = session.fetch_all(OPERATION, text, values![now - TIMEOUT_MICROS_MIN]);
-    let current: Vec<(i64, i64, i64, i64, i64)> = current.await?;
+    let current: Vec<CurrentWatermark> = session
+        .fetch_all(OPERATION, text, values![now - TIMEOUT_MICROS_MIN])
+        .await?;
     let future = now + FUTURE_MICROS_MAX;
+    // The agents that follow such a watermark may be dated in the future, which their own rows do not show.
+    if current.iter().any(|mark| mark.newest > future) {
+        return Ok(None);
+    }
     let most_used = current
         .iter()
-        .max_by_key(|(_, oldest, _, hosts, timeout)| (hosts, -timeout, oldest));
-    let has_future = current.iter().any(|(_, _, newest, ..)| *newest > future);
-    let Some((watermark, oldest, ..)) = most_used.filter(|_| !has_future) else {
+        .max_by_key(|mark| (mark.hosts, -mark.believed_for, mark.oldest));
+    let Some(most_used) = most_used else {
         return Ok(None);
     };
     let text = AssertSqlSafe(format!(
@@ -125,10 +157,10 @@ async fn doubtful_agents(
          AND steady.first_seq = 0 AND steady.watermark = ? \
          WHERE steady.observer IS NULL OR steady.received_at IS NOT NULL OR agent.received_at > ? OR agent.rival_at >= ?"
     ));
-    let values = values![*watermark, future, now - CONFLICT_MICROS];
+    let values = values![most_used.id, future, now - CONFLICT_MICROS];
     Ok(Some(Doubtful {
-        watermark: *watermark,
+        watermark: most_used.id,
         agents: session.fetch_all(OPERATION, text, values).await?,
-        valid: now..now.min(*oldest) + TIMEOUT_MICROS_MIN,
+        valid: now..now.min(most_used.oldest) + TIMEOUT_MICROS_MIN,
     }))
 }

@@ -61,11 +61,10 @@ pub async fn examine(login: MysqlConnection) -> Result<ServerLogs, StoreError> {
         });
     }
     session.close().await;
+    // With 0 or 2, InnoDB syncs its redo log about once a second instead of at each commit.
+    let flush_mode = variables.text("innodb_flush_log_at_trx_commit");
     Ok(ServerLogs {
-        syncs_commits: !matches!(
-            variables.text("innodb_flush_log_at_trx_commit"),
-            Some("0" | "2")
-        ),
+        syncs_commits: !matches!(flush_mode, Some("0" | "2")),
         binary,
     })
 }
@@ -89,13 +88,17 @@ impl Values {
     }
 
     fn positive(&self, name: &str) -> Option<f64> {
-        self.number(name).filter(|it| *it > 0.0)
+        self.number(name).filter(|number| *number > 0.0)
     }
 
     fn retention_seconds(&self) -> Option<f64> {
-        let from_days = self.positive("expire_logs_days").map(|it| it * 86_400.0);
-        let seconds = self.positive("binlog_expire_logs_seconds").or(from_days);
-        seconds.filter(|_| self.text("binlog_expire_logs_auto_purge") != Some("OFF"))
+        if self.text("binlog_expire_logs_auto_purge") == Some("OFF") {
+            return None;
+        }
+        let from_days = self
+            .positive("expire_logs_days")
+            .map(|days| days * 86_400.0);
+        self.positive("binlog_expire_logs_seconds").or(from_days)
     }
 
     /// Returns the bytes logged since the server started, and whether that is an estimate.
@@ -103,11 +106,10 @@ impl Values {
         if let Some(bytes) = self.number("Binlog_bytes_written") {
             return (bytes, false);
         }
-        let rows =
-            ["inserted", "updated", "deleted"].map(|it| self.number(&format!("Innodb_rows_{it}")));
-        (
-            rows.into_iter().flatten().sum::<f64>() * BYTES_PER_ROW,
-            true,
-        )
+        let changed_rows: f64 = ["inserted", "updated", "deleted"]
+            .iter()
+            .filter_map(|change| self.number(&format!("Innodb_rows_{change}")))
+            .sum();
+        (changed_rows * BYTES_PER_ROW, true)
     }
 }

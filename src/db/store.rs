@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha_model::{NovaNotification, Received};
 use ha_support::clock;
 
-use super::database::{Database, with_writer};
+use super::database::{Database, with_reader, with_writer};
 use super::error::StoreError;
 use super::write::liveness::cross_check;
 use super::write::liveness::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
@@ -96,17 +96,21 @@ impl Database {
     /// whether that must be repeated even if no state changes.
     #[doc(hidden)]
     pub async fn cross_check(&self) -> Result<bool, StoreError> {
-        let corrections = super::database::with_reader!(self, |it| cross_check::find(it))?;
+        let corrections = with_reader!(self, |session| cross_check::find(session))?;
         if corrections.is_empty() {
             return Ok(corrections.has_doubts);
         }
-        with_writer!(self, false, |transaction| transaction.correct(corrections)).map(|()| true)
+        with_writer!(self, false, |transaction| transaction.correct(corrections))?;
+        Ok(true)
     }
 
     /// Stores Nova notifications, ignoring duplicates.
-    pub async fn store_notifications(&self, all: &[NovaNotification]) -> Result<(), StoreError> {
+    pub async fn store_notifications(
+        &self,
+        notifications: &[NovaNotification],
+    ) -> Result<(), StoreError> {
         with_writer!(self, false, |transaction| transaction
-            .store_notifications(all))
+            .store_notifications(notifications))
     }
 
     /// Acquires or renews the Gnocchi export lease and records `sent`, the last exported sample ID.

@@ -130,6 +130,23 @@ struct KnownEpoch {
     retired_seq: i64,
 }
 
+/// What current state holds about a host.
+struct HostTraces {
+    /// The observer that last reported for or about the host, and when. None if the host is unknown.
+    last_seen: Option<(String, i64)>,
+    /// The states in which an observer, possibly the host itself, reports on the host.
+    probes: Vec<Probe>,
+    /// The known names, from which similar ones are suggested if the host is unknown.
+    known_names: BTreeSet<String>,
+}
+
+/// The key of a state that holds a probe result.
+struct Probe {
+    observer: String,
+    meter: String,
+    resource_id: String,
+}
+
 impl Transaction {
     /// Removes a host's current state, unless the host is unknown or was seen recently.
     pub(crate) async fn forget_host(
@@ -137,9 +154,61 @@ impl Transaction {
         host: &str,
         force: bool,
     ) -> Result<Forgetting, StoreError> {
+        let traces = self.find_traces(host).await?;
+        let Some((observer, seen_at)) = traces.last_seen else {
+            let nearest = nearest(host, &traces.known_names);
+            return Ok(Forgetting::Unknown { nearest });
+        };
+        let age_seconds = self.age(seen_at);
+        if age_seconds < RECENTLY_SEEN_SECONDS && !force {
+            return Ok(Forgetting::HeardLately {
+                observer,
+                age_seconds,
+            });
+        }
+
+        self.record_silent_period(host).await?;
+        // Retire the known readings, so that replaying them through `store` or `store_states` cannot restore the host.
+        self.retire(host, |_, last| last).await?;
+        self.delete_from("ha_host_key", host).await?;
+        let mut forgotten = Forgotten {
+            last_heard_seconds: age_seconds,
+            ..Forgotten::default()
+        };
+        if self.layout == Layout::Quiet {
+            let observers = distinct(traces.probes.iter().map(|probe| probe.observer.as_str()));
+            self.close_registrations_of(&observers).await?;
+        }
+        // The probes include those of the host by itself. Those are deleted and counted here, and not again below.
+        for probe in &traces.probes {
+            let deleted = self.delete_probe(probe).await?;
+            if probe.observer == host {
+                forgotten.states += deleted;
+            } else {
+                forgotten.states_of_others += deleted;
+            }
+        }
+        forgotten.states += self.delete_from("ha_state", host).await?;
+        forgotten.paths = self.delete_from("ha_path", host).await?;
+        forgotten.rounds = self.delete_from("ha_instance_round", host).await?;
+        forgotten.observers = self.delete_from("ha_observer", host).await?;
+        self.delete_from("ha_round", host).await?;
+        // A database with a pending migration may lack these tables.
+        for table in ["ha_liveness", "ha_maintenance", "ha_host_alias"] {
+            let dropped = self.delete_from(table, host).await;
+            schema::unless_outdated(&mut self.session, dropped).await?;
+        }
+        Ok(Forgetting::Forgotten(forgotten))
+    }
+
+    /// Finds the states that report on a host, and when it was last seen.
+    async fn find_traces(&mut self, host: &str) -> Result<HostTraces, StoreError> {
+        let operation = "failed to look up the host";
         let mut sightings = self.known_observers().await?;
-        let mut names: BTreeSet<String> = sightings.iter().map(|(name, _)| name.clone()).collect();
+        let mut known_names: BTreeSet<String> =
+            sightings.iter().map(|(name, _)| name.clone()).collect();
         sightings.retain(|(observer, _)| observer == host);
+
         let text = format!(
             "SELECT state.observer, meter, resource_id, state.received_at, round.received_at \
              FROM ha_state AS state LEFT JOIN ha_round AS round \
@@ -147,45 +216,48 @@ impl Transaction {
              WHERE {}",
             probed_host::meter_condition()
         );
-        let fetch =
-            self.session
-                .fetch_all("failed to look up the host", AssertSqlSafe(text), vec![]);
-        let probes: Vec<(String, String, String, i64, Option<i64>)> = fetch.await?;
-        // Once an agent is removed, observers stop probing the addresses that it reported. Their probes therefore count
-        // as activity only if the host has no agent.
+        let rows: Vec<(String, String, String, i64, Option<i64>)> = self
+            .session
+            .fetch_all(operation, AssertSqlSafe(text), vec![])
+            .await?;
         let text = "SELECT count(*) FROM ha_state WHERE observer = ? AND meter = ?";
         let values = values![host, &*meters::HOST.name];
-        let fetch = self
-            .session
-            .fetch_one("failed to look up the host", text, values);
-        let reported: i64 = fetch.await?;
-        let mut of_others = Vec::new();
-        for (observer, meter, resource_id, own, shared) in probes {
-            let at = own.max(shared.unwrap_or(own));
-            match probed_host::host_of(&observer, &meter, &resource_id) {
-                Some(about) if about == host => {
-                    sightings.extend((reported == 0).then(|| (observer.clone(), at)));
-                    of_others.push((observer, meter, resource_id));
-                }
-                Some(about) => drop(names.insert(about.to_owned())),
-                None => {}
+        let host_states: i64 = self.session.fetch_one(operation, text, values).await?;
+        let has_agent = host_states > 0;
+
+        let mut probes = Vec::new();
+        for (observer, meter, resource_id, state_at, round_at) in rows {
+            let Some(probed) = probed_host::host_of(&observer, &meter, &resource_id) else {
+                continue;
+            };
+            if probed != host {
+                known_names.insert(probed.to_owned());
+                continue;
             }
-        }
-        let last = sightings
-            .into_iter()
-            .max_by_key(|(observer, at)| (*at, observer.clone()));
-        let Some((observer, at)) = last else {
-            let nearest = nearest(host, &names);
-            return Ok(Forgetting::Unknown { nearest });
-        };
-        let age_seconds = self.age(at);
-        if age_seconds < RECENTLY_SEEN_SECONDS && !force {
-            return Ok(Forgetting::HeardLately {
+            // Once an agent is removed, observers stop probing the addresses that it reported. Their probes therefore
+            // count as activity only if the host has no agent.
+            if !has_agent {
+                let seen_at = state_at.max(round_at.unwrap_or(state_at));
+                sightings.push((observer.clone(), seen_at));
+            }
+            probes.push(Probe {
                 observer,
-                age_seconds,
+                meter,
+                resource_id,
             });
         }
-        // Record the host's silent period as a change, so that timelines still show it after the removal.
+        let last_seen = sightings
+            .into_iter()
+            .max_by_key(|(observer, at)| (*at, observer.clone()));
+        Ok(HostTraces {
+            last_seen,
+            probes,
+            known_names,
+        })
+    }
+
+    /// Records a host's silent period as a change, so that timelines still show it after the host's removal.
+    async fn record_silent_period(&mut self, host: &str) -> Result<(), StoreError> {
         let last_seen = later("state.received_at", "heartbeat.received_at");
         let text = AssertSqlSafe(format!(
             "INSERT INTO ha_change \
@@ -200,46 +272,19 @@ impl Transaction {
         self.session
             .run("failed to delete the host's current state", text, values)
             .await?;
-        // Retire the known readings, so that replaying them through `store` or `store_states` cannot restore the host.
-        self.retire(host, |_, last| last).await?;
-        self.delete_from("ha_host_key", host).await?;
-        let mut forgotten = Forgotten {
-            last_heard_seconds: age_seconds,
-            ..Forgotten::default()
-        };
-        if self.layout == Layout::Quiet {
-            let observers = distinct(of_others.iter().map(|(observer, ..)| observer.as_str()));
-            self.close_registrations_of(&observers).await?;
-        }
-        // `of_others` also contains the host's probes of itself. Those are deleted and counted here, and not again
-        // below.
-        for (observer, meter, resource_id) in of_others {
-            let count = if observer == host {
-                &mut forgotten.states
-            } else {
-                &mut forgotten.states_of_others
-            };
-            let text = AssertSqlSafe(format!(
-                "DELETE FROM {} WHERE observer = ? AND meter = ? AND resource_id = ?",
-                self.layout.name("ha_state")
-            ));
-            let values = values![observer, meter, resource_id];
-            *count += self
-                .session
-                .run("failed to delete the host's current state", text, values)
-                .await?
-                .changed;
-        }
-        forgotten.states += self.delete_from("ha_state", host).await?;
-        forgotten.paths = self.delete_from("ha_path", host).await?;
-        forgotten.rounds = self.delete_from("ha_instance_round", host).await?;
-        forgotten.observers = self.delete_from("ha_observer", host).await?;
-        self.delete_from("ha_round", host).await?;
-        for table in ["ha_liveness", "ha_maintenance", "ha_host_alias"] {
-            let dropped = self.delete_from(table, host).await;
-            schema::unless_outdated(&mut self.session, dropped).await?;
-        }
-        Ok(Forgetting::Forgotten(forgotten))
+        Ok(())
+    }
+
+    /// Deletes the state of a probe, and returns the number of deleted rows.
+    async fn delete_probe(&mut self, probe: &Probe) -> Result<u64, StoreError> {
+        let text = AssertSqlSafe(format!(
+            "DELETE FROM {} WHERE observer = ? AND meter = ? AND resource_id = ?",
+            self.layout.name("ha_state")
+        ));
+        let values = values![&probe.observer, &probe.meter, &probe.resource_id];
+        let operation = "failed to delete the host's current state";
+        let done = self.session.run(operation, text, values).await?;
+        Ok(done.changed)
     }
 
     /// Makes an observer's most recently seen epoch the current one. Readings of its other epochs are stored only as
@@ -247,17 +292,18 @@ impl Transaction {
     pub(crate) async fn reset_identity(&mut self, host: &str) -> Result<Resetting, StoreError> {
         let mut epochs = self.epochs(host).await?;
         epochs.retain(|_, known| known.retired_seq < RETIRED);
-        let newest = epochs.last_key_value();
-        let last = epochs
+        let last_seen = epochs
             .iter()
             .max_by_key(|(epoch, known)| (known.seen_at, **epoch));
-        let (Some((&newest, top)), Some((&epoch, known))) = (newest, last) else {
+        let Some((&epoch, known)) = last_seen else {
             let observers = self.known_observers().await?;
             let names = observers.into_iter().map(|(name, _)| name).collect();
             let nearest = nearest(host, &names);
             return Ok(Resetting::Unknown { nearest });
         };
-        let (age_seconds, age_of_newest) = (self.age(known.seen_at), self.age(top.seen_at));
+        let (&newest, newest_known) = epochs.last_key_value().unwrap_or((&epoch, known));
+        let age_seconds = self.age(known.seen_at);
+        let age_of_newest = self.age(newest_known.seen_at);
         if epoch == newest {
             return Ok(Resetting::NotNeeded { epoch, age_seconds });
         }
@@ -322,8 +368,10 @@ impl Transaction {
     async fn epochs(&mut self, observer: &str) -> Result<BTreeMap<i64, KnownEpoch>, StoreError> {
         let operation = "failed to read the host's agent epochs";
         let text = "SELECT epoch, runs, seen_at, retired_seq FROM ha_seen WHERE observer = ?";
-        let fetch = self.session.fetch_all(operation, text, values![observer]);
-        let seen: Vec<(i64, Vec<u8>, i64, i64)> = fetch.await?;
+        let seen: Vec<(i64, Vec<u8>, i64, i64)> = self
+            .session
+            .fetch_all(operation, text, values![observer])
+            .await?;
         let mut epochs = BTreeMap::new();
         for (epoch, runs, seen_at, retired_seq) in seen {
             let runs = seen_of(observer, epoch, &runs);
@@ -336,10 +384,10 @@ impl Transaction {
         }
         let text = "SELECT epoch, max(seq) FROM (SELECT epoch, seq FROM ha_state WHERE observer = ? \
              UNION ALL SELECT epoch, seq FROM ha_observer WHERE observer = ?) AS positions GROUP BY epoch";
-        let fetch = self
+        let shown: Vec<(i64, i64)> = self
             .session
-            .fetch_all(operation, text, values![observer, observer]);
-        let shown: Vec<(i64, i64)> = fetch.await?;
+            .fetch_all(operation, text, values![observer, observer])
+            .await?;
         for (epoch, last) in shown {
             let known = epochs.entry(epoch).or_default();
             known.last = known.last.max(last);

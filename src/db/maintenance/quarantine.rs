@@ -38,10 +38,16 @@ pub(crate) async fn show(
 ) -> Result<Option<QuarantinedMessage>, StoreError> {
     let about = list(session).await?.into_iter().find(|row| row.id == id);
     let text = "SELECT message FROM ha_quarantine WHERE id = ?";
-    let fetch = session.fetch_all("failed to read the quarantined message", text, values![id]);
-    let found: Vec<String> = fetch.await?;
-    let message = about.zip(found.into_iter().next());
-    Ok(message.map(|(about, message)| QuarantinedMessage { about, message }))
+    let found: Vec<String> = session
+        .fetch_all("failed to read the quarantined message", text, values![id])
+        .await?;
+    if let Some(about) = about
+        && let Some(message) = found.into_iter().next()
+    {
+        Ok(Some(QuarantinedMessage { about, message }))
+    } else {
+        Ok(None)
+    }
 }
 
 impl Transaction {
@@ -53,7 +59,9 @@ impl Transaction {
         let operation = "failed to delete quarantined messages";
         let text = "SELECT id FROM ha_quarantine ORDER BY id";
         let mut purged: Vec<i64> = self.session.fetch_all(operation, text, vec![]).await?;
-        purged.retain(|id| ids.is_none_or(|ids| ids.contains(id)));
+        if let Some(ids) = ids {
+            purged.retain(|id| ids.contains(id));
+        }
         let text = "DELETE FROM ha_quarantine WHERE id IN (*)";
         self.session.run_for(operation, text, &purged).await?;
         self.cache.is_quarantine_counted = false;

@@ -94,6 +94,7 @@ pub struct Sweep {
     after: i64,
     /// The ID up to which every sample has been deleted.
     floor: i64,
+    /// Whether every sample that the pass has scanned was expired, so that `floor` can still rise.
     is_at_floor: bool,
 }
 
@@ -162,19 +163,25 @@ impl Sweep {
 
     /// The oldest sample time that is kept, in Unix microseconds.
     fn cutoff(&self, now: i64) -> i64 {
-        let keep = self.keep.map(|keep| i64::try_from(keep.as_micros()));
-        match keep {
-            Some(Ok(micros)) => now.saturating_sub(micros),
-            Some(Err(_)) | None => i64::MIN,
+        let Some(keep) = self.keep else {
+            return i64::MIN;
+        };
+        match i64::try_from(keep.as_micros()) {
+            Ok(micros) => now.saturating_sub(micros),
+            Err(_) => i64::MIN,
         }
     }
 
     /// Continues the scan after an ID, or moves to the next stage if there is none.
     fn advance(&mut self, last_id: Option<i64>) {
-        self.after = last_id.unwrap_or(i64::MIN);
-        if last_id.is_some() {
-            return;
+        match last_id {
+            Some(id) => self.after = id,
+            None => self.finish_stage(),
         }
+    }
+
+    fn finish_stage(&mut self) {
+        self.after = i64::MIN;
         self.stage = match self.stage {
             Stage::Samples if self.reach == Reach::Front => Stage::Changes,
             Stage::Samples => Stage::Resources,
@@ -208,6 +215,54 @@ impl Step {
     }
 }
 
+/// A table whose rows are needed only while a sample refers to them.
+struct ReferencedTable {
+    name: &'static str,
+    id: &'static str,
+    /// The column of `sample` that refers to `id`.
+    sample_column: &'static str,
+    has_metadata: bool,
+}
+
+const RESOURCES: ReferencedTable = ReferencedTable {
+    name: "resource",
+    id: "internal_id",
+    sample_column: "resource_id",
+    has_metadata: true,
+};
+
+const METERS: ReferencedTable = ReferencedTable {
+    name: "meter",
+    id: "id",
+    sample_column: "meter_id",
+    has_metadata: false,
+};
+
+/// A table whose rows expire by the time in one of their columns.
+struct DatedTable {
+    name: &'static str,
+    key: &'static str,
+    time: &'static str,
+}
+
+const CHANGES: DatedTable = DatedTable {
+    name: "ha_change",
+    key: "id",
+    time: "since",
+};
+
+const NOTIFICATIONS: DatedTable = DatedTable {
+    name: "ha_notification",
+    key: "message_id",
+    time: "sent_at",
+};
+
+const MESSAGES: DatedTable = DatedTable {
+    name: "ha_seen_message",
+    key: "message_id",
+    time: "seen_at",
+};
+
 /// Scans for expired rows and plans the next step.
 pub(crate) async fn plan_step(session: &mut DbSession, sweep: &Sweep) -> Result<Step, StoreError> {
     let now = session.now().await?;
@@ -220,48 +275,18 @@ pub(crate) async fn plan_step(session: &mut DbSession, sweep: &Sweep) -> Result<
     match sweep.stage {
         Stage::Samples => scan_samples(session, &mut step, now).await?,
         Stage::Resources => {
-            step.found.resources = scan_unused(
-                session,
-                &mut step,
-                now,
-                "resource",
-                "internal_id",
-                "resource_id",
-            )
-            .await?;
+            step.found.resources = scan_unused(session, &mut step, now, &RESOURCES).await?;
         }
         Stage::Meters => {
-            step.found.meters =
-                scan_unused(session, &mut step, now, "meter", "id", "meter_id").await?;
+            step.found.meters = scan_unused(session, &mut step, now, &METERS).await?;
         }
         Stage::Seen => scan_seen(session, &mut step, now).await?,
-        Stage::Changes => {
-            let before = sweep.cutoff(now);
-            scan_oldest(session, &mut step, "ha_change", "id", "since", before).await?;
-        }
+        Stage::Changes => scan_oldest(session, &mut step, &CHANGES, sweep.cutoff(now)).await?,
         Stage::Notifications => {
-            let before = sweep.cutoff(now);
-            scan_oldest(
-                session,
-                &mut step,
-                "ha_notification",
-                "message_id",
-                "sent_at",
-                before,
-            )
-            .await?;
+            scan_oldest(session, &mut step, &NOTIFICATIONS, sweep.cutoff(now)).await?;
         }
         Stage::Messages | Stage::Over => {
-            let before = now - MESSAGE_HORIZON_MICROS;
-            scan_oldest(
-                session,
-                &mut step,
-                "ha_seen_message",
-                "message_id",
-                "seen_at",
-                before,
-            )
-            .await?;
+            scan_oldest(session, &mut step, &MESSAGES, now - MESSAGE_HORIZON_MICROS).await?;
         }
     }
     Ok(step)
@@ -289,31 +314,43 @@ async fn scan_samples(
     let (end, scanned, expired): (Option<i64>, i64, i64) = session
         .fetch_one(operation, AssertSqlSafe(text), values)
         .await?;
-    let end = end.filter(|_| expired > 0 || sweep.reach == Reach::Whole);
-    if let Some(end) = end.filter(|_| expired > 0) {
+    if expired > 0
+        && let Some(end) = end
+    {
         let text = format!("DELETE FROM sample WHERE id > ? AND id <= ? AND {IS_EXPIRED}");
         step.deletes.push((text, values![sweep.after, end, cutoff]));
     }
     step.found.samples = expired.unsigned_abs();
     sweep.is_at_floor &= scanned == expired;
-    if let Some(end) = end.filter(|_| sweep.is_at_floor) {
+
+    // IDs grow with the recording time, so only a full scan continues past a chunk without expired samples.
+    if expired == 0 && sweep.reach != Reach::Whole {
+        sweep.finish_stage();
+        return Ok(());
+    }
+    if sweep.is_at_floor
+        && let Some(end) = end
+    {
         sweep.floor = end;
     }
     sweep.advance(end);
     Ok(())
 }
 
-/// Scans the next chunk of `table` for unused rows and returns their number. A row is unused if no unexpired sample
-/// refers to it through `column`. If there are too many for one step, the next step continues after the last row that
-/// was selected.
+/// Scans the next chunk of a table for unused rows and returns their number. A row is unused if no unexpired sample
+/// refers to it. If there are too many for one step, the next step continues after the last row that was selected.
 async fn scan_unused(
     session: &mut DbSession,
     step: &mut Step,
     now: i64,
-    table: &str,
-    id: &str,
-    column: &str,
+    referenced: &ReferencedTable,
 ) -> Result<u64, StoreError> {
+    let ReferencedTable {
+        name: table,
+        id,
+        sample_column: column,
+        has_metadata,
+    } = *referenced;
     let sweep = &mut step.next;
     let operation = "failed to scan for unused resources and meters";
     let text = format!(
@@ -342,19 +379,25 @@ async fn scan_unused(
     sweep.advance(end);
     if !ids.is_empty() {
         // Metadata rows refer to their resource, so they are deleted first.
-        let metadata = METADATA.iter().map(|metadata| (metadata.name, "id"));
-        let metadata = metadata.filter(|_| table == "resource");
-        let marks = vec!["?"; ids.len()].join(",");
-        for (table, id) in metadata.chain([(table, id)]) {
-            let text = format!(
-                "DELETE FROM {table} WHERE {id} IN ({marks}) \
-                 AND (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id} LIMIT 1) IS NULL"
-            );
-            let values = ids.iter().map(|id| (*id).into()).collect();
-            step.deletes.push((text, values));
+        if has_metadata {
+            for metadata in &METADATA {
+                step.deletes
+                    .push(delete_unused(metadata.name, "id", column, &ids));
+            }
         }
+        step.deletes.push(delete_unused(table, id, column, &ids));
     }
     Ok(u64::try_from(ids.len()).unwrap_or(u64::MAX))
+}
+
+/// Builds the statement that deletes the rows with these IDs, unless a sample refers to them through `column`.
+fn delete_unused(table: &str, id: &str, column: &str, ids: &[i64]) -> (String, Vec<SqlValue>) {
+    let marks = vec!["?"; ids.len()].join(",");
+    let text = format!(
+        "DELETE FROM {table} WHERE {id} IN ({marks}) \
+         AND (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id} LIMIT 1) IS NULL"
+    );
+    (text, ids.iter().copied().map(SqlValue::from).collect())
 }
 
 async fn scan_seen(session: &mut DbSession, step: &mut Step, now: i64) -> Result<(), StoreError> {
@@ -364,37 +407,45 @@ async fn scan_seen(session: &mut DbSession, step: &mut Step, now: i64) -> Result
          ORDER BY observer, epoch LIMIT ?"
     );
     let operation = "failed to scan for deduplication records of removed hosts";
-    let fetch = session.fetch_all(
-        operation,
-        AssertSqlSafe(text),
-        values![before, SEEN_SWEPT_MAX],
-    );
-    let found: Vec<(String, i64)> = fetch.await?;
+    let found: Vec<(String, i64)> = session
+        .fetch_all(
+            operation,
+            AssertSqlSafe(text),
+            values![before, SEEN_SWEPT_MAX],
+        )
+        .await?;
     let text = format!(
         "DELETE FROM ha_seen WHERE observer = ? AND epoch = ? AND seen_at < ? AND {WITHOUT_CURRENT_STATE}"
     );
-    let deletes = found.into_iter();
-    let deletes = deletes.map(|(observer, epoch)| (text.clone(), values![observer, epoch, before]));
-    step.deletes = deletes.collect();
-    let is_more = !step.deletes.is_empty();
-    step.next.advance(is_more.then_some(i64::MIN));
+    step.deletes = found
+        .into_iter()
+        .map(|(observer, epoch)| (text.clone(), values![observer, epoch, before]))
+        .collect();
+    // The stage repeats until a scan finds nothing.
+    if step.deletes.is_empty() {
+        step.next.finish_stage();
+    }
     Ok(())
 }
 
-/// Plans the deletion of the oldest expired rows of a table, given its key and time columns.
+/// Plans the deletion of a table's oldest rows that are dated before a time. The stage repeats until none is left.
 async fn scan_oldest(
     session: &mut DbSession,
     step: &mut Step,
-    table: &str,
-    key: &str,
-    at: &str,
+    dated: &DatedTable,
     before: i64,
 ) -> Result<(), StoreError> {
+    let DatedTable {
+        name: table,
+        key,
+        time: at,
+    } = *dated;
     let text =
         format!("SELECT count(*) FROM (SELECT 1 FROM {table} WHERE {at} < ? LIMIT 1) AS old");
     let operation = "failed to scan for expired state changes, notifications and message IDs";
-    let fetch = session.fetch_one(operation, AssertSqlSafe(text), values![before]);
-    let found: i64 = fetch.await?;
+    let found: i64 = session
+        .fetch_one(operation, AssertSqlSafe(text), values![before])
+        .await?;
     if found > 0 {
         let oldest = format!("FROM {table} WHERE {at} < ? ORDER BY {at} LIMIT ?");
         let text = session.engine().choose(
@@ -402,8 +453,9 @@ async fn scan_oldest(
             format!("DELETE {oldest}"),
         );
         step.deletes.push((text, values![before, OLDEST_SWEPT_MAX]));
+    } else {
+        step.next.finish_stage();
     }
-    step.next.advance((found > 0).then_some(i64::MIN));
     Ok(())
 }
 
@@ -427,11 +479,13 @@ impl Transaction {
                 .session
                 .run(operation, AssertSqlSafe(text), values)
                 .await?;
-            *count += if is_metadata { 0 } else { done.changed };
+            if !is_metadata {
+                *count += done.changed;
+            }
         }
-        if !matches!(
+        if matches!(
             step.stage,
-            Stage::Samples | Stage::Changes | Stage::Notifications | Stage::Messages
+            Stage::Resources | Stage::Meters | Stage::Seen | Stage::Over
         ) {
             // The cache is stale: deleted IDs may be reused, and deduplication records are gone.
             self.invalidate_caches();

@@ -34,19 +34,22 @@ impl Transaction {
         window: Option<&Maintenance>,
     ) -> Result<MaintenanceChange, StoreError> {
         let text = "SELECT observer FROM ha_observer";
-        let fetch = self.session.fetch_all("failed to list hosts", text, vec![]);
-        let agents: Vec<String> = fetch.await?;
-        let agents = || agents.iter().map(String::as_str);
+        let agents: Vec<String> = self
+            .session
+            .fetch_all("failed to list hosts", text, vec![])
+            .await?;
+        let host_names: HostNames<'_> = agents.iter().map(String::as_str).collect();
         let owned = |names: Vec<&str>| names.into_iter().map(str::to_owned).collect();
-        let host = match HostNames::from_iter(agents()).resolve(name) {
+        let host = match host_names.resolve(name) {
             Resolved::Host(host) => host.to_owned(),
             Resolved::Ambiguous(hosts) => return Ok(MaintenanceChange::Ambiguous(owned(hosts))),
             Resolved::Unknown => {
-                let nearest = all_nearest(name, agents());
+                let nearest = all_nearest(name, agents.iter().map(String::as_str));
                 return Ok(MaintenanceChange::Unknown(owned(nearest)));
             }
         };
         let Some(window) = window else {
+            // The row is kept, because `ha_host` counts a host as dead no earlier than the end of its maintenance.
             let text =
                 "UPDATE ha_maintenance SET expires_at = ? WHERE observer = ? AND expires_at > ?";
             let values = values![self.now, &host, self.now];

@@ -79,12 +79,15 @@ impl ChangeFeed {
         let text = "SELECT now, (SELECT coalesce(max(id), 0) FROM ha_change) FROM ha_clock";
         let (now, newest): (i64, i64) = session.fetch_one(operation, text, vec![]).await?;
         let mut changed = ChangedHosts::default();
-        let floor = self.floor.filter(|floor| *floor <= newest);
-        let floor = floor.unwrap_or_else(|| {
-            changed.is_reset = true;
-            self.recent.clear();
-            newest
-        });
+        let floor = match self.floor {
+            Some(floor) if floor <= newest => floor,
+            // This is the first poll, or the IDs went back, as after a restore.
+            _ => {
+                changed.is_reset = true;
+                self.recent.clear();
+                newest
+            }
+        };
         let rows = if floor < newest {
             session
                 .fetch_all(operation, CHANGES, values![floor, newest])
@@ -101,14 +104,26 @@ impl ChangeFeed {
         });
 
         self.overdue.prepare(session, now).await?;
-        let rows = self.overdue.fetch(session, conditions(), values![now]);
-        let rows: Vec<(String, i64)> = rows.await?;
-        let rows = rows.into_iter().filter(|(_, condition)| *condition != 0);
-        let before = std::mem::replace(&mut self.conditions, rows.collect());
-        let all = before.keys().chain(self.conditions.keys());
-        let different = all.filter(|host| before.get(*host) != self.conditions.get(*host));
-        changed.urgent.extend(different.cloned());
+        let rows = self
+            .overdue
+            .fetch(session, conditions(), values![now])
+            .await?;
+        self.compare_conditions(rows, &mut changed);
         Ok(changed)
+    }
+
+    /// Adds the hosts whose condition has begun, ended or changed since the previous poll.
+    fn compare_conditions(&mut self, rows: Vec<(String, i64)>, changed: &mut ChangedHosts) {
+        let current = rows
+            .into_iter()
+            .filter(|(_, condition)| *condition != 0)
+            .collect();
+        let before = std::mem::replace(&mut self.conditions, current);
+        for host in before.keys().chain(self.conditions.keys()) {
+            if before.get(host) != self.conditions.get(host) {
+                changed.urgent.push(host.clone());
+            }
+        }
     }
 
     /// Adds the hosts with changes that were not yet reported.
@@ -147,7 +162,8 @@ impl ChangeFeed {
              WHERE path.received_at <= ? - {TIMEOUT_MICROS_MIN} AND path.received_at + {PATH_TIMEOUT} BETWEEN ? AND ?"
         );
         let since = self.listed_at.replace(now).unwrap_or(now);
-        let (from, to) = (since.unix_micros(), now.unix_micros());
+        let from = since.unix_micros();
+        let to = now.unix_micros();
         let mut values = values![from, to, to, from, to];
         if layout == Layout::Quiet {
             text += " UNION SELECT steady.observer FROM ha_watermark AS mark JOIN ha_steady AS steady \
@@ -158,12 +174,14 @@ impl ChangeFeed {
             values.extend(values![from, to, to, from, to]);
         }
         let operation = "failed to list hosts with overdue readings";
-        let expired = session.fetch_all(operation, AssertSqlSafe(text), values);
+        let expired = session
+            .fetch_all(operation, AssertSqlSafe(text), values)
+            .await?;
         Ok(Roster {
             now,
             agents,
             collectors,
-            expired: expired.await?,
+            expired,
         })
     }
 }
@@ -196,7 +214,9 @@ mod tests {
         let mut feed = ChangeFeed::default();
         let mut poll = |rows: &[(&str, i64, i64)]| {
             let mut changed = ChangedHosts::default();
-            let rows = rows.iter().map(|row| (row.0.to_owned(), row.1, row.2));
+            let rows = rows
+                .iter()
+                .map(|&(host, latest, urgent)| (host.to_owned(), latest, urgent));
             feed.compare_changes(rows.collect(), &mut changed);
             (changed.urgent.concat(), changed.others.concat())
         };

@@ -55,8 +55,7 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
 fn sort(fleet: &mut Fleet) {
     // The rows usually arrive in this order, but `ORDER BY` would make the engine sort them anyway.
     fleet.states.sort_by(|a, b| {
-        let [a, b] = [a, b].map(|row| (&row.observer, &row.meter, &row.resource_id));
-        a.cmp(&b)
+        (&a.observer, &a.meter, &a.resource_id).cmp(&(&b.observer, &b.meter, &b.resource_id))
     });
     let paths = &mut fleet.paths;
     paths.sort_by(|a, b| (&a.observer, &a.path).cmp(&(&b.observer, &b.path)));
@@ -129,6 +128,7 @@ pub(crate) async fn changes_since(
         observers.insert(observer);
         mark.change = id;
     }
+    // Silence writes no change, so overdue hosts need a query of their own.
     let text = AssertSqlSafe(format!(
         "SELECT state.observer FROM ha_state AS state JOIN ha_round AS heartbeat ON heartbeat.observer = state.observer \
          AND heartbeat.round = ? WHERE state.meter = 'compute.heartbeat' \
@@ -142,7 +142,8 @@ pub(crate) async fn changes_since(
         .fetch_all("failed to list hosts with overdue readings", text, values)
         .await?;
     observers.extend(overdue);
-    let fleet = read_some(session, mark.at, &Vec::from_iter(observers)).await?;
+    let observers: Vec<String> = observers.into_iter().collect();
+    let fleet = read_some(session, mark.at, &observers).await?;
     session
         .commit("failed to end the transaction after reading state changes")
         .await?;
@@ -246,7 +247,8 @@ fn states_where(metadata: &str, which: &str) -> SqlStr {
 
 impl FromRow for StateRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let (observer, meter): (String, String) = (row.read()?, row.read()?);
+        let observer: String = row.read()?;
+        let meter: String = row.read()?;
         let resource_id: String = row.read()?;
         let subject = format!("{observer} {meter} {resource_id}");
         let table = "ha_state";
@@ -258,7 +260,8 @@ impl FromRow for StateRow {
             rounds: row.read_count(table, &subject)?,
             age_seconds: row.read()?,
             verdict: {
-                let (verdict, reason): (String, Option<String>) = (row.read()?, row.read()?);
+                let verdict: String = row.read()?;
+                let reason: Option<String> = row.read()?;
                 let verdict = ReadingStatus::read(&verdict, reason.as_deref());
                 intact(table, &subject, verdict.ok_or(()))?
             },
@@ -343,17 +346,24 @@ impl FromRow for ObserverRow {
             seq: row.read_count("ha_observer", &observer)?,
             age_seconds: row.read()?,
             clock_behind_seconds: row.read()?,
-            rival: {
-                let (epoch, age): (Option<i64>, Option<f64>) = (row.read()?, row.read()?);
-                epoch.zip(age).map(|(epoch, age_seconds)| Rival {
-                    epoch: epoch.unsigned_abs(),
-                    age_seconds,
-                })
-            },
+            rival: read_rival(row)?,
             collector: row.read()?,
             observer,
         })
     }
+}
+
+/// Reads the two columns that describe a second agent with the same name. The first is null unless they conflict now.
+fn read_rival(row: &mut SqlRow<'_>) -> Result<Option<Rival>, StoreError> {
+    let epoch: Option<i64> = row.read()?;
+    let age_seconds: Option<f64> = row.read()?;
+    Ok(match (epoch, age_seconds) {
+        (Some(epoch), Some(age_seconds)) => Some(Rival {
+            epoch: epoch.unsigned_abs(),
+            age_seconds,
+        }),
+        _ => None,
+    })
 }
 
 const COLLECTORS: &str = "SELECT collector.collector, (clock.now - collector.sent_at) / 1e6, collector.hosts, \
@@ -394,12 +404,13 @@ pub(crate) async fn clocks_in_history(
          JOIN resource ON resource.internal_id = sample.resource_id \
          WHERE sample.id > (SELECT max(id) FROM sample) - ? \
          AND meter.name IN ('compute.heartbeat', 'storage_connectivity') ORDER BY sample.id";
-    let fetch = session.fetch_all(
-        "failed to read the latest samples",
-        text,
-        values![NEWEST_SAMPLES],
-    );
-    let found: Vec<(String, Option<String>, Option<String>)> = fetch.await?;
+    let found: Vec<(String, Option<String>, Option<String>)> = session
+        .fetch_all(
+            "failed to read the latest samples",
+            text,
+            values![NEWEST_SAMPLES],
+        )
+        .await?;
     let now = UtcTime::from_unix_micros(session.now().await?);
     let engine = session.engine();
     let behind = found.into_iter().filter_map(|(host, taken, recorded)| {

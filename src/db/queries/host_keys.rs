@@ -46,12 +46,12 @@ pub(crate) async fn uses(session: &mut DbSession) -> Result<Vec<HostKeyUse>, Sto
 
 /// Lists the hosts that need each key. A host needs only the newest key that it recently used.
 pub fn users(uses: Vec<HostKeyUse>) -> BTreeMap<u32, Vec<String>> {
-    let uses = uses.into_iter();
-    let uses = uses.filter(|used| used.last_seconds_ago < USED_SECONDS);
     let mut newest: BTreeMap<String, u32> = BTreeMap::new();
     for used in uses {
-        let number = newest.entry(used.host).or_default();
-        *number = used.number.max(*number);
+        if used.last_seconds_ago < USED_SECONDS {
+            let number = newest.entry(used.host).or_default();
+            *number = used.number.max(*number);
+        }
     }
     let mut users: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for (host, number) in newest {

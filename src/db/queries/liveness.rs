@@ -12,10 +12,14 @@ pub(super) async fn read(session: &mut DbSession) -> Result<Option<LivenessRows>
     let text = "SELECT host, state, since, unusable, ignores_pings, announced, excuse, \
          maintenance_until, maintenance_reason, maintenance_by FROM ha_host \
          WHERE state <> 'up' OR ignores_pings = 1 OR announced IS NOT NULL OR excuse IS NOT NULL";
-    let rows = session.fetch_all("failed to read host liveness", text, vec![]);
-    let rows: Result<Vec<Row>, StoreError> = rows.await;
-    let rows = schema::unless_outdated(session, rows).await?;
-    Ok(rows.map(|rows| rows.into_iter().map(|row| (row.0, row.1)).collect()))
+    let result: Result<Vec<Row>, StoreError> = session
+        .fetch_all("failed to read host liveness", text, vec![])
+        .await;
+    let Some(rows) = schema::unless_outdated(session, result).await? else {
+        return Ok(None);
+    };
+    let by_host = rows.into_iter().map(|Row(host, liveness)| (host, liveness));
+    Ok(Some(by_host.collect()))
 }
 
 struct Row(String, LivenessRow);

@@ -14,6 +14,6 @@ pub async fn fetch_for_names<T: FromRow>(
     text: &str,
     names: &[String],
 ) -> Result<Vec<T>, StoreError> {
-    let names = Vec::from_iter(names.iter().map(String::as_str));
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
     session.fetch_for(operation, text, Vec::new(), &names).await
 }

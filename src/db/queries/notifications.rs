@@ -18,8 +18,9 @@ pub(crate) async fn read(
     let text = "SELECT event, message_id, sent_at, host, destination, instance_id, display_name, reason \
          FROM ha_notification WHERE sent_at >= ? AND sent_at < ? ORDER BY sent_at DESC LIMIT ?";
     let values = values![from.unix_micros(), to.unix_micros(), NOTIFICATIONS_MAX];
-    let fetch = session.fetch_all("failed to read Nova notifications", text, values);
-    let found: Vec<Option<NovaNotification>> = fetch.await?;
+    let found: Vec<Option<NovaNotification>> = session
+        .fetch_all("failed to read Nova notifications", text, values)
+        .await?;
     Ok(found.into_iter().flatten().collect())
 }
 

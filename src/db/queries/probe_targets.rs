@@ -19,16 +19,20 @@ impl Database {
     /// The addresses that each host last reported, regardless of the age of that report.
     #[doc(hidden)]
     pub async fn reported_addresses(&self) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
-        let hosts = with_reader!(self, |session| host_metadata(session))?.into_iter();
-        Ok(hosts.map(|(host, it)| (host, it.addresses)).collect())
+        let hosts = with_reader!(self, |session| host_metadata(session))?;
+        Ok(hosts
+            .into_iter()
+            .map(|(host, metadata)| (host, metadata.addresses))
+            .collect())
     }
 
     /// The system UUID that each host last reported.
     #[doc(hidden)]
     pub async fn system_uuids(&self) -> Result<BTreeMap<String, String>, StoreError> {
-        let hosts = with_reader!(self, |session| host_metadata(session))?.into_iter();
+        let hosts = with_reader!(self, |session| host_metadata(session))?;
         Ok(hosts
-            .filter_map(|(host, it)| Some((host, it.system_uuid?)))
+            .into_iter()
+            .filter_map(|(host, metadata)| Some((host, metadata.system_uuid?)))
             .collect())
     }
 
@@ -44,8 +48,9 @@ async fn host_metadata(session: &mut DbSession) -> Result<Vec<(String, HostMetad
     let text = "SELECT agent.observer, state.metadata FROM ha_observer AS agent CROSS JOIN ha_state AS state \
          WHERE state.observer = agent.observer AND state.meter = 'compute.host' \
          AND state.resource_id = agent.observer";
-    let fetch = session.fetch_all("failed to read the hosts' addresses", text, vec![]);
-    let rows: Vec<(String, String)> = fetch.await?;
+    let rows: Vec<(String, String)> = session
+        .fetch_all("failed to read the hosts' addresses", text, vec![])
+        .await?;
     let hosts = rows.into_iter().map(|(host, metadata)| {
         let metadata: HostMetadata = serde_json::from_str(&metadata).unwrap_or_default();
         (host, metadata)
@@ -54,14 +59,18 @@ async fn host_metadata(session: &mut DbSession) -> Result<Vec<(String, HostMetad
 }
 
 async fn keyed_controllers(session: &mut DbSession) -> Result<BTreeSet<String>, StoreError> {
-    let what = "failed to read the collectors' hosts";
+    let operation = "failed to read the collectors' hosts";
     let text = "SELECT collector FROM ha_collector";
-    let collectors: Vec<String> = session.fetch_all(what, text, vec![]).await?;
+    let collectors: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
     let text = "SELECT observer FROM ha_host_key WHERE number > 0";
-    let keyed: Vec<String> = session.fetch_all(what, text, vec![]).await?;
+    let keyed: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
     // A collector's name is HOST or HOST:PORT.
-    let hosts = collectors.iter().filter_map(|name| name.split(':').next());
-    let hosts: BTreeSet<&str> = hosts.collect();
-    let keyed = keyed.into_iter();
-    Ok(keyed.filter(|host| hosts.contains(host.as_str())).collect())
+    let hosts: BTreeSet<&str> = collectors
+        .iter()
+        .filter_map(|name| name.split(':').next())
+        .collect();
+    Ok(keyed
+        .into_iter()
+        .filter(|host| hosts.contains(host.as_str()))
+        .collect())
 }

@@ -93,17 +93,18 @@ pub(crate) async fn samples(
              resource.project_id, resource.source_id, sample.message_id, resource.resource_metadata \
              {JOINED}{conditions} AND {after} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
         );
-        let fetch = session.fetch_all("failed to query samples", AssertSqlSafe(text), values);
-        let found: Vec<SampleRow> = fetch.await?;
+        let found: Vec<SampleRow> = session
+            .fetch_all("failed to query samples", AssertSqlSafe(text), values)
+            .await?;
         let count = u64::try_from(found.len()).unwrap_or(u64::MAX);
         page.left -= count.min(page.left);
-        page.position = match (found.last(), &page.position) {
-            (Some(last), _) if count == size => match &last.timestamp {
-                Some(timestamp) => Position::After(timestamp.clone(), last.id),
-                None => Position::Undated(last.id),
+        page.position = match found.last() {
+            Some(last) if count == size => last.position(),
+            // A short page is the last of its kind. The samples without a timestamp follow those with one.
+            _ => match page.position {
+                Position::Newest | Position::After(..) => Position::Undated(i64::MAX),
+                Position::Undated(_) | Position::End => Position::End,
             },
-            (_, Position::Newest | Position::After(..)) => Position::Undated(i64::MAX),
-            (_, Position::Undated(_) | Position::End) => Position::End,
         };
         if !found.is_empty() {
             return Ok(found.into_iter().map(|sample| sample.cells).collect());
@@ -119,13 +120,40 @@ struct SampleRow {
     cells: Vec<Value>,
 }
 
+impl SampleRow {
+    /// The position of a cursor that has just returned this sample.
+    fn position(&self) -> Position {
+        match &self.timestamp {
+            Some(timestamp) => Position::After(timestamp.clone(), self.id),
+            None => Position::Undated(self.id),
+        }
+    }
+}
+
 impl FromRow for SampleRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let (id, timestamp) = (row.read()?, row.read()?);
-        let mut cells = TextRow::<3>::from_row(row)?.0.to_vec();
-        cells.extend([row.read::<Option<f64>>()?.into(), text(row)?]);
-        cells.extend([row.read_timestamp()?.into(), row.read_timestamp()?.into()]);
-        cells.extend(TextRow::<5>::from_row(row)?.0);
+        let id = row.read()?;
+        let timestamp = row.read()?;
+        let TextRow([resource, meter, meter_type]) = TextRow::from_row(row)?;
+        let volume: Option<f64> = row.read()?;
+        let unit = text(row)?;
+        let taken_at = row.read_timestamp()?;
+        let recorded_at = row.read_timestamp()?;
+        let TextRow([user, project, source, message_id, metadata]) = TextRow::from_row(row)?;
+        let cells = vec![
+            resource,
+            meter,
+            meter_type,
+            volume.into(),
+            unit,
+            taken_at.into(),
+            recorded_at.into(),
+            user,
+            project,
+            source,
+            message_id,
+            metadata,
+        ];
         Ok(SampleRow {
             id,
             timestamp,
@@ -160,7 +188,7 @@ pub(crate) async fn meters(
     let Some([after, until]) = next_resources(session, page).await? else {
         return Ok(None);
     };
-    let (conditions, more) = conditions(filter, session.engine());
+    let (conditions, filter_values) = conditions(filter, session.engine());
     // This query finds the newest sample of each (meter, resource) pair with one index lookup. With max(), or with an
     // ORDER BY that omits the leading index columns, MySQL would read all of the pair's samples.
     let text = format!(
@@ -177,7 +205,7 @@ pub(crate) async fn meters(
          JOIN resource ON resource.internal_id = sample.resource_id WHERE ranked.nth = 1{conditions} \
          ORDER BY resource.resource_id, meter.name, meter.id"
     );
-    let values = [values![after, until], more].concat();
+    let values = [values![after, until], filter_values].concat();
     let found: Vec<TextRow<7>> = session
         .fetch_all("failed to query meters", AssertSqlSafe(text), values)
         .await?;
@@ -208,7 +236,11 @@ pub(crate) async fn resources(
     let mut rows = Vec::with_capacity(found.len());
     for (resource, first, last) in found {
         // Take the attributes from the resource's newest sample. Its samples may all lack a timestamp.
-        let of_last = last.as_ref().map_or("", |_| " AND sample.timestamp = ?");
+        let of_last = if last.is_some() {
+            " AND sample.timestamp = ?"
+        } else {
+            ""
+        };
         let text = format!(
             "SELECT resource.source_id, resource.user_id, resource.project_id, \
              resource.resource_metadata {JOINED} AND resource.resource_id = ?{of_last} \
@@ -216,8 +248,9 @@ pub(crate) async fn resources(
         );
         let mut values = values![&resource];
         values.extend(last.as_deref().map(SqlValue::from));
-        let fetch = session.fetch_all(operation, AssertSqlSafe(text), values);
-        let found: Vec<TextRow<4>> = fetch.await?;
+        let found: Vec<TextRow<4>> = session
+            .fetch_all(operation, AssertSqlSafe(text), values)
+            .await?;
         let Some(TextRow([source, user, project, metadata])) = found.into_iter().next() else {
             continue;
         };
@@ -249,13 +282,21 @@ async fn next_resources(
     let until: Option<String> = session
         .fetch_one("failed to list resources", text, values)
         .await?;
-    Ok(until.map(|until| {
-        page.after = Some(until.clone());
-        [after, until]
-    }))
+    let Some(until) = until else {
+        return Ok(None);
+    };
+    page.after = Some(until.clone());
+    Ok(Some([after, until]))
 }
 
-/// Reads statistics.
+/// Consecutive periods of equal length, in Unix microseconds.
+#[derive(Clone, Copy)]
+struct Periods {
+    start: i64,
+    length: i64,
+}
+
+/// Reads the statistics of the matching samples by period, unit and group.
 pub(crate) async fn statistics(
     session: &mut DbSession,
     filter: &Filter,
@@ -269,11 +310,14 @@ pub(crate) async fn statistics(
         let Some(start) = first_period(session, filter).await? else {
             return Ok(Vec::new());
         };
-        periods = Some((start.unix_micros(), length));
+        periods = Some(Periods {
+            start: start.unix_micros(),
+            length,
+        });
     }
-    let (conditions, more) = conditions(filter, engine);
+    let (conditions, filter_values) = conditions(filter, engine);
     let (period, dated, values) = match periods {
-        Some((start, length)) => {
+        Some(Periods { start, length }) => {
             // Use integer arithmetic: `julianday()` could round a timestamp into the wrong period.
             let period = engine.choose(
                 "(CAST(strftime('%s', substr(sample.timestamp, 1, 19)) AS INTEGER) * 1000000 \
@@ -281,10 +325,15 @@ pub(crate) async fn statistics(
                 "(CAST(sample.timestamp * 1000000 AS SIGNED) - ?) DIV ?",
             );
             let dated = " AND sample.timestamp IS NOT NULL";
-            (period, dated, [values![start, length], more].concat())
+            (
+                period,
+                dated,
+                [values![start, length], filter_values].concat(),
+            )
         }
-        None => ("0", "", more),
+        None => ("0", "", filter_values),
     };
+    // A field that is not grouped by is selected as a constant, so that the columns are always the same.
     let [resource, user, project, source] = GROUPS.map(|(_, field)| {
         if groups.contains(&field) {
             column(field)
@@ -302,12 +351,13 @@ pub(crate) async fn statistics(
          HAVING count(sample.volume) > 0 \
          ORDER BY nth, by_resource, by_user, by_project, by_source, unit"
     );
-    let fetch = session.fetch_all(
-        "failed to query sample statistics",
-        AssertSqlSafe(text),
-        values,
-    );
-    let found: Vec<Sums> = fetch.await?;
+    let found: Vec<Sums> = session
+        .fetch_all(
+            "failed to query sample statistics",
+            AssertSqlSafe(text),
+            values,
+        )
+        .await?;
     let rows = found.into_iter().map(|sums| sums.cells(periods, groups));
     Ok(rows.collect())
 }
@@ -317,22 +367,26 @@ async fn first_period(
     session: &mut DbSession,
     filter: &Filter,
 ) -> Result<Option<UtcTime>, StoreError> {
-    let from = filter.conditions.iter().filter_map(|it| match it {
-        Condition::Taken(Comparison::More | Comparison::MoreOrEqual, at) => Some(*at),
-        _ => None,
-    });
+    let from = filter
+        .conditions
+        .iter()
+        .filter_map(|condition| match condition {
+            Condition::Taken(Comparison::More | Comparison::MoreOrEqual, at) => Some(*at),
+            _ => None,
+        });
     if let Some(from) = from.max() {
         return Ok(Some(from));
     }
     let engine = session.engine();
     let (conditions, values) = conditions(filter, engine);
     let text = format!("SELECT min(sample.timestamp) {JOINED}{conditions}");
-    let fetch = session.fetch_one(
-        "failed to query sample statistics",
-        AssertSqlSafe(text),
-        values,
-    );
-    let first: Option<String> = fetch.await?;
+    let first: Option<String> = session
+        .fetch_one(
+            "failed to query sample statistics",
+            AssertSqlSafe(text),
+            values,
+        )
+        .await?;
     Ok(first.and_then(|first| engine.read_timestamp(&first)))
 }
 
@@ -364,30 +418,50 @@ impl FromRow for Sums {
 
 impl Sums {
     /// Returns the cells in the order of [`ha_status::query::STATISTICS`].
-    fn cells(self, periods: Option<(i64, i64)>, groups: &[Field]) -> Row {
+    fn cells(self, periods: Option<Periods>, groups: &[Field]) -> Row {
         let Sums { first, last, .. } = self;
-        let (period, start, end) = match periods {
-            Some((start, length)) => {
+        let (period_seconds, start, end) = match periods {
+            Some(Periods { start, length }) => {
                 let start = start.saturating_add(self.nth.saturating_mul(length));
-                let bounds = [start, start.saturating_add(length)];
-                let [start, end] = bounds.map(|at| Some(UtcTime::from_unix_micros(at)));
-                (length / 1_000_000, start, end)
+                let end = start.saturating_add(length);
+                (
+                    length / 1_000_000,
+                    Some(UtcTime::from_unix_micros(start)),
+                    Some(UtcTime::from_unix_micros(end)),
+                )
             }
             None => (0, first, last),
         };
-        let by = GROUPS.into_iter().zip(self.by);
-        let by = by.filter(|((_, field), _)| groups.contains(field));
-        let by = by.map(|((name, _), value)| (name.to_owned(), value));
-        let by: serde_json::Map<String, Value> = by.collect();
-        let duration = first.zip(last);
-        let duration = duration.map(|(first, last)| last.seconds_since(first));
-        let mut cells = vec![period.into(), start.into(), end.into()];
-        cells.push((!by.is_empty()).then_some(by).into());
-        cells.push(self.unit);
+        let mut group = serde_json::Map::new();
+        for ((name, field), value) in GROUPS.into_iter().zip(self.by) {
+            if groups.contains(&field) {
+                group.insert(name.to_owned(), value);
+            }
+        }
+        let group = if group.is_empty() {
+            Value::Null
+        } else {
+            Value::Object(group)
+        };
+        let duration = match (first, last) {
+            (Some(first), Some(last)) => Some(last.seconds_since(first)),
+            _ => None,
+        };
+
+        let mut cells = vec![
+            period_seconds.into(),
+            start.into(),
+            end.into(),
+            group,
+            self.unit,
+        ];
         cells.extend(self.volumes.map(Value::from));
-        let when = [duration.into(), first.into(), last.into()];
-        cells.push(self.count.into());
-        cells.extend(when);
+        cells.extend([
+            self.count.into(),
+            duration.into(),
+            first.into(),
+            last.into(),
+        ]);
         cells
     }
 }
@@ -395,7 +469,8 @@ impl Sums {
 /// Translates a filter into SQL conditions on `sample`, `meter` and `resource`, each beginning with `AND`, and their
 /// parameters.
 fn conditions(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
-    let (mut text, mut values) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut values = Vec::new();
     for condition in &filter.conditions {
         text.push_str(" AND ");
         match condition {

@@ -48,19 +48,22 @@ pub(crate) async fn read(
          OR meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)) \
          ORDER BY since DESC, id DESC LIMIT ?"
     );
-    let fetch = session.fetch_all(
-        "failed to read state changes",
-        sqlx::AssertSqlSafe(text),
-        values,
-    );
-    let mut changes: Vec<ChangeRow> = fetch.await?;
+    let mut changes: Vec<ChangeRow> = session
+        .fetch_all(
+            "failed to read state changes",
+            sqlx::AssertSqlSafe(text),
+            values,
+        )
+        .await?;
     changes.reverse();
     Ok(without_contested(changes))
 }
 
 /// Removes the changes made while two agents used a host's name, since either may have caused them.
 fn without_contested(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> {
-    let conflicts = Vec::from_iter(changes.extract_if(.., |row| row.meter == CONFLICT));
+    let conflicts: Vec<ChangeRow> = changes
+        .extract_if(.., |row| row.meter == CONFLICT)
+        .collect();
     if conflicts.is_empty() {
         return changes;
     }
@@ -101,7 +104,8 @@ impl FromRow for ChangeRow {
             resource_id: row.read()?,
             volume: row.read()?,
             before: {
-                let (volume, until): (Option<f64>, Option<i64>) = (row.read()?, row.read()?);
+                let volume: Option<f64> = row.read()?;
+                let until: Option<i64> = row.read()?;
                 volume.zip(until.map(UtcTime::from_unix_micros))
             },
         })

@@ -30,7 +30,6 @@ pub(super) async fn create_or_adopt(
     installed: &Installed,
 ) -> Result<Option<String>, StoreError> {
     let has = |name: &str| installed.has_table(name);
-    let version = installed.version;
     let mut versions: Vec<i64> = Vec::new();
     if has("migrate_version") {
         let text = "SELECT version FROM migrate_version WHERE repository_id = 'ceilometer'";
@@ -41,48 +40,18 @@ pub(super) async fn create_or_adopt(
     let has_any = has("migrate_version") || NEEDED_COLUMNS.iter().any(|(table, _)| has(table));
     // An earlier run was interrupted while creating Ceilometer's tables, which MySQL cannot roll back: `ha_schema`
     // exists, but `migrate_version` has no row yet.
-    let was_interrupted = version.is_none() && has("ha_schema") && versions.is_empty();
+    let was_interrupted = installed.version.is_none() && has("ha_schema") && versions.is_empty();
     if !has_any || was_interrupted {
-        SCHEMA_LOG.create(session).await?;
-        let text = session.engine().choose(
-            include_str!("../sql/ceilometer_sqlite.sql"),
-            include_str!("../sql/ceilometer_mysql.sql"),
-        );
-        session
-            .run_all("failed to create Ceilometer's tables", text)
-            .await?;
-        let text = "INSERT INTO migrate_version (repository_id, repository_path, version) \
-             VALUES ('ceilometer', 'ceilometer/storage/sqlalchemy/migrate_repo', ?)";
-        let version = values![MIGRATE_VERSION];
-        session
-            .run("failed to write migrate_version", text, version)
-            .await?;
+        create_tables(session).await?;
         return Ok(Some(format!(
             "created Ceilometer's tables (migrate_version {MIGRATE_VERSION})"
         )));
     }
-    let why = match versions.first() {
-        Some(&MIGRATE_VERSION) => None,
-        Some(found) => Some(format!(
-            "its migrate_version is {found}, expected {MIGRATE_VERSION}"
-        )),
-        None if has("migrate_version") => {
-            Some("its migrate_version table has no row for the repository ceilometer".to_owned())
-        }
-        None => Some("it has tables but no migrate_version table".to_owned()),
-    };
-    if let Some(why) = why {
-        return Err(StoreError::Foreign(why));
-    }
-    for (table, needed) in NEEDED_COLUMNS {
-        let found = columns(session, table).await?;
-        let is_missing = |column: &&str| !found.iter().any(|name| name == column);
-        if let Some(missing) = needed.split(' ').find(is_missing) {
-            let why = format!("its table {table} has no column {missing}");
-            return Err(StoreError::Foreign(why));
-        }
-    }
-    if version.is_some() {
+
+    check_version(installed, versions.first().copied())?;
+    check_columns(session).await?;
+    if installed.version.is_some() {
+        // An earlier run has created or adopted the tables.
         return Ok(None);
     }
     SCHEMA_LOG.create(session).await?;
@@ -91,4 +60,53 @@ pub(super) async fn create_or_adopt(
     );
     SCHEMA_LOG.record(session, TAKEN_OVER, &what).await?;
     Ok(Some(what))
+}
+
+async fn create_tables(session: &mut DbSession) -> Result<(), StoreError> {
+    // `ha_schema` comes first and the version row last, so that the next run can recognise an interruption.
+    SCHEMA_LOG.create(session).await?;
+    let text = session.engine().choose(
+        include_str!("../sql/ceilometer_sqlite.sql"),
+        include_str!("../sql/ceilometer_mysql.sql"),
+    );
+    session
+        .run_all("failed to create Ceilometer's tables", text)
+        .await?;
+    let text = "INSERT INTO migrate_version (repository_id, repository_path, version) \
+         VALUES ('ceilometer', 'ceilometer/storage/sqlalchemy/migrate_repo', ?)";
+    session
+        .run(
+            "failed to write migrate_version",
+            text,
+            values![MIGRATE_VERSION],
+        )
+        .await?;
+    Ok(())
+}
+
+/// Refuses tables of another Ceilometer version, or of another application.
+fn check_version(installed: &Installed, migrate_version: Option<i64>) -> Result<(), StoreError> {
+    let why = match migrate_version {
+        Some(MIGRATE_VERSION) => return Ok(()),
+        Some(found) => format!("its migrate_version is {found}, expected {MIGRATE_VERSION}"),
+        None if installed.has_table("migrate_version") => {
+            "its migrate_version table has no row for the repository ceilometer".to_owned()
+        }
+        None => "it has tables but no migrate_version table".to_owned(),
+    };
+    Err(StoreError::Foreign(why))
+}
+
+/// Refuses tables that lack one of the [`NEEDED_COLUMNS`].
+async fn check_columns(session: &mut DbSession) -> Result<(), StoreError> {
+    for (table, needed) in NEEDED_COLUMNS {
+        let found = columns(session, table).await?;
+        for column in needed.split(' ') {
+            if !found.iter().any(|name| name == column) {
+                let why = format!("its table {table} has no column {column}");
+                return Err(StoreError::Foreign(why));
+            }
+        }
+    }
+    Ok(())
 }

@@ -71,11 +71,10 @@ pub(super) fn is_listening_too_briefly(last: &str, timeout: &str) -> String {
 /// The SQL expression for the reason why an overdue host's state is unknown. It evaluates to the argument `silent` if
 /// the host is silent. The last case preserves the rule of release 0.2 for hosts whose collector runs that release.
 pub(super) fn overdue_reason(silent: &str) -> String {
-    let (is_proven, is_collector_silent) = (is_proven(), is_collector_silent());
-    let (is_listening_too_briefly, is_unusable) = (
-        is_listening_too_briefly("agent.received_at", TIMEOUT),
-        is_unusable(),
-    );
+    let is_proven = is_proven();
+    let is_collector_silent = is_collector_silent();
+    let is_listening_too_briefly = is_listening_too_briefly("agent.received_at", TIMEOUT);
+    let is_unusable = is_unusable();
     format!(
         "CASE WHEN {is_proven} THEN {silent}
                 WHEN {is_collector_silent} THEN 'collector_silent'

@@ -21,24 +21,24 @@ pub const FAILED_PROBE_SECONDS: i64 = 3;
 
 /// The SQL that defines `ha_host`, without the leading `CREATE VIEW`. `states` is the table of the stored states.
 pub(super) fn definition(engine: Engine, states: &str) -> String {
-    let (is_shared, is_overdue, is_proven) = (is_shared(), is_overdue(), is_proven());
-    let (overdue_reason, is_unusable) = (overdue_reason("'silent'"), is_unusable());
+    let is_shared = is_shared();
+    let is_overdue = is_overdue();
+    let is_proven = is_proven();
+    let overdue_reason = overdue_reason("'silent'");
+    let is_unusable = is_unusable();
     let unproven_since = later("collector.listened_since", "agent.received_at");
     // A host counts as dead no earlier than its last ping reply, and no earlier than the end of its maintenance or
     // announced reboot.
-    let dead_since = [
+    let lower_bounds = [
         "down_since",
         "answered_at",
         "maintenance_ended_at",
         "reboot_ended_at",
-    ];
-    let dead_since = dead_since
-        .map(|time| format!("coalesce({time}, 0)"))
-        .join(", ");
-    let dead_since = format!(
-        "{}(silent_since, {dead_since})",
-        engine.choose("max", "GREATEST")
-    );
+    ]
+    .map(|time| format!("coalesce({time}, 0)"))
+    .join(", ");
+    let greatest = engine.choose("max", "GREATEST");
+    let dead_since = format!("{greatest}(silent_since, {lower_bounds})");
     let integer = engine.choose("INTEGER", "SIGNED");
     let is_valid = format!(
         "(probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < {FAILED_PROBE_SECONDS})

@@ -39,19 +39,22 @@ impl Layout {
         let is_renamed = found
             .iter()
             .any(|(name, is_view)| name == "ha_state" && *is_view != 0);
-        Ok(
-            match (is_renamed, found.iter().any(|(name, _)| name == UNFINISHED)) {
-                (false, _) => Layout::Plain,
-                (true, true) => Layout::Renamed,
-                (true, false) => Layout::Quiet,
-            },
-        )
+        let is_unfinished = found.iter().any(|(name, _)| name == UNFINISHED);
+        if !is_renamed {
+            Ok(Layout::Plain)
+        } else if is_unfinished {
+            Ok(Layout::Renamed)
+        } else {
+            Ok(Layout::Quiet)
+        }
     }
 
     /// The table that holds the rows of a released table.
     pub(crate) fn name(self, released: &'static str) -> &'static str {
+        if self == Layout::Plain {
+            return released;
+        }
         let renamed = RENAMED.iter().find(|(name, _)| *name == released);
-        let renamed = renamed.filter(|_| self != Layout::Plain);
         renamed.map_or(released, |(_, stored)| stored)
     }
 

@@ -105,7 +105,8 @@ pub(super) async fn create_schema(
         Engine::Mysql => mysql_baseline(session).await?,
     };
     run_ddl(session, "failed to create the ha_* tables", &text).await?;
-    apply_pending(session, installed).await.map(drop)
+    apply_pending(session, installed).await?;
+    Ok(())
 }
 
 /// The baseline uses `CREATE TABLE … SELECT` to give `ha_host_key.observer` the collation of
@@ -159,7 +160,7 @@ mod tests {
             files!("3bc7489/ha_3"),
         ];
         let migrations = [&BASELINE].into_iter().chain(MIGRATIONS);
-        found.extend(migrations.map(|it| checksum(it.sqlite, it.mysql)));
+        found.extend(migrations.map(|migration| checksum(migration.sqlite, migration.mysql)));
         let frozen = [
             "8a42d83d94cae37f",
             "da2c2a6dea11b0e6",
@@ -188,7 +189,7 @@ mod tests {
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let views = |engine| {
             [Layout::Plain, Layout::Quiet]
-                .map(|it| view::views(engine, it))
+                .map(|layout| view::views(engine, layout))
                 .concat()
         };
         let current = checksum(&views(Engine::Sqlite), &views(Engine::Mysql));

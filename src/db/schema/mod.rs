@@ -60,7 +60,8 @@ pub(crate) async fn is_migrated(session: &mut DbSession) -> Result<bool, StoreEr
 
 /// Creates or migrates the schema. Returns one line per action taken.
 pub(crate) async fn dbsync(target: &DbTarget) -> Result<Vec<String>, StoreError> {
-    let mut done = Vec::from_iter(target.create().await?);
+    let mut done = Vec::new();
+    done.extend(target.create().await?);
     let mut session = target.connect(Access::Migrate).await?;
     session.begin_write("failed to lock the schema").await?;
     done.extend(migrate(&mut session).await?);
@@ -98,7 +99,8 @@ pub(super) async fn upgrade(target: &DbTarget) -> Result<Vec<String>, StoreError
 
 async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     let installed = Installed::read(session).await?;
-    let mut done = Vec::from_iter(ceilometer::create_or_adopt(session, &installed).await?);
+    let mut done = Vec::new();
+    done.extend(ceilometer::create_or_adopt(session, &installed).await?);
     if installed.version == Some(SCHEMA_VERSION) {
         done.extend(migrations::apply_pending(session, &installed).await?);
         if legacy::has_leftovers(&installed) {

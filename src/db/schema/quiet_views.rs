@@ -29,7 +29,8 @@ pub(crate) fn registration_rows(engine: Engine) -> String {
 
 /// The maximum of `value` over the repeats of a state's stored reading, or 0 if it has none.
 pub(super) fn of_state(engine: Engine, value: &str) -> String {
-    let (rows, divide) = (registration_rows(engine), engine.choose("/", "DIV"));
+    let rows = registration_rows(engine);
+    let divide = engine.choose("/", "DIV");
     format!(
         "(SELECT coalesce(max({value}), 0) FROM {rows}
             WHERE steady.observer = state.observer AND steady.epoch = {STORED_EPOCH}

@@ -117,35 +117,21 @@ pub(crate) async fn to_quiet(target: &DbTarget) -> Result<SwitchState, StoreErro
             run_ddl(&mut session, OPERATION, &text).await?;
         }
     }
-    unlock(session).await.map(|()| found)
+    unlock(session).await?;
+    Ok(found)
 }
 
 /// Restores the plain layout for the collectors of earlier releases. Returns whether anything had to be done.
 pub(crate) async fn to_plain(target: &DbTarget) -> Result<bool, StoreError> {
     let mut session = lock(target).await?;
     check(&mut session, target).await?;
-    let (engine, layout) = (session.engine(), Layout::read(&mut session).await?);
-    if layout != Layout::Plain {
-        // The plain views ignore the watermarks, so the marker makes collectors store every frame meanwhile.
-        let mut text =
-            format!("CREATE TABLE IF NOT EXISTS {UNFINISHED} (id INTEGER PRIMARY KEY);\n");
-        text += &view::views(engine, Layout::Plain);
-        text += &match engine {
-            Engine::Sqlite => each(
-                "DROP VIEW {};\nPRAGMA legacy_alter_table = ON;\nALTER TABLE {}_stored RENAME TO {};\n",
-            ),
-            Engine::Mysql => {
-                let swaps = each("{} TO {}_next, {}_stored TO {}, ");
-                each("DROP VIEW IF EXISTS {}_next;\n")
-                    + &format!("RENAME TABLE {};\n", swaps.trim_end_matches(", "))
-                    + &each("DROP VIEW {}_next;\n")
-            }
-        };
-        text += "DELETE FROM ha_steady;\nDELETE FROM ha_watermark;\n";
-        text += &format!("DROP TABLE {UNFINISHED};\n");
+    let needs_switch = Layout::read(&mut session).await? != Layout::Plain;
+    if needs_switch {
+        let text = statements_to_plain(session.engine());
         run_ddl(&mut session, OPERATION, &text).await?;
     }
-    unlock(session).await.map(|()| layout != Layout::Plain)
+    unlock(session).await?;
+    Ok(needs_switch)
 }
 
 async fn lock(target: &DbTarget) -> Result<DbSession, StoreError> {
@@ -171,6 +157,29 @@ fn placeholders() -> String {
     each("CREATE TABLE IF NOT EXISTS {}_stored LIKE {};\n")
 }
 
+/// The statements that lead back to the plain layout.
+fn statements_to_plain(engine: Engine) -> String {
+    // The plain views ignore the watermarks, so the marker makes collectors store every frame meanwhile.
+    let mut text = format!("CREATE TABLE IF NOT EXISTS {UNFINISHED} (id INTEGER PRIMARY KEY);\n");
+    text += &view::views(engine, Layout::Plain);
+    match engine {
+        Engine::Sqlite => {
+            text += &each(
+                "DROP VIEW {};\nPRAGMA legacy_alter_table = ON;\nALTER TABLE {}_stored RENAME TO {};\n",
+            );
+        }
+        Engine::Mysql => {
+            let swaps = each("{} TO {}_next, {}_stored TO {}, ");
+            text += &each("DROP VIEW IF EXISTS {}_next;\n");
+            text += &format!("RENAME TABLE {};\n", swaps.trim_end_matches(", "));
+            text += &each("DROP VIEW {}_next;\n");
+        }
+    }
+    text += "DELETE FROM ha_steady;\nDELETE FROM ha_watermark;\n";
+    text += &format!("DROP TABLE {UNFINISHED};\n");
+    text
+}
+
 /// The statements that lead from a layout to the quiet one. Each prefix of them leaves a usable database.
 fn statements_to_quiet(engine: Engine, from: Layout) -> Vec<String> {
     let mut steps = Vec::new();
@@ -184,23 +193,18 @@ fn statements_to_quiet(engine: Engine, from: Layout) -> Vec<String> {
         (Engine::Mysql, Layout::Plain) => {
             // A view is bound to the names of its tables, and they must exist when it is created.
             steps.push(each("DROP TABLE IF EXISTS {}_spare;\n") + &placeholders());
-            let views = quiet_views::queries(engine);
-            steps.extend(
-                views.map(|(name, query)| {
-                    quiet_views::create(engine, &format!("{name}_next"), &query)
-                }),
-            );
+            for (name, query) in quiet_views::queries(engine) {
+                steps.push(quiet_views::create(engine, &format!("{name}_next"), &query));
+            }
             let swaps = each("{}_stored TO {}_spare, {} TO {}_stored, {}_next TO {}, ");
             steps.push(format!("RENAME TABLE {}", swaps.trim_end_matches(", ")));
         }
         (Engine::Mysql, Layout::Renamed | Layout::Quiet) => {}
     }
     steps.push(view::views(engine, Layout::Quiet));
-    steps.extend(
-        RENAMED
-            .iter()
-            .rev()
-            .map(|(name, _)| format!("DROP TABLE IF EXISTS {name}_spare")),
-    );
+    // In reverse order, because `ha_state_spare` marks the switch as unfinished and must be dropped last.
+    for (name, _) in RENAMED.iter().rev() {
+        steps.push(format!("DROP TABLE IF EXISTS {name}_spare"));
+    }
     steps
 }

@@ -50,10 +50,12 @@ impl Installed {
                 .fetch_all("failed to read ha_schema", text, vec![])
                 .await?;
         }
-        let (mut version, mut legacy_version) = (None, None);
+        let mut version = None;
+        let mut legacy_version = None;
         for (number, what) in rows {
             if LEGACY_ROWS.contains(&(number, what.as_str())) {
                 legacy_version = Some(number);
+                // A row of release 0.1 must not lower the version of a current schema.
                 version = version.max(Some(0));
             } else {
                 version = Some(number);
@@ -94,11 +96,14 @@ impl VersionLog {
         version: i64,
         what: &str,
     ) -> Result<(), StoreError> {
-        let (table, now) = (self.0, view::clock(session.engine()));
+        let table = self.0;
+        let now = view::clock(session.engine());
         let text = format!("INSERT INTO {table} (version, what, applied_at) VALUES (?,?,{now})");
-        let (text, values) = (AssertSqlSafe(text), values![version, what]);
         let operation = "failed to record the schema version";
-        session.run(operation, text, values).await.map(drop)
+        session
+            .run(operation, AssertSqlSafe(text), values![version, what])
+            .await?;
+        Ok(())
     }
 }
 

@@ -36,6 +36,36 @@ fn is_contested() -> String {
     )
 }
 
+/// The SQL expression that concatenates strings.
+fn concat(engine: Engine, texts: &[&str]) -> String {
+    match engine {
+        Engine::Sqlite => format!("({})", texts.join(" || ")),
+        Engine::Mysql => format!("CONCAT({})", texts.join(", ")),
+    }
+}
+
+/// The SQL expression for a column of the repeated instance poll that includes a state. It is null for other states.
+fn of_repeated_poll(column: &str) -> String {
+    format!(
+        "CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
+                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.{column} END"
+    )
+}
+
+/// The SQL expression for the resource under which `pollster.failed` reports that a state's poll has failed.
+fn failure_resource(engine: Engine) -> String {
+    let gateway = "substr(state.resource_id, instr(state.resource_id, '/'))";
+    let of_gateway = concat(engine, &["'storage_gateway'", gateway]);
+    let of_network = concat(engine, &["'host_network/'", "state.resource_id"]);
+    let pollster = format!(
+        "CASE WHEN state.meter = 'instance.state' THEN 'instance.round'
+            WHEN substr(state.meter, 1, 16) = 'storage_gateway.' THEN {of_gateway}
+            WHEN substr(state.meter, 1, 13) = 'host_network.' THEN {of_network}
+            ELSE state.meter END"
+    );
+    concat(engine, &["state.observer", "'/'", &pollster])
+}
+
 /// How much later than a failed poll an unchanged frame must have arrived to count as newer, in microseconds. Such a
 /// frame has no stored sequence number to compare.
 const AFTER_FAILURE_MICROS: i64 = 500_000;
@@ -100,10 +130,7 @@ pub fn views(engine: Engine, layout: Layout) -> String {
         "DROP VIEW IF EXISTS ha_host;\nDROP VIEW IF EXISTS ha_present;\nDROP VIEW IF EXISTS ha_clock;\n",
         "",
     );
-    let joined = |texts: &[&str]| match engine {
-        Engine::Sqlite => format!("({})", texts.join(" || ")),
-        Engine::Mysql => format!("CONCAT({})", texts.join(", ")),
-    };
+    let joined = |texts: &[&str]| concat(engine, texts);
     let now = clock(engine);
     let is_shared = is_shared();
     let boolean = meter_properties::sql_list(|meter| meter.is_boolean);
@@ -111,14 +138,10 @@ pub fn views(engine: Engine, layout: Layout) -> String {
     let host_probes = meter_properties::sql_list(|meter| meter.resource == Resource::ProbedHost);
     // If a state's shared round is newer than its own row, the round determines when it was last seen. The same holds
     // for the instances of a repeated poll; see `plan::instance_lists`.
-    let repeated = |column: &str| {
-        format!(
-            "CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.{column} END"
-        )
-    };
-    let [repeated_at, repeat_observed_at, repeats, advance] =
-        ["received_at", "observed_at", "round_before", "round_place"].map(repeated);
+    let repeated_at = of_repeated_poll("received_at");
+    let repeat_observed_at = of_repeated_poll("observed_at");
+    let repeats = of_repeated_poll("round_before");
+    let advance = of_repeated_poll("round_place");
     let stored_at = format!("coalesce(shared_round.received_at, {repeated_at}, state.received_at)");
     let stored_seen_at =
         "coalesce(instance_poll.received_at, shared_round.received_at, state.received_at)";
@@ -138,26 +161,17 @@ pub fn views(engine: Engine, layout: Layout) -> String {
     };
     let believed_for =
         "coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for)";
-    let (is_overdue, is_proven) = (conditions::is_overdue(), conditions::is_proven());
+    let is_overdue = conditions::is_overdue();
+    let is_proven = conditions::is_proven();
     let is_collector_silent = conditions::is_collector_silent();
-    let (silent_reason, stale_reason) = (overdue_reason("'silent'"), overdue_reason("'stale'"));
+    let silent_reason = overdue_reason("'silent'");
+    let stale_reason = overdue_reason("'stale'");
     let is_storage_lost = "state.meter = 'storage_connectivity' AND state.volume = 0";
     let is_contested = is_contested();
     let quoted_path = joined(&["'\"'", "path.path", "'\"'"]);
     let hosts = host_view::definition(engine, states);
     let is_state_unmonitored = is_listening_too_briefly(&seen_at, believed_for);
-    let of_gateway = joined(&[
-        "'storage_gateway'",
-        "substr(state.resource_id, instr(state.resource_id, '/'))",
-    ]);
-    let of_network = joined(&["'host_network/'", "state.resource_id"]);
-    let pollster = format!(
-        "CASE WHEN state.meter = 'instance.state' THEN 'instance.round'
-            WHEN substr(state.meter, 1, 16) = 'storage_gateway.' THEN {of_gateway}
-            WHEN substr(state.meter, 1, 13) = 'host_network.' THEN {of_network}
-            ELSE state.meter END"
-    );
-    let failed = joined(&["state.observer", "'/'", &pollster]);
+    let failed = failure_resource(engine);
     format!(
         "{drop}{tables}{create} ha_clock AS SELECT {now} AS now;
 {create} ha_present AS

@@ -44,13 +44,18 @@ impl Checkpoints {
     /// Starts or completes a checkpoint if one is due. Errors are ignored, as in SQLite's own
     /// checkpoints: the data stays in the log, and a later commit tries again.
     pub(super) async fn after_commit(&mut self, writer: &mut SqliteConnection) {
-        if self.running.take_if(|it| it.is_finished()).is_some() {
-            let _ = sqlx::raw_sql(COPY).execute(writer).await;
-        } else if self.running.is_none()
-            && log_pages(writer)
-                .await
-                .is_ok_and(|pages| pages >= self.start_at_pages)
-        {
+        if let Some(task) = &self.running {
+            if task.is_finished() {
+                self.running = None;
+                // Copy what was committed during the checkpoint, so that SQLite can restart the log.
+                let _ = sqlx::raw_sql(COPY).execute(writer).await;
+            }
+            return;
+        }
+        let is_due = log_pages(writer)
+            .await
+            .is_ok_and(|pages| pages >= self.start_at_pages);
+        if is_due {
             let options = self.options.clone();
             self.running = Some(tokio::spawn(async move {
                 let mut connection = options.connect().await?;
@@ -119,7 +124,7 @@ mod tests {
         let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
         let version = sqlx::query_scalar("SELECT sqlite_version()");
         let version: String = version.fetch_one(&mut connection).await.unwrap();
-        let numbers = version.split('.').map(|it| it.parse::<u32>().unwrap());
+        let numbers = version.split('.').map(|part| part.parse::<u32>().unwrap());
         assert!(numbers.ge([3, 51, 3]), "{version}");
     }
 }

@@ -63,9 +63,11 @@ impl OpenFile {
     }
 
     fn inspect(&mut self) -> bool {
-        let (log, index) = (self.with_suffix(LOG), self.with_suffix(INDEX));
+        let log = self.with_suffix(LOG);
+        let index = self.with_suffix(INDEX);
         if self.own.is_some() && id_of(&self.path) == self.own {
-            (self.log, self.index) = (id_of(&log), id_of(&index));
+            self.log = id_of(&log);
+            self.index = id_of(&index);
             return true;
         }
         // Compare inodes first: another connection may have cleaned up already, and these names may belong to the new

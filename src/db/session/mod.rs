@@ -10,6 +10,7 @@ mod value;
 mod write_marks;
 mod writer_log;
 
+use std::iter;
 use std::path::PathBuf;
 
 use futures_util::future::join;
@@ -142,7 +143,7 @@ impl DbSession {
     }
 
     pub(crate) fn is_on_galera(&self) -> bool {
-        matches!(self, DbSession::Mysql(it) if it.is_on_galera)
+        matches!(self, DbSession::Mysql(session) if session.is_on_galera)
     }
 
     /// Whether the session can be reused: its file was not replaced, or its server has not closed it.
@@ -156,11 +157,13 @@ impl DbSession {
     /// Sets the durability of subsequent transactions. This has no effect on MySQL, where one setting applies to all
     /// sessions.
     pub(crate) async fn set_durability(&mut self, wanted: Durability) -> Result<(), StoreError> {
-        match self {
-            DbSession::Sqlite(session) => session.set_durability(wanted).await,
-            DbSession::Mysql(_) => Ok(()),
-        }
-        .map_err(during("failed to start a write transaction"))
+        let DbSession::Sqlite(session) = self else {
+            return Ok(());
+        };
+        session
+            .set_durability(wanted)
+            .await
+            .map_err(during("failed to start a write transaction"))
     }
 
     /// Begins a transaction that excludes other collectors' writes. Returns who has written since this session's last
@@ -262,10 +265,9 @@ impl DbSession {
     ) -> Result<Vec<T>, StoreError> {
         let text = text.into_sql_str();
         let read = |row: EngineRow<'_>| {
-            let next = 0;
             T::from_row(&mut SqlRow {
                 row,
-                next,
+                next: 0,
                 operation,
             })
         };
@@ -315,23 +317,24 @@ impl DbSession {
         let engine = self.engine();
         let text = move |row: &[SqlColumn], count| insert(engine, table, row, count);
         let mut rows = rows.into_iter();
-        let mut make = move || {
-            let some = rows.by_ref().take(ROWS_PER_STATEMENT).collect();
-            statements(some, ROWS_PER_STATEMENT, table.padding(), text)
+        let mut build_next = move || {
+            let chunk = rows.by_ref().take(ROWS_PER_STATEMENT).collect();
+            statements(chunk, ROWS_PER_STATEMENT, table.padding(), text)
         };
         async move {
-            let mut made = make();
-            while !made.is_empty() {
-                let run = async {
-                    for (text, values) in made {
+            let mut current = build_next();
+            while !current.is_empty() {
+                let run_current = async {
+                    for (text, values) in current {
                         let text = AssertSqlSafe(text);
                         self.run(table.operation, text, values).await?;
                     }
                     Ok(())
                 };
-                let (ran, next) = join(run, async { make() }).await;
-                ran?;
-                made = next;
+                // `join` polls in order, so the next statements are built once the first one waits for the engine.
+                let (result, next) = join(run_current, async { build_next() }).await;
+                result?;
+                current = next;
             }
             Ok(())
         }
@@ -376,12 +379,22 @@ impl DbSession {
         operation: &'static str,
         query: &str,
         keys: &'k [K],
-        key: impl Fn(&K) -> Vec<SqlValue>,
+        key_values: impl Fn(&K) -> Vec<SqlValue>,
     ) -> Result<Vec<(&'k K, T)>, StoreError> {
         let query = format!("SELECT CAST(? AS SIGNED) AS n, {query}");
         let text = |_: &[SqlColumn], count| vec![query.as_str(); count].join(" UNION ALL ");
-        let key = |one: &K| key(one).into_iter().map(|value| ("", value)).collect();
-        let statements = statements(numbered(keys, key), UNION_QUERIES_MAX, UNNUMBERED, text);
+        let key_columns = |key: &K| {
+            key_values(key)
+                .into_iter()
+                .map(|value| ("", value))
+                .collect()
+        };
+        let statements = statements(
+            numbered(keys, key_columns),
+            UNION_QUERIES_MAX,
+            UNNUMBERED,
+            text,
+        );
         self.fetch_keyed(operation, keys, statements).await
     }
 
@@ -397,8 +410,9 @@ impl DbSession {
             let rows = self
                 .fetch_all(operation, AssertSqlSafe(text), values)
                 .await?;
-            all.extend(rows.into_iter().filter_map(|Numbered(n, row)| {
-                let key = keys.get(usize::try_from(n).ok()?)?;
+            // The rows of a padding key have the index -1, and are dropped here.
+            all.extend(rows.into_iter().filter_map(|Numbered(index, row)| {
+                let key = keys.get(usize::try_from(index).ok()?)?;
                 Some((key, row))
             }));
         }
@@ -449,10 +463,8 @@ impl DbSession {
     ) -> Result<u64, StoreError> {
         let mut changed = 0;
         for (text, values) in with_lists(text, values) {
-            changed += self
-                .run(operation, AssertSqlSafe(text), values)
-                .await?
-                .changed;
+            let done = self.run(operation, AssertSqlSafe(text), values).await?;
+            changed += done.changed;
         }
         Ok(changed)
     }
@@ -482,17 +494,15 @@ impl<T: FromRow> FromRow for Numbered<T> {
 
 /// Pads a lookup with a key of index -1, whose result rows are discarded.
 const UNNUMBERED: Padding = |row| {
-    let values = row.iter().skip(1).cloned();
-    Some(
-        [("n", SqlValue::Int(-1))]
-            .into_iter()
-            .chain(values)
-            .collect(),
-    )
+    let index = ("n", SqlValue::Int(-1));
+    let key_columns = row.iter().skip(1).cloned();
+    Some(iter::once(index).chain(key_columns).collect())
 };
 
-fn numbered<K>(keys: &[K], key: impl Fn(&K) -> Vec<SqlColumn>) -> Vec<Vec<SqlColumn>> {
-    let keys = (0_i64..).zip(keys);
-    keys.map(|(n, one)| [vec![("n", n.into())], key(one)].concat())
+/// Returns the columns of each key, preceded by the key's index.
+fn numbered<K>(keys: &[K], key_columns: impl Fn(&K) -> Vec<SqlColumn>) -> Vec<Vec<SqlColumn>> {
+    (0_i64..)
+        .zip(keys)
+        .map(|(index, key)| [vec![("n", index.into())], key_columns(key)].concat())
         .collect()
 }

@@ -142,20 +142,24 @@ impl SqliteSession {
         Ok(())
     }
 
+    /// Begins a write transaction. Returns whether another connection may have changed cached rows since the last one.
     pub(super) async fn begin_write(&mut self) -> Result<bool, sqlx::Error> {
         // `IMMEDIATE` takes the write lock before any read, so the rows read cannot change.
         self.run_all("BEGIN IMMEDIATE").await?;
-        let data_version = sqlx::query_scalar("PRAGMA data_version");
-        let data_version = data_version.fetch_one(&mut self.conn).await?;
+        let data_version: i64 = sqlx::query_scalar("PRAGMA data_version")
+            .fetch_one(&mut self.conn)
+            .await?;
         let found = self.marks().await?;
         let marked = found.after_write_by(self.id);
         if marked != found {
             self.set_marks(marked).await?;
         }
-        let before = self.seen.replace((data_version, marked));
-        Ok(before.is_none_or(|(version, marks)| {
-            version != data_version && !found.shows_only_journal_since(marks)
-        }))
+        let Some((last_version, last_marks)) = self.seen.replace((data_version, marked)) else {
+            return Ok(true);
+        };
+        // `data_version` changes only when another connection commits.
+        let others_committed = last_version != data_version;
+        Ok(others_committed && !found.shows_only_journal_since(last_marks))
     }
 
     /// Begins a transaction on the decider's tables, which leaves the caches of collectors valid.
@@ -166,8 +170,10 @@ impl SqliteSession {
     }
 
     async fn marks(&mut self) -> Result<WriteMarks, sqlx::Error> {
-        let version = sqlx::query_scalar("PRAGMA user_version").fetch_one(&mut self.conn);
-        version.await.map(WriteMarks::from_user_version)
+        let version = sqlx::query_scalar("PRAGMA user_version")
+            .fetch_one(&mut self.conn)
+            .await?;
+        Ok(WriteMarks::from_user_version(version))
     }
 
     async fn set_marks(&mut self, marks: WriteMarks) -> Result<(), sqlx::Error> {
@@ -180,7 +186,10 @@ impl SqliteSession {
         if !self.file.is_in_place().await {
             return Err(replaced());
         }
-        let is_syncing = self.log_sync.as_ref().is_some_and(|it| !it.is_finished());
+        let is_syncing = self
+            .log_sync
+            .as_ref()
+            .is_some_and(|task| !task.is_finished());
         if self.durability == Durability::Deferred && !is_syncing {
             self.log_sync = Some(self.file.start_log_sync());
         }
@@ -251,7 +260,8 @@ mod tests {
                 .await
                 .unwrap()
         };
-        let (mut writer, mut other) = (connect().await, connect().await);
+        let mut writer = connect().await;
+        let mut other = connect().await;
         writer.run_all("CREATE TABLE t (n)").await.unwrap();
         for (commits, expected) in [
             (&[][..], true),
@@ -283,7 +293,8 @@ mod tests {
         let path = directory.path().join("database");
         create(&path).await.unwrap();
         let connect = async || SqliteSession::connect(&path, Access::Write).await.unwrap();
-        let (mut writer, mut other) = (connect().await, connect().await);
+        let mut writer = connect().await;
+        let mut other = connect().await;
         let lock = "CREATE TABLE t (n); BEGIN IMMEDIATE";
         other.run_all(lock).await.unwrap();
 
@@ -303,7 +314,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let connecting = SqliteSession::connect(file.path(), Access::Write);
         let mut session = connecting.await.unwrap();
-        let (full, normal) = ((Durability::Synchronous, 2), (Durability::Deferred, 1));
+        let full = (Durability::Synchronous, 2);
+        let normal = (Durability::Deferred, 1);
         for (durability, expected) in [full, normal, normal, full, normal, full] {
             session.set_durability(durability).await.unwrap();
             session.begin_write().await.unwrap();

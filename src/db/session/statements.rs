@@ -95,15 +95,18 @@ pub(super) fn statements(
     padding: Padding,
     text: impl Fn(&[SqlColumn], usize) -> String,
 ) -> Vec<(String, Vec<SqlValue>)> {
+    // Round the last statement up to a power of two if that takes little padding. Otherwise it is split.
     let tail = rows.len() % rows_max;
-    let whole = tail.next_power_of_two();
+    let padded_tail = tail.next_power_of_two();
+    let missing = padded_tail - tail;
     if let Some(last) = rows.last()
-        && (whole - tail) * REPEATED_SHARE <= whole
-        && let Some(last) = padding(last)
+        && missing * REPEATED_SHARE <= padded_tail
+        && let Some(filler) = padding(last)
     {
-        rows.extend(iter::repeat_n(last, whole - tail));
+        rows.extend(iter::repeat_n(filler, missing));
     }
-    let sizes = (0..=rows_max.ilog2()).rev().map(|power| 1 << power);
+
+    let sizes_descending = (0..=rows_max.ilog2()).rev().map(|power| 1 << power);
     let mut statements = Vec::new();
     let mut rows = rows.into_iter();
     while let Some(first) = rows.as_slice().first() {
@@ -111,7 +114,8 @@ pub(super) fn statements(
             let rows = rows.as_slice().get(..*size);
             rows.is_some_and(|rows| bytes(rows) <= STATEMENT_BYTES_MAX)
         };
-        let size = sizes.clone().find(fits).unwrap_or(1);
+        // A row that exceeds the byte limit by itself gets a statement of its own.
+        let size = sizes_descending.clone().find(fits).unwrap_or(1);
         let text = text(first, size);
         let mut values = Vec::with_capacity(size * first.len());
         for row in rows.by_ref().take(size) {
@@ -134,8 +138,7 @@ fn bytes(rows: &[Vec<SqlColumn>]) -> usize {
 /// Builds an `INSERT` for `count` rows with the columns of `row`.
 pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count: usize) -> String {
     let columns: Vec<&str> = row.iter().map(|(column, _)| *column).collect();
-    let marks = format!("({})", vec!["?"; row.len()].join(","));
-    let rows = vec![marks.as_str(); count].join(",");
+    let rows = placeholder_rows(row.len(), count);
     let existing = on_conflict(engine, table.name, table.existing, &columns);
     let columns = columns.join(", ");
     let insert = match (engine, table.existing) {
@@ -150,6 +153,13 @@ pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count:
     text.replace(", ", ",").replace(" = ", "=")
 }
 
+/// Builds `(?,?),(?,?)` for `count` rows of `columns` values.
+fn placeholder_rows(columns: usize, count: usize) -> String {
+    let row = format!("({})", vec!["?"; columns].join(","));
+    vec![row.as_str(); count].join(",")
+}
+
+/// Builds the clause of an `INSERT` that handles an existing key.
 fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&str]) -> String {
     let changes = |kept: &[&str], change: &dyn Fn(&str) -> String| {
         let changed = columns.iter().filter(|column| !kept.contains(column));
@@ -249,29 +259,32 @@ pub(super) fn change(
 fn wanted(engine: Engine, key: &[SqlColumn], count: usize) -> String {
     match engine {
         Engine::Sqlite => {
-            let marks = format!("({})", vec!["?"; key.len()].join(","));
-            let keys = vec![marks.as_str(); count].join(",");
+            let keys = placeholder_rows(key.len(), count);
             let names: Vec<&str> = key.iter().map(|(column, _)| *column).collect();
             format!("wanted({}) AS (VALUES {keys})", names.join(", "))
         }
         Engine::Mysql => {
             // Each statement's text goes into the binary log, so only the first row names the columns.
-            let row = |index: usize| {
-                let mark = |(column, value): &SqlColumn| {
-                    let kind = if matches!(value, SqlValue::Int(_)) {
-                        "SIGNED"
-                    } else {
-                        "CHAR(255)"
-                    };
-                    let name = if index == 0 { *column } else { "" };
-                    format!("CAST(? AS {kind}) {name}")
-                };
-                format!("SELECT {}", Vec::from_iter(key.iter().map(mark)).join(","))
-            };
-            let keys = Vec::from_iter((0..count).map(row)).join(" UNION ALL ");
-            format!("({keys}) AS wanted")
+            let rows: Vec<String> = (0..count)
+                .map(|index| select_key(key, index == 0))
+                .collect();
+            format!("({}) AS wanted", rows.join(" UNION ALL "))
         }
     }
+}
+
+/// Builds a MySQL `SELECT` with a typed placeholder for each column of a key.
+fn select_key(key: &[SqlColumn], has_names: bool) -> String {
+    let placeholder = |(column, value): &SqlColumn| {
+        let sql_type = match value {
+            SqlValue::Int(_) => "SIGNED",
+            _ => "CHAR(255)",
+        };
+        let name = if has_names { *column } else { "" };
+        format!("CAST(? AS {sql_type}) {name}")
+    };
+    let placeholders: Vec<String> = key.iter().map(placeholder).collect();
+    format!("SELECT {}", placeholders.join(","))
 }
 
 #[cfg(test)]
@@ -364,21 +377,15 @@ mod tests {
         let key = columns.map(|column| (column, SqlValue::Null));
         let whole = "SEARCH ha_state USING COVERING INDEX ix_ha_state_meter (meter=? AND observer=? AND resource_id=?)";
         let of_observer = "SEARCH ha_state USING PRIMARY KEY (observer=?)";
-        let all = [(CONFIRM, of_observer), (SAMPLE, whole)];
-        let counts = [1, 2, 8, 32, ROWS_PER_STATEMENT];
-        for (count, (what, expected)) in counts.iter().flat_map(|count| all.map(|it| (*count, it)))
-        {
-            let text = change(
-                Engine::Sqlite,
-                &table("ha_state", "testing", OnConflict::Fail),
-                what,
-                &key,
-                count,
-            );
-            let plan = sqlx::query(AssertSqlSafe(format!("EXPLAIN QUERY PLAN {text}")));
-            let plan = plan.fetch_all(&mut conn).await.unwrap();
-            let plan: Vec<String> = plan.iter().map(|row| row.get("detail")).collect();
-            assert_eq!(plan.last().unwrap(), expected, "{plan:?}");
+        for count in [1, 2, 8, 32, ROWS_PER_STATEMENT] {
+            for (clauses, expected) in [(CONFIRM, of_observer), (SAMPLE, whole)] {
+                let states = table("ha_state", "testing", OnConflict::Fail);
+                let text = change(Engine::Sqlite, &states, clauses, &key, count);
+                let plan = sqlx::query(AssertSqlSafe(format!("EXPLAIN QUERY PLAN {text}")));
+                let plan = plan.fetch_all(&mut conn).await.unwrap();
+                let plan: Vec<String> = plan.iter().map(|row| row.get("detail")).collect();
+                assert_eq!(plan.last().unwrap(), expected, "{plan:?}");
+            }
         }
     }
 

@@ -30,7 +30,7 @@ impl WriteMarks {
     }
 
     pub(super) fn user_version(self) -> u64 {
-        self.writer << JOURNAL_BITS | self.journal
+        (self.writer << JOURNAL_BITS) | self.journal
     }
 
     pub(super) fn after_write_by(self, id: u64) -> Self {

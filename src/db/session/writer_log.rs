@@ -42,16 +42,19 @@ pub(super) fn append(stored: &str, collector: &str, transaction: u32) -> String 
     let name = base16ct::lower::encode_string(digest.get(..NAME_DIGITS / 2).unwrap_or_default());
     let others = entries(stored).filter(|entry| !entry.starts_with(&name));
     let own = format!("{name}{transaction:08x}");
-    let mut all = Vec::from_iter(others.rev().take(ENTRIES_MAX - 1));
-    all.reverse();
-    all.push(&own);
-    all.join(",")
+    // The newest entries are last, so the oldest are dropped to make room.
+    let mut kept: Vec<&str> = others.rev().take(ENTRIES_MAX - 1).collect();
+    kept.reverse();
+    kept.push(&own);
+    kept.join(",")
 }
 
 fn entries(text: &str) -> impl DoubleEndedIterator<Item = &str> {
-    let is_entry =
-        |it: &&str| it.len() == ENTRY_DIGITS && it.bytes().all(|it| it.is_ascii_hexdigit());
-    text.split(',').filter(is_entry)
+    text.split(',').filter(|part| is_entry(part))
+}
+
+fn is_entry(text: &str) -> bool {
+    text.len() == ENTRY_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 #[cfg(test)]

@@ -171,7 +171,7 @@ impl MysqlServers {
             return Err(StoreError::ReadOnlyServer(endpoint.to_string()));
         }
         // The session's name must be unique, but need not be unpredictable.
-        let name = || RandomState::new().build_hasher().finish();
+        let random = || RandomState::new().build_hasher().finish();
         Ok(MysqlSession {
             conn,
             access,
@@ -179,8 +179,8 @@ impl MysqlServers {
             is_on_galera: cluster == ClusterNode::Ready,
             transaction: None,
             is_broken: false,
-            name: format!("{:016x}{:016x}", name(), name()),
-            turn: u32::try_from(name() >> 32).unwrap_or_default(),
+            name: format!("{:016x}{:016x}", random(), random()),
+            turn: u32::try_from(random() >> 32).unwrap_or_default(),
             found: String::new(),
             writing: None,
             has_written: false,
@@ -287,15 +287,18 @@ impl ClusterNode {
         // These statements work in any node state, and return no rows on plain MySQL.
         let query = "SHOW GLOBAL VARIABLES LIKE 'wsrep_on'; SHOW GLOBAL STATUS LIKE 'wsrep_ready'";
         let rows = raw_sql(query).fetch_all(conn).await?;
-        let answers = rows.iter().map(|row| row.try_get_unchecked::<String, _>(1));
-        let answers: Vec<String> = answers.collect::<Result<_, _>>()?;
-        Ok(
-            match answers.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-                ["ON", "ON"] => ClusterNode::Ready,
-                ["ON", _] => ClusterNode::Outside,
-                _ => ClusterNode::None,
-            },
-        )
+        let answers: Vec<String> = rows
+            .iter()
+            .map(|row| row.try_get_unchecked(1))
+            .collect::<Result<_, _>>()?;
+        let [wsrep_on, wsrep_ready] = answers.as_slice() else {
+            return Ok(ClusterNode::None);
+        };
+        Ok(match (wsrep_on.as_str(), wsrep_ready.as_str()) {
+            ("ON", "ON") => ClusterNode::Ready,
+            ("ON", _) => ClusterNode::Outside,
+            _ => ClusterNode::None,
+        })
     }
 }
 
@@ -306,7 +309,7 @@ fn with_login_advice(error: sqlx::Error) -> sqlx::Error {
     };
     let Some(plugin) = text
         .strip_prefix("unknown authentication plugin: ")
-        .and_then(|it| it.split(' ').next())
+        .and_then(|rest| rest.split(' ').next())
     else {
         return error;
     };
@@ -365,6 +368,10 @@ fn is_conflict(error: &sqlx::Error) -> bool {
     number(error).is_some_and(|number| MYSQL_CONFLICTS.contains(&number))
 }
 
+fn already_exists(error: &sqlx::Error) -> bool {
+    number(error).is_some_and(|number| ALREADY_EXISTS.contains(&number))
+}
+
 /// The collation that [`COLLATION`] stands for. Sessions use it too, so that parameters compare like the `ha_*`
 /// columns.
 fn collation(is_mariadb: bool) -> &'static str {
@@ -419,7 +426,10 @@ impl MysqlSession {
 
     pub(super) async fn begin_write(&mut self) -> Result<OtherWriters, sqlx::Error> {
         match self.access {
-            Access::Migrate => self.lock_migration().await.map(|()| OtherWriters::Unknown),
+            Access::Migrate => {
+                self.lock_migration().await?;
+                Ok(OtherWriters::Unknown)
+            }
             Access::Write | Access::Read => self.lock_writer().await,
         }
     }
@@ -434,15 +444,22 @@ impl MysqlSession {
         if self.access == Access::Migrate {
             return self.unlock_migration().await;
         }
-        let text = self.writing.clone().filter(|_| self.has_written);
+        let text = if self.has_written {
+            self.writing.clone()
+        } else {
+            None
+        };
         if let Some(text) = &text {
             let update = format!("UPDATE ha_writer SET writer = '{text}' WHERE id = 1");
             self.run_text(AssertSqlSafe(update)).await?;
         }
-        let commit = self.transaction.map(WriteTransaction::commit);
-        self.end_transaction(commit.unwrap_or_else(|| "COMMIT".to_owned()))
-            .await?;
-        (self.written, self.writing) = (text.or(before), None);
+        let commit = match self.transaction {
+            Some(transaction) => transaction.commit(),
+            None => "COMMIT".to_owned(),
+        };
+        self.end_transaction(commit).await?;
+        self.written = text.or(before);
+        self.writing = None;
         Ok(())
     }
 
@@ -451,9 +468,11 @@ impl MysqlSession {
             return Err(sqlx::Error::WorkerCrashed);
         }
         self.writing = None;
-        let rollback = self.transaction.map(WriteTransaction::rollback);
-        self.end_transaction(rollback.unwrap_or_else(|| "ROLLBACK".to_owned()))
-            .await
+        let rollback = match self.transaction {
+            Some(transaction) => transaction.rollback(),
+            None => "ROLLBACK".to_owned(),
+        };
+        self.end_transaction(rollback).await
     }
 
     pub(super) async fn run(
@@ -467,9 +486,9 @@ impl MysqlSession {
         let result = within(limit, query.execute(&mut self.conn)).await;
         let result = self.record_result(result);
         // After a rollback without an error, a write can clash with the other node's rows. The cause is the conflict.
-        if let Err(error) = &result
+        let may_hide_conflict = result.as_ref().is_err_and(|error| !is_conflict(error));
+        if may_hide_conflict
             && !self.is_broken
-            && !is_conflict(error)
             && let Some(check) = self.transaction.and_then(WriteTransaction::check)
         {
             self.run_text(check).await?;
@@ -492,7 +511,7 @@ impl MysqlSession {
         let texts = texts.split(";\n").map(str::trim);
         for text in texts.filter(|text| !text.is_empty()) {
             match self.run_text(AssertSqlSafe(text.to_owned())).await {
-                Err(error) if number(&error).is_some_and(|it| ALREADY_EXISTS.contains(&it)) => {}
+                Err(error) if already_exists(&error) => {}
                 result => result?,
             }
         }
@@ -528,6 +547,7 @@ impl MysqlSession {
     fn record_result<T>(&mut self, result: Result<T, sqlx::Error>) -> Result<T, sqlx::Error> {
         self.used_at = clock::now();
         if let Err(error) = &result {
+            // An error without a number comes from the driver or the network, not from the server.
             self.is_broken |= number(error).is_none_or(|number| FAILOVER_ERRORS.contains(&number));
             if matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut) {
                 // The server might accept a new connection and hang again, so try the next one first.
@@ -553,12 +573,10 @@ impl MysqlSession {
     /// time, so that Galera detects concurrent writes on two nodes as a conflict.
     async fn lock_writer(&mut self) -> Result<OtherWriters, sqlx::Error> {
         self.turn = self.turn.wrapping_add(1);
-        let (start, own) = (
-            self.start_transaction(IDLE_SECONDS_MAX),
-            format!("{} {}", self.name, self.turn),
-        );
+        let start = self.start_transaction(IDLE_SECONDS_MAX);
         let texts = format!("{start}; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE");
-        (self.writing, self.has_written) = (Some(own), false);
+        self.writing = Some(format!("{} {}", self.name, self.turn));
+        self.has_written = false;
         let work = raw_sql(AssertSqlSafe(texts)).fetch_one(&mut self.conn);
         let result = within(STATEMENT_LIMIT, work).await;
         self.found = self.record_result(result)?.try_get_unchecked(0)?;

@@ -20,26 +20,31 @@ pub(super) struct WriteTransaction {
 
 impl WriteTransaction {
     pub(super) fn start(self, idle_seconds: u32) -> String {
-        let own_limit = format!("SET SESSION idle_transaction_timeout = {idle_seconds}");
-        let idle_limit = format!("SET SESSION wait_timeout = {idle_seconds}");
-        join(&[
-            (self.lowers_wait_timeout, &idle_limit),
-            (
-                !self.lowers_wait_timeout && idle_seconds != IDLE_SECONDS_MAX,
-                &own_limit,
-            ),
-            (self.is_on_galera, "SET autocommit = 0"),
-            (true, "START TRANSACTION"),
-            (self.is_on_galera, "SAVEPOINT ha"),
-        ])
+        let mut statements = Vec::with_capacity(4);
+        let set_timeout;
+        if self.lowers_wait_timeout {
+            set_timeout = format!("SET SESSION wait_timeout = {idle_seconds}");
+            statements.push(set_timeout.as_str());
+        } else if idle_seconds != IDLE_SECONDS_MAX {
+            // A writer's session on MariaDB starts with a timeout of `IDLE_SECONDS_MAX`.
+            set_timeout = format!("SET SESSION idle_transaction_timeout = {idle_seconds}");
+            statements.push(set_timeout.as_str());
+        }
+        if self.is_on_galera {
+            statements.extend(["SET autocommit = 0", "START TRANSACTION", "SAVEPOINT ha"]);
+        } else {
+            statements.push("START TRANSACTION");
+        }
+        statements.join("; ")
     }
 
     /// The server stops at the first statement that fails.
     pub(super) fn commit(self) -> String {
-        join(&[
-            (self.is_on_galera, "RELEASE SAVEPOINT ha"),
-            (true, &self.end_with("COMMIT")),
-        ])
+        if self.is_on_galera {
+            self.end_with("RELEASE SAVEPOINT ha; COMMIT")
+        } else {
+            self.end_with("COMMIT")
+        }
     }
 
     /// Statements that fail if the transaction was rolled back without an error, where that can happen.
@@ -52,17 +57,15 @@ impl WriteTransaction {
         self.end_with("ROLLBACK")
     }
 
+    /// Follows the statement that ends the transaction with those that restore the session's settings.
     fn end_with(self, statement: &str) -> String {
-        let idle_limit = "SET SESSION wait_timeout = DEFAULT";
-        join(&[
-            (true, statement),
-            (self.is_on_galera, "SET autocommit = 1"),
-            (self.lowers_wait_timeout, idle_limit),
-        ])
+        let mut text = statement.to_owned();
+        if self.is_on_galera {
+            text.push_str("; SET autocommit = 1");
+        }
+        if self.lowers_wait_timeout {
+            text.push_str("; SET SESSION wait_timeout = DEFAULT");
+        }
+        text
     }
-}
-
-fn join(statements: &[(bool, &str)]) -> String {
-    let needed = statements.iter().filter(|(is_needed, _)| *is_needed);
-    Vec::from_iter(needed.map(|(_, text)| *text)).join("; ")
 }
