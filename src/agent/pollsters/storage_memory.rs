@@ -68,6 +68,15 @@ impl PathLocation {
             || self.disks.iter().all(|disk| disk.starts_with(LOCAL_DISK))
     }
 
+    /// Returns the mount point if the path is on NFS.
+    pub(crate) fn nfs_mount_point(&self) -> Option<&str> {
+        if self.disks.iter().any(|disk| disk.starts_with("nfs:")) {
+            self.mount_point.as_deref()
+        } else {
+            None
+        }
+    }
+
     /// Whether a file system has been unmounted from the path. `self` is the path's previous location, and `local` is
     /// the local location to which the path now resolves.
     pub(crate) fn hid(&self, local: &PathLocation) -> bool {

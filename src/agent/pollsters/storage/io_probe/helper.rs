@@ -108,12 +108,17 @@ impl PathState {
             return ReadResult::Inconclusive("too many reads hang on earlier mounts".to_owned());
         }
         let (sender, result) = mpsc::channel();
-        let (path, started) = (path.to_owned(), clock::now());
-        let operation = match access {
-            Access::Read => read,
-            Access::Stat => stat_mount,
+        let path = path.to_owned();
+        let own_mount = mount.clone();
+        let started = clock::now();
+        let attempt = move || {
+            let outcome = match access {
+                Access::Read => read_or_find_stale_mount(&path, own_mount.as_ref()),
+                Access::Stat | Access::Recheck => stat_mount(&path),
+            };
+            // The receiver is gone if this attempt was abandoned.
+            let _ = sender.send(outcome);
         };
-        let attempt = move || drop(sender.send(operation(&path)));
         let thread = match thread::Builder::new().spawn(attempt) {
             Ok(thread) => thread,
             Err(error) => return ReadResult::Inconclusive(error.to_string()),
@@ -139,8 +144,7 @@ impl PathState {
     fn is_failure(&self, access: Access, error: &io::Error) -> bool {
         // An evicted CephFS client is denied access, but so is an agent that has never had the permission.
         let is_evicted = error.kind() == io::ErrorKind::PermissionDenied && self.known.is_some();
-        let is_stale = error.kind() == io::ErrorKind::StaleNetworkFileHandle;
-        is_io_error(error) || (access == Access::Stat && (is_stale || is_evicted))
+        is_io_error(error) || is_stale(error) || (access == Access::Stat && is_evicted)
     }
 
     fn done(&mut self, file: Opened, took: Duration) -> ReadResult {
@@ -151,6 +155,26 @@ impl PathState {
         self.known = Some((file, location.clone()));
         ReadResult::Done(took, location)
     }
+}
+
+/// Reads the file. `ESTALE` is returned only if the whole mount is stale, as after the removal of its export. A file
+/// alone is stale for a moment when someone replaces it.
+fn read_or_find_stale_mount(path: &Path, mount: Option<&Mount>) -> io::Result<Opened> {
+    let error = match read(path) {
+        Err(error) if is_stale(&error) => error,
+        result => return result,
+    };
+    let is_mount_stale =
+        mount.is_some_and(|mount| statvfs::statvfs(&mount.point) == Err(Errno::ESTALE));
+    if is_mount_stale {
+        Err(error)
+    } else {
+        Err(io::Error::other(error.to_string()))
+    }
+}
+
+fn is_stale(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::StaleNetworkFileHandle
 }
 
 fn read(path: &Path) -> io::Result<Opened> {

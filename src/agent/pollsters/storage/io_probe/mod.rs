@@ -49,6 +49,11 @@ pub(crate) fn stat(mount_point: &Path, timeout: Duration) -> ReadResult {
     request(Access::Stat, mount_point, timeout)
 }
 
+/// Checks whether a file system on which a read hangs still gets answers from its server.
+pub(crate) fn recheck(mount_point: &Path, timeout: Duration) -> ReadResult {
+    request(Access::Recheck, mount_point, timeout)
+}
+
 fn request(access: Access, path: &Path, timeout: Duration) -> ReadResult {
     let failed = |why: &str| ReadResult::Inconclusive(format!("the I/O probe process {why}"));
     let (pid, result) = match send(access, path, timeout) {

@@ -177,11 +177,12 @@ impl Probes {
         let (timeout, memory) = (self.settings.storage_probe_timeout, self.memory.clone());
         let kind = ProbeKind::of(name);
         let Some(ip) = address else {
-            let probe = PathProbe {
+            let mut probe = PathProbe {
                 path: PathBuf::from(name.strip_prefix(kind.prefix()).unwrap_or(name)),
                 name: name.to_owned(),
                 timeout,
                 memory,
+                hung_since: None,
             };
             return Worker::start(move |attempt| probe.run(attempt));
         };

@@ -1,14 +1,19 @@
 //! Probes one entry of `storage_paths`, and remembers what it is stored on.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use ha_model::{FailReason, GatewayStatus};
+use ha_support::clock;
 
 use super::verdict::Outcome;
 use super::worker::Attempt;
 use crate::pollsters::storage::io_probe::{self, ReadResult};
-use crate::pollsters::storage_memory::SharedMemory;
+use crate::pollsters::storage_memory::{PathLocation, SharedMemory};
+
+/// How long an NFS server that still answers may delay a read before the path counts as lost. After a restart, it
+/// refuses to open files for its grace period, usually 90 s, while guests go on using the files that they have open.
+const NFS_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// One file or block device.
 pub(super) struct PathProbe {
@@ -17,14 +22,20 @@ pub(super) struct PathProbe {
     pub(super) name: String,
     pub(super) timeout: Duration,
     pub(super) memory: SharedMemory,
+    /// Since when every read has timed out.
+    pub(super) hung_since: Option<Instant>,
 }
 
 impl PathProbe {
     /// Makes one attempt.
-    pub(super) fn run(&self, attempt: &Attempt) -> Outcome {
+    pub(super) fn run(&mut self, attempt: &Attempt) -> Outcome {
         let known = self.memory.path_location(&self.name);
         let failed = |status, error| Outcome::failed(status, error, known.is_some());
-        let outcome = match &io_probe::read(&self.path, self.timeout) {
+        let result = io_probe::read(&self.path, self.timeout);
+        if !matches!(result, ReadResult::TimedOut) {
+            self.hung_since = None;
+        }
+        let outcome = match &result {
             ReadResult::Done(_, location)
                 if location.is_local() && known.as_ref().is_some_and(|it| it.hid(location)) =>
             {
@@ -35,11 +46,30 @@ impl PathProbe {
                 self.memory.path_was_read(&self.name, location);
                 Outcome::up(*took, location.is_local())
             }
+            ReadResult::TimedOut if self.may_be_in_grace_period(known.as_ref()) => {
+                let error = "the NFS server answers, but delays the read, as in its grace period";
+                Outcome::unknown(FailReason::SystemError, error)
+            }
             ReadResult::TimedOut => failed(GatewayStatus::Silent, "read timed out"),
             ReadResult::IoError(error) => failed(GatewayStatus::Unreachable, error),
             ReadResult::Inconclusive(error) => Outcome::unknown(FailReason::SystemError, error),
         };
         attempt.reached(outcome.error.is_none() && !outcome.is_local);
         outcome
+    }
+
+    /// Whether a read that has just timed out may be waiting only for an NFS server's grace period.
+    fn may_be_in_grace_period(&mut self, location: Option<&PathLocation>) -> bool {
+        let now = clock::now();
+        let hung_for = now - *self.hung_since.get_or_insert(now);
+        let Some(mount_point) = location.and_then(PathLocation::nfs_mount_point) else {
+            return false;
+        };
+        if hung_for >= NFS_DELAY_MAX {
+            return false;
+        }
+        // No grace period delays this request, but a cut link or a frozen server does.
+        let answer = io_probe::recheck(Path::new(mount_point), self.timeout);
+        matches!(answer, ReadResult::Done(..))
     }
 }
