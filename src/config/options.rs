@@ -572,7 +572,8 @@ options! {
         /// Subnets through which hosts reach routed storage. A subnet that contains one of a host's gateways needs
         /// no entry.
         storage_networks: Vec<Subnet>, takes: "list of ADDRESS/PREFIX";
-        /// Keys of [compute] host_tags whose values name failure domains.
+        /// Keys of [compute] host_tags whose values name failure domains. Spaces also separate the keys, here and in
+        /// role_tags.
         domain_tags: Vec<String> = "rack, chassis, power_feed";
         /// Keys of [compute] host_tags that mark a further role, as in storage:true. While another host with its role
         /// is down, fencing a host that is hung or has lost its storage needs approval. One that answers on no network

@@ -543,6 +543,34 @@ fn check_decider(decider: &DeciderSettings, values: &mut Values<'_>) {
         let option = &DeciderSettings::grace_period;
         warn_duration(values, option, grace, GRACE_PERIOD_ADVISED, advice);
     }
+    for (option, projects) in [
+        (
+            &DeciderSettings::included_projects,
+            &decider.included_projects,
+        ),
+        (
+            &DeciderSettings::excluded_projects,
+            &decider.excluded_projects,
+        ),
+        (
+            &DeciderSettings::trusted_projects,
+            &decider.trusted_projects,
+        ),
+    ] {
+        for project in projects.iter().filter(|project| !is_keystone_id(project)) {
+            let message = format!(
+                "{project:?} does not look like a project's ID, and a name matches no instance; separate IDs by \
+                 commas, and find them with `openstack project list`"
+            );
+            values.report(Warning, option, message);
+        }
+    }
+}
+
+/// Whether Keystone could have generated this ID: a UUID or a longer hash, in hexadecimal.
+fn is_keystone_id(text: &str) -> bool {
+    let is_digit = |character: char| character.is_ascii_hexdigit() || character == '-';
+    text.len() >= 32 && text.chars().all(is_digit)
 }
 
 /// Validates and normalises the collector addresses, with IPv6 addresses in brackets.

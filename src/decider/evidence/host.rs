@@ -2,6 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::iter;
 use std::net::IpAddr;
 
 use ha_config::{DeciderSettings, Subnet};
@@ -35,11 +36,26 @@ pub struct Topology {
 impl From<&DeciderSettings> for Topology {
     fn from(settings: &DeciderSettings) -> Self {
         Topology {
-            domain_tags: settings.domain_tags.clone(),
-            role_tags: settings.role_tags.clone(),
+            domain_tags: tag_keys(&settings.domain_tags),
+            role_tags: tag_keys(&settings.role_tags),
             storage_networks: settings.storage_networks.clone(),
         }
     }
+}
+
+/// Returns the keys that a list of tags names. People also separate them with spaces or semicolons, which the option's
+/// syntax takes for one key. That key stays too, since a tag may really have such a name.
+fn tag_keys(entries: &[String]) -> Vec<String> {
+    let mut keys: Vec<String> = Vec::new();
+    for entry in entries {
+        let words = entry.split([' ', '\t', '\n', ';']);
+        for key in iter::once(entry.as_str()).chain(words) {
+            if !key.is_empty() && !keys.iter().any(|known| known == key) {
+                keys.push(key.to_owned());
+            }
+        }
+    }
+    keys
 }
 
 pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
@@ -322,4 +338,21 @@ fn answers(probe: &Reading) -> Option<bool> {
 
 fn ip(text: Option<&String>) -> Option<IpAddr> {
     text?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_may_also_be_separated_by_spaces_or_semicolons() {
+        for entry in [
+            "rack power_feed",
+            "rack; power_feed",
+            "rack  rack power_feed",
+        ] {
+            let keys = tag_keys(&[entry.to_owned(), "room".to_owned()]);
+            assert_eq!(keys, [entry, "rack", "power_feed", "room"]);
+        }
+    }
 }
