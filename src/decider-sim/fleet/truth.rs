@@ -108,6 +108,8 @@ pub(super) fn can_run_elsewhere(cloud: &Cloud, instance: &Instance) -> bool {
             && machine.reaches_nova()
             && has_disks(cloud, machine, instance)
             && machine.guests.len() < machine.slots
+            // Nova refuses a host that has a domain of the instance, and only an operator can remove that.
+            && (!machine.guests.contains_key(&instance.server.id) || cloud.nova.is_moving(&instance.server.id))
             && !machine
                 .faults
                 .has_any(&[HostFault::Full, HostFault::FailsEvacuations])
