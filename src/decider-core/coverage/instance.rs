@@ -12,7 +12,7 @@ use super::reasons::{Finding, Reason};
 use crate::fence::blocklist::unfenced_instance;
 use crate::guests::guard::blocker;
 use crate::memory::storage_loss::LostDisks;
-use crate::memory::targets::{Fit, Targets};
+use crate::memory::targets::{Fit, Target, Targets};
 use crate::survey::disks;
 use crate::survey::host_instances::{Exclusion, Fences, HostInstances};
 use crate::survey::obstacle::Obstacle;
@@ -169,6 +169,7 @@ impl<'a> Reports<'a> {
             right.map(|problem| Reason::RightUnverified.because(problem)),
             groups,
             guest.and_then(uefi_variables),
+            leftover_domain(server, host_instances),
             self.outside_ceph(server, host_instances),
             guest.and_then(|guest| storage_of_targets(server, guest, host_instances)),
         ];
@@ -196,6 +197,33 @@ fn storage_of_targets(
         "{host} has not reported whether it has its storage, {stores}, without which a disk is replaced"
     );
     Some(Reason::TargetsUnverified.because(message))
+}
+
+/// Reports a stopped domain of the instance on a target, as after a duplicate. Nova never removes it, and fails to
+/// rebuild the instance there.
+fn leftover_domain(server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
+    let holders: Vec<&String> = host_instances
+        .guests_of(&server.id)
+        .filter(|guest| guest.host != host_instances.host && guest.is_current && !guest.is_active())
+        .map(|guest| &guest.host)
+        .collect();
+    // Nearly every instance ends here, without a search of all targets.
+    if holders.is_empty() {
+        return None;
+    }
+    let has_domain = |target: &Target| holders.contains(&&target.agent);
+    let targets = || host_instances.candidates().all();
+    let host = &targets().find(|target| has_domain(target))?.host;
+    Some(if targets().all(has_domain) {
+        Reason::InstanceBlocked.because(format!(
+            "every target has a leftover domain of it; run `virsh undefine {}` on {host}",
+            server.id
+        ))
+    } else {
+        Reason::LeftoverDomain.because(format!(
+            "{host} has a leftover domain of it, so an evacuation to that host would fail"
+        ))
+    })
 }
 
 fn ineligible(obstacle: &Obstacle) -> Finding {
