@@ -11,6 +11,7 @@ use ha_app::Configuration;
 use ha_config::{LibvirtSettings, SERVICES_MAX};
 use ha_model::storage_probe::ProbeKind;
 
+use super::pollsters::libvirt::disks::KnownClusters;
 use super::pollsters::libvirt::disks::services::{Disks, Search, Services, discover};
 use super::pollsters::libvirt::link::LibvirtLink;
 use super::pollsters::libvirt::{disks, instances};
@@ -22,8 +23,9 @@ use super::wanted;
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Searches for the node's storage services.
-#[derive(Default)]
 pub(crate) struct Discovery {
+    /// The agent's saved state, which has the Ceph clusters of its guests.
+    memory: SharedMemory,
     /// The guests' disks at the last successful search. They stay while libvirt fails, as it may in a storage outage.
     of_guests: Disks,
     /// The connection and its settings. It is kept, because it limits the threads that a hung libvirt can block.
@@ -31,6 +33,14 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
+    pub(crate) fn new(memory: SharedMemory) -> Self {
+        Discovery {
+            memory,
+            of_guests: Disks::new(),
+            libvirt: None,
+        }
+    }
+
     /// Searches once. This reads files and waits for libvirt.
     pub(crate) fn search(&mut self, configuration: &Configuration) -> Search {
         let settings = &configuration.settings;
@@ -50,7 +60,9 @@ impl Discovery {
                 );
                 (wanted.clone(), link)
             });
-            if let Ok(found) = disks::of_guests(link, &settings.storage_probes.container_mounts) {
+            let mounts = &settings.storage_probes.container_mounts;
+            let clusters = KnownClusters::read(Some(&settings.directory), mounts, &self.memory);
+            if let Ok(found) = disks::of_guests(link, mounts, &clusters) {
                 self.of_guests = found;
             }
         }
@@ -88,8 +100,7 @@ pub(crate) fn with_services(configuration: &Configuration, services: &Services) 
 
 /// Returns the configuration with the services that are found now, for a command that polls only once.
 pub(crate) fn once(configuration: &Configuration) -> Configuration {
-    with_services(
-        configuration,
-        &Discovery::default().search(configuration).services,
-    )
+    let memory = crate::state::peek(&configuration.settings.state_path);
+    let search = Discovery::new(memory).search(configuration);
+    with_services(configuration, &search.services)
 }

@@ -258,7 +258,8 @@ impl Agent {
 
     /// Keeps the storage probes in line with the discovered services until the agent stops.
     fn follow_services(&self) {
-        let (mut discovery, common) = (Discovery::default(), &self.common);
+        let common = &self.common;
+        let mut discovery = Discovery::new(common.memory.clone());
         loop {
             let configuration = self.running.lock().configuration.clone();
             let services = discovery.search(&configuration).services;

@@ -44,6 +44,7 @@ use std::time::Duration;
 pub use self::data::actions::*;
 pub use self::data::bmc_log::{BmcLog, CrashKind, HostCrash, LogEntry, LogMark};
 pub use self::data::causes::{Cause, Opener};
+pub use self::data::ceph_identity::CephIdentity;
 pub use self::data::cloud::*;
 pub use self::data::commands::*;
 pub use self::data::connections::*;

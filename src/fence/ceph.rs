@@ -61,14 +61,21 @@ impl Cluster {
 
     /// Reads the addresses of the daemons, and the blocklist.
     pub(super) async fn inspect(&self, deadline: Deadline) -> Result<CephCluster, Failure> {
-        let both = |output: &str| maps::monitors(output).zip(maps::quorum(output));
-        let ((monitors, quorum), (osds, blocklist), metadata_servers) = tokio::try_join!(
-            self.query(&["mon", "dump"], both, deadline),
+        let monitor_map = |output: &str| {
+            Some((
+                maps::fsid(output),
+                maps::monitors(output)?,
+                maps::quorum(output)?,
+            ))
+        };
+        let ((fsid, monitors, quorum), (osds, blocklist), metadata_servers) = tokio::try_join!(
+            self.query(&["mon", "dump"], monitor_map, deadline),
             self.query(&["osd", "dump"], maps::osd_map, deadline),
             self.query(&["mds", "metadata"], maps::daemons, deadline),
         )?;
         let in_quorum = quorum.into_iter().flat_map(|(_, addresses)| addresses);
         Ok(CephCluster {
+            fsid,
             daemons: in_quorum.chain(osds).collect(),
             metadata_servers: metadata_servers.into_iter().collect(),
             clients: None,

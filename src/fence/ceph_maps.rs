@@ -41,6 +41,16 @@ pub(super) fn monitors(output: &str) -> Option<BTreeSet<SocketAddr>> {
     (!monitors.is_empty()).then_some(monitors)
 }
 
+/// Parses the cluster's fsid from the output of `mon dump`.
+pub(super) fn fsid(output: &str) -> Option<String> {
+    #[derive(Deserialize)]
+    struct MonitorMap {
+        fsid: String,
+    }
+    let map: MonitorMap = serde_json::from_str(output).ok()?;
+    Some(map.fsid)
+}
+
 /// Parses the name and addresses of each monitor in the quorum from the output of `mon dump`.
 pub(super) fn quorum(output: &str) -> Option<Vec<(String, BTreeSet<IpAddr>)>> {
     #[derive(Deserialize)]

@@ -61,6 +61,8 @@ fn healthy_host(_: &str) -> Host {
         system_uuid: None,
         addresses: Vec::new(),
         libvirt_host: None,
+        instances_path: None,
+        nfs_mounts: Vec::new(),
         late_since: None,
         storage: Storage::Reachable { since: now() },
         ceph_monitors: Vec::new(),
@@ -117,6 +119,7 @@ fn guest(host: &str, instance: String) -> Guest {
         since: now(),
         disks: Some(vec!["rbd:vms".to_owned()]),
         rbd_monitors: Vec::new(),
+        rbd_fsids: Vec::new(),
         starts_on_boot: false,
         nova_storage: Some(vec!["rbd:vms".to_owned()]),
         devices: GuestDevices::default(),
@@ -224,6 +227,37 @@ impl Site {
 
     fn mark(&mut self, source: MarkSource, value: &str) {
         self.server().marks.push((source, value.to_owned()));
+    }
+
+    /// Leaves a stopped domain of the first instance on another host.
+    fn leave_domain(&mut self, host: &str) {
+        self.input.guests.push(Guest {
+            state: GuestState::Stopped,
+            ..guest(host, "a1".into())
+        });
+    }
+
+    /// Lets Nova keep disks on this Ceph cluster, whose monitors the first guest does not name.
+    fn ceph(&mut self, fsid: &str) {
+        self.input.guests[0].rbd_monitors = vec!["10.0.0.9:6789".into()];
+        for name in HOSTS {
+            self.host(name).hosting.ceph_fsid = Some(fsid.into());
+        }
+    }
+
+    /// Puts the first guest's disk into a directory that all hosts mount with these options.
+    fn nfs(&mut self, version: &str, local_lock: &str) {
+        let export = "nfs:filer:/nova";
+        self.disk(export);
+        self.store(&HOSTS, &[export, "rbd:vms"]);
+        for name in HOSTS {
+            self.host(name).instances_path = Some("/var/lib/nova/instances".into());
+            self.host(name).nfs_mounts = vec![ha_decider_core::NfsMount {
+                disk: export.into(),
+                version: version.into(),
+                local_lock: local_lock.into(),
+            }];
+        }
     }
 
     fn disk(&mut self, disk: &str) {
@@ -477,6 +511,8 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     (Unprotected, ":instance_state", |site| { site.server().vm_state = "error".into(); site.input.cloud.workloads[0].has_launched = false; }),
     (Unprotected, ":vtpm", |site| site.input.cloud.workloads[0].server.has_vtpm = Some(true)),
     (Unprotected, ":instance_blocked", |site| site.input.guests.push(guest("b", "a1".into()))),
+    (Protected, ":leftover_domain", |site| site.leave_domain("b")),
+    (Unprotected, ":instance_blocked", |site| for name in ["b", "c", "d"] { site.leave_domain(name); }),
     (Unprotected, ":instance_blocked", |site| site.input.cloud.migrations.push(migration("live-migration", "running", "a.cloud"))),
     (Protected, ":", |site| site.input.cloud.migrations.push(migration("live-migration", "running", "c.cloud"))),
     (Protected, ":", |site| {
@@ -500,6 +536,13 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     (Unprotected, ":no_storage_target", |site| for name in HOSTS { site.host(name).hosting.ceph_fsid = Some(name.into()); }),
     (Protected, ":", |site| { site.store(&["b", "c", "d"], &["local:sda"]); site.input.guests[0].nova_storage = Some(Vec::new()); }),
     (Protected, ":", |site| { site.disk("cephfs:a:/nova"); site.store(&HOSTS, &["cephfs:a:/nova", "rbd:vms"]); }),
+    (Unprotected, ":no_storage_target", |site| { site.ceph("ours"); site.input.guests[0].rbd_fsids = vec!["former".into()]; }),
+    (Protected, ":", |site| { site.ceph("ours"); site.input.guests[0].rbd_fsids = vec!["ours".into()]; }),
+    (Unverified, ":nfs_locks", |site| site.nfs("3", "none")),
+    (Unverified, ":nfs_locks", |site| site.nfs("3", "flock")),
+    (Protected, ":", |site| site.nfs("3", "all")),
+    (Protected, ":", |site| site.nfs("4.2", "none")),
+    (Protected, ":instances_path_differs", |site| { site.nfs("4.2", "none"); site.host("c").instances_path = Some("/srv/nova".into()); }),
     (Unprotected, "no_target_host:", |site| site.host("a").hosting.cell = Some("edge".into())),
 
     (Unprotected, ":missing_right", |site| site.deny(Right::Evacuate)),

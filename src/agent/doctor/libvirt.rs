@@ -62,7 +62,9 @@ fn suggest_probes(node: &Node, link: &mut LibvirtLink) -> Vec<Diagnosis> {
         return Vec::new();
     }
     let mounts = &node.configuration.settings.storage_probes.container_mounts;
-    let disks = match disks::of_guests(link, mounts) {
+    let directory = &node.configuration.settings.directory;
+    let clusters = disks::KnownClusters::read(Some(directory), mounts, &node.memory);
+    let disks = match disks::of_guests(link, mounts, &clusters) {
         Ok(disks) => disks,
         Err(reason) => return vec![Code::disks_unchecked.found(reason.words())],
     };

@@ -59,7 +59,8 @@ struct Node {
 /// Runs all node checks and prints the report.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     let loaded = crate::reader(args).read()?;
-    let search = discovery::Discovery::default().search(&loaded);
+    let memory = crate::state::peek(&loaded.settings.state_path);
+    let search = discovery::Discovery::new(memory.clone()).search(&loaded);
     let configuration = discovery::with_services(&loaded, &search.services);
     let settings = configuration.settings.clone();
     if args.check_config {
@@ -67,7 +68,6 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     }
     let started = ha_support::clock::now();
     let runtime = signals::runtime()?;
-    let memory = crate::state::peek(&settings.state_path);
     once::resolve(&settings, &memory);
     let node = Node {
         user: AgentUser::find(&settings),

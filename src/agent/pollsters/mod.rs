@@ -276,9 +276,11 @@ impl<'a> PollsterEntry<'a> {
             storage::VERDICT => {
                 Box::new(storage::StoragePollster::with_settings(context, settings))
             }
-            libvirt::instances::NAME => {
-                Box::new(libvirt::instances::Instances::with_mounts(context, mounts))
-            }
+            libvirt::instances::NAME => Box::new(libvirt::instances::Instances::with_paths(
+                context,
+                mounts,
+                Some(&settings.directory),
+            )),
             _ => self.build(context),
         }
     }

@@ -22,6 +22,8 @@ pub(crate) struct Mount {
     pub(crate) root: PathBuf,
     /// The mount point.
     pub(crate) point: PathBuf,
+    /// The file system's own options, separated by commas.
+    options: String,
 }
 
 impl Mount {
@@ -43,6 +45,16 @@ impl Mount {
             .max_by_key(|mount| mount.point.components().count())
     }
 
+    pub(crate) fn is_nfs(&self) -> bool {
+        matches!(self.kind.as_str(), "nfs" | "nfs4")
+    }
+
+    /// Returns the value of one of the file system's own options.
+    pub(crate) fn option(&self, name: &str) -> Option<&str> {
+        let mut options = self.options.split(',');
+        options.find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
+    }
+
     /// Whether the file system is accessed over a network.
     pub(crate) fn is_over_a_network(&self) -> bool {
         match self.kind.trim_start_matches("fuse.") {
@@ -61,6 +73,7 @@ impl Mount {
         Some(Mount {
             kind: system.next()?.to_owned(),
             source: unescaped(system.next()?),
+            options: system.next().unwrap_or_default().to_owned(),
             device: of_mount.split(' ').nth(2)?.to_owned(),
             root: unescaped(of_mount.split(' ').nth(3)?).into(),
             point: unescaped(of_mount.split(' ').nth(4)?).into(),
@@ -118,5 +131,7 @@ mod tests {
         assert_eq!(Mount::of(Path::new("/x"), "nonsense"), None);
         let nfs = Mount::read(MOUNTS.lines().nth(1).unwrap()).unwrap();
         assert!(nfs.is_over_a_network() && nfs.source == "10.0.0.1:/nova");
+        assert_eq!(nfs.option("vers"), Some("4.2"));
+        assert_eq!(nfs.option("ver"), None);
     }
 }

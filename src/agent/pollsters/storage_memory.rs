@@ -50,7 +50,12 @@ pub(crate) struct MemorySnapshot {
     /// The entries of `storage_paths` that were read successfully, by their probe's name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) paths: BTreeMap<String, PathLocation>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) ceph_fsids: CephFsids,
 }
+
+/// For each instance's UUID, the fsid of the Ceph cluster that each entry of its `rbd_monitors` stands for.
+pub(crate) type CephFsids = BTreeMap<String, BTreeMap<String, String>>;
 
 /// The mount point and backing storage of an entry of `storage_paths`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +145,7 @@ struct VersionedMemory {
     memory: AgentMemory,
     legacy_interfaces: BTreeMap<IpAddr, String>,
     paths: BTreeMap<String, PathLocation>,
+    ceph_fsids: CephFsids,
     version: u64,
 }
 
@@ -158,12 +164,14 @@ impl SharedMemory {
             memory,
             legacy_interfaces,
             paths,
+            ceph_fsids,
         } = snapshot;
         SharedMemory {
             inner: Arc::new(Mutex::new(VersionedMemory {
                 memory,
                 legacy_interfaces,
                 paths,
+                ceph_fsids,
                 version: 0,
             })),
         }
@@ -226,6 +234,29 @@ impl SharedMemory {
         }
     }
 
+    /// Returns the fsid that was recorded for an instance's disks with these monitors.
+    pub(crate) fn ceph_fsid(&self, uuid: &str, monitors: &str) -> Option<String> {
+        let inner = self.inner.lock();
+        inner.ceph_fsids.get(uuid)?.get(monitors).cloned()
+    }
+
+    pub(crate) fn remember_ceph_fsid(&self, uuid: &str, monitors: &str, fsid: &str) {
+        let mut inner = self.inner.lock();
+        let of_instance = inner.ceph_fsids.entry(uuid.to_owned()).or_default();
+        of_instance.insert(monitors.to_owned(), fsid.to_owned());
+        inner.version += 1;
+    }
+
+    /// Forgets the fsids of the instances that have left the host.
+    pub(crate) fn retain_ceph_fsids(&self, is_present: impl Fn(&str) -> bool) {
+        let mut inner = self.inner.lock();
+        let before = inner.ceph_fsids.len();
+        inner.ceph_fsids.retain(|uuid, _| is_present(uuid));
+        if inner.ceph_fsids.len() != before {
+            inner.version += 1;
+        }
+    }
+
     /// Whether the libvirt at `uri` has ever responded.
     pub fn hypervisor_answered(&self, uri: &str) -> bool {
         self.inner.lock().memory.hypervisors.contains(uri)
@@ -242,13 +273,14 @@ impl SharedMemory {
         Some((version, snapshot.memory))
     }
 
-    /// Like [`Self::changed_since`], but also includes the path locations and the entries from a format 1 state file.
+    /// Like [`Self::changed_since`], but with everything that is persisted.
     pub(crate) fn snapshot_since(&self, seen: u64) -> Option<(u64, MemorySnapshot)> {
         let inner = self.inner.lock();
         let snapshot = || MemorySnapshot {
             memory: inner.memory.clone(),
             legacy_interfaces: inner.legacy_interfaces.clone(),
             paths: inner.paths.clone(),
+            ceph_fsids: inner.ceph_fsids.clone(),
         };
         (inner.version != seen).then(|| (inner.version, snapshot()))
     }

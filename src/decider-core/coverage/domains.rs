@@ -109,8 +109,7 @@ impl Domains<'_> {
 
     fn ceph_clients(&self, case: &Case) -> CephClients {
         let guests = || self.reports.guests_on(&case.name).iter();
-        let has_session =
-            guests().any(|it| it.is_active() && it.uses_ceph(&case.record.ceph_monitors));
+        let has_session = guests().any(|it| it.is_active() && it.uses_ceph(case.record.ceph()));
         if !has_session || !case.knows_ceph_clients() {
             CephClients::Unknown
         } else if guests().all(|it| case.record.is_witnessed(it)) {

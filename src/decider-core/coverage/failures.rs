@@ -3,8 +3,7 @@
 //! A report's protection levels assume that the host dies and keeps its power. Some warnings show that the other kinds of
 //! failure end worse.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 
@@ -12,7 +11,7 @@ use super::Finding;
 use super::reasons::{Protection, Reason};
 use super::rows::HostRow;
 use crate::data::codes::codes;
-use crate::{Devices, Host, HostRecord};
+use crate::{CephIdentity, Devices, Host, HostRecord};
 
 codes! {
     /// How a host can fail.
@@ -94,8 +93,8 @@ pub fn outcomes(hosts: &[HostRow]) -> [FailureOutcome; 3] {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WithoutBmc<'a> {
     Outlets,
-    /// The blocklist of the cluster with these monitors.
-    Ceph(&'a BTreeSet<SocketAddr>),
+    /// The blocklist of this cluster.
+    Ceph(CephIdentity<'a>),
     Nothing,
 }
 
@@ -107,7 +106,7 @@ impl<'a> WithoutBmc<'a> {
         if devices.external.iter().any(works) {
             WithoutBmc::Outlets
         } else if devices.storage.iter().any(|it| works(&it.id)) {
-            WithoutBmc::Ceph(&record.ceph_monitors)
+            WithoutBmc::Ceph(record.ceph())
         } else {
             WithoutBmc::Nothing
         }

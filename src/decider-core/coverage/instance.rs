@@ -8,6 +8,7 @@ use std::slice;
 
 use super::failures::WithoutBmc;
 use super::input::{Input, Workload};
+use super::mounts::{self, InstancesPaths};
 use super::reasons::{Finding, Reason};
 use crate::fence::blocklist::unfenced_instance;
 use crate::guests::guard::blocker;
@@ -33,6 +34,7 @@ pub(super) struct Reports<'a> {
     by_instance: HashMap<&'a str, Vec<&'a Guest>>,
     by_host: HashMap<&'a str, Vec<&'a Guest>>,
     migrations: HashMap<&'a str, Vec<&'a Migration>>,
+    instances_paths: InstancesPaths<'a>,
 }
 
 impl<'a> Reports<'a> {
@@ -44,6 +46,7 @@ impl<'a> Reports<'a> {
             by_instance: index(&input.guests, |guest| &guest.instance),
             by_host: index(&input.guests, |guest| &guest.host),
             migrations: index(&input.cloud.migrations, |row| &row.instance),
+            instances_paths: InstancesPaths::new(&input.facts.hosts),
         }
     }
 
@@ -139,10 +142,10 @@ impl<'a> Reports<'a> {
         let host = facts.hosts.get(host_instances.host)?;
         let devices = facts.devices.get(host_instances.host)?;
         let record = state.stored.hosts.get(host_instances.host)?;
-        let WithoutBmc::Ceph(monitors) = WithoutBmc::of(host, devices, record) else {
+        let WithoutBmc::Ceph(cluster) = WithoutBmc::of(host, devices, record) else {
             return None;
         };
-        let why = unfenced_instance(Some(server), host_instances.own_guest(&server.id), monitors)?;
+        let why = unfenced_instance(Some(server), host_instances.own_guest(&server.id), cluster)?;
         Some(match devices.sole_storage() {
             Some(_) => Reason::NeedsPowerLevel
                 .because(format!("its host has only a Ceph level, and {why}")),
@@ -173,7 +176,14 @@ impl<'a> Reports<'a> {
             self.outside_ceph(server, host_instances),
             guest.and_then(|guest| storage_of_targets(server, guest, host_instances)),
         ];
-        findings.into_iter().flatten().collect()
+        let mut findings: Vec<Finding> = findings.into_iter().flatten().collect();
+        if let Some(guest) = guest
+            && let Some(host) = self.input.facts.hosts.get(host_instances.host)
+        {
+            findings.extend(mounts::lasting_locks(host, guest));
+            findings.extend(self.instances_paths.mismatch(host, guest));
+        }
+        findings
     }
 }
 

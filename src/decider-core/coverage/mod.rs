@@ -22,6 +22,7 @@ mod headroom;
 mod host;
 mod input;
 mod instance;
+mod mounts;
 mod reasons;
 mod rehearsal;
 mod rows;

@@ -57,6 +57,7 @@ codes! {
         RightUnverified = "right_unverified",
         TargetsUnverified = "targets_unverified",
         GroupsUnverified = "groups_unverified",
+        NfsLocks = "nfs_locks",
 
         ObserveMode = "observe_mode",
         AgentSilent = "agent_silent",
@@ -146,7 +147,7 @@ impl Reason {
             Reason::Affinity => (Unprotected, "use a group with the policy soft-affinity, or delete the group"),
             Reason::MissingRight => (Unprotected, "give the decider a credential as docs/guide/credentials.md describes"),
             Reason::NoStorageTarget => (Unprotected, "enable another host that keeps Nova's disks in the same pool or directory, under the same name"),
-            Reason::NeedsPowerLevel => (Unprotected, "move all its disks to the Ceph cluster of its host's level, or give the host a BMC or switched outlets"),
+            Reason::NeedsPowerLevel => (Unprotected, "if Ceph's monitors were replaced, cold-migrate it; otherwise move all its disks to the Ceph cluster of its host's level, or give the host a BMC or switched outlets"),
             Reason::InstanceBlocked => (Unprotected, "wait for the operation to end, or clean up after it"),
             Reason::NoCapacityEstimated => (Unprotected, "add or free capacity, or raise its ha_priority"),
 
@@ -163,6 +164,7 @@ impl Reason {
             Reason::RightUnverified => (Unverified, "repair the service that fails; if it is up, it probably rejects the credential's access rules: set its [keystone_authtoken] service_type to its type in the catalog, or run `compute-ha setup ADMIN_FILE --no-access-rules` (playbook: `ceilometer_ha_access_rules: false`); an instance with a port or a volume is not evacuated meanwhile"),
             Reason::TargetsUnverified => (Unverified, "run a current agent on every compute host, and restart it after Nova is configured there"),
             Reason::GroupsUnverified => (Unverified, "merge the current nova-policy.yaml into Nova's policy"),
+            Reason::NfsLocks => (Unverified, "mount the export with vers=4.1 or later, or else with nolock (docs/guide/storage.md)"),
 
             Reason::ObserveMode => (Protected, "set [decider] mode or cluster_modes"),
             Reason::AgentSilent => (Protected, "check the host and restart ceilometer-polling-ha"),
@@ -173,7 +175,7 @@ impl Reason {
             Reason::UnaffectedGuests => (Protected, "keep instances without shared disks on hosts of their own"),
             Reason::FenceLevelUnusable => (Protected, "repair or verify that level; the others are used meanwhile"),
             Reason::BmcOnly => (Protected, "with Ceph, give the decider a login and add `- ceph: main` as the host's last level (playbook: `ceilometer_ha_ceph_fence: true`); otherwise add the host's switched outlets; see docs/guide/fence-devices.md"),
-            Reason::DiskOutsideCeph => (Protected, "move all its disks to the Ceph cluster of its host's level, or add the host's switched outlets as a level"),
+            Reason::DiskOutsideCeph => (Protected, "if Ceph's monitors were replaced, cold-migrate it; otherwise move all its disks to the Ceph cluster of its host's level, or add the host's switched outlets as a level"),
             Reason::CephFenceOnly => (Protected, "add the host's BMC or switched outlets as a level, if it has any"),
             Reason::NobodyTold => (Protected, "set [decider] mail_to or webhook_url_file (docs/guide/notifications.md), or let Prometheus scrape the deciders and load the alert rules"),
             Reason::DiskRebuilt => (Protected, "move it to shared storage if its data matters"),

@@ -76,7 +76,9 @@ pub enum Action {
     /// Reads the sessions of every monitor in a Ceph cluster's quorum: [`Outcome::Sessions`].
     ListSessions {
         cluster: String,
-        /// The cluster's monitors, which identify the guests that use it.
+        /// The cluster's fsid and monitors, which identify the guests that use it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        fsid: Option<String>,
         monitors: BTreeSet<SocketAddr>,
         /// Healthy hosts whose sessions would show that the reading is complete.
         bystanders: BTreeSet<String>,
@@ -316,6 +318,8 @@ pub struct LevelCheck {
 /// The addresses and the blocklist that a Ceph cluster reports.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CephCluster {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fsid: Option<String>,
     pub monitors: BTreeSet<SocketAddr>,
     /// The addresses of the monitors in its quorum, and of the OSDs that are up.
     pub daemons: BTreeSet<IpAddr>,

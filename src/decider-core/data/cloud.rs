@@ -165,6 +165,9 @@ pub struct Guest {
     /// A comma-separated list of monitors for each Ceph cluster that holds one of the `disks`. A list may be partial.
     #[serde(default)]
     pub rbd_monitors: Vec<String>,
+    /// The fsid of each of those clusters, or `unknown`. Empty if the agent knows none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rbd_fsids: Vec<String>,
     /// Whether libvirt autostarts the guest when the host boots.
     #[serde(default)]
     pub starts_on_boot: bool,

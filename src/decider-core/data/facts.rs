@@ -105,6 +105,23 @@ pub struct Host {
     /// The host name of the libvirt whose guests the agent reports, if that is not the agent's own machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub libvirt_host: Option<String>,
+    /// Nova's path for the instances directory, if that is shared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instances_path: Option<String>,
+    /// The NFS mounts that hold disks of the host's guests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nfs_mounts: Vec<NfsMount>,
+}
+
+/// How a host has mounted an NFS export.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NfsMount {
+    /// The export, as in a guest's `disks`.
+    pub disk: String,
+    /// The mount option `vers`.
+    pub version: String,
+    /// The mount option of that name, which `nolock` sets to `all`.
+    pub local_lock: String,
 }
 
 /// The properties that determine which instances a host can receive.

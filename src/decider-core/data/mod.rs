@@ -3,6 +3,7 @@
 pub(super) mod actions;
 pub(super) mod bmc_log;
 pub(super) mod causes;
+pub(super) mod ceph_identity;
 pub(super) mod cloud;
 pub(super) mod codes;
 pub(super) mod commands;

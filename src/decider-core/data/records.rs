@@ -103,6 +103,9 @@ pub struct HostRecord {
     /// The monitors of the storage level's cluster at its last successful check.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub ceph_monitors: BTreeSet<SocketAddr>,
+    /// That cluster's fsid.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ceph_fsid: Option<String>,
     /// Whether that check found guests on the cluster, but no client at the addresses that the level would block.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_unlisted_clients: bool,
@@ -331,7 +334,9 @@ pub struct Blocklist {
     /// The cluster's name in the devices file.
     pub cluster: String,
     pub addresses: BTreeSet<IpAddr>,
-    /// The cluster's monitors, which identify the disks that are on this cluster.
+    /// The cluster's fsid and monitors, which identify the disks that are on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fsid: Option<String>,
     pub monitors: BTreeSet<SocketAddr>,
     /// The host's boot ID when the first entry was added.
     pub boot_id: Option<String>,

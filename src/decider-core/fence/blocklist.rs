@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use ha_model::Subnet;
 use sha2::{Digest, Sha256};
 
-use crate::{Action, Blocklist, CephCluster, Facts, Guest, Host, HostRecord, Server, StorageLevel};
-
-/// The default Ceph monitor ports, assumed if a disk specifies no port.
-const MONITOR_PORTS: [u16; 2] = [3300, 6789];
+use crate::{
+    Action, Blocklist, CephCluster, CephIdentity, Facts, Guest, Host, HostRecord, Server,
+    StorageLevel,
+};
 
 impl StorageLevel {
     /// Creates a level. Its ID changes with the addresses, so that an operator's confirmation covers only these
@@ -106,6 +106,7 @@ impl HostRecord {
         facts: &Facts,
         cluster: &CephCluster,
     ) {
+        self.ceph_fsid.clone_from(&cluster.fsid);
         self.ceph_monitors.clone_from(&cluster.monitors);
         let may_be_source = |subnet: &Subnet| {
             host.ceph_sources.contains(&subnet.address())
@@ -134,7 +135,7 @@ impl HostRecord {
 impl Blocklist {
     /// Whether the entries keep their host from every disk of the instance.
     pub(crate) fn covers(&self, server: Option<&Server>, guest: Option<&Guest>) -> bool {
-        unfenced_instance(server, guest, &self.monitors).is_none()
+        unfenced_instance(server, guest, self.identity()).is_none()
     }
 
     /// Formats the entry, such as `10.0.0.5, 10.0.1.5 on ceph main`.
@@ -157,11 +158,11 @@ impl Blocklist {
 pub(crate) fn unfenced_instance(
     server: Option<&Server>,
     guest: Option<&Guest>,
-    monitors: &BTreeSet<SocketAddr>,
+    cluster: CephIdentity<'_>,
 ) -> Option<String> {
     let has_new_volume =
         |(server, guest): (&Server, &Guest)| server.volumes.len() > guest.devices.volumes;
-    unfenced_disk(guest, monitors).or_else(|| {
+    unfenced_disk(guest, cluster).or_else(|| {
         let why = || "it has a volume that the agent has not reported".to_owned();
         server.zip(guest).is_some_and(has_new_volume).then(why)
     })
@@ -179,20 +180,8 @@ impl CephCluster {
     }
 }
 
-impl Guest {
-    /// Whether the guest has a disk on the Ceph cluster with these monitors.
-    pub fn uses_ceph(&self, monitors: &BTreeSet<SocketAddr>) -> bool {
-        let mut own = self.rbd_monitors.iter().flat_map(|list| list.split(','));
-        own.any(|one| is_among(one, monitors))
-    }
-}
-
-/// Returns the reason why a disk of the guest may stay writable after its host is blocklisted, if any. `monitors`
-/// identifies the Ceph cluster that holds the blocklist.
-pub(crate) fn unfenced_disk(
-    guest: Option<&Guest>,
-    monitors: &BTreeSet<SocketAddr>,
-) -> Option<String> {
+/// Returns the reason why a disk of the guest may stay writable after its host is blocklisted on this cluster, if any.
+pub(crate) fn unfenced_disk(guest: Option<&Guest>, cluster: CephIdentity<'_>) -> Option<String> {
     let Some((guest, disks)) = guest.and_then(|guest| Some((guest, guest.disks.as_ref()?))) else {
         return Some("the agent has not reported its disks".to_owned());
     };
@@ -203,19 +192,18 @@ pub(crate) fn unfenced_disk(
     if guest.rbd_monitors.is_empty() && !disks.is_empty() {
         return Some("the agent has not reported which Ceph cluster has its disks".to_owned());
     }
-    let mut lists = guest.rbd_monitors.iter();
-    let foreign = lists.find(|list| !list.split(',').any(|one| is_among(one, monitors)))?;
-    Some(format!(
-        "it has a disk on another Ceph cluster (monitors: {foreign})"
-    ))
-}
-
-fn is_among(monitor: &str, monitors: &BTreeSet<SocketAddr>) -> bool {
-    if let Ok(address) = monitor.parse() {
-        return monitors.contains(&address);
+    let foreign = guest.ceph_clusters().find(|disks| !cluster.holds(*disks))?;
+    if let Some(fsid) = foreign.fsid
+        && cluster.fsid.is_some()
+    {
+        return Some(format!(
+            "it has a disk on another Ceph cluster (fsid: {fsid})"
+        ));
     }
-    let has = |ip| MONITOR_PORTS.map(|port| monitors.contains(&SocketAddr::new(ip, port)));
-    monitor.parse().is_ok_and(|ip| has(ip).contains(&true))
+    Some(format!(
+        "it has a disk on another Ceph cluster, or started before the monitors were replaced (monitors: {})",
+        foreign.monitors
+    ))
 }
 
 pub(crate) fn reported(host: &Host) -> impl Iterator<Item = Subnet> {
@@ -262,8 +250,39 @@ mod tests {
                 rbd_monitors: lists.iter().map(|list| (*list).to_owned()).collect(),
                 ..Guest::default()
             };
-            let obstacle = unfenced_disk(Some(&guest), &monitors.into());
+            let cluster = CephIdentity {
+                fsid: Some("ours"),
+                monitors: &monitors.into(),
+            };
+            let obstacle = unfenced_disk(Some(&guest), cluster);
             assert_eq!(obstacle.is_none(), is_released, "{lists:?}");
+        }
+    }
+
+    #[test]
+    fn an_fsid_outweighs_the_monitors() {
+        let monitors = BTreeSet::from(["10.0.0.1:6789".parse().unwrap()]);
+        for (list, of_disk, of_cluster, is_released) in [
+            ("10.0.0.9:6789", "ours", Some("ours"), true),
+            ("10.0.0.1:6789", "other", Some("ours"), false),
+            ("10.0.0.9:6789", "unknown", Some("ours"), false),
+            ("10.0.0.1:6789", "unknown", Some("ours"), true),
+            ("10.0.0.9:6789", "ours", None, false),
+            ("10.0.0.1:6789", "ours", None, true),
+        ] {
+            let guest = Guest {
+                disks: Some(vec!["rbd:vms".to_owned()]),
+                rbd_monitors: vec![list.to_owned()],
+                rbd_fsids: vec![of_disk.to_owned()],
+                ..Guest::default()
+            };
+            let cluster = CephIdentity {
+                fsid: of_cluster,
+                monitors: &monitors,
+            };
+            let obstacle = unfenced_disk(Some(&guest), cluster);
+            assert_eq!(obstacle.is_none(), is_released, "{list} {of_disk}");
+            assert_eq!(guest.uses_ceph(cluster), is_released, "{list} {of_disk}");
         }
     }
 }

@@ -162,6 +162,7 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
         ..Blocklist::default()
     });
     blocklist.addresses.extend(clients);
+    blocklist.fsid = cluster.fsid;
     blocklist.monitors = cluster.monitors;
     let what = format!("blocklisting {}", blocklist.describe());
     if turn.act(blocklist.adding(), what) {
@@ -208,7 +209,7 @@ fn refusal(
 fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
     turn.host_instances().is_some_and(|host_instances| {
         let mut guests = host_instances.own_guests();
-        guests.all(|guest| unfenced_disk(Some(guest), &cluster.monitors).is_some())
+        guests.all(|guest| unfenced_disk(Some(guest), cluster.identity()).is_some())
             && host_instances.incoming_migrations().next().is_none()
     })
 }
@@ -352,6 +353,6 @@ pub(crate) fn withholds(
     id: &str,
 ) -> Option<String> {
     let (server, guest) = (host_instances.server(id), host_instances.own_guest(id));
-    let why = unfenced_instance(server, guest, &blocklist.monitors)?;
+    let why = unfenced_instance(server, guest, blocklist.identity())?;
     Some(format!("not released by the storage fence: {why}"))
 }

@@ -20,7 +20,7 @@ use super::lost::LOST_AFTER;
 use super::{connections, placement};
 use crate::memory::targets::Fit;
 use crate::survey::disks;
-use crate::survey::disks::Comparison;
+use crate::survey::disks::{Comparison, NovaClusters};
 use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
@@ -252,7 +252,13 @@ impl Instance {
             .host
             .as_deref()
             .filter(|_| !self.are_disks_accepted)?;
-        match disks::compare(old, new, host_instances.policy) {
+        let clusters = NovaClusters {
+            source: host_instances
+                .hosting
+                .and_then(|hosting| hosting.ceph_fsid.as_deref()),
+            target: host_instances.targets.ceph_fsid(host),
+        };
+        match disks::compare(old, new, clusters, host_instances.policy) {
             Comparison::Kept => self.are_disks_accepted = true,
             Comparison::Pending => {}
             Comparison::Replaced(how) => {

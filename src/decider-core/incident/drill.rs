@@ -179,7 +179,7 @@ fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checke
 fn disks(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Checked {
     for server in host_instances.residents() {
         let guest = host_instances.own_guest(&server.id);
-        if let Some(why) = unfenced_instance(Some(server), guest, &turn.case.record.ceph_monitors) {
+        if let Some(why) = unfenced_instance(Some(server), guest, turn.case.record.ceph()) {
             return Err(format!("{} would not be released: {why}", server.name));
         }
     }

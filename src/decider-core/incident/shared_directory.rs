@@ -2,7 +2,8 @@
 //!
 //! For each evacuated instance, a starting nova-compute creates a file in the instance's directory, and asks the
 //! evacuation's destination whether it sees that file. If the answer is no, it deletes the directory. A destination
-//! that has lost its mount answers no. One that does not answer is taken to see the file.
+//! that has lost its mount, or has it under another path, answers no. One that does not answer is taken to see the
+//! file.
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
@@ -81,10 +82,25 @@ fn hazard_of(
     // A service that is forced down still answers.
     let may_answer = history.service.is_up || (history.service.is_forced_down && host.responds());
     let has_directory = host.hosting.nova_storage.contains(directory);
-    if !may_answer || (has_directory && host.is_healthy()) {
+    if !may_answer {
         return None;
     }
     let name = instance.map_or(id, |instance| &instance.name);
+    // The question names the old host's absolute path.
+    if let Some(own_path) = &turn.case.host.instances_path
+        && let Some(path) = &host.instances_path
+        && path != own_path
+    {
+        return Some(Hazard {
+            description: format!(
+                "it would delete the disks of {name}, because {destination} has {directory} at {path} instead of {own_path}"
+            ),
+            is_confirmed: true,
+        });
+    }
+    if has_directory && host.is_healthy() {
+        return None;
+    }
     let is_confirmed = host.is_alive() && !has_directory;
     let verb = if is_confirmed {
         "does not report"

@@ -81,7 +81,7 @@ impl HostRecord {
 
     /// Whether the guest cannot work without a session on the cluster of the host's storage level.
     pub(crate) fn is_witnessed(&self, guest: &Guest) -> bool {
-        !guest.is_active() || guest.uses_ceph(&self.ceph_monitors)
+        !guest.is_active() || guest.uses_ceph(self.ceph())
     }
 }
 
@@ -168,8 +168,12 @@ pub(crate) fn poll(state: &mut State, facts: &Facts, timer: Timer) {
         });
         let bystanders = bystanders.take(BYSTANDERS_MAX);
         let monitors = bystanders.clone().flat_map(|(_, it)| &it.ceph_monitors);
+        let fsid = bystanders
+            .clone()
+            .find_map(|(_, record)| record.ceph_fsid.clone());
         let action = Action::ListSessions {
             cluster: cluster.clone(),
+            fsid,
             monitors: monitors.copied().collect(),
             bystanders: bystanders.map(|(name, _)| name.clone()).collect(),
         };

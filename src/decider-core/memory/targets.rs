@@ -84,6 +84,15 @@ impl Targets {
         in_cell.saturating_sub(usize::from(service.is_some_and(Service::is_target)))
     }
 
+    /// The fsid of the Ceph cluster on which a target keeps Nova's disks.
+    pub(crate) fn ceph_fsid(&self, nova_host: &str) -> Option<&str> {
+        let (hosting, _) = self.0.iter().find(|(_, group)| {
+            let mut targets = group.iter();
+            targets.any(|target| target.host.eq_ignore_ascii_case(nova_host))
+        })?;
+        hosting.as_ref()?.ceph_fsid.as_deref()
+    }
+
     fn in_cell<'a>(
         &'a self,
         hosting: Option<&'a Hosting>,
@@ -147,14 +156,28 @@ impl<'a> Candidates<'a> {
         let Some(target) = target.filter(|it| !it.nova_storage.is_empty()) else {
             return Fit::Unknown;
         };
-        let source = self.hosting.and_then(|it| it.ceph_fsid.as_ref());
-        let clusters = source.zip(target.ceph_fsid.as_ref());
-        let is_same_cluster = clusters.is_none_or(|(one, other)| one == other);
+        let is_same_cluster = target
+            .ceph_fsid
+            .as_deref()
+            .is_none_or(|fsid| self.may_be_on(fsid, guest));
         if is_same_cluster && stores.all(|store| target.nova_storage.contains(store)) {
             Fit::Has
         } else {
             Fit::Lacks
         }
+    }
+
+    /// Whether Nova's disks of the guest may be on the Ceph cluster with this fsid.
+    fn may_be_on(self, fsid: &str, guest: &Guest) -> bool {
+        let of_source = self
+            .hosting
+            .and_then(|hosting| hosting.ceph_fsid.as_deref());
+        // The source's Nova may have been pointed at another cluster since the guest started.
+        let is_only_on_others = !guest.rbd_fsids.is_empty()
+            && guest
+                .ceph_clusters()
+                .all(|cluster| cluster.fsid.is_some_and(|own| own != fsid));
+        of_source.is_none_or(|own| own == fsid) && !is_only_on_others
     }
 }
 

@@ -4,6 +4,7 @@
 //! it in the same place. Otherwise Nova silently rebuilds the disk from the image.
 
 use super::obstacle::Obstacle;
+use crate::data::ceph_identity::DiskCluster;
 use crate::{Guest, Policy, Server};
 use ha_model::storage_probe::{LOCAL_DISK, is_shared};
 
@@ -47,7 +48,19 @@ pub(crate) enum Comparison {
     Replaced(String),
 }
 
-pub(crate) fn compare(old: Option<&Guest>, new: Option<&Guest>, policy: &Policy) -> Comparison {
+/// The fsids of the clusters on which Nova keeps disks, according to the two hosts of an evacuation.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NovaClusters<'a> {
+    pub(crate) source: Option<&'a str>,
+    pub(crate) target: Option<&'a str>,
+}
+
+pub(crate) fn compare(
+    old: Option<&Guest>,
+    new: Option<&Guest>,
+    clusters: NovaClusters<'_>,
+    policy: &Policy,
+) -> Comparison {
     let Some(old) = old else {
         return Comparison::Kept;
     };
@@ -73,25 +86,83 @@ pub(crate) fn compare(old: Option<&Guest>, new: Option<&Guest>, policy: &Policy)
         let after = after.join(", ");
         return Comparison::Replaced(format!("it had a disk on {place}, and now has {after}"));
     }
-    match lost_cluster(old, new) {
-        Some(monitors) => Comparison::Replaced(format!(
-            "it had a disk on the Ceph cluster at {monitors}, and now has none"
-        )),
-        None => Comparison::Kept,
+    // Cinder's volumes are attached again whatever their cluster, so only Nova's own images can be replaced.
+    let has_nova_image = before.iter().any(|place| place.starts_with("rbd:"));
+    if has_nova_image && let Some(lost) = lost_cluster(old, new, clusters) {
+        return Comparison::Replaced(match lost.fsid {
+            Some(fsid) => format!("it had a disk on the Ceph cluster {fsid}, and now has none"),
+            None => format!(
+                "it had a disk on the Ceph cluster at {}, and now has none, unless that cluster's monitors were replaced",
+                lost.monitors
+            ),
+        });
     }
+    Comparison::Kept
 }
 
-/// Returns the monitors of a Ceph cluster that only the old guest uses. Pools of two clusters often have the same name,
-/// but their monitors differ.
-fn lost_cluster<'a>(old: &'a Guest, new: &Guest) -> Option<&'a String> {
-    let hosts = |list: &String| {
-        let host = |it: &str| it.rsplit_once(':').map_or(it, |it| it.0).to_owned();
-        Vec::from_iter(list.split(',').map(host))
+/// Returns a Ceph cluster that only the old guest uses. Pools of two clusters often have the same name.
+fn lost_cluster<'a>(
+    old: &'a Guest,
+    new: &Guest,
+    nova: NovaClusters<'_>,
+) -> Option<DiskCluster<'a>> {
+    let current: Vec<DiskCluster<'_>> = new.ceph_clusters().collect();
+    if current.is_empty() || !current.iter().all(|cluster| cluster.is_known()) {
+        return None;
+    }
+    let is_in_use = |fsid: &str| {
+        nova.target == Some(fsid) || current.iter().any(|cluster| cluster.fsid == Some(fsid))
     };
-    let now = Vec::from_iter(new.rbd_monitors.iter().flat_map(hosts));
-    let are_known = |hosts: &[String]| !hosts.is_empty() && !hosts.iter().any(|it| it == "unknown");
-    old.rbd_monitors.iter().find(|list| {
-        let before = hosts(list);
-        are_known(&before) && are_known(&now) && !before.iter().any(|it| now.contains(it))
+    old.ceph_clusters().find(|before| {
+        // An agent that has never seen these monitors in a file still knows where its Nova keeps disks.
+        let fsid = before.fsid.or(nova.source);
+        let is_kept =
+            fsid.is_some_and(is_in_use) || current.iter().any(|cluster| cluster.is_same(*before));
+        before.is_known() && !is_kept
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Builds a guest from its `nova_storage`, a monitor and an fsid, separated by spaces.
+    fn guest(text: &str) -> Guest {
+        let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
+        Guest {
+            nova_storage: Some(words[..1].to_vec()),
+            rbd_monitors: words[1..2].to_vec(),
+            rbd_fsids: words[2..].to_vec(),
+            ..Guest::default()
+        }
+    }
+
+    #[test]
+    fn new_monitors_replace_no_disk_and_another_cluster_does() {
+        let ours = Some("ours");
+        #[rustfmt::skip]
+        let table = [
+            ("rbd:vms old ours", "rbd:vms new ours", None, None, true),
+            ("rbd:vms old ours", "rbd:vms new", None, ours, true),
+            ("rbd:vms old", "rbd:vms new ours", ours, None, true),
+            ("rbd:vms old", "rbd:vms new", ours, ours, true),
+            ("rbd:vms old", "rbd:vms old", None, None, true),
+            ("nfs:filer:/nova old", "nfs:filer:/nova new", None, None, true),
+            ("rbd:vms old", "rbd:vms new", None, None, false),
+            ("rbd:vms old", "rbd:vms new", ours, Some("other"), false),
+            ("rbd:vms old ours", "rbd:vms old other", None, None, false),
+            // Nova was pointed at another cluster while the guest ran.
+            ("rbd:vms old other", "rbd:vms new ours", ours, ours, false),
+        ];
+        for (old, new, source, target, is_kept) in table {
+            let clusters = NovaClusters { source, target };
+            let policy = Policy::default();
+            let result = compare(Some(&guest(old)), Some(&guest(new)), clusters, &policy);
+            assert_eq!(
+                matches!(result, Comparison::Kept),
+                is_kept,
+                "{old} to {new}"
+            );
+        }
+    }
 }

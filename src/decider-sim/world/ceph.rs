@@ -17,6 +17,8 @@ const OSD: &str = "10.0.255.2";
 pub(crate) const OSD_GRACE: Seconds = 29;
 /// How long a silent metadata server stays in the map: `mds_beacon_grace`.
 pub const MDS_GRACE: Seconds = 15;
+/// The fsid of the cluster `main`.
+const FSID: &str = "main";
 /// How long a silent client keeps its session: `mon_session_timeout`.
 pub const SESSION_TIMEOUT: Seconds = 300;
 /// How long the clients of a monitor that has hung take to reach another.
@@ -33,6 +35,7 @@ impl Cloud {
             .map(|it| format!("{it}/{}", if it.is_ipv4() { 32 } else { 128 }));
         let is_up = |it: &Machine| it.ceph_heard_at.is_some_and(|at| self.now - at < OSD_GRACE);
         Ok(CephCluster {
+            fsid: Some(FSID.to_owned()),
             monitors: [MONITOR.parse().unwrap()].into(),
             daemons: &daemons() | &self.addresses(is_up),
             metadata_servers: self.addresses(|it| {
@@ -118,8 +121,12 @@ impl Cloud {
         let is_only_on_main = || {
             self.nova.instances.get(instance).is_some_and(|it| {
                 let is_rbd = |disks: &Vec<String>| disks.iter().all(|it| it.starts_with("rbd:"));
-                it.disks.as_ref().is_some_and(is_rbd)
-                    && it.rbd_monitors.iter().all(|it| it == MONITOR)
+                let is_on_main = if it.rbd_fsids.is_empty() {
+                    it.rbd_monitors.iter().all(|list| list == MONITOR)
+                } else {
+                    it.rbd_fsids.iter().all(|fsid| fsid == FSID)
+                };
+                it.disks.as_ref().is_some_and(is_rbd) && is_on_main
             })
         };
         self.machines[host].may_run(instance) && !(self.is_blocklisted(host) && is_only_on_main())

@@ -446,6 +446,7 @@ impl Cloud {
             });
             guest.devices = instance.map(|it| it.devices).unwrap_or_default();
             guest.rbd_monitors = on_rbd.map_or(Vec::new(), |it| it.rbd_monitors.clone());
+            guest.rbd_fsids = on_rbd.map_or(Vec::new(), |instance| instance.rbd_fsids.clone());
             let reported = instance.filter(|it| !it.faults.has(InstanceFault::VolumeUnreported));
             guest.devices.volumes = reported.map_or(0, |it| it.server.volumes.len());
         }

@@ -123,6 +123,7 @@ impl Collector {
                         since: *since,
                         disks: None,
                         rbd_monitors: Vec::new(),
+                        rbd_fsids: Vec::new(),
                         starts_on_boot: false,
                         nova_storage: None,
                         devices: GuestDevices::default(),
@@ -227,6 +228,8 @@ impl Record {
                 probes,
                 hosting: machine.reported_hosting(),
                 libvirt_host: None,
+                instances_path: machine.instances_path.clone(),
+                nfs_mounts: Vec::new(),
                 late_since: None,
             },
         }
@@ -331,6 +334,9 @@ impl Record {
         let was_current = std::mem::replace(&mut self.are_guests_current, is_current);
         self.evidence.libvirt_host.clone_from(&machine.libvirt_host);
         self.evidence.hosting = machine.reported_hosting();
+        self.evidence
+            .instances_path
+            .clone_from(&machine.instances_path);
         let is_polling = !was_current || moment.now.rem_euclid(POLL_INTERVAL) == 0;
         if is_current && (is_polling || !machine.faults.has(HostFault::LosesEvents)) {
             self.list_guests(hypervisor, moment, has_expired);

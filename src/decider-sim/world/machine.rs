@@ -61,6 +61,8 @@ pub struct Machine {
     pub storage_probes: StorageProbes,
     /// The host's cell and storage. If `nova_storage` is empty, the host has every instance's storage.
     pub hosting: Hosting,
+    /// Nova's path for a shared instances directory, if the agent reports it.
+    pub instances_path: Option<String>,
     /// The storage that the agent reports without `hosting`, once the host has had a guest in a shared directory.
     pub(super) inferred_storage: Vec<String>,
     /// The other machine whose libvirt the agent reads by mistake.
@@ -137,6 +139,7 @@ impl Machine {
             faults: Faults::default(),
             storage_probes: StorageProbes::default(),
             hosting: Hosting::default(),
+            instances_path: None,
             inferred_storage: Vec::new(),
             libvirt_host: None,
             event_log: EventLog::default(),

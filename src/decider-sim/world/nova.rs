@@ -64,6 +64,7 @@ pub struct Instance {
     pub disks: Option<Vec<String>>,
     /// The Ceph monitors of the instance's disks; empty if the agent does not report them.
     pub rbd_monitors: Vec<String>,
+    pub rbd_fsids: Vec<String>,
     pub devices: GuestDevices,
     pub faults: Faults<InstanceFault>,
     pub group: Option<Group>,

@@ -276,6 +276,7 @@ impl World {
             ["group-deleted"] => instance.group = None,
             ["rbd-monitors", "none"] => instance.rbd_monitors.clear(),
             ["rbd-monitors", monitors] => instance.rbd_monitors = list(monitors),
+            ["rbd-fsids", fsids] => instance.rbd_fsids = list(fsids),
             ["metadata", key, value] => drop(
                 instance
                     .server
@@ -401,6 +402,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["cluster", name] => machine.cluster = name.to_owned(),
         ["cell", name] => machine.hosting.cell = Some(name.to_owned()),
         ["nova-storage", stores] => machine.hosting.nova_storage = list(stores),
+        ["instances-path", path] => machine.instances_path = Some(path.to_owned()),
         ["domains", domains] => machine.domains = list(domains),
         ["roles", roles] => machine.roles = list(roles),
         ["levels", "none"] => machine.devices.levels.clear(),
@@ -489,6 +491,7 @@ fn new_instance(id: &str, host: &str) -> Instance {
         owner: Owner::default(),
         disks: Some(list("rbd:vms")),
         rbd_monitors: list(MONITOR),
+        rbd_fsids: Vec::new(),
         devices: GuestDevices::default(),
         faults: Faults::default(),
         group: None,

@@ -1,13 +1,12 @@
 //! Runs the core's actions against Nova, the fence devices and the database. It makes no choices and never retries.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ha_db::{Database, StoreError};
 use ha_decider_core::{
-    Action, Failure, FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck, Outcome, Request,
-    Sessions, Survey, find_duplicates, match_services,
+    Action, CephIdentity, Failure, FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck, Outcome,
+    Request, Sessions, Survey, find_duplicates, match_services,
 };
 use ha_fence::{CHECK_REUSE, Fencer};
 use ha_model::{HostNames, Maintenance, Resolved, UtcTime};
@@ -101,12 +100,17 @@ impl Executor {
             }
             Action::ListSessions {
                 cluster,
+                fsid,
                 monitors,
                 bystanders,
-            } => self
-                .sessions(cluster, monitors, bystanders)
-                .await
-                .map(Outcome::Sessions),
+            } => {
+                let identity = CephIdentity {
+                    fsid: fsid.as_deref(),
+                    monitors,
+                };
+                let sessions = self.sessions(cluster, identity, bystanders);
+                sessions.await.map(Outcome::Sessions)
+            }
             Action::ReadBlocklist { cluster } => {
                 self.fencer()?.blocked(cluster).await.map(Outcome::Blocked)
             }
@@ -179,7 +183,7 @@ impl Executor {
     async fn check_devices(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
         let mut checks = self.fencer()?.check(host).await?;
         for cluster in checks.iter_mut().filter_map(|it| it.ceph.as_mut()) {
-            if !self.has_ceph_client(host, &cluster.monitors).await? {
+            if !self.has_ceph_client(host, cluster.identity()).await? {
                 cluster.clients = None;
             }
         }
@@ -189,23 +193,23 @@ impl Executor {
     async fn sessions(
         &self,
         cluster: &str,
-        monitors: &BTreeSet<SocketAddr>,
+        identity: CephIdentity<'_>,
         bystanders: &BTreeSet<String>,
     ) -> Result<Sessions, Failure> {
         let mut sessions = self.fencer()?.sessions(cluster).await?;
         for host in bystanders {
-            if self.has_ceph_client(host, monitors).await? {
+            if self.has_ceph_client(host, identity).await? {
                 sessions.expected.insert(host.clone());
             }
         }
         Ok(sessions)
     }
 
-    /// Whether the host runs a guest that must have a session at these monitors.
+    /// Whether the host runs a guest that must have a session on this cluster.
     async fn has_ceph_client(
         &self,
         host: &str,
-        monitors: &BTreeSet<SocketAddr>,
+        identity: CephIdentity<'_>,
     ) -> Result<bool, Failure> {
         let now = self.query(self.database.now()).await?;
         let list = self
@@ -216,7 +220,7 @@ impl Executor {
             guest.is_current
                 && guest.state == GuestState::Running
                 && now.seconds_since(guest.since) > 2.0 * CHECK_REUSE.as_secs_f64()
-                && guest.uses_ceph(monitors)
+                && guest.uses_ceph(identity)
         };
         Ok(list.guests.iter().any(is_client))
     }

@@ -67,6 +67,8 @@ struct Metadata {
     #[serde(deserialize_with = "or_default")]
     rbd_monitors: Vec<String>,
     #[serde(deserialize_with = "or_default")]
+    rbd_fsids: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
     autostart: bool,
     #[serde(deserialize_with = "or_default")]
     nova_storage: Option<Vec<String>>,
@@ -227,6 +229,7 @@ impl FromRow for GuestRow {
             ran_until: None,
             disks: metadata.disks,
             rbd_monitors: metadata.rbd_monitors,
+            rbd_fsids: metadata.rbd_fsids,
             starts_on_boot: metadata.autostart,
             nova_storage: metadata.nova_storage,
             devices: GuestDevices {

@@ -103,6 +103,8 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
             ceph_fsid: poll.and_then(|it| it.ceph_fsid.clone()),
         },
         libvirt_host: poll.and_then(|it| it.libvirt_host.clone()),
+        instances_path: poll.and_then(|metadata| metadata.instances_path.clone()),
+        nfs_mounts: poll.map_or(Vec::new(), |metadata| metadata.nfs_mounts.clone()),
     }
 }
 

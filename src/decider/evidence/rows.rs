@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ha_db::error::StoreError;
 use ha_db::queries::name_lists::fetch_for_names;
 use ha_db::session::{DbSession, FromRow, SqlRow};
+use ha_decider_core::NfsMount;
 use ha_model::{UtcTime, meters};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -109,6 +110,10 @@ pub(super) struct Metadata {
     pub(super) ceph_fsid: Option<String>,
     #[serde(deserialize_with = "or_default")]
     pub(super) libvirt_host: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) instances_path: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) nfs_mounts: Vec<NfsMount>,
     /// The host tags.
     #[serde(deserialize_with = "or_default")]
     pub(super) user_metadata: BTreeMap<String, String>,

@@ -71,6 +71,7 @@ impl Cluster for World {
 
     fn clients(&mut self) -> BTreeSet<IpAddr> {
         let action = Action::ListSessions {
+            fsid: None,
             cluster: "main".to_owned(),
             monitors: [].into(),
             bystanders: [].into(),

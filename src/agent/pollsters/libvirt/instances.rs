@@ -4,7 +4,7 @@
 //! therefore always reflects the state after the last event.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TrySendError, sync_channel};
@@ -17,8 +17,9 @@ use ha_model::{FailReason, Sample, is_same_host, meters};
 use ha_support::clock;
 use uuid::Uuid;
 
+use super::super::storage_memory::SharedMemory;
 use super::super::{Context, Pollster, failed};
-use super::disks::{DirectoryWatch, NovaConfig, Resolver};
+use super::disks::{DirectoryWatch, KnownClusters, NovaConfig, Resolver};
 use super::inventory::Inventory;
 use super::link::LibvirtLink;
 use super::read_definition;
@@ -46,6 +47,9 @@ pub struct Instances {
     timeout: Duration,
     inventory: Inventory,
     container: Vec<ContainerMount>,
+    /// The directory of the agent's configuration file, which has Cinder's `ceph/*.conf`.
+    config_directory: Option<PathBuf>,
+    memory: SharedMemory,
     directories: DirectoryWatch,
     link: LibvirtLink,
     /// Whether libvirt is reached over the network, and has not told its host name yet.
@@ -64,11 +68,15 @@ pub struct Instances {
 impl Instances {
     /// Creates a pollster for the libvirt at `[compute] libvirt_uri`.
     pub fn new(context: &Context) -> Self {
-        Self::with_mounts(context, &[])
+        Self::with_paths(context, &[], None)
     }
 
-    /// Like [`Self::new`], with `container_mounts`.
-    pub(crate) fn with_mounts(context: &Context, container: &[ContainerMount]) -> Self {
+    /// Like [`Self::new`], with `container_mounts` and the directory of the configuration file.
+    pub(crate) fn with_paths(
+        context: &Context,
+        container: &[ContainerMount],
+        config_directory: Option<&Path>,
+    ) -> Self {
         let (sender, events) = sync_channel(EVENTS_MAX);
         let has_gap = Arc::new(AtomicBool::new(false));
         let (gap, bell) = (Arc::clone(&has_gap), context.bell.clone());
@@ -88,6 +96,8 @@ impl Instances {
             timeout,
             inventory: Inventory::new(&context.settings.host, context.interval),
             container: container.to_vec(),
+            config_directory: config_directory.map(Path::to_owned),
+            memory: context.memory.clone(),
             directories: DirectoryWatch::new(container, context.bell.clone()),
             link,
             may_be_foreign: names_a_host(settings.uri()),
@@ -109,6 +119,8 @@ impl Instances {
         let states = states?;
         self.failed = None;
         self.inventory.replace(&states);
+        self.memory
+            .retain_ceph_fsids(|uuid| self.inventory.contains(uuid));
         self.identify_libvirt();
         self.read_definitions(now);
         self.update_host_storage();
@@ -133,8 +145,11 @@ impl Instances {
         }
         self.directories.watch(&directories);
         stores.extend(self.directories.stores());
-        let storage = Resolver::for_nova(&self.container).host_storage(stores.iter(), config);
-        self.inventory.set_storage(storage);
+        let resolver = Resolver::for_nova(&self.container);
+        self.inventory
+            .set_storage(resolver.host_storage(stores.iter(), config));
+        self.inventory.instances_path = self.directories.shared_path();
+        self.inventory.nfs_mounts = resolver.nfs_mounts(&self.inventory.disks());
     }
 
     /// Detects a configuration that was copied from another node together with the address of that node's libvirt.
@@ -175,10 +190,14 @@ impl Instances {
                 self.round_at = self.round_at.or(self.link.retry_at);
                 return;
             };
+            let directory = self.config_directory.as_deref();
+            let clusters = KnownClusters::read(directory, &self.container, &self.memory);
             // A domain has no XML if it was removed after the domains were listed.
             for (uuid, xml, autostart) in definitions {
                 if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
-                    self.inventory.set_disks(uuid, resolver.report(&definition));
+                    let mut disks = resolver.report(&definition);
+                    disks.rbd_fsids = clusters.fsids(&definition.uuid, &disks.rbd_monitors);
+                    self.inventory.set_disks(uuid, disks);
                     self.inventory.set_autostart(uuid, autostart);
                     self.inventory.define(uuid, definition);
                 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ha_model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters};
 use uuid::Uuid;
 
-use super::disks::{DiskReport, HostStorage};
+use super::disks::{DiskReport, HostStorage, NfsMount};
 use super::domain::Domain;
 use super::report::{DomainEvent, DomainState};
 use super::state::{lifecycle, reason_name};
@@ -33,6 +33,9 @@ pub struct Inventory {
     interval: Duration,
     instances: BTreeMap<Uuid, Instance>,
     storage: HostStorage,
+    /// Nova's path for the instances directory, if that is shared.
+    pub(super) instances_path: Option<String>,
+    pub(super) nfs_mounts: Vec<NfsMount>,
     /// The machine whose instances these are, if it is not the agent's own.
     pub(super) libvirt_host: Option<String>,
 }
@@ -71,6 +74,8 @@ impl Inventory {
             interval,
             instances: BTreeMap::new(),
             storage: HostStorage::default(),
+            instances_path: None,
+            nfs_mounts: Vec::new(),
             libvirt_host: None,
         }
     }
@@ -109,6 +114,17 @@ impl Inventory {
             round
                 .metadata
                 .insert("libvirt_host".to_owned(), name.into());
+        }
+        if let Some(path) = self.instances_path.as_deref() {
+            round
+                .metadata
+                .insert("instances_path".to_owned(), path.into());
+        }
+        if !self.nfs_mounts.is_empty() {
+            let mounts = self.nfs_mounts.iter().map(NfsMount::value).collect();
+            round
+                .metadata
+                .insert("nfs_mounts".to_owned(), Value::List(mounts));
         }
         samples.push(round);
         samples
@@ -167,6 +183,16 @@ impl Inventory {
     pub(super) fn stores(&self) -> impl Iterator<Item = &String> {
         let reports = self.instances.values().flat_map(|instance| &instance.disks);
         reports.flat_map(|report| &report.host_storage)
+    }
+
+    /// Returns the backing storage of all the instances' disks.
+    pub(super) fn disks(&self) -> BTreeSet<&String> {
+        let reports = self.instances.values().flat_map(|instance| &instance.disks);
+        reports.flat_map(|report| &report.disks).collect()
+    }
+
+    pub(super) fn contains(&self, uuid: &str) -> bool {
+        Uuid::try_parse(uuid).is_ok_and(|uuid| self.instances.contains_key(&uuid))
     }
 
     pub(super) fn set_storage(&mut self, storage: HostStorage) {
@@ -311,6 +337,9 @@ impl Instance {
             metadata.insert("nova_storage".to_owned(), list(&report.nova_storage));
             if !report.rbd_monitors.is_empty() {
                 metadata.insert("rbd_monitors".to_owned(), list(&report.rbd_monitors));
+            }
+            if !report.rbd_fsids.is_empty() {
+                metadata.insert("rbd_fsids".to_owned(), list(&report.rbd_fsids));
             }
         }
         let domain = self.definition.as_ref();

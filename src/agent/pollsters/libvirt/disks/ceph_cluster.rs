@@ -35,6 +35,14 @@ impl Default for CephClient {
 }
 
 impl CephClient {
+    /// Cinder's client for the cluster of this file.
+    pub(super) fn of_cinder(conf: PathBuf) -> Self {
+        CephClient {
+            conf,
+            user: "cinder".to_owned(),
+        }
+    }
+
     pub(super) fn read(&self) -> io::Result<CephCluster> {
         Ok(self.parse(&read_file(&self.conf)?))
     }

@@ -102,6 +102,17 @@ impl DirectoryWatch {
         stores
     }
 
+    /// Returns the path of a directory that is shared, or was until it lost its mount.
+    pub(in crate::pollsters::libvirt) fn shared_path(&self) -> Option<String> {
+        let directories = self.watched.directories.lock();
+        let (path, _) = directories
+            .iter()
+            .find(|(_, directory)| directory.share.is_some())?;
+        // Nova's configuration may have a trailing slash, which a disk's path has not.
+        let path: PathBuf = path.components().collect();
+        Some(path.to_string_lossy().into_owned())
+    }
+
     /// Describes a lost mount, if there is one.
     pub(in crate::pollsters::libvirt) fn fault(&self) -> Option<String> {
         let directories = self.watched.directories.lock();

@@ -8,6 +8,8 @@ mod ceph_cluster;
 mod ceph_conf;
 mod config_files;
 mod directory_watch;
+mod known_clusters;
+mod nfs_mounts;
 mod nova_config;
 mod nova_storage;
 mod rbd;
@@ -15,9 +17,9 @@ pub(crate) mod services;
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
+use std::{fs, slice};
 
 use ha_config::ContainerMount;
 use ha_model::FailReason;
@@ -25,6 +27,8 @@ use ha_model::storage_probe::is_shared_directory;
 
 use self::block::BlockDevices;
 pub(super) use self::directory_watch::DirectoryWatch;
+pub(crate) use self::known_clusters::KnownClusters;
+pub(super) use self::nfs_mounts::NfsMount;
 pub(super) use self::nova_config::NovaConfig;
 pub(super) use self::nova_storage::HostStorage;
 use self::services::Disks;
@@ -87,10 +91,12 @@ pub(crate) fn of_device(number: &str) -> Vec<String> {
     backings.iter().map(Backing::text).collect()
 }
 
-/// Returns the backing storage of the guests' disks, with the servers that the domain XML names.
+/// Returns the backing storage of the guests' disks, with their servers. Those of a known Ceph cluster are its current
+/// monitors, and otherwise those that the domain XML names.
 pub(crate) fn of_guests(
     link: &mut LibvirtLink,
     container: &[ContainerMount],
+    clusters: &KnownClusters,
 ) -> Result<Disks, FailReason> {
     let mut domains: Vec<Domain> = Vec::new();
     for states in link
@@ -113,10 +119,17 @@ pub(crate) fn of_guests(
     }
     let resolver = Resolver::for_nova(container);
     let mut found = Disks::new();
-    for disk in domains.iter().flat_map(|domain| &domain.disk_sources) {
-        for backing in resolver.resolve(disk) {
-            let known = found.entry(backing.text()).or_default();
-            known.extend(servers(disk));
+    for domain in &domains {
+        for disk in &domain.disk_sources {
+            let current = resolver
+                .rbd_monitors(slice::from_ref(disk))
+                .first()
+                .and_then(|list| clusters.current_monitors(&domain.uuid, list));
+            let servers = current.unwrap_or_else(|| servers(disk));
+            for backing in resolver.resolve(disk) {
+                let known = found.entry(backing.text()).or_default();
+                known.extend(servers.iter().cloned());
+            }
         }
     }
     Ok(found)
@@ -138,6 +151,8 @@ fn servers(disk: &DiskSource) -> Vec<String> {
 pub(super) struct DiskReport {
     pub(super) disks: Vec<String>,
     pub(super) rbd_monitors: Vec<String>,
+    /// The fsid for each entry of `rbd_monitors`, from [`KnownClusters`].
+    pub(super) rbd_fsids: Vec<String>,
     /// Locations of the disks that an evacuation rebuilds unless the new host can access them.
     pub(super) nova_storage: Vec<String>,
     /// Locations of the disks that Nova itself created, other than files. They show where Nova stores disks on this
@@ -215,6 +230,7 @@ impl Resolver {
         DiskReport {
             disks: self.describe(&domain.disk_sources),
             rbd_monitors: self.rbd_monitors(&domain.disk_sources),
+            rbd_fsids: Vec::new(),
             nova_storage: stores(&mut domain.nova_disks.iter()),
             host_storage: stores(&mut others.into_iter()),
             directories,
@@ -301,12 +317,15 @@ impl Resolver {
         !path.starts_with(NOVA_MOUNTS) && self.container.iter().any(|it| path.starts_with(&it.host))
     }
 
-    fn mount(&self, path: &Path) -> Option<&Mount> {
-        let mounts = self.mounts.get_or_init(|| {
+    fn mounts(&self) -> &[Mount] {
+        self.mounts.get_or_init(|| {
             let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
             Mount::all(&String::from_utf8_lossy(&table))
-        });
-        Mount::among(path, mounts)
+        })
+    }
+
+    fn mount(&self, path: &Path) -> Option<&Mount> {
+        Mount::among(path, self.mounts())
     }
 
     fn file_system(&self, path: &Path) -> Vec<Backing> {

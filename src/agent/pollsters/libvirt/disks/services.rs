@@ -20,7 +20,8 @@ pub(crate) type Disks = BTreeMap<String, BTreeSet<String>>;
 pub(crate) struct Services {
     /// The services that Nova or a guest uses.
     pub(crate) used: BTreeSet<String>,
-    /// The monitors of Cinder's other Ceph clusters, which this host may never need or reach.
+    /// The monitors of Cinder's other Ceph clusters, which this host may never need or reach, and those that may have
+    /// been retired.
     pub(crate) unused: BTreeSet<String>,
 }
 
@@ -58,8 +59,7 @@ impl Search {
             Err(error) => self.miss(directory, &error.to_string()),
         }
         let read = |conf| {
-            let user = "cinder".to_owned();
-            let client = CephClient { conf, user };
+            let client = CephClient::of_cinder(conf);
             self.monitors(&client.conf, client.read())
         };
         files.into_iter().flatten().map(read).collect()
@@ -91,17 +91,23 @@ fn services(of_nova: &[String], of_cinder: &[Vec<String>], disks: &Disks) -> Ser
         listed().find(|it| *it == name || Some(*it) == other.as_ref())
     };
     let mut used = BTreeSet::from_iter(of_nova.iter().filter_map(first_name).cloned());
+    let mut unused = BTreeSet::new();
     for name in disks
         .iter()
         .flat_map(|(disk, servers)| of_disk(disk, servers))
     {
+        if ProbeKind::of(&name) != ProbeKind::Ceph || listed().next().is_none() {
+            used.insert(name);
+            continue;
+        }
         // Nova gives guests a monitor's v1 port, which need not be the standard one.
-        let on_same_host = || listed().find(|it| server(it) == server(&name));
-        let known = first_name(&name).or_else(on_same_host);
-        let known = known.filter(|_| ProbeKind::of(&name) == ProbeKind::Ceph);
-        used.insert(known.cloned().unwrap_or(name));
+        let on_same_host = || listed().find(|monitor| server(monitor) == server(&name));
+        match first_name(&name).or_else(on_same_host) {
+            Some(known) => used.insert(known.clone()),
+            // A guest's XML is as old as the guest, so a monitor that no file lists may no longer exist.
+            None => unused.insert(name),
+        };
     }
-    let mut unused = BTreeSet::new();
     for cluster in of_cinder {
         let monitors = BTreeSet::from_iter(cluster.iter().filter_map(first_name).cloned());
         if monitors.is_disjoint(&used) {
@@ -154,9 +160,22 @@ mod tests {
             ("unknown:gluster", "10.0.0.4"),
         ];
         let mon_host = "v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0, [v2:10.0.0.2:3301,v1:10.0.0.2:6790]";
-        let expected = "ceph://10.0.0.1:3300 ceph://10.0.0.2:3301 ceph://10.0.0.9:6789 iscsi://10.0.1.5:3260 \
+        let expected = "ceph://10.0.0.1:3300 ceph://10.0.0.2:3301 iscsi://10.0.1.5:3260 \
                         nfs://10.0.0.1:2049 nfs://[fd00::5]:2049";
-        assert_eq!(found(mon_host, &[], &disks), [expected, ""]);
+        assert_eq!(
+            found(mon_host, &[], &disks),
+            [expected, "ceph://10.0.0.9:6789"]
+        );
+    }
+
+    #[test]
+    fn monitors_that_only_a_guest_names_count_only_if_no_file_lists_any() {
+        let disks = [("rbd:vms", "old:6789")];
+        let old = "ceph://old:6789";
+        assert_eq!(found("", &[], &disks), [old, ""]);
+        assert_eq!(found("new", &[], &disks), ["ceph://new:3300", old]);
+        let both = format!("ceph://new:3300 {old}");
+        assert_eq!(found("", &["new"], &disks), ["", both.as_str()]);
     }
 
     #[test]

@@ -1,0 +1,128 @@
+//! Tells whether two descriptions mean the same Ceph cluster.
+//!
+//! A cluster is its fsid. Pool names repeat across clusters, and a guest's XML keeps the monitors that the cluster had
+//! when the guest started. Addresses are compared only where an fsid is missing, as with an older agent.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use crate::{Blocklist, CephCluster, Guest, HostRecord};
+
+/// The default Ceph monitor ports, assumed if a disk specifies no port.
+const MONITOR_PORTS: [u16; 2] = [3300, 6789];
+
+/// What an agent reports in place of a monitor list or an fsid that it does not know.
+const UNKNOWN: &str = "unknown";
+
+/// A cluster as its own monitors describe it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CephIdentity<'a> {
+    /// None in a record from before 0.7.
+    pub fsid: Option<&'a str>,
+    pub monitors: &'a BTreeSet<SocketAddr>,
+}
+
+/// A cluster on which a guest has disks, as its agent describes it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DiskCluster<'a> {
+    pub(crate) fsid: Option<&'a str>,
+    /// Some monitors from the guest's XML, separated by commas.
+    pub(crate) monitors: &'a str,
+}
+
+impl CephIdentity<'_> {
+    /// Whether the disks are known to be on this cluster.
+    pub(crate) fn holds(self, disks: DiskCluster<'_>) -> bool {
+        if let Some(own) = self.fsid
+            && let Some(other) = disks.fsid
+        {
+            return own == other;
+        }
+        let mut monitors = disks.monitors.split(',');
+        monitors.any(|monitor| self.has_monitor(monitor))
+    }
+
+    fn has_monitor(self, monitor: &str) -> bool {
+        if let Ok(address) = monitor.parse() {
+            return self.monitors.contains(&address);
+        }
+        let Ok(ip) = monitor.parse() else {
+            return false;
+        };
+        MONITOR_PORTS
+            .iter()
+            .any(|port| self.monitors.contains(&SocketAddr::new(ip, *port)))
+    }
+}
+
+impl<'a> DiskCluster<'a> {
+    /// Whether the agent has reported any of the cluster's monitors.
+    pub(crate) fn is_known(self) -> bool {
+        self.monitors != UNKNOWN
+    }
+
+    /// Whether both are known to be one cluster.
+    pub(crate) fn is_same(self, other: DiskCluster<'_>) -> bool {
+        if let Some(own) = self.fsid
+            && let Some(other) = other.fsid
+        {
+            return own == other;
+        }
+        self.hosts()
+            .any(|own| other.hosts().any(|host| host == own))
+    }
+
+    /// The monitors without their ports, since each has two.
+    fn hosts(self) -> impl Iterator<Item = &'a str> {
+        let monitors = self.monitors.split(',');
+        monitors.map(|monitor| monitor.rsplit_once(':').map_or(monitor, |(host, _)| host))
+    }
+}
+
+impl Guest {
+    /// Whether the guest has a disk on this Ceph cluster.
+    pub fn uses_ceph(&self, cluster: CephIdentity<'_>) -> bool {
+        self.ceph_clusters().any(|disks| cluster.holds(disks))
+    }
+
+    /// The clusters of the guest's RBD disks.
+    pub(crate) fn ceph_clusters(&self) -> impl Iterator<Item = DiskCluster<'_>> {
+        let lists = self.rbd_monitors.iter().enumerate();
+        lists.map(|(index, monitors)| {
+            let fsid = self.rbd_fsids.get(index).map(String::as_str);
+            DiskCluster {
+                fsid: fsid.filter(|fsid| *fsid != UNKNOWN),
+                monitors,
+            }
+        })
+    }
+}
+
+impl CephCluster {
+    pub fn identity(&self) -> CephIdentity<'_> {
+        CephIdentity {
+            fsid: self.fsid.as_deref(),
+            monitors: &self.monitors,
+        }
+    }
+}
+
+impl Blocklist {
+    /// The cluster that holds the entries.
+    pub(crate) fn identity(&self) -> CephIdentity<'_> {
+        CephIdentity {
+            fsid: self.fsid.as_deref(),
+            monitors: &self.monitors,
+        }
+    }
+}
+
+impl HostRecord {
+    /// The cluster of the host's storage level, at its last successful check.
+    pub(crate) fn ceph(&self) -> CephIdentity<'_> {
+        CephIdentity {
+            fsid: self.ceph_fsid.as_deref(),
+            monitors: &self.ceph_monitors,
+        }
+    }
+}
