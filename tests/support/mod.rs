@@ -23,6 +23,7 @@ pub mod hypervisor;
 pub mod lab;
 pub mod machine;
 pub mod mariadb;
+pub mod nfs_machine;
 pub mod node;
 pub mod openstack;
 pub mod pdu;

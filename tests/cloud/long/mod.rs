@@ -20,6 +20,7 @@ mod operations;
 mod outlets;
 mod power;
 mod queued;
+mod replaced_monitors;
 mod rights;
 mod runbooks;
 mod second_failures;

@@ -6,6 +6,7 @@ mod crashed_guests;
 mod drain;
 mod drill;
 mod full_host;
+mod nfs;
 mod rack;
 mod times;
 
