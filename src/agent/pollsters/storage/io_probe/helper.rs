@@ -18,6 +18,7 @@ use std::time::Duration;
 use ha_support::clock;
 use nix::errno::Errno;
 use nix::sys::{prctl, stat, statvfs};
+use nix::unistd::{self, AccessFlags};
 use parking_lot::Mutex;
 
 use super::messages::{Access, ReadResult, Request, Response};
@@ -113,7 +114,7 @@ impl PathState {
         let started = clock::now();
         let attempt = move || {
             let outcome = match access {
-                Access::Read => read_or_find_stale_mount(&path, own_mount.as_ref()),
+                Access::Read => read_on(&path, own_mount.as_ref()),
                 Access::Stat | Access::Recheck => stat_mount(&path),
             };
             // The receiver is gone if this attempt was abandoned.
@@ -157,19 +158,36 @@ impl PathState {
     }
 }
 
-/// Reads the file. `ESTALE` is returned only if the whole mount is stale, as after the removal of its export. A file
-/// alone is stale for a moment when someone replaces it.
-fn read_or_find_stale_mount(path: &Path, mount: Option<&Mount>) -> io::Result<Opened> {
+/// Reads a file on this mount. The error is a stale handle only if the whole mount is unusable, as after the removal of
+/// its export. A file alone is stale for a moment when someone replaces it, and unreadable after a `chmod`.
+fn read_on(path: &Path, mount: Option<&Mount>) -> io::Result<Opened> {
     let error = match read(path) {
-        Err(error) if is_stale(&error) => error,
+        Err(error) if is_stale(&error) || error.kind() == io::ErrorKind::PermissionDenied => error,
         result => return result,
     };
-    let is_mount_stale =
-        mount.is_some_and(|mount| statvfs::statvfs(&mount.point) == Err(Errno::ESTALE));
-    if is_mount_stale {
-        Err(error)
+    let kind = if mount.is_some_and(has_lost_its_export) {
+        io::ErrorKind::StaleNetworkFileHandle
     } else {
-        Err(io::Error::other(error.to_string()))
+        io::ErrorKind::Other
+    };
+    Err(io::Error::new(kind, error.to_string()))
+}
+
+/// Whether the server no longer serves this mount to this host.
+fn has_lost_its_export(mount: &Mount) -> bool {
+    match statvfs::statvfs(&mount.point) {
+        Err(Errno::ESTALE) => true,
+        // Linux's server answers so if it exports nothing else to the host. The refusal concerns the guests too, unless
+        // it is about the agent's own Kerberos ticket, or about a local directory on the way.
+        Err(Errno::EACCES) => {
+            let identifies_hosts = mount.is_nfs() && mount.option("sec") == Some("sys");
+            let is_reachable = mount
+                .point
+                .parent()
+                .is_some_and(|parent| unistd::access(parent, AccessFlags::X_OK).is_ok());
+            identifies_hosts && is_reachable
+        }
+        _ => false,
     }
 }
 
