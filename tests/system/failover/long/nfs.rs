@@ -138,17 +138,6 @@ impl Site {
         }
     }
 
-    /// Adds or removes the export for the node with this last octet.
-    fn set_export(&self, number: usize, is_exported: bool) {
-        let options = if is_exported {
-            format!("-o {EXPORT_OPTIONS},fsid=1")
-        } else {
-            "-u".to_owned()
-        };
-        self.server
-            .run(&format!("exportfs {options} 10.79.1.{number}:/srv/nova"));
-    }
-
     /// Checks that `node-1` alone is fenced for its storage after the fault, and prints how long that took.
     fn assert_fenced_after(&self, fault: impl FnOnce()) {
         let began = wall_clock();
@@ -192,21 +181,25 @@ impl Site {
 /// Starts the kernel's server with Nova's directory, exported to each node, and a second export.
 fn serve(server: &NfsMachine) {
     server.run(&format!("export PATH={FILES}/usr/sbin:/usr/sbin:/usr/bin"));
-    // NFSv4 needs a root that can be exported, which this machine's own is not.
     server.run(
         "mkdir -p /srv/nova /srv/other /run/rpcbind /run/rpc_pipefs /var/lib/nfs/nfsdcld /var/lib/nfs/sm && \
-         head -c 4096 /dev/urandom >/srv/nova/.ha-probe && touch /var/lib/nfs/etab /var/lib/nfs/rmtab && \
+         head -c 4096 /dev/urandom >/srv/nova/.ha-probe && touch /etc/exports /var/lib/nfs/etab /var/lib/nfs/rmtab && \
          mount -t nfsd nfsd /proc/fs/nfsd && mount -t rpc_pipefs rpc /run/rpc_pipefs",
     );
     server.run("rpcbind && rpc.statd && nfsdcld --pipefsdir /run/rpc_pipefs && rpc.mountd");
     for number in 11..=13 {
-        server.run(&format!(
-            "exportfs -o {EXPORT_OPTIONS},fsid=1 10.79.1.{number}:/srv/nova && \
-             exportfs -o {EXPORT_OPTIONS},fsid=2 10.79.1.{number}:/srv/other"
-        ));
+        export_to(server, number);
     }
     // The first start has no clients to wait for.
     server.run("rpc.nfsd 8");
+}
+
+/// Exports both directories to the node whose address ends in this number.
+fn export_to(server: &NfsMachine, number: usize) {
+    server.run(&format!(
+        "exportfs -o {EXPORT_OPTIONS},fsid=1 10.79.1.{number}:/srv/nova && \
+         exportfs -o {EXPORT_OPTIONS},fsid=2 10.79.1.{number}:/srv/other"
+    ));
 }
 
 /// Writes the files of the agent in the virtual machine. libvirt's test driver shows its guests with disks on NFS.
@@ -258,7 +251,8 @@ fn an_nfs4_host_survives_the_grace_period_and_is_fenced_for_a_removed_export() {
     let site = Site::start(["4.2", "3", "3"]);
     site.wait_for_protection("protected", None);
     site.restart_server();
-    site.assert_fenced_after(|| site.set_export(11, false));
+    // The server still has another export for the node, so the mount is stale.
+    site.assert_fenced_after(|| drop(site.server.run("exportfs -u 10.79.1.11:/srv/nova")));
 }
 
 #[test]
@@ -267,14 +261,15 @@ fn an_nfs3_host_is_warned_of_its_locks_and_is_fenced_for_a_cut_link() {
     site.wait_for_protection("unverified", Some("nfs_locks"));
     site.restart_server();
 
-    // A removed export is noticed with this version too, and is forgiven if it returns in time.
-    site.set_export(11, false);
-    wait_within(STEP_LIMIT, "the stale mount", || {
+    // Without any export, the node is refused instead. That is a loss too, but it ends within the grace period.
+    site.server
+        .run("exportfs -u 10.79.1.11:/srv/nova 10.79.1.11:/srv/other");
+    wait_within(STEP_LIMIT, "the refusal", || {
         let problems = site.status()["problems"].to_string();
-        let is_lost = problems.contains("storage_lost") && problems.contains("Stale file handle");
+        let is_lost = problems.contains("storage_lost") && problems.contains("Permission denied");
         is_lost.then_some(()).ok_or(problems)
     });
-    site.set_export(11, true);
+    export_to(&site.server, 11);
     site.wait_until_healthy();
 
     site.assert_fenced_after(|| site.region.cut_storage("node-1"));
