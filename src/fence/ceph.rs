@@ -41,7 +41,7 @@ pub const CHECK_REUSE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub(super) name: String,
-    mon_host: String,
+    pub(super) mon_host: String,
     /// The Ceph user, such as `client.compute-ha`.
     user: String,
     key: Secret,

@@ -258,6 +258,9 @@ pub struct StorageLevel {
     pub addresses: BTreeSet<IpAddr>,
     /// Addresses that the agent reports but that the host never uses to reach the cluster.
     pub ignored: BTreeSet<IpAddr>,
+    /// The cluster's `mon_host` in the devices file. A change keeps the level's ID, but makes its check due.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mon_host: Option<String>,
 }
 
 impl Devices {

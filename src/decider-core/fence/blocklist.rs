@@ -23,6 +23,7 @@ impl StorageLevel {
             cluster: cluster.to_owned(),
             addresses,
             ignored,
+            mon_host: None,
         }
     }
 

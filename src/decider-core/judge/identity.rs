@@ -262,9 +262,13 @@ impl HostRecord {
     }
 }
 
-/// Returns the inputs of a device check: the levels and the agent's data.
+/// Returns the inputs of a device check: the levels, Ceph's monitors and the agent's data.
 fn subject<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item = &'a String> {
-    devices.all_levels().chain(evidence(host, devices))
+    let mon_host = devices.storage.iter().flat_map(|level| &level.mon_host);
+    devices
+        .all_levels()
+        .chain(mon_host)
+        .chain(evidence(host, devices))
 }
 
 /// Returns the agent's data against which the levels are verified: addresses and system UUID.

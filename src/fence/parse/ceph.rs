@@ -74,7 +74,10 @@ impl Parser<'_> {
         }
         Some(StorageEntry {
             line: node.line,
-            level: StorageLevel::new(&cluster.name, addresses, ignored),
+            level: StorageLevel {
+                mon_host: Some(cluster.mon_host.clone()),
+                ..StorageLevel::new(&cluster.name, addresses, ignored)
+            },
         })
     }
 
