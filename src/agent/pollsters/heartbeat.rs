@@ -31,11 +31,11 @@ impl Heartbeat {
         if let Some(boot_id) = identity::boot_id() {
             metadata.insert("boot_id".to_owned(), boot_id.into());
         }
-        if !context
+        let is_compute_node = context
             .settings
             .polling_namespaces
-            .contains(&Namespace::Compute)
-        {
+            .contains(&Namespace::Compute);
+        if !is_compute_node {
             metadata.insert("role".to_owned(), "observer".into());
         }
         if let Some(after) = context.self_fencing {

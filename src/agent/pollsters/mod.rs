@@ -47,14 +47,16 @@ impl Context {
     /// Whether both contexts build equivalent pollsters, so that a reload need not rebuild one. The host, memory,
     /// wake-up callback and self-fencing time are not compared, because they are constant for one run of the agent.
     pub fn says_the_same(&self, other: &Context) -> bool {
-        let (this, that) = (&self.settings, &other.settings);
-        self.interval == other.interval
-            && self.resources == other.resources
-            && this.compute == that.compute
-            && this.libvirt == that.libvirt
-            && this.ipmi == that.ipmi
-            && this.plugins == that.plugins
+        let has_same_source = self.interval == other.interval && self.resources == other.resources;
+        has_same_source && have_same_pollster_options(&self.settings, &other.settings)
     }
+}
+
+fn have_same_pollster_options(old: &Settings, new: &Settings) -> bool {
+    old.compute == new.compute
+        && old.libvirt == new.libvirt
+        && old.ipmi == new.ipmi
+        && old.plugins == new.plugins
 }
 
 /// A wake-up callback that a pollster calls when an event cannot wait for the next round. It may be called from any
@@ -287,7 +289,8 @@ impl<'a> PollsterEntry<'a> {
 
     /// Whether [`Self::build_with`] builds the same pollster with either settings.
     pub(crate) fn is_same_with(self, old: &AllSettings, new: &AllSettings) -> bool {
-        let (before, after) = (&old.storage_probes, &new.storage_probes);
+        let before = &old.storage_probes;
+        let after = &new.storage_probes;
         match self.name() {
             storage::VERDICT => before == after && old.unused_services == new.unused_services,
             libvirt::instances::NAME => before.container_mounts == after.container_mounts,
@@ -312,9 +315,15 @@ pub fn failed(host: &str, pollster: &str, reason: FailReason, timestamp: UtcTime
         ("pollster", pollster.into()),
         ("reason", reason.as_str().into()),
     ]);
-    let (meter, volume) = (meters::POLLSTER_FAILED, Volume::Int(reason.code()));
+    let volume = Volume::Int(reason.code());
     let resource = format!("{host}/{pollster}");
-    Sample::new(meter, volume, resource, timestamp, metadata)
+    Sample::new(
+        meters::POLLSTER_FAILED,
+        volume,
+        resource,
+        timestamp,
+        metadata,
+    )
 }
 
 /// Returns the pollsters that a source's meters select, among those of the configured namespaces.
@@ -335,7 +344,8 @@ pub(crate) fn active<'a>(
     pipeline: &Pipeline,
     settings: &'a Settings,
 ) -> impl Iterator<Item = PollsterEntry<'a>> + use<'a> {
-    let probes_hosts = |source| pollsters_of(source, settings).any(|it| it.name() == hosts::NAME);
+    let probes_hosts =
+        |source| pollsters_of(source, settings).any(|pollster| pollster.name() == hosts::NAME);
     let is_observer = !settings.polling_namespaces.contains(&Namespace::Compute)
         && pipeline.sources.iter().any(probes_hosts);
     let own = TABLE

@@ -68,6 +68,7 @@ impl Mount {
     }
 
     fn read(line: &str) -> Option<Self> {
+        // The format is `ID PARENT DEVICE ROOT POINT OPTIONS [TAG...] - TYPE SOURCE OPTIONS`.
         let (of_mount, of_system) = line.split_once(" - ")?;
         let mut system = of_system.split(' ');
         Some(Mount {
@@ -83,17 +84,12 @@ impl Mount {
 
 /// Decodes mountinfo's escapes, which write separator characters as a backslash and three octal digits.
 fn unescaped(text: &str) -> String {
-    let escapes = [
-        (r"\040", " "),
-        (r"\011", "\t"),
-        (r"\012", "\n"),
-        (r"\043", "#"),
-        (r"\134", r"\"),
-    ];
-    let text = text.to_owned();
-    escapes
-        .iter()
-        .fold(text, |text, (code, plain)| text.replace(code, plain))
+    // The backslash comes last, so that a decoded one cannot start another escape.
+    text.replace(r"\040", " ")
+        .replace(r"\011", "\t")
+        .replace(r"\012", "\n")
+        .replace(r"\043", "#")
+        .replace(r"\134", r"\")
 }
 
 #[cfg(test)]

@@ -106,7 +106,8 @@ mod tests {
             let ms = Duration::from_millis;
             let start = clock::now();
             let mut schedule = Schedule::new(start, ms(first), "host");
-            let (mut last, mut earlier) = (None, start);
+            let mut last = None;
+            let mut earlier = start;
             for (interval, part, rounds) in changes {
                 for _ in 0..rounds {
                     last = Some(schedule.due);
@@ -142,7 +143,8 @@ mod tests {
 
     #[test]
     fn fleet_stays_staggered_after_an_interval_change() {
-        let (start, now) = (clock::now(), clock::now() + SECOND * 50);
+        let start = clock::now();
+        let now = clock::now() + SECOND * 50;
         let due = |host: u32| {
             let mut schedule = Schedule::new(start, SECOND * 100, host);
             let first = schedule.due;

@@ -215,8 +215,11 @@ impl SharedMemory {
         let all: BTreeSet<IpAddr> = addresses.iter().copied().collect();
         let found: BTreeSet<IpAddr> = all.into_iter().take(ADDRESSES_MAX).collect();
         self.change(|memory| {
-            let known = &mut memory.addresses;
-            !found.is_empty() && known.insert(name.to_owned(), found.clone()) != Some(found)
+            if found.is_empty() {
+                return false;
+            }
+            let previous = memory.addresses.insert(name.to_owned(), found.clone());
+            previous != Some(found)
         });
     }
 
@@ -276,13 +279,16 @@ impl SharedMemory {
     /// Like [`Self::changed_since`], but with everything that is persisted.
     pub(crate) fn snapshot_since(&self, seen: u64) -> Option<(u64, MemorySnapshot)> {
         let inner = self.inner.lock();
-        let snapshot = || MemorySnapshot {
+        if inner.version == seen {
+            return None;
+        }
+        let snapshot = MemorySnapshot {
             memory: inner.memory.clone(),
             legacy_interfaces: inner.legacy_interfaces.clone(),
             paths: inner.paths.clone(),
             ceph_fsids: inner.ceph_fsids.clone(),
         };
-        (inner.version != seen).then(|| (inner.version, snapshot()))
+        Some((inner.version, snapshot))
     }
 
     /// Applies `change`, and increments the version if it returns true.
@@ -307,7 +313,8 @@ mod tests {
 
     #[test]
     fn routes_are_compared_by_directness_and_local_subnet() {
-        let (storage, management) = (ip("10.77.1.3"), ip("10.77.2.2"));
+        let storage = ip("10.77.1.3");
+        let management = ip("10.77.2.2");
         for (best, now, from, expected) in [
             (Neighbour, Neighbour, storage, Compared::Same),
             (Neighbour, Neighbour, management, Compared::Changed),

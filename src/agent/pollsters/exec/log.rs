@@ -10,11 +10,14 @@ pub(crate) fn log_stderr(
     failure: Option<FailReason>,
     before: Option<FailReason>,
 ) {
-    match failure {
-        _ if errors.is_empty() => {}
-        Some(reason) if failure != before => {
-            tracing::warn!(command, %reason, errors, "pollster command failed");
-        }
-        _ => tracing::debug!(command, errors, "pollster command wrote to stderr"),
+    if errors.is_empty() {
+        return;
+    }
+    if let Some(reason) = failure
+        && failure != before
+    {
+        tracing::warn!(command, %reason, errors, "pollster command failed");
+    } else {
+        tracing::debug!(command, errors, "pollster command wrote to stderr");
     }
 }

@@ -213,6 +213,7 @@ impl RunningCommand {
         self.errors.read();
     }
 
+    /// Whether the command has exceeded an output limit.
     fn is_flood(&self) -> bool {
         self.output.bytes >= self.output.kept_max || self.errors.bytes > ERRORS_BYTES_MAX
     }
@@ -237,6 +238,7 @@ impl RunningCommand {
         let open = output.into_iter().chain(errors);
         let mut waiting: Vec<_> = open.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         let timeout = PollTimeout::try_from(left.min(EXIT_POLL_MAX)).unwrap_or(PollTimeout::ZERO);
+        // An interrupted or failed sleep only causes an early check.
         let _ = poll(&mut waiting, timeout);
     }
 }

@@ -50,11 +50,11 @@ pub(super) fn end(command: Pid) -> bool {
     running.remove(&command.as_raw());
     drop(running);
     // Reap the command by pid: before it creates its session, it looks like any other child of the agent.
-    reap_from(command, clock::now() + SWEEP_MAX) && sweep(clock::now() + SWEEP_MAX)
+    reap(command, clock::now() + SWEEP_MAX) && sweep(clock::now() + SWEEP_MAX)
 }
 
 /// Reaps a killed process. Returns false on timeout.
-fn reap_from(killed: Pid, deadline: Instant) -> bool {
+fn reap(killed: Pid, deadline: Instant) -> bool {
     loop {
         let guard = RUNNING.lock();
         match waitpid(killed, Some(WaitPidFlag::WNOHANG)) {
@@ -103,23 +103,35 @@ fn sweep(deadline: Instant) -> bool {
 /// Returns the pid and process group of each orphan. An orphan is a child that belongs neither to the agent's session
 /// nor to the session of a running command.
 fn orphans(running: &BTreeSet<i32>) -> Vec<(Pid, Pid)> {
-    let runs = |pid: Pid| running.contains(&pid.as_raw());
-    let orphan = |pid: Pid| {
-        let session = getsid(Some(pid)).ok()?;
-        let is_orphan = session != getsid(None).ok()? && !runs(pid) && !runs(session);
-        is_orphan.then_some((pid, getpgid(Some(pid)).ok()?))
-    };
-    children().into_iter().filter_map(orphan).collect()
+    let is_running = |pid: Pid| running.contains(&pid.as_raw());
+    children()
+        .into_iter()
+        .filter_map(|pid| {
+            let session = getsid(Some(pid)).ok()?;
+            let own_session = getsid(None).ok()?;
+            if session == own_session || is_running(pid) || is_running(session) {
+                return None;
+            }
+            let group = getpgid(Some(pid)).ok()?;
+            Some((pid, group))
+        })
+        .collect()
 }
 
+/// Returns the children of all threads of the agent.
 fn children() -> Vec<Pid> {
-    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten();
+    let Ok(tasks) = fs::read_dir("/proc/self/task") else {
+        return Vec::new();
+    };
     // Ignore threads that have just exited; they have no children.
-    let lists =
-        tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("children")).ok());
-    let lists: String = lists.collect();
-    let pids = lists.split_ascii_whitespace();
-    pids.filter_map(|pid| Some(Pid::from_raw(pid.parse().ok()?)))
+    let lists: String = tasks
+        .flatten()
+        .filter_map(|task| fs::read_to_string(task.path().join("children")).ok())
+        .collect();
+    lists
+        .split_ascii_whitespace()
+        .filter_map(|pid| pid.parse().ok())
+        .map(Pid::from_raw)
         .collect()
 }
 

@@ -31,7 +31,8 @@ pub(super) enum Privileges {
 
 /// Returns the wrapper command line that precedes the program. Its first element is the executable to spawn.
 pub(super) fn command_prefix(privileges: Privileges, memory_bytes: u64) -> Vec<String> {
-    let (mut setpriv_options, mut processes) = (String::new(), String::new());
+    let mut setpriv_options = String::new();
+    let mut processes = String::new();
     if privileges != Privileges::Kept {
         setpriv_options.push_str("--no-new-privs --inh-caps=-all --ambient-caps=-all");
         processes = format!("--nproc={PROCESSES_MAX}");

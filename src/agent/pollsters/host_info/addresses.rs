@@ -49,25 +49,28 @@ impl Addresses {
         // Keep the previous addresses of a link without carrier, because NetworkManager and systemd-networkd remove
         // them.
         for previous in &self.stable {
-            let is_present = current.iter().any(|one| one.address == previous.address);
+            let is_present = current
+                .iter()
+                .any(|local| local.address == previous.address);
             if !is_present && routes.lacks_carrier(previous.interface)? {
                 current.push(*previous);
             }
         }
         self.stable.clone_from(&current);
         current.extend(sources.values());
-        current.sort_by_key(|one| {
-            (
-                sources.values().all(|it| it.address != one.address),
-                one.address,
-            )
+        // The Ceph sources sort first, so that the limit drops other addresses.
+        current.sort_by_key(|local| {
+            let is_ceph_source = sources
+                .values()
+                .any(|source| source.address == local.address);
+            (!is_ceph_source, local.address)
         });
-        current.dedup_by_key(|one| one.address);
+        current.dedup_by_key(|local| local.address);
         current.truncate(ADDRESSES_MAX);
         Ok(Lists {
             addresses: current
                 .iter()
-                .map(|one| format!("{}/{}", one.address, one.prefix))
+                .map(|local| format!("{}/{}", local.address, local.prefix))
                 .collect(),
             ceph_monitors: sources
                 .keys()
@@ -76,31 +79,31 @@ impl Addresses {
                 .collect(),
             ceph_sources: sources
                 .values()
-                .map(|one| one.address.to_string())
+                .map(|source| source.address.to_string())
                 .collect(),
         })
     }
 }
 
 /// Whether the address is the host's own, and does not look like a virtual IP.
-pub(super) fn is_stable(one: &KernelAddress) -> bool {
-    let bits = if one.address.is_ipv4() { 32 } else { 128 };
-    is_own(one) && one.prefix < bits && one.interface != LOOPBACK
+pub(super) fn is_stable(local: &KernelAddress) -> bool {
+    let host_prefix = if local.address.is_ipv4() { 32 } else { 128 };
+    is_own(local) && local.prefix < host_prefix && local.interface != LOOPBACK
 }
 
 /// Whether the address is a global unicast address that is neither secondary nor temporary.
-pub(super) fn is_own(one: &KernelAddress) -> bool {
+pub(super) fn is_own(local: &KernelAddress) -> bool {
     // For IPv6, the secondary flag marks temporary addresses. Cluster managers add IPv6 virtual IPs as deprecated.
     let excluded = libc::IFA_F_SECONDARY | libc::IFA_F_DEPRECATED | libc::IFA_F_DADFAILED;
-    let is_link_local = matches!(one.address, IpAddr::V4(address) if address.is_link_local());
-    !is_link_local
-        && one.scope == libc::RT_SCOPE_UNIVERSE
-        && u32::from(one.flags) & excluded == 0
-        && !one.address.is_multicast()
+    let is_link_local = matches!(local.address, IpAddr::V4(address) if address.is_link_local());
+    let is_global_unicast =
+        local.scope == libc::RT_SCOPE_UNIVERSE && !is_link_local && !local.address.is_multicast();
+    let has_excluded_flag = u32::from(local.flags) & excluded != 0;
+    is_global_unicast && !has_excluded_flag
 }
 
-fn is_on_nat_bridge(one: &KernelAddress) -> bool {
-    if_indextoname(one.interface).is_ok_and(|name| is_nat_bridge(&name.to_string_lossy()))
+fn is_on_nat_bridge(local: &KernelAddress) -> bool {
+    if_indextoname(local.interface).is_ok_and(|name| is_nat_bridge(&name.to_string_lossy()))
 }
 
 fn is_nat_bridge(name: &str) -> bool {

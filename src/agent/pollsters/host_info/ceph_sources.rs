@@ -35,20 +35,24 @@ impl CephSources {
             // A client keeps its address while the storage network is down and the default route applies.
             if let Some(old) = self.0.get(monitor)
                 && source.is_none_or(|new| new.directness < old.directness)
-                && (all.iter().any(|it| it.address == old.address.address)
-                    || routes.lacks_carrier(old.address.interface)?)
             {
-                source = Some(*old);
+                let is_assigned = all.iter().any(|local| local.address == old.address.address);
+                if is_assigned || routes.lacks_carrier(old.address.interface)? {
+                    source = Some(*old);
+                }
             }
-            sources.extend(source.map(|it| (*monitor, it)));
+            if let Some(source) = source {
+                sources.insert(*monitor, source);
+            }
         }
         self.0 = sources;
-        let are_fixed = self.0.values().all(|it| it.is_fixed);
+        if self.0.values().any(|source| !source.is_fixed) {
+            return Ok(BTreeMap::new());
+        }
         Ok(self
             .0
             .iter()
-            .filter(|_| are_fixed)
-            .map(|(monitor, it)| (*monitor, it.address))
+            .map(|(monitor, source)| (*monitor, source.address))
             .collect())
     }
 }
@@ -61,19 +65,19 @@ fn look_up(
 ) -> io::Result<Option<Source>> {
     let route = routes.path_and_route(monitor, None, None)?.route;
     let from = routes.egress(monitor, None, None).map(|(_, from)| from);
-    let address = all.iter().find(|it| Some(it.address) == from);
-    Ok(address.map(|address| {
-        let is_beside = |other: &&KernelAddress| {
-            is_own(other)
-                && other.interface == address.interface
-                && other.address.is_ipv4() == monitor.is_ipv4()
-        };
-        // A virtual IP is added beside an interface's own address, unlike the /32 of a routed host.
-        let is_alone = is_own(address) && all.iter().filter(is_beside).count() == 1;
-        Source {
-            address: *address,
-            directness: route.map_or(Directness::DefaultRoute, |it| it.directness),
-            is_fixed: is_stable(address) || is_alone,
-        }
+    let Some(address) = all.iter().find(|local| Some(local.address) == from) else {
+        return Ok(None);
+    };
+    let is_beside = |other: &&KernelAddress| {
+        is_own(other)
+            && other.interface == address.interface
+            && other.address.is_ipv4() == monitor.is_ipv4()
+    };
+    // A virtual IP is added beside an interface's own address, unlike the /32 of a routed host.
+    let is_alone = is_own(address) && all.iter().filter(is_beside).count() == 1;
+    Ok(Some(Source {
+        address: *address,
+        directness: route.map_or(Directness::DefaultRoute, |route| route.directness),
+        is_fixed: is_stable(address) || is_alone,
     }))
 }

@@ -17,7 +17,10 @@ pub(super) fn system_uuid() -> Option<String> {
     let uuid = copy
         .and_then(|copy| read(&copy))
         .or_else(|| read(Path::new("/sys/class/dmi/id/product_uuid")))?;
-    (!is_placeholder(uuid.as_u128())).then(|| uuid.to_string())
+    if is_placeholder(uuid.as_u128()) {
+        return None;
+    }
+    Some(uuid.to_string())
 }
 
 fn read(path: &Path) -> Option<Uuid> {

@@ -38,16 +38,19 @@ impl HostInfo {
     pub(crate) fn new(context: &Context) -> Self {
         let host = context.settings.host.clone();
         let mut metadata = metadata([("node", host.as_str().into())]);
-        for (key, value) in [
-            ("boot_id", identity::boot_id()),
-            ("system_uuid", identity::system_uuid()),
-        ] {
-            metadata.extend(value.map(|value| (key.to_owned(), value.into())));
+        if let Some(boot_id) = identity::boot_id() {
+            metadata.insert("boot_id".to_owned(), boot_id.into());
         }
-        let probes = context.settings.compute.storage_server_address.iter();
-        let monitors = probes
-            .filter(|it| ProbeKind::of(it) == ProbeKind::Ceph)
-            .filter_map(|it| host_of(it));
+        if let Some(system_uuid) = identity::system_uuid() {
+            metadata.insert("system_uuid".to_owned(), system_uuid.into());
+        }
+        let monitors = context
+            .settings
+            .compute
+            .storage_server_address
+            .iter()
+            .filter(|name| ProbeKind::of(name) == ProbeKind::Ceph)
+            .filter_map(|name| host_of(name));
         HostInfo {
             host,
             metadata,
@@ -62,11 +65,12 @@ impl HostInfo {
     fn refresh(&mut self) -> bool {
         let now = clock::now();
         self.next_check = Some(now + CHECK_INTERVAL);
-        let monitors = self
+        let monitors: Vec<_> = self
             .monitors
             .iter()
-            .flat_map(|it| self.memory.addresses_of(it));
-        match self.addresses.read(&Vec::from_iter(monitors)) {
+            .flat_map(|monitor| self.memory.addresses_of(monitor))
+            .collect();
+        match self.addresses.read(&monitors) {
             Ok(lists) => {
                 let before = self.metadata.clone();
                 let list = |texts: BTreeSet<String>| {
@@ -82,6 +86,7 @@ impl HostInfo {
                 }
                 self.metadata != before
             }
+            // The addresses changed while they were being listed. The next check reads them again.
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => false,
             Err(error) => {
                 if let Some(kept_back) = ha_support::log::now_and_then("addresses", NAME, now) {
@@ -107,7 +112,11 @@ impl Pollster for HostInfo {
 
     fn news(&mut self) -> Vec<Sample> {
         let is_due = self.next_check.is_some_and(|at| at <= clock::now());
-        Vec::from_iter((is_due && self.refresh()).then(|| self.sample()))
+        if is_due && self.refresh() {
+            vec![self.sample()]
+        } else {
+            Vec::new()
+        }
     }
 
     fn wake_at(&self) -> Option<Instant> {

@@ -18,11 +18,15 @@ pub fn address(
     tally: Option<&ProbeTally>,
     (count, accepted_loss): (u16, f64),
 ) -> PingVerdict {
-    match weigh(tally, count, accepted_loss)? {
-        result if result.status == GatewayStatus::LocalPathLost => Err(FailReason::ProbesNotSent),
-        result if !result.is_up() && path != PathState::Usable => Err(FailReason::NoWitness),
-        result => Ok(result),
+    let result = weigh(tally, count, accepted_loss)?;
+    // A fault of the observer's own path says nothing about the probed host.
+    if result.status == GatewayStatus::LocalPathLost {
+        return Err(FailReason::ProbesNotSent);
     }
+    if !result.is_up() && path != PathState::Usable {
+        return Err(FailReason::NoWitness);
+    }
+    Ok(result)
 }
 
 /// Like [`address`], but the address counts as up if it sent any reply, even a late one.
@@ -55,25 +59,26 @@ pub fn network(verdicts: &[(Option<u32>, PingVerdict)]) -> Vec<PingVerdict> {
 /// Returns the reasons why a network has missing readings. Each reason is paired with the index of the affected host. A
 /// reason that affects the whole network is returned once, with `None` as the index.
 pub fn missing(verdicts: &[PingVerdict]) -> Vec<(Option<usize>, FailReason)> {
-    let failures = || {
-        let numbered = verdicts.iter().enumerate();
-        numbered.filter_map(|(index, verdict)| Some((Some(index), verdict.err()?)))
-    };
-    let is_local_fault = |failure: &(Option<usize>, FailReason)| failure.1 != FailReason::NoWitness;
-    let unwitnessed = failures().find(|failure| !is_local_fault(failure));
-    if verdicts.iter().all(Result::is_err) {
-        // Report a known local fault if there is one, because it is more specific than `NoWitness`.
-        let reported = failures().find(is_local_fault).or(unwitnessed);
-        return reported
-            .map(|(_, reason)| (None, reason))
-            .into_iter()
-            .collect();
+    let mut local_faults =
+        verdicts
+            .iter()
+            .enumerate()
+            .filter_map(|(index, verdict)| match verdict {
+                Ok(_) | Err(FailReason::NoWitness) => None,
+                Err(reason) => Some((Some(index), *reason)),
+            });
+    // Report a fault that affects every host only once. It is more specific than `NoWitness`.
+    if verdicts.iter().all(Result::is_err)
+        && let Some((_, reason)) = local_faults.next()
+    {
+        return vec![(None, reason)];
     }
-    let whole = unwitnessed.map(|(_, reason)| (None, reason));
-    whole
-        .into_iter()
-        .chain(failures().filter(is_local_fault))
-        .collect()
+    let mut reasons = Vec::new();
+    if verdicts.contains(&Err(FailReason::NoWitness)) {
+        reasons.push((None, FailReason::NoWitness));
+    }
+    reasons.extend(local_faults);
+    reasons
 }
 
 /// Combines a host's verdicts from all its networks: true if it answers on any, false if it is known to be silent on
@@ -93,14 +98,18 @@ fn is_witnessed(
     interface: Option<u32>,
     verdicts: &[(Option<u32>, PingVerdict)],
 ) -> bool {
-    let same_interface = verdicts.iter().filter(|(by, _)| *by == interface);
-    let answering = same_interface
+    let answering = verdicts
+        .iter()
+        .filter(|(other_interface, _)| *other_interface == interface)
         .filter_map(|(_, verdict)| verdict.ok())
         .filter(|result| result.loss_ratio < 1.0);
-    let itself = usize::from(lost.loss_ratio < 1.0);
-    let others = answering.clone().count().saturating_sub(itself);
-    let witnesses = answering.filter(|result| result.loss_ratio <= 0.0);
-    witnesses.count() * 2 > others
+    let mut others = answering.clone().count();
+    if lost.loss_ratio < 1.0 {
+        // The lost address answered some probes, so it was counted too.
+        others = others.saturating_sub(1);
+    }
+    let witnesses = answering.filter(|result| result.loss_ratio <= 0.0).count();
+    witnesses * 2 > others
 }
 
 #[cfg(test)]

@@ -56,17 +56,19 @@ impl HostAddress {
             .strip_prefix('[')
             .and_then(|rest| rest.strip_suffix(']'));
         let address = in_brackets.unwrap_or(authority);
+        // The two options may come in either order. Sorting puts `host=` before `network=`.
         let mut options: Vec<&str> = query.split('&').collect();
         options.sort_unstable();
         let [host, network] = options[..] else {
             return Err(malformed());
         };
-        match (host.strip_prefix("host="), network.strip_prefix("network=")) {
-            (Some(host), Some(network)) if in_brackets.is_some() == address.contains(':') => {
-                HostAddress::new(host, network, address)
-            }
-            _ => Err(malformed()),
+        let host = host.strip_prefix("host=").ok_or_else(malformed)?;
+        let network = network.strip_prefix("network=").ok_or_else(malformed)?;
+        // An IPv6 address needs brackets, and no other address may have them.
+        if in_brackets.is_some() != address.contains(':') {
+            return Err(malformed());
         }
+        HostAddress::new(host, network, address)
     }
 
     /// Parses a line of the hosts file whose comment has been stripped.
@@ -102,8 +104,9 @@ impl HostAddress {
                 network: network.to_owned(),
                 address,
             }),
-            address => {
-                errors.extend(address.err());
+            Ok(_) => Err(errors),
+            Err(error) => {
+                errors.push(error);
                 Err(errors)
             }
         }
@@ -113,8 +116,12 @@ impl HostAddress {
 impl fmt::Display for HostAddress {
     /// Formats the entry as a resource URL.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (host, network) = (&self.host, &self.network);
-        match self.address {
+        let HostAddress {
+            host,
+            network,
+            address,
+        } = self;
+        match address {
             IpAddr::V4(address) => write!(f, "{SCHEME}{address}?host={host}&network={network}"),
             IpAddr::V6(address) => write!(f, "{SCHEME}[{address}]?host={host}&network={network}"),
         }
@@ -139,12 +146,15 @@ impl List {
         let targets = (1..).zip(text.lines()).filter_map(|(number, line)| {
             let content = line.split('#').next()?.trim();
             let origin = format!("line {number} of {}", path.display());
-            let target = match line.len() {
-                found if found > LINE_BYTES_MAX => Err(vec![format!(
+            let found = line.len();
+            let target = if found > LINE_BYTES_MAX {
+                Err(vec![format!(
                     "line too long: {found} bytes, the limit is {LINE_BYTES_MAX}"
-                )]),
-                _ if content.is_empty() => return None,
-                _ => HostAddress::from_line(content),
+                )])
+            } else if content.is_empty() {
+                return None;
+            } else {
+                HostAddress::from_line(content)
             };
             Some((Some(number), origin, target))
         });
@@ -182,20 +192,18 @@ impl List {
         let mut problems: Vec<Problem> = Vec::new();
         for (line, origin, target) in targets {
             match target {
-                Ok(target) => {
-                    let conflict = self.conflict(&target);
-                    if conflict.is_none() {
-                        self.0.push((target, origin));
-                    }
-                    problems.extend(conflict.map(|(how, what)| problem(line, how, what)));
-                }
+                Ok(target) => match self.conflict(&target) {
+                    Some((severity, message)) => problems.push(problem(line, severity, message)),
+                    None => self.0.push((target, origin)),
+                },
                 Err(messages) => {
                     let error = |message| problem(line, Severity::Error, message);
                     problems.extend(messages.into_iter().map(error));
                 }
             }
-            let is_full = problems.len() >= PROBLEMS_MAX;
-            if let (true, Some(last)) = (is_full, problems.last_mut()) {
+            if problems.len() >= PROBLEMS_MAX
+                && let Some(last) = problems.last_mut()
+            {
                 last.message
                     .push_str("; too many problems, the remaining entries were not checked");
                 break;
@@ -206,14 +214,18 @@ impl List {
 
     /// Returns the conflict between `new` and the existing entries, if any.
     fn conflict(&self, new: &HostAddress) -> Option<(Severity, String)> {
-        let (host, network, address) = (&new.host, &new.network, new.address);
+        let HostAddress {
+            host,
+            network,
+            address,
+        } = new;
         for (old, origin) in &self.0 {
             if old == new {
                 let message =
                     format!("ignoring a duplicate entry for {host} on {network}: see {origin}");
                 return Some((Severity::Warning, message));
             }
-            let message = if old.address == address {
+            let message = if old.address == *address {
                 format!(
                     "duplicate address {address} for {host} on {network}: {origin} assigns it to {} on {}",
                     old.host, old.network
@@ -271,14 +283,13 @@ pub(super) fn usable(text: &str) -> Result<IpAddr, String> {
         });
     };
     let address = address.to_canonical();
-    let is_unusable = address.is_unspecified()
-        || address.is_loopback()
-        || address.is_multicast()
-        || match address {
-            IpAddr::V4(address) => address.is_broadcast(),
-            IpAddr::V6(address) => address.is_unicast_link_local(),
-        };
-    if is_unusable {
+    let is_remote_unicast =
+        !address.is_unspecified() && !address.is_loopback() && !address.is_multicast();
+    let is_link_scoped = match address {
+        IpAddr::V4(address) => address.is_broadcast(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    if !is_remote_unicast || is_link_scoped {
         return Err(format!(
             "found {address}, expected a unicast address of another host (not loopback or IPv6 link-local)"
         ));

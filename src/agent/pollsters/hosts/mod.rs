@@ -53,17 +53,21 @@ impl HostsPollster {
     /// Creates a pollster for the hosts in the source's resources and in the local collector's list. Invalid resources
     /// are skipped; they were reported when the configuration was read.
     pub fn new(context: &Context) -> Self {
-        let (settings, compute) = (&context.settings, &context.settings.compute);
-        let resources = context.resources.iter();
+        let settings = &context.settings;
+        let compute = &settings.compute;
         let observer = Observer {
             host: settings.host.clone(),
-            configured: resources
+            configured: context
+                .resources
+                .iter()
                 .filter_map(|url| HostAddress::from_url(url).ok())
                 .collect(),
             capacity: PROBES_MAX / usize::from(compute.ping_count.max(1)),
         };
-        let gateways = compute.storage_server_address.iter();
-        let gateways = gateways.filter_map(|gateway| list::usable(gateway).ok());
+        let gateways = compute
+            .storage_server_address
+            .iter()
+            .filter_map(|gateway| list::usable(gateway).ok());
         HostsPollster {
             observer: settings.host.clone(),
             plan: Plan {
@@ -83,14 +87,20 @@ impl HostsPollster {
     fn samples(&self, networks: &BTreeMap<&str, Vec<Finding>>, at: UtcTime) -> Vec<Sample> {
         let mut hosts: BTreeMap<&str, Vec<PingVerdict>> = BTreeMap::new();
         for finding in networks.values().flatten() {
+            // An undecided network counts as unknown, which keeps the host from being reported as down.
             let verdict = finding.verdict.unwrap_or(Err(FailReason::NoWitness));
             hosts.entry(&finding.host).or_default().push(verdict);
         }
         let mut samples = Vec::new();
         for (host, verdicts) in hosts {
-            let answers = judge::host(&verdicts);
-            let meter = meters::HOST_CONNECTIVITY;
-            samples.extend(answers.map(|is_up| Sample::of_host(meter, is_up.into(), host, at)));
+            if let Some(is_up) = judge::host(&verdicts) {
+                samples.push(Sample::of_host(
+                    meters::HOST_CONNECTIVITY,
+                    is_up.into(),
+                    host,
+                    at,
+                ));
+            }
         }
         for (network, findings) in networks {
             for finding in findings {
@@ -104,9 +114,10 @@ impl HostsPollster {
     }
 
     fn failures(&self, network: &str, findings: &[Finding], at: UtcTime) -> Vec<Sample> {
-        let decided = findings.iter();
-        let decided = decided.filter_map(|finding| Some((&finding.host, finding.verdict?)));
-        let (hosts, verdicts): (Vec<_>, Vec<_>) = decided.unzip();
+        let (hosts, verdicts): (Vec<_>, Vec<_>) = findings
+            .iter()
+            .filter_map(|finding| Some((&finding.host, finding.verdict?)))
+            .unzip();
         let failures = judge::missing(&verdicts)
             .into_iter()
             .map(|(index, reason)| {
@@ -119,9 +130,8 @@ impl HostsPollster {
         failures.collect()
     }
 
-    fn round_failed(&self, reason: Option<FailReason>) -> Vec<Sample> {
-        let failure = reason.map(|reason| failed(&self.observer, NAME, reason, clock::utc()));
-        failure.into_iter().collect()
+    fn round_failed(&self, reason: FailReason) -> Vec<Sample> {
+        vec![failed(&self.observer, NAME, reason, clock::utc())]
     }
 }
 
@@ -130,7 +140,7 @@ impl Pollster for HostsPollster {
         let list = self.watcher.list.get();
         let mut attempts = attempts(self.networks.due(&list.targets, due));
         if attempts.is_empty() && !list.is_learning {
-            return self.round_failed(Some(FailReason::NoHosts));
+            return self.round_failed(FailReason::NoHosts);
         }
         let void = probe(
             &mut attempts,
@@ -141,9 +151,9 @@ impl Pollster for HostsPollster {
         self.probes = count_probes(self.plan.count, tallies, void.is_some());
         // A void (inconclusive) round does not reset the count of silent rounds. An overloaded observer may have a void
         // round every few seconds, and would otherwise never report a real loss.
-        if void.is_some() {
+        if let Some(reason) = void {
             self.networks.void_round(&attempts);
-            return self.round_failed(void);
+            return self.round_failed(reason);
         }
         let mut routes = Routes::open();
         look_again(&mut attempts, |attempt| {
@@ -152,10 +162,13 @@ impl Pollster for HostsPollster {
         let findings = self
             .networks
             .round(&attempts, self.plan.count, self.interval);
-        match self.samples(&findings, clock::utc()) {
-            samples if samples.is_empty() => self.round_failed(self.networks.unreachable()),
-            samples => samples,
+        let samples = self.samples(&findings, clock::utc());
+        if samples.is_empty()
+            && let Some(reason) = self.networks.unreachable()
+        {
+            return self.round_failed(reason);
         }
+        samples
     }
 
     fn record(&mut self, labels: [&str; 2]) {

@@ -58,16 +58,18 @@ struct Network {
 impl Networks {
     /// The targets to probe in the round that is due `now`.
     pub(super) fn due<'t>(&mut self, targets: &'t [Target], now: Instant) -> Vec<&'t Target> {
-        let listed = targets.iter().map(|one| (&one.network, one.is_configured));
-        let mut listed: BTreeMap<&String, bool> = listed.collect();
+        let mut listed: BTreeMap<&String, bool> = targets
+            .iter()
+            .map(|target| (&target.network, target.is_configured))
+            .collect();
         self.networks.retain(|name, _| listed.contains_key(name));
         listed.retain(|name, is_configured| {
             let network = self.networks.entry((*name).clone()).or_default();
             let (first, last) = network.probed.get_or_insert((now, now));
-            let is_due = *is_configured
-                || !network.responders.is_empty()
-                || now.saturating_duration_since(*first) <= SETTLE
-                || now.saturating_duration_since(*last) >= RETRY_EVERY;
+            let is_expected_to_reply = *is_configured || !network.responders.is_empty();
+            let is_new = now.saturating_duration_since(*first) <= SETTLE;
+            let is_retry_due = now.saturating_duration_since(*last) >= RETRY_EVERY;
+            let is_due = is_expected_to_reply || is_new || is_retry_due;
             if is_due {
                 *last = now;
             }
@@ -84,11 +86,12 @@ impl Networks {
 
     /// Records the replies of a void (inconclusive) round. Missing replies in such a round are ignored.
     pub(super) fn void_round(&mut self, attempts: &[Attempt<&Target>]) {
-        let has_reply = |one: &&Attempt<_>| one.tally.is_some_and(|tally| tally.answered > 0);
-        for attempt in attempts.iter().filter(has_reply) {
-            let network = self.networks.get_mut(&attempt.target.network).into_iter();
-            for tracker in network.flat_map(|network| network.by_interface.values_mut()) {
-                tracker.replied(attempt.address);
+        for attempt in attempts {
+            let has_reply = attempt.tally.is_some_and(|tally| tally.answered > 0);
+            if has_reply && let Some(network) = self.networks.get_mut(&attempt.target.network) {
+                for tracker in network.by_interface.values_mut() {
+                    tracker.replied(attempt.address);
+                }
             }
         }
     }
@@ -109,13 +112,16 @@ impl Networks {
         let mut findings = BTreeMap::new();
         for (name, attempts) in grouped {
             if attempts.len() >= SPARING_ADDRESSES_MIN {
-                let lossless = attempts.iter().filter(|one| !one.has_loss());
-                self.lossless.extend(lossless.map(|one| one.address));
+                let lossless = attempts.iter().filter(|attempt| !attempt.has_loss());
+                self.lossless
+                    .extend(lossless.map(|attempt| attempt.address));
             }
             let network = self.networks.entry(name.to_owned()).or_default();
             let verdicts = network.judge(&attempts, count, interval);
             if network.responders.is_empty() {
-                self.fault = verdicts.iter().find_map(|(_, verdict)| (*verdict)?.err());
+                self.fault = verdicts
+                    .iter()
+                    .find_map(|(_, verdict)| verdict.and_then(Result::err));
             }
             findings.insert(name, network.findings(verdicts));
         }
@@ -124,16 +130,21 @@ impl Networks {
 
     /// Returns the failure reason if no address has ever replied on any network.
     pub(super) fn unreachable(&self) -> Option<FailReason> {
-        let mut networks = self.networks.values();
-        let is_unreached = |network: &Network| network.responders.is_empty();
+        let has_responders = self
+            .networks
+            .values()
+            .any(|network| !network.responders.is_empty());
+        if self.networks.is_empty() || has_responders {
+            return None;
+        }
         self.fault
-            .filter(|_| !self.networks.is_empty() && networks.all(is_unreached))
     }
 }
 
 type Verdicts<'t> = Vec<(&'t Target, Option<PingVerdict>)>;
 
 impl Network {
+    /// Evaluates a round. Addresses are compared only with others that were probed through the same interface.
     fn judge<'t>(
         &mut self,
         attempts: &[&Attempt<&'t Target>],
@@ -142,8 +153,9 @@ impl Network {
     ) -> Verdicts<'t> {
         let mut groups: BTreeMap<Option<u32>, (Vec<&Target>, Vec<Observation>)> = BTreeMap::new();
         for attempt in attempts {
-            let (path, tally) = (attempt.path, attempt.tally);
+            let Attempt { path, tally, .. } = **attempt;
             let verdict = path.and_then(|path| judge::any_reply(path.state, tally.as_ref(), count));
+            // Two responders are enough for every host to have a witness other than itself.
             if verdict.is_ok_and(|result| result.is_up()) && self.responders.len() < 2 {
                 self.responders.insert(attempt.target.host.clone());
             }
@@ -168,32 +180,47 @@ impl Network {
 
     /// Returns one finding per host, using the best verdict among its addresses.
     fn findings(&self, verdicts: Verdicts<'_>) -> Vec<Finding> {
-        const UP: u8 = 3;
-        let rank = |verdict: Option<PingVerdict>| match verdict {
-            Some(Ok(result)) if result.is_up() => UP,
-            Some(Err(_)) => 2,
-            None => 1,
-            Some(Ok(_)) => 0,
-        };
         let mut best: BTreeMap<&String, (IpAddr, Option<PingVerdict>)> = BTreeMap::new();
         for (target, verdict) in verdicts {
             let Some(host) = &target.host else { continue };
             let has_witness = self.responders.iter().any(|other| *other != target.host);
             let has_local_fault = !self.responders.is_empty()
                 && matches!(verdict, Some(Err(reason)) if reason != FailReason::NoWitness);
-            if target.is_configured || has_witness || has_local_fault || rank(verdict) == UP {
-                let known = best.entry(host).or_insert((target.address, verdict));
-                if rank(verdict) > rank(known.1) {
-                    *known = (target.address, verdict);
+            let is_loss_meaningful = target.is_configured || has_witness;
+            if is_loss_meaningful || has_local_fault || rank(verdict) == Rank::Up {
+                let (best_address, best_verdict) =
+                    best.entry(host).or_insert((target.address, verdict));
+                if rank(verdict) > rank(*best_verdict) {
+                    *best_address = target.address;
+                    *best_verdict = verdict;
                 }
             }
         }
-        let findings = best.into_iter().map(|(host, (address, verdict))| Finding {
-            host: host.clone(),
-            address,
-            verdict,
-        });
-        findings.collect()
+        best.into_iter()
+            .map(|(host, (address, verdict))| Finding {
+                host: host.clone(),
+                address,
+                verdict,
+            })
+            .collect()
+    }
+}
+
+/// Orders the verdicts of a host's addresses. `Down` is lowest, so a host is down only if all its addresses are.
+#[derive(PartialEq, PartialOrd)]
+enum Rank {
+    Down,
+    Undecided,
+    Unknown,
+    Up,
+}
+
+fn rank(verdict: Option<PingVerdict>) -> Rank {
+    match verdict {
+        Some(Ok(result)) if result.is_up() => Rank::Up,
+        Some(Ok(_)) => Rank::Down,
+        Some(Err(_)) => Rank::Unknown,
+        None => Rank::Undecided,
     }
 }
 
@@ -236,9 +263,9 @@ mod tests {
             last = networks.round(&attempts, 4, SECOND);
         }
         let findings = last.into_iter().flat_map(|(network, findings)| {
-            findings.into_iter().map(move |one| {
-                let is_up = one.verdict.unwrap().map(|result| result.is_up());
-                format!("{}/{network} {is_up:?}", one.host)
+            findings.into_iter().map(move |finding| {
+                let is_up = finding.verdict.unwrap().map(|result| result.is_up());
+                format!("{}/{network} {is_up:?}", finding.host)
             })
         });
         findings.collect()
@@ -267,7 +294,8 @@ mod tests {
 
     #[test]
     fn unresponsive_learned_network_is_probed_only_every_30_seconds() {
-        let (targets, start) = (learned(&[("a", "m")]), clock::now());
+        let targets = learned(&[("a", "m")]);
+        let start = clock::now();
         let mut networks = Networks::default();
         let is_due = |second: &u32| !networks.due(&targets, start + SECOND * *second).is_empty();
         let due: Vec<u32> = (0..70).filter(is_due).collect();

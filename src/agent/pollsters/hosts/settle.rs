@@ -32,8 +32,8 @@ impl SettleTimer {
         verdicts: Vec<PingVerdict>,
         now: Instant,
     ) -> Vec<PingVerdict> {
-        let lacks_all = missing(&verdicts).iter().any(|(host, _)| host.is_none());
-        if lacks_all {
+        let has_network_failure = missing(&verdicts).iter().any(|(host, _)| host.is_none());
+        if has_network_failure {
             self.clear_since.remove(network);
             return verdicts;
         }
@@ -66,7 +66,8 @@ mod tests {
                 rtt: None,
             })
         };
-        let (up, lost) = (of(GatewayStatus::Answered), of(GatewayStatus::Silent));
+        let up = of(GatewayStatus::Answered);
+        let lost = of(GatewayStatus::Silent);
         let no_witness = Err(FailReason::NoWitness);
         let start = clock::now();
         let mut timer = SettleTimer::default();

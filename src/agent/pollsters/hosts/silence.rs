@@ -76,12 +76,19 @@ impl SilenceTracker {
     ) -> Vec<Option<PingVerdict>> {
         let is_witnessed = self.measure_witnesses(observations);
         let before = std::mem::take(&mut self.silent);
-        let verdicts = observations.iter().map(|seen| match seen.verdict {
-            Ok(result) if !result.is_up() && self.witnesses == 0 => {
-                Some(Err(FailReason::NoWitness))
-            }
-            Ok(result) if !result.is_up() => {
+        observations
+            .iter()
+            .map(|seen| {
+                // A reply or a local fault is reported at once, and ends the address's silence.
+                let is_silent = seen.verdict.is_ok_and(|result| !result.is_up());
+                if !is_silent {
+                    return Some(seen.verdict);
+                }
+                if self.witnesses == 0 {
+                    return Some(Err(FailReason::NoWitness));
+                }
                 let mut silence = before.get(&seen.address).copied().unwrap_or_default();
+                // A round in which nothing replied neither extends the silence nor ends it.
                 if is_witnessed && !silence.is_down {
                     silence.rounds = silence.rounds.saturating_add(1);
                     silence.probes = silence.probes.saturating_add(seen.tally.sent);
@@ -90,11 +97,9 @@ impl SilenceTracker {
                         && is_significant(silence.probes, self.loss);
                 }
                 self.silent.insert(seen.address, silence);
-                silence.is_down.then_some(Ok(result))
-            }
-            verdict => Some(verdict),
-        });
-        verdicts.collect()
+                silence.is_down.then_some(seen.verdict)
+            })
+            .collect()
     }
 
     /// Records a reply that arrived in a void (inconclusive) round.
@@ -104,15 +109,18 @@ impl SilenceTracker {
 
     /// Updates the loss estimate and the witness count. Returns whether anything replied.
     fn measure_witnesses(&mut self, observations: &[Observation]) -> bool {
-        let (mut witnesses, mut sent, mut answered) = (0, 0, 0);
+        let mut witnesses = 0;
+        let mut sent = 0;
+        let mut answered = 0;
         for seen in observations.iter().filter(|seen| seen.has_reply()) {
             witnesses += 1;
             sent += seen.tally.sent;
             answered += seen.tally.answered + seen.tally.too_late;
         }
         if witnesses == 0 {
-            let each = observations.iter().map(|seen| seen.tally.sent).max();
-            self.missed_by_witnesses += self.witnesses * each.unwrap_or(0);
+            // The previous witnesses count until packet loss can no longer explain their silence.
+            let probes_per_address = observations.iter().map(|seen| seen.tally.sent).max();
+            self.missed_by_witnesses += self.witnesses * probes_per_address.unwrap_or(0);
             if is_significant(self.missed_by_witnesses, self.loss.max(WITNESS_LOSS_MIN)) {
                 self.witnesses = 0;
             }
@@ -121,11 +129,13 @@ impl SilenceTracker {
         let loss = 1.0 - f64::from(answered) / f64::from(sent.max(1));
         let weight = if loss > self.loss { RISE } else { FALL };
         self.loss += weight * (loss - self.loss);
-        (self.witnesses, self.missed_by_witnesses) = (witnesses, 0);
+        self.witnesses = witnesses;
+        self.missed_by_witnesses = 0;
         true
     }
 }
 
+/// Whether this many consecutive lost probes are too unlikely at a packet loss of `loss`.
 fn is_significant(lost_probes: u32, loss: f64) -> bool {
     loss.powf(f64::from(lost_probes)) <= CHANCE
 }
@@ -175,7 +185,9 @@ mod tests {
 
     #[test]
     fn silent_address_is_down_only_if_others_reply_and_recovers_on_any_reply() {
-        let (healthy, dead, blind): (&[u32], &[u32], &[u32]) = (&[4, 4], &[0, 4], &[0, 0]);
+        let healthy: &[u32] = &[4, 4];
+        let dead: &[u32] = &[0, 4];
+        let blind: &[u32] = &[0, 0];
         for (rounds, expected) in [
             (vec![healthy, dead, dead, dead, dead], "1..00"),
             (vec![dead, dead, dead, &[1, 4], dead], "..01."),
@@ -207,19 +219,27 @@ mod tests {
     #[test]
     fn packet_loss_neither_hides_a_dead_host_nor_marks_a_live_host_as_down() {
         for (seed, hosts) in (0..200).zip([2, 3, 5, 20].into_iter().cycle()) {
-            let (mut random, mut tracker) = (seed, SilenceTracker::default());
+            let mut random = seed;
+            let mut tracker = SilenceTracker::default();
             let mut dead = String::new();
             for number in 0..130 {
                 let mut replies: Vec<u32> = (0..hosts)
                     .map(|_| if number < 10 { 4 } else { lossy(&mut random) })
                     .collect();
-                if number >= 30 {
+                let is_first_dead = number >= 30;
+                if is_first_dead {
                     replies[0] = 0;
                 }
                 let verdicts = round(&mut tracker, &replies, SECOND);
-                let live = &verdicts[usize::from(number >= 30)..];
+                let live = if is_first_dead {
+                    &verdicts[1..]
+                } else {
+                    &verdicts[..]
+                };
                 assert!(!live.contains('0'), "seed {seed}: {verdicts}");
-                dead.extend(verdicts.chars().next().filter(|_| number >= 30));
+                if is_first_dead {
+                    dead.push_str(&verdicts[..1]);
+                }
             }
             let down = dead.find('0').unwrap_or(usize::MAX);
             assert!(down < 15, "seed {seed}: {dead}");

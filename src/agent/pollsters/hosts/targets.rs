@@ -51,6 +51,14 @@ pub(super) struct Observer {
 /// hosts.
 type Reported = (IpAddr, Option<IpNet>);
 
+/// An address that is probed although it is not configured.
+struct Learned<'a> {
+    /// `None` for a router or storage gateway.
+    host: Option<&'a str>,
+    address: IpAddr,
+    subnet: Option<IpNet>,
+}
+
 /// Selects the addresses to probe. An address in `witnesses` (routers and storage gateways) is included if it is in a
 /// subnet that an agent reported. `is_local` returns true for the observer's own addresses.
 pub(super) fn select(
@@ -67,36 +75,50 @@ pub(super) fn select(
     });
     let mut targets: Vec<Target> = configured.collect();
     let mut skipped = Vec::new();
-    let room = observer.capacity.saturating_sub(targets.len());
-    let mut room = room.min(LEARNED_ADDRESSES_MAX);
+    let mut room = observer
+        .capacity
+        .saturating_sub(targets.len())
+        .min(LEARNED_ADDRESSES_MAX);
     let mut learned = Vec::new();
     for (host, addresses) in candidates(observer, reported, is_local) {
-        let why = if host.len() > HOST_BYTES_MAX || !is_host_name(host) {
-            "invalid host name"
-        } else if addresses.is_empty() {
-            "no address that belongs to it alone"
-        } else if addresses.len() > room {
-            "too many addresses"
-        } else {
-            room -= addresses.len();
-            learned.extend(addresses.into_iter().map(|one| (Some(host), one)));
+        if let Some(why) = reason_to_skip(host, addresses.len(), room) {
+            skipped.push((host.to_owned(), why));
             continue;
-        };
-        skipped.push((host.to_owned(), why));
+        }
+        room -= addresses.len();
+        learned.extend(addresses.into_iter().map(|(address, subnet)| Learned {
+            host: Some(host),
+            address,
+            subnet,
+        }));
     }
-    let subnets: BTreeSet<IpNet> = learned.iter().filter_map(|(_, one)| one.1).collect();
-    let containing = |address: IpAddr| {
-        let all = subnets.iter().copied().filter(|one| one.contains(&address));
-        all.max_by_key(IpNet::prefix_len)
-    };
-    let known = learned.iter().map(|(_, one)| one.0);
-    let known: BTreeSet<IpAddr> = known.chain(targets.iter().map(|one| one.address)).collect();
-    let witnesses = witnesses.difference(&known);
-    let witnesses = witnesses.filter_map(|one| Some((None, (*one, Some(containing(*one)?)))));
+
+    // Add the witnesses that are in a reported subnet and not yet probed, as far as there is room.
+    let subnets: BTreeSet<IpNet> = learned.iter().filter_map(|target| target.subnet).collect();
+    let known: BTreeSet<IpAddr> = learned
+        .iter()
+        .map(|target| target.address)
+        .chain(targets.iter().map(|target| target.address))
+        .collect();
+    let witnesses = witnesses.difference(&known).filter_map(|&address| {
+        let subnet = narrowest_subnet(&subnets, address)?;
+        Some(Learned {
+            host: None,
+            address,
+            subnet: Some(subnet),
+        })
+    });
     learned.extend(witnesses.take(room));
+
     let mut names = BTreeMap::new();
-    for (host, (address, subnet)) in learned {
-        let subnet = subnet.or_else(|| containing(address));
+    for Learned {
+        host,
+        address,
+        subnet,
+    } in learned
+    {
+        // An address without a shared subnet of its own, such as a /32, joins a reported subnet that contains it.
+        let subnet = subnet.or_else(|| narrowest_subnet(&subnets, address));
         let (network, is_configured) = names
             .entry((subnet, address.is_ipv4()))
             .or_insert_with(|| network_name(subnet, address, &observer.configured))
@@ -109,6 +131,27 @@ pub(super) fn select(
         });
     }
     Selection { targets, skipped }
+}
+
+/// Returns why a reported host is not probed, if `room` more addresses fit into a round.
+fn reason_to_skip(host: &str, addresses: usize, room: usize) -> Option<&'static str> {
+    if host.len() > HOST_BYTES_MAX || !is_host_name(host) {
+        Some("invalid host name")
+    } else if addresses == 0 {
+        Some("no address that belongs to it alone")
+    } else if addresses > room {
+        Some("too many addresses")
+    } else {
+        None
+    }
+}
+
+fn narrowest_subnet(subnets: &BTreeSet<IpNet>, address: IpAddr) -> Option<IpNet> {
+    subnets
+        .iter()
+        .copied()
+        .filter(|subnet| subnet.contains(&address))
+        .max_by_key(IpNet::prefix_len)
 }
 
 /// Returns the reported hosts that are neither configured nor the observer itself, each with the addresses that belong
@@ -127,18 +170,28 @@ fn candidates<'a>(
         }
         hosts.push((host.as_str(), addresses));
     }
-    let configured = observer.configured.iter();
-    let names = configured.clone().map(|entry| &entry.host);
-    let names = names.chain([&observer.host]);
-    let names: BTreeSet<String> = names.map(|name| name.to_ascii_lowercase()).collect();
-    let listed: BTreeSet<IpAddr> = configured.map(|entry| entry.address).collect();
-    let candidates = hosts.into_iter().filter_map(|(host, mut addresses)| {
+    let configured = &observer.configured;
+    let covered_names: BTreeSet<String> = configured
+        .iter()
+        .map(|entry| &entry.host)
+        .chain([&observer.host])
+        .map(|name| name.to_ascii_lowercase())
+        .collect();
+    let covered_addresses: BTreeSet<IpAddr> =
+        configured.iter().map(|entry| entry.address).collect();
+    let mut candidates = Vec::new();
+    for (host, mut addresses) in hosts {
+        // A reply from an address that another machine also has would not show that this host is alive.
         addresses.retain(|address, _| owners.get(address) == Some(&1) && !is_local(*address));
-        let is_covered = names.contains(&host.to_ascii_lowercase())
-            || addresses.keys().any(|address| listed.contains(address));
-        (!is_covered).then(|| (host, addresses.into_iter().collect()))
-    });
-    candidates.collect()
+        let is_covered = covered_names.contains(&host.to_ascii_lowercase())
+            || addresses
+                .keys()
+                .any(|address| covered_addresses.contains(address));
+        if !is_covered {
+            candidates.push((host, addresses.into_iter().collect()));
+        }
+    }
+    candidates
 }
 
 fn parse(text: &str) -> Option<Reported> {
@@ -159,7 +212,10 @@ fn network_name(
         let family = if address.is_ipv4() { 4 } else { 6 };
         return (format!("routed-ipv{family}"), false);
     };
-    match configured.iter().find(|one| subnet.contains(&one.address)) {
+    match configured
+        .iter()
+        .find(|entry| subnet.contains(&entry.address))
+    {
         Some(entry) => (entry.network.clone(), true),
         None => (
             format!("{}_{}", subnet.network(), subnet.prefix_len()),
@@ -185,7 +241,7 @@ mod tests {
             let addresses = addresses.split_whitespace().map(str::to_owned);
             ((*host).to_owned(), addresses.collect())
         });
-        let witnesses = ["10.0.0.1", "192.0.2.1"].map(|one| one.parse().unwrap());
+        let witnesses = ["10.0.0.1", "192.0.2.1"].map(|text| text.parse().unwrap());
         let is_local = |address: IpAddr| address.to_string() == LOCAL;
         let selection = select(&observer, &reported.collect(), &witnesses.into(), is_local);
         let targets = selection.targets.into_iter().map(|target| {

@@ -55,6 +55,7 @@ impl Watcher {
             list: list.clone(),
             last: None,
         };
+        // Nothing is sent on these channels. Each signals by disconnecting when its sender is dropped.
         let (running, dropped) = mpsc::channel();
         let (first_read, first_read_done) = mpsc::channel::<()>();
         let thread = std::thread::Builder::new().name("probe-targets".to_owned());
@@ -107,14 +108,22 @@ impl Reader {
             return Ok(());
         }
         let (text, witnesses) = &inputs;
-        let hosts = text.as_deref().map(decode).transpose()?.unwrap_or_default();
+        let hosts = match text {
+            Some(text) => decode(text)?,
+            None => BTreeMap::new(),
+        };
         let mut routes = Routes::open()?;
         let is_local = |address| routes.is_ours(address).unwrap_or(false);
         let selection = select(&self.observer, &hosts, witnesses, is_local);
         if !selection.skipped.is_empty() {
-            let named = selection.skipped.iter().take(NAMED);
-            let named: Vec<_> = named.map(|(host, why)| format!("{host} ({why})")).collect();
-            let (count, hosts) = (selection.skipped.len(), named.join(", "));
+            let named: Vec<_> = selection
+                .skipped
+                .iter()
+                .take(NAMED)
+                .map(|(host, why)| format!("{host} ({why})"))
+                .collect();
+            let count = selection.skipped.len();
+            let hosts = named.join(", ");
             tracing::warn!(count, hosts, "some hosts cannot be probed");
         }
         if selection.targets != self.list.get().targets {
@@ -142,6 +151,7 @@ fn decode(text: &str) -> io::Result<BTreeMap<String, Vec<String>>> {
 /// The next hops in the text of `/proc/net/route`.
 fn routers(table: &str) -> impl Iterator<Item = IpAddr> {
     table.lines().filter_map(|line| {
+        // The third column is the router in hexadecimal, or 0 for a route without one.
         let router = u32::from_str_radix(line.split_whitespace().nth(2)?, 16).ok()?;
         (router != 0).then(|| Ipv4Addr::from(router.to_ne_bytes()).into())
     })

@@ -115,7 +115,9 @@ impl Pollster for Ipmi {
         }
         log::log_stderr(NAME, &errors, failure, self.last);
         self.last = failure;
-        samples.extend(failure.map(|reason| failed(&self.host, NAME, reason, clock::utc())));
+        if let Some(reason) = failure {
+            samples.push(failed(&self.host, NAME, reason, clock::utc()));
+        }
         samples
     }
 }
@@ -127,11 +129,21 @@ fn parse_report<T>(
     read: impl Fn(&str) -> Option<T>,
 ) -> Result<T, IpmiFailure> {
     let failure = match report.end {
-        CommandEnd::Exited(status) => match read(&String::from_utf8_lossy(&report.output)) {
-            Some(found) if status == 0 || !report.output.is_empty() => return Ok(found),
-            _ if status != 0 => Some(FailReason::BmcSilent),
-            _ => Some(FailReason::PluginGarbage),
-        },
+        CommandEnd::Exited(status) => {
+            let parsed = read(&String::from_utf8_lossy(&report.output));
+            // Empty output is a valid sensor list, but not if ipmitool has failed.
+            let failed_without_output = status != 0 && report.output.is_empty();
+            if let Some(parsed) = parsed
+                && !failed_without_output
+            {
+                return Ok(parsed);
+            }
+            if status == 0 {
+                Some(FailReason::PluginGarbage)
+            } else {
+                Some(FailReason::BmcSilent)
+            }
+        }
         CommandEnd::TimedOut => Some(FailReason::BmcSilent),
         other => other.failure(),
     };

@@ -100,8 +100,10 @@ fn sensor(name: &str, number: &str, value: f64, unit: &str) -> Result<Sensor, &'
     let is_plain = !name.is_empty()
         && name.chars().count() <= SENSOR_NAME_CHARS_MAX
         && !name.chars().any(char::is_control);
-    let number = u32::from_str_radix(number, 16).ok().filter(|_| is_plain);
-    let number = number.ok_or("the sensor name is too long or contains control characters")?;
+    let number = match u32::from_str_radix(number, 16) {
+        Ok(number) if is_plain => number,
+        _ => return Err("the sensor name is too long or contains control characters"),
+    };
     let (meter, value) = meter(unit, value).ok_or("unsupported sensor unit")?;
     Ok(Sensor {
         name: name.to_owned(),
@@ -176,7 +178,8 @@ Power Supplies   | 05h | ok  | 10.4 | Fully Redundant
             .measured
             .iter()
             .map(|sensor| {
-                let (name, unit) = (sensor.meter.name.as_ref(), sensor.meter.unit.as_ref());
+                let name = sensor.meter.name.as_ref();
+                let unit = sensor.meter.unit.as_ref();
                 (sensor.id.as_str(), name, unit, sensor.volume.as_f64())
             })
             .collect();

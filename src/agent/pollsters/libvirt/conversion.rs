@@ -84,16 +84,16 @@ pub fn samples(
         at,
         samples: Vec::new(),
     };
-    guest.processors_and_memory();
+    guest.add_processors_and_memory();
     for disk in &domain.disks {
         let more = metadata_of([("disk_name", disk.as_str().into())]);
         let resource = format!("{}-{disk}", domain.uuid);
-        guest.device("block", disk, DISK_COUNTERS, &resource, &more);
+        guest.add_device("block", disk, DISK_COUNTERS, &resource, &more);
     }
     for interface in &domain.interfaces {
         let resource = format!("{}-{}-{}", domain.name, domain.uuid, interface.name);
         let resource = interface.fref.as_ref().unwrap_or(&resource);
-        guest.device(
+        guest.add_device(
             "net",
             &interface.name,
             INTERFACE_COUNTERS,
@@ -103,8 +103,8 @@ pub fn samples(
     }
     // Flavor sizes exist only for Nova instances.
     if let Some(nova) = &domain.nova {
-        guest.number("disk.root.size", Some(nova.root_disk));
-        guest.number("disk.ephemeral.size", Some(nova.ephemeral));
+        guest.add_integer("disk.root.size", Some(nova.root_disk));
+        guest.add_integer("disk.ephemeral.size", Some(nova.ephemeral));
     }
     guest.samples
 }
@@ -119,27 +119,33 @@ struct Guest<'a> {
 }
 
 impl Guest<'_> {
-    fn processors_and_memory(&mut self) {
+    fn add_processors_and_memory(&mut self) {
         let number = |name: &str| self.counters.number(name);
         let vcpus = number("vcpu.current");
         let available = number("balloon.available");
         let free = number("balloon.usable").or(number("balloon.unused"));
-        let used = available.zip(free);
-        let used = used.map(|(available, free)| available.saturating_sub(free));
-        let swapped = number("balloon.swap_in").zip(number("balloon.swap_out"));
+        let used = match (available, free) {
+            (Some(available), Some(free)) => Some(available.saturating_sub(free)),
+            _ => None,
+        };
+        // The two swap meters are reported together or not at all.
+        let (swap_in, swap_out) = match (number("balloon.swap_in"), number("balloon.swap_out")) {
+            (Some(swap_in), Some(swap_out)) => (Some(swap_in), Some(swap_out)),
+            _ => (None, None),
+        };
         let memory = [
             ("memory", number("balloon.current")),
             ("memory.available", available),
             ("memory.usage", used),
             ("memory.resident", number("balloon.rss")),
-            ("memory.swap.in", swapped.map(|(read, _)| read)),
-            ("memory.swap.out", swapped.map(|(_, written)| written)),
+            ("memory.swap.in", swap_in),
+            ("memory.swap.out", swap_out),
         ];
         let uuid = &self.domain.uuid;
         let cpu_number = vcpus.map_or(Value::Null, |count| Value::Int(count.into()));
         let cpu_number = metadata_of([("cpu_number", cpu_number)]);
         self.add("cpu", self.cpu_time().map(Volume::Int), uuid, cpu_number);
-        self.number("vcpus", vcpus);
+        self.add_integer("vcpus", vcpus);
         for (meter, kibibytes) in memory {
             #[allow(clippy::cast_precision_loss)] // memory sizes are far below 2^53 KiB
             let mebibytes = kibibytes.map(|kibibytes| Volume::ratio(kibibytes as f64 / 1024.0));
@@ -164,7 +170,7 @@ impl Guest<'_> {
     }
 
     /// Adds the counters of the device with this kind and name, if libvirt reports it.
-    fn device(
+    fn add_device(
         &mut self,
         kind: &str,
         name: &str,
@@ -191,15 +197,17 @@ impl Guest<'_> {
     }
 
     /// Adds an integer sample for the instance itself, if the value is present.
-    fn number(&mut self, meter: &str, number: Option<i64>) {
+    fn add_integer(&mut self, meter: &str, number: Option<i64>) {
         let uuid = &self.domain.uuid;
         self.add(meter, number.map(Volume::Int), uuid, Metadata::new());
     }
 
     /// Adds a sample, if there is a volume.
     fn add(&mut self, meter: &str, volume: Option<Volume>, resource: &str, more: Metadata) {
-        let meter = METERS.iter().find(|known| known.name == meter);
-        let (Some(volume), Some(meter)) = (volume, meter) else {
+        let Some(volume) = volume else {
+            return;
+        };
+        let Some(meter) = METERS.iter().find(|known| known.name == meter) else {
             return;
         };
         let nova = self.domain.nova.as_ref();

@@ -162,26 +162,13 @@ pub enum DomainError {
 
 /// Parses the output of `virDomainGetXMLDesc`.
 pub fn parse(xml: &str) -> Result<Domain, DomainError> {
-    if xml.len() > XML_BYTES_MAX {
-        return Err(DomainError::TooLong(xml.len()));
-    }
-    let mut tags = xml.split('<');
-    if tags.any(|tag| tag.matches('=').count() > ATTRIBUTES_MAX)
-        || xml.matches("xmlns").count() > NAMESPACES_MAX
-    {
-        return Err(DomainError::TooIntricate);
-    }
-    let options = ParsingOptions {
-        allow_dtd: false,
-        nodes_limit: NODES_MAX,
-        entity_resolver: None,
-    };
-    let document = Document::parse_with_options(xml, options).map_err(DomainError::Unreadable)?;
+    let document = parse_within_limits(xml)?;
     let root = document.root_element();
     if !root.has_tag_name("domain") {
         return Err(DomainError::Lacks("domain"));
     }
-    let (uuid, name) = (required(root, "uuid")?, required(root, "name")?);
+    let uuid = required(root, "uuid")?;
+    let name = required(root, "name")?;
     let os_type = path(root, ["os", "type"]);
     let architecture = os_type.and_then(|os_type| attribute(os_type, "arch"));
     let (nova, of_nova) = nova_element(root).and_then(nova).unzip();
@@ -210,6 +197,25 @@ pub fn parse(xml: &str) -> Result<Domain, DomainError> {
         interfaces: devices(root, "interface").filter_map(interface).collect(),
         metadata,
     })
+}
+
+/// Parses XML, unless it exceeds a limit that bounds the parser's time and memory.
+fn parse_within_limits(xml: &str) -> Result<Document<'_>, DomainError> {
+    if xml.len() > XML_BYTES_MAX {
+        return Err(DomainError::TooLong(xml.len()));
+    }
+    let has_too_many_attributes = xml
+        .split('<')
+        .any(|tag| tag.matches('=').count() > ATTRIBUTES_MAX);
+    if has_too_many_attributes || xml.matches("xmlns").count() > NAMESPACES_MAX {
+        return Err(DomainError::TooIntricate);
+    }
+    let options = ParsingOptions {
+        allow_dtd: false,
+        nodes_limit: NODES_MAX,
+        entity_resolver: None,
+    };
+    Document::parse_with_options(xml, options).map_err(DomainError::Unreadable)
 }
 
 impl Domain {
@@ -276,8 +282,11 @@ fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
         None => Some(0),
     };
     let integer = |number: i64| Value::Int(number.into());
-    let (vcpus, ram, swap) = (number("vcpus")?, number("memory")?, number("swap")?);
-    let (disk, ephemeral) = (number("disk")?, number("ephemeral")?);
+    let vcpus = number("vcpus")?;
+    let ram = number("memory")?;
+    let swap = number("swap")?;
+    let disk = number("disk")?;
+    let ephemeral = number("ephemeral")?;
     let nova = Nova {
         display_name: text(child(instance, "name")?),
         user_id: id(path(instance, ["owner", "user"])?)?,
@@ -302,9 +311,9 @@ fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
         flavor.insert("extra_specs".to_owned(), map(specs));
     }
     // An instance that boots from a volume has no image.
-    let mut roots = children(instance, "root");
-    let image = roots.find(|root| root.attribute("type") == Some("image"));
-    let image = image.and_then(id);
+    let image = children(instance, "root")
+        .find(|root| root.attribute("type") == Some("image"))
+        .and_then(id);
     let image_map = image.as_deref().map(|id| map(entries([("id", id.into())])));
     let mut metadata = entries([
         ("display_name", or_null(nova.display_name.as_deref())),
@@ -328,20 +337,24 @@ fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
 }
 
 fn image_meta(image: Node<'_, '_>) -> Metadata {
-    let base = image.attribute("uuid");
-    let base = base.map(|uuid| ("base_image_ref", Some(uuid)));
-    let about = [
+    let mut pairs = Vec::new();
+    if let Some(uuid) = image.attribute("uuid") {
+        pairs.push(("base_image_ref", Some(uuid)));
+    }
+    for (key, element) in [
         ("container_format", "containerFormat"),
         ("disk_format", "diskFormat"),
         ("min_disk", "minDisk"),
         ("min_ram", "minRam"),
-    ];
-    let about = about
-        .into_iter()
-        .filter_map(|(key, name)| child(image, name).map(|node| (key, node.text())));
-    let own = child(image, "properties").into_iter();
-    let own = own.flat_map(|list| named(children(list, "property")));
-    bounded(base.into_iter().chain(about).chain(own))
+    ] {
+        if let Some(node) = child(image, element) {
+            pairs.push((key, node.text()));
+        }
+    }
+    if let Some(properties) = child(image, "properties") {
+        pairs.extend(named(children(properties, "property")));
+    }
+    bounded(pairs.into_iter())
 }
 
 /// Pairs each element's `name` attribute with its text.
@@ -356,13 +369,12 @@ fn bounded<'a>(pairs: impl Iterator<Item = (impl Into<String>, Option<&'a str>)>
     let mut kept = Metadata::new();
     let mut bytes = 0;
     for (key, text) in pairs {
-        let (key, text) = (key.into(), text.map(cut));
-        let more = key.len() + text.as_ref().map_or(0, String::len);
-        let fits = is_short(&key)
-            && bytes + more <= PROPERTIES_BYTES_MAX
-            && (kept.len() < PROPERTIES_MAX || kept.contains_key(&key));
-        if fits {
-            bytes += more;
+        let key: String = key.into();
+        let text = text.map(cut);
+        let size = key.len() + text.as_ref().map_or(0, String::len);
+        let has_room = kept.len() < PROPERTIES_MAX || kept.contains_key(&key);
+        if is_short(&key) && has_room && bytes + size <= PROPERTIES_BYTES_MAX {
+            bytes += size;
             kept.insert(key, or_null(text));
         }
     }
@@ -371,13 +383,14 @@ fn bounded<'a>(pairs: impl Iterator<Item = (impl Into<String>, Option<&'a str>)>
 
 fn has_nvram(os: Node<'_, '_>) -> bool {
     let is_stateless =
-        child(os, "loader").is_some_and(|it| it.attribute("stateless") == Some("yes"));
+        child(os, "loader").is_some_and(|loader| loader.attribute("stateless") == Some("yes"));
     // Until the first start, libvirt may not have chosen a firmware and its file.
-    child(os, "nvram").is_some() || os.attribute("firmware") == Some("efi") && !is_stateless
+    let will_have_nvram = os.attribute("firmware") == Some("efi") && !is_stateless;
+    child(os, "nvram").is_some() || will_have_nvram
 }
 
 fn is_virtiofs(file_system: Node<'_, '_>) -> bool {
-    child(file_system, "driver").is_some_and(|it| it.attribute("type") == Some("virtiofs"))
+    child(file_system, "driver").is_some_and(|driver| driver.attribute("type") == Some("virtiofs"))
 }
 
 fn devices<'a>(root: Node<'a, 'a>, name: &'static str) -> impl Iterator<Item = Node<'a, 'a>> {
@@ -403,14 +416,16 @@ fn is_volume(disk: &Node<'_, '_>) -> bool {
 /// element. For other formats, the disk's path is an os-brick symlink to a dm-crypt device.
 fn is_encrypted(disk: &Node<'_, '_>) -> bool {
     let device = child(*disk, "source").and_then(|source| source.attribute("dev"));
-    disk.descendants().any(|it| it.has_tag_name("encryption"))
+    disk.descendants()
+        .any(|node| node.has_tag_name("encryption"))
         || device.is_some_and(|path| path.contains("/os-brick+"))
 }
 
 fn disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
     let source = child(disk, "source");
-    let mut locations = ["file", "dev", "name"].into_iter();
-    let location = locations.find_map(|key| attribute(source?, key));
+    let location = ["file", "dev", "name"]
+        .into_iter()
+        .find_map(|key| attribute(source?, key));
     // Nova attaches a vfat config drive as a writable disk.
     let is_config_drive = location.as_deref().is_some_and(|location| {
         location
@@ -424,10 +439,10 @@ fn disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
         return None;
     }
     let kind = attribute(disk, "type").unwrap_or_else(|| "file".to_owned());
-    Some(match (kind.as_str(), source.zip(location)) {
-        ("file", Some((_, path))) => DiskSource::File(path),
-        ("block", Some((_, path))) => DiskSource::Block(path),
-        ("network", Some((source, name))) => DiskSource::Network {
+    Some(match (kind.as_str(), source, location) {
+        ("file", _, Some(path)) => DiskSource::File(path),
+        ("block", _, Some(path)) => DiskSource::Block(path),
+        ("network", Some(source), Some(name)) => DiskSource::Network {
             protocol: attribute(source, "protocol").unwrap_or(kind),
             host: child(source, "host").and_then(|host| attribute(host, "name")),
             servers: children(source, "host").filter_map(server).collect(),

@@ -41,13 +41,17 @@ impl Hypervisor {
     /// Pings libvirtd. Returns `None` while the request is still pending.
     fn check(&mut self) -> Option<Result<(), FailReason>> {
         let until = clock::now() + self.max_wait;
-        let open = self.pending.take().map(Ok);
-        let pending = match open.unwrap_or_else(|| self.link.begin(LibvirtConnection::ping)) {
-            Ok(pending) => pending,
-            Err(reason) => return Some(Err(reason)),
+        let pending = match self.pending.take() {
+            Some(pending) => pending,
+            None => match self.link.begin(LibvirtConnection::ping) {
+                Ok(pending) => pending,
+                Err(reason) => return Some(Err(reason)),
+            },
         };
         let answer = self.link.finish(&pending, until);
-        self.pending = Some(pending).filter(|_| answer.is_none());
+        if answer.is_none() {
+            self.pending = Some(pending);
+        }
         answer
     }
 }
@@ -59,6 +63,7 @@ impl Pollster for Hypervisor {
             None => return Vec::new(),
             Some(Ok(())) => 1,
             Some(Err(FailReason::HypervisorSilent)) => 0,
+            // Any other failure does not show that libvirtd is down, so the state is unknown.
             Some(Err(reason)) => {
                 return vec![failed(&self.host, &meter.name, reason, clock::utc())];
             }

@@ -79,7 +79,8 @@ impl Instances {
     ) -> Self {
         let (sender, events) = sync_channel(EVENTS_MAX);
         let has_gap = Arc::new(AtomicBool::new(false));
-        let (gap, bell) = (Arc::clone(&has_gap), context.bell.clone());
+        let gap = Arc::clone(&has_gap);
+        let bell = context.bell.clone();
         // Queues events for the pollster's thread, and wakes it.
         let listener: Arc<EventListener> = Arc::new(move |event| {
             if let Err(TrySendError::Full(_)) = sender.try_send(event) {
@@ -87,7 +88,8 @@ impl Instances {
             }
             bell();
         });
-        let (settings, memory) = (&context.settings.libvirt, context.memory.clone());
+        let settings = &context.settings.libvirt;
+        let memory = context.memory.clone();
         let timeout = settings.libvirt_timeout;
         let mut link = LibvirtLink::new(settings.uri(), timeout, memory);
         link.listener = Some(listener);
@@ -115,6 +117,7 @@ impl Instances {
         let now = clock::now();
         self.last_round = Some(now);
         let states = self.link.ask(LibvirtConnection::states);
+        // After a lost connection, run an extra round as soon as the link may reconnect.
         self.round_at = self.link.retry_at;
         let states = states?;
         self.failed = None;
@@ -139,6 +142,7 @@ impl Instances {
         let config = NovaConfig::read();
         let mut stores: Vec<String> = self.inventory.stores().cloned().collect();
         let mut directories = self.inventory.directories();
+        // Without disks that show where Nova stores them, rely on its configuration.
         if stores.is_empty() && directories.is_empty() {
             let configured = config.as_ref().and_then(NovaConfig::directory);
             directories.extend(configured.map(Path::to_owned));
@@ -207,7 +211,8 @@ impl Instances {
 
     /// Converts queued events into samples, and re-queries libvirt for the affected instances.
     fn take_events(&mut self) -> Vec<Sample> {
-        let (mut samples, now) = (Vec::new(), clock::now());
+        let mut samples = Vec::new();
+        let now = clock::now();
         let due = self.leaving.iter().filter(|(_, at)| **at <= now);
         let mut touched: BTreeSet<Uuid> = due.map(|(uuid, _)| *uuid).collect();
         self.leaving.retain(|uuid, _| !touched.contains(uuid));
@@ -232,6 +237,7 @@ impl Instances {
         samples
     }
 
+    /// Queries the instances that events have touched, and returns samples for what has changed.
     fn verify(&mut self, touched: &BTreeSet<Uuid>) -> Vec<Sample> {
         let Ok(mut states) = self.link.ask(LibvirtConnection::states) else {
             self.want_round();

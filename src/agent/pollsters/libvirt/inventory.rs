@@ -14,7 +14,7 @@ use ha_model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters
 use uuid::Uuid;
 
 use super::disks::{DiskReport, HostStorage, NfsMount};
-use super::domain::Domain;
+use super::domain::{Domain, Nova};
 use super::report::{DomainEvent, DomainState};
 use super::state::{lifecycle, reason_name};
 
@@ -63,7 +63,15 @@ struct Instance {
     /// When the definition was last requested.
     read_at: Option<Instant>,
     /// The time, state and metadata of the last `instance` and `power.state` samples.
-    reported: Option<(Instant, i64, Metadata)>,
+    reported: Option<Reported>,
+}
+
+/// What was last reported for an instance, and when.
+#[derive(Debug)]
+struct Reported {
+    at: Instant,
+    state: i64,
+    metadata: Metadata,
 }
 
 impl Inventory {
@@ -102,44 +110,46 @@ impl Inventory {
         let states = self.instances.values();
         samples.extend(states.filter_map(|instance| instance.state_sample(&self.host, None, at)));
         let count = i64::try_from(samples.len() - before).unwrap_or(i64::MAX);
-        let meter = meters::INSTANCE_ROUND;
-        let mut round = Sample::of_host(meter, count, &self.host, at);
-        let HostStorage { stores, ceph_fsid } = &self.storage;
-        let stores = (!stores.is_empty()).then(|| ("nova_storage".to_owned(), list(stores)));
-        let fsid = ceph_fsid
-            .as_deref()
-            .map(|id| ("ceph_fsid".to_owned(), id.into()));
-        round.metadata.extend(stores.into_iter().chain(fsid));
+        samples.push(self.round_sample(count, at));
+        samples
+    }
+
+    /// Builds the `instance.round` sample, which also describes the host's storage.
+    fn round_sample(&self, count: i64, at: UtcTime) -> Sample {
+        let mut sample = Sample::of_host(meters::INSTANCE_ROUND, count, &self.host, at);
+        let metadata = &mut sample.metadata;
+        if !self.storage.stores.is_empty() {
+            metadata.insert("nova_storage".to_owned(), list(&self.storage.stores));
+        }
+        if let Some(fsid) = self.storage.ceph_fsid.as_deref() {
+            metadata.insert("ceph_fsid".to_owned(), fsid.into());
+        }
         if let Some(name) = self.libvirt_host.as_deref() {
-            round
-                .metadata
-                .insert("libvirt_host".to_owned(), name.into());
+            metadata.insert("libvirt_host".to_owned(), name.into());
         }
         if let Some(path) = self.instances_path.as_deref() {
-            round
-                .metadata
-                .insert("instances_path".to_owned(), path.into());
+            metadata.insert("instances_path".to_owned(), path.into());
         }
         if !self.nfs_mounts.is_empty() {
             let mounts = self.nfs_mounts.iter().map(NfsMount::value).collect();
-            round
-                .metadata
-                .insert("nfs_mounts".to_owned(), Value::List(mounts));
+            metadata.insert("nfs_mounts".to_owned(), Value::List(mounts));
         }
-        samples.push(round);
-        samples
+        sample
     }
 
     /// Returns up to `count` instances whose definitions are due to be read, and marks them as read.
     pub fn to_read(&mut self, now: Instant, count: usize) -> Vec<Uuid> {
         let is_old = |at: Instant| now.saturating_duration_since(at) >= REREAD;
-        let instances = self.instances.values_mut();
-        let due = instances.filter(|instance| instance.read_at.is_none_or(is_old));
-        let read = due.take(count).map(|instance| {
+        let due = self
+            .instances
+            .values_mut()
+            .filter(|instance| instance.read_at.is_none_or(is_old));
+        let mut uuids = Vec::new();
+        for instance in due.take(count) {
             instance.read_at = Some(now);
-            instance.uuid
-        });
-        read.collect()
+            uuids.push(instance.uuid);
+        }
+        uuids
     }
 
     /// Stores an instance's parsed definition.
@@ -215,7 +225,7 @@ impl Inventory {
     ) -> Option<Sample> {
         let instance = self.instances.entry(uuid).or_insert(Instance::new(uuid));
         instance.name = Some(name.to_owned());
-        let names = match event {
+        let (event_name, detail) = match event {
             DomainEvent::Lifecycle(event, detail) => {
                 let (name, detail, state) = lifecycle(event, detail);
                 // Re-read the definition after a start too, because pending changes are applied and volumes are
@@ -233,12 +243,12 @@ impl Inventory {
                 return None;
             }
         };
-        match names.0 {
+        match event_name {
             "io_error" => instance.io_error_at = Some(at),
             "started" | "resumed" | "stopped" => instance.io_error_at = None,
             _ => {}
         }
-        instance.state_sample(&self.host, Some(names), at)
+        instance.state_sample(&self.host, Some((event_name, detail)), at)
     }
 
     /// Applies the state that libvirt reported for an instance after an event. Returns a sample if the state or the
@@ -249,8 +259,10 @@ impl Inventory {
         let state = Some((seen.state, seen.reason));
         let has_changed = std::mem::take(&mut instance.has_new_disks) || instance.state != state;
         instance.state = state;
-        let sample = instance.state_sample(&self.host, None, at);
-        sample.filter(|_| has_changed)
+        if !has_changed {
+            return None;
+        }
+        instance.state_sample(&self.host, None, at)
     }
 
     /// Returns `instance` and `power.state` samples for the instances that have changed or are due for a repeat.
@@ -273,20 +285,20 @@ impl Inventory {
                 continue;
             };
             let metadata = instance.metadata(&self.host, state);
-            let is_known =
-                instance
-                    .reported
-                    .as_ref()
-                    .is_some_and(|(reported_at, reported, with)| {
-                        let is_old = now.saturating_duration_since(*reported_at) + ahead > REPEAT;
-                        !is_old && *reported == state && *with == metadata
-                    });
-            if !is_known {
+            let is_up_to_date = instance.reported.as_ref().is_some_and(|reported| {
+                let is_old = now.saturating_duration_since(reported.at) + ahead > REPEAT;
+                !is_old && reported.state == state && reported.metadata == metadata
+            });
+            if !is_up_to_date {
                 samples.extend([
                     instance.sample(meters::INSTANCE, 1, metadata.clone(), at),
                     instance.sample(meters::POWER_STATE, state, metadata.clone(), at),
                 ]);
-                instance.reported = Some((now, state, metadata));
+                instance.reported = Some(Reported {
+                    at: now,
+                    state,
+                    metadata,
+                });
             }
         }
         samples
@@ -316,7 +328,7 @@ impl Instance {
     /// unknown.
     fn state_sample(&self, host: &str, event: Option<(&str, &str)>, at: UtcTime) -> Option<Sample> {
         let (state, reason) = self.state?;
-        let nova = self.definition.as_ref().and_then(|of| of.nova.as_ref());
+        let nova = self.nova();
         let display_name = nova.and_then(|nova| nova.display_name.clone());
         let (event, detail) = event.unwrap_or_default();
         let name = display_name.unwrap_or_else(|| self.name());
@@ -332,6 +344,13 @@ impl Instance {
                 metadata.insert(key.to_owned(), text.into());
             }
         }
+        self.add_disks(&mut metadata);
+        self.add_flags(&mut metadata, at);
+        Some(self.sample(meters::INSTANCE_STATE, state, metadata, at))
+    }
+
+    /// Adds what is known of the instance's disks to the metadata of `instance.state`.
+    fn add_disks(&self, metadata: &mut Metadata) {
         if let Some(report) = &self.disks {
             metadata.insert("disks".to_owned(), list(&report.disks));
             metadata.insert("nova_storage".to_owned(), list(&report.nova_storage));
@@ -342,34 +361,43 @@ impl Instance {
                 metadata.insert("rbd_fsids".to_owned(), list(&report.rbd_fsids));
             }
         }
-        let domain = self.definition.as_ref();
-        if let Some(count @ 1..) = domain.and_then(|it| i64::try_from(it.volumes).ok()) {
+        if let Some(domain) = &self.definition
+            && let Ok(count) = i64::try_from(domain.volumes)
+            && count > 0
+        {
             metadata.insert("volumes".to_owned(), Value::Int(count.into()));
         }
-        let is_recent = |error_at| at.seconds_since(error_at).abs() < IO_ERROR_SECONDS;
-        for (key, is_set) in [
-            ("autostart", self.autostart),
-            (
-                "encrypted",
-                domain.is_some_and(|it| it.has_encrypted_volume),
-            ),
-            ("tpm", domain.is_some_and(|it| it.has_tpm)),
-            ("nvram", domain.is_some_and(|it| it.has_nvram)),
-            ("share", domain.is_some_and(|it| it.has_share)),
-            ("io_errors", self.io_error_at.is_some_and(is_recent)),
-        ] {
-            metadata.extend(is_set.then(|| (key.to_owned(), Value::Bool(true))));
+    }
+
+    /// Adds the flags that are set to the metadata of `instance.state`. The others are omitted.
+    fn add_flags(&self, metadata: &mut Metadata, at: UtcTime) {
+        let mut add_flag = |key: &str, is_set: bool| {
+            if is_set {
+                metadata.insert(key.to_owned(), Value::Bool(true));
+            }
+        };
+        add_flag("autostart", self.autostart);
+        if let Some(domain) = &self.definition {
+            add_flag("encrypted", domain.has_encrypted_volume);
+            add_flag("tpm", domain.has_tpm);
+            add_flag("nvram", domain.has_nvram);
+            add_flag("share", domain.has_share);
         }
-        Some(self.sample(meters::INSTANCE_STATE, state, metadata, at))
+        let is_recent = |error_at| at.seconds_since(error_at).abs() < IO_ERROR_SECONDS;
+        add_flag("io_errors", self.io_error_at.is_some_and(is_recent));
     }
 
     fn sample(&self, meter: Meter, volume: i64, metadata: Metadata, at: UtcTime) -> Sample {
-        let nova = self.definition.as_ref().and_then(|of| of.nova.as_ref());
+        let nova = self.nova();
         Sample {
             user_id: nova.map(|nova| nova.user_id.clone()),
             project_id: nova.map(|nova| nova.project_id.clone()),
             ..Sample::new(meter, Volume::Int(volume), self.uuid, at, metadata)
         }
+    }
+
+    fn nova(&self) -> Option<&Nova> {
+        self.definition.as_ref()?.nova.as_ref()
     }
 
     /// Returns the libvirt domain name, or the UUID while the name is unknown.
@@ -381,7 +409,7 @@ impl Instance {
 }
 
 fn list(entries: &[String]) -> Value {
-    Value::List(entries.iter().map(|it| it.as_str().into()).collect())
+    Value::List(entries.iter().map(|text| text.as_str().into()).collect())
 }
 
 #[cfg(test)]
@@ -461,7 +489,8 @@ mod tests {
 
     #[test]
     fn round_ends_with_the_count_of_its_state_samples() {
-        let (mut inventory, now) = (inventory(), clock::now());
+        let mut inventory = inventory();
+        let now = clock::now();
         inventory.replace(&[seen(A, RUNNING), seen(B, SHUTOFF)]);
         let samples = inventory.round(now, at());
         let expected = [
@@ -474,7 +503,10 @@ mod tests {
             ("instance.round", "node-1"),
         ];
         assert_eq!(reported(&samples), expected);
-        let volumes: Vec<f64> = samples[4..].iter().map(|one| one.volume.as_f64()).collect();
+        let volumes: Vec<f64> = samples[4..]
+            .iter()
+            .map(|sample| sample.volume.as_f64())
+            .collect();
         assert_eq!(volumes, [1.0, 5.0, 2.0]);
         assert_eq!(text(&samples[4], "reason"), "booted");
         assert_eq!(text(&samples[5], "reason"), "shutdown");
@@ -500,7 +532,8 @@ mod tests {
 
     #[test]
     fn instance_and_power_state_are_emitted_on_change_and_every_ten_minutes() {
-        let (mut inventory, start) = (inventory(), clock::now());
+        let mut inventory = inventory();
+        let start = clock::now();
         let mut reported_at = Vec::new();
         for round in 0..200 {
             let now = start + HALF_A_MINUTE * round;
@@ -526,7 +559,8 @@ mod tests {
 
     #[test]
     fn long_intervals_repeat_samples_in_rounds_but_not_on_events() {
-        let (mut inventory, start) = (inventory(), clock::now());
+        let mut inventory = inventory();
+        let start = clock::now();
         inventory.interval = Duration::from_secs(3600);
         for round in 0..3 {
             let now = start + inventory.interval * round;
@@ -654,7 +688,8 @@ mod tests {
 
     #[test]
     fn definitions_are_reread_on_change_and_periodically() {
-        let (mut inventory, now) = (inventory(), clock::now());
+        let mut inventory = inventory();
+        let now = clock::now();
         inventory.replace(&[seen(A, RUNNING), seen(B, RUNNING)]);
         assert_eq!(inventory.to_read(now, 1), [A]);
         assert_eq!(inventory.to_read(now, 9), [B]);
@@ -708,7 +743,8 @@ mod tests {
         fn last_reading_matches_the_latest_libvirt_query(
             steps in prop::collection::vec((0..2usize, 0..3u8, 0..12i32, 0..9i32, 0..8i64, 0..4i64), 1..60),
         ) {
-            let (mut inventory, now) = (inventory(), clock::now());
+            let mut inventory = inventory();
+            let now = clock::now();
             let mut last = BTreeMap::new();
             let mut queried = BTreeMap::new();
             for (which, kind, event, detail, state, reason) in steps {

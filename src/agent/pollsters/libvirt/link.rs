@@ -193,6 +193,7 @@ impl LibvirtLink {
         self.jobs = None;
     }
 
+    /// Starts a worker thread, which connects and then runs `job`.
     fn start(&mut self, job: Job) -> Result<(), FailReason> {
         if self.retry_at.is_some_and(|at| clock::now() < at) {
             let last = self.last_failure.as_ref();
@@ -202,13 +203,14 @@ impl LibvirtLink {
             let text = "not reconnecting: too many threads are blocked in libvirt calls";
             return Err(self.failed(LibvirtFailure::new(FailReason::HypervisorSilent, text)));
         }
-        let (jobs, its_jobs) = channel();
+        let (jobs, receiver) = channel();
         // Cannot fail, because the receiver is still in scope.
         let _ = jobs.send(job);
         let listener = self.listener.as_ref().map(Arc::downgrade);
-        let (uri, connects) = (self.uri.clone(), Arc::clone(&self.connects));
+        let uri = self.uri.clone();
+        let connects = Arc::clone(&self.connects);
         let thread = std::thread::Builder::new().name("libvirt".to_owned());
-        let spawned = thread.spawn(move || serve(&uri, listener.as_ref(), &its_jobs, &connects));
+        let spawned = thread.spawn(move || serve(&uri, listener.as_ref(), &receiver, &connects));
         if let Err(error) = spawned {
             let failure = LibvirtFailure::new(FailReason::HypervisorError, error.to_string());
             return Err(self.failed(failure));
@@ -265,10 +267,13 @@ fn serve(
     let open = || {
         connects.fetch_add(1, Ordering::Relaxed);
         let mut connection = LibvirtConnection::open(uri)?;
-        listener.map_or(Ok(()), |listener| connection.listen(listener))?;
+        if let Some(listener) = listener {
+            connection.listen(listener)?;
+        }
         Ok(connection)
     };
-    let (mut connection, mut has_answered) = (open(), false);
+    let mut connection = open();
+    let mut has_answered = false;
     while let Ok(mut job) = jobs.recv() {
         // If a previously working connection has closed, retry on a new connection, because libvirtd may have been
         // restarted.

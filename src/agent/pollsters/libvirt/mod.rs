@@ -26,7 +26,8 @@ pub const POLLSTERS: [&str; 3] = [hypervisor::NAME, instances::NAME, statistics:
 fn read_definition(uuid: Uuid, xml: &str) -> Option<domain::Domain> {
     let definition = domain::parse(xml);
     if let Err(error) = &definition {
-        let (instance, error) = (uuid.to_string(), error.to_string());
+        let instance = uuid.to_string();
+        let error = error.to_string();
         tracing::warn!(instance, error, "failed to parse an instance's domain XML");
     }
     definition.ok()

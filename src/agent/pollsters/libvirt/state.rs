@@ -105,13 +105,16 @@ pub fn reason_name(state: i64, reason: i64) -> &'static str {
 /// reason.
 pub fn lifecycle(event: i32, detail: i32) -> Lifecycle {
     let mut details = EVENTS.iter().filter(|(number, ..)| *number == event);
-    let first = details.clone().next();
-    let detail = usize::try_from(detail).ok();
-    let known = detail.and_then(|detail| details.nth(detail));
-    match (known, first) {
-        (Some((_, name, detail, state)), _) => (*name, *detail, *state),
-        (None, Some((_, name, _, state))) => (*name, UNKNOWN, state.map(|(state, _)| (state, 0))),
-        (None, None) => (UNKNOWN, UNKNOWN, None),
+    let Some(&(_, name, _, usual_state)) = details.clone().next() else {
+        return (UNKNOWN, UNKNOWN, None);
+    };
+    let known = usize::try_from(detail)
+        .ok()
+        .and_then(|index| details.nth(index));
+    match known {
+        Some(&(_, name, detail, state)) => (name, detail, state),
+        // Reason 0 is `unknown` in every state.
+        None => (name, UNKNOWN, usual_state.map(|(state, _)| (state, 0))),
     }
 }
 
@@ -159,7 +162,10 @@ mod tests {
 
     /// Asserts that `names` are exactly the constants' names, in numeric order.
     fn assert_names(constants: &[(String, i64)], names: Vec<&str>) {
-        let expected: Vec<(String, i64)> = (0..).zip(names).map(|(n, s)| (s.into(), n)).collect();
+        let expected: Vec<(String, i64)> = (0..)
+            .zip(names)
+            .map(|(code, name)| (name.into(), code))
+            .collect();
         assert_eq!(constants, expected);
     }
 
@@ -344,8 +350,13 @@ mod tests {
         ] {
             let (name, its_detail, state) = of_names(event, detail);
             assert_eq!((name, its_detail), (event, detail));
-            let state = state
-                .map(|(s, r)| format!("{} {}", instance_state_name(s).unwrap(), reason_name(s, r)));
+            let state = state.map(|(state, reason)| {
+                format!(
+                    "{} {}",
+                    instance_state_name(state).unwrap(),
+                    reason_name(state, reason)
+                )
+            });
             assert_eq!(state.as_deref(), after, "{event} {detail}");
         }
     }

@@ -70,9 +70,12 @@ impl Statistics {
             .link
             .finish(&pending, clock::now() + self.guest_timeout);
         if let Some(answer) = answer {
-            let read = |(xml, counters): (String, _)| self.samples(guest, &xml, &counters);
-            return answer.map(|about| about.map(read).unwrap_or_default());
+            return Ok(match answer? {
+                Some((xml, counters)) => self.samples(guest, &xml, &counters),
+                None => Vec::new(),
+            });
         }
+        // The query has timed out. Keep its request, whose late response shows when the guest has recovered.
         self.link.abandon();
         self.stuck.insert(uuid, pending);
         if !self.is_full() {
@@ -113,8 +116,10 @@ impl Pollster for Statistics {
             Err(reason) => return vec![self.failure(NAME, reason)],
         };
         let mut samples = Vec::new();
-        let running = guests.iter();
-        for guest in running.filter(|guest| WITH_QEMU.contains(&guest.state)) {
+        for guest in guests
+            .iter()
+            .filter(|guest| WITH_QEMU.contains(&guest.state))
+        {
             match self.query_guest(guest) {
                 Ok(read) => samples.extend(read),
                 Err(reason @ (FailReason::InstanceSilent | FailReason::HypervisorError)) => {

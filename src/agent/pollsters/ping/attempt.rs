@@ -68,7 +68,8 @@ pub fn probe<T>(
     is_well: impl Fn(IpAddr) -> bool,
     probe: impl FnOnce(Vec<ProbeTarget>) -> ProbeResults,
 ) -> Option<FailReason> {
-    let (mut probed, mut targets) = (Vec::new(), Vec::new());
+    let mut probed = Vec::new();
+    let mut targets = Vec::new();
     for attempt in attempts {
         let address = attempt.address;
         if let Some(interface) = attempt.interface() {
@@ -94,12 +95,14 @@ pub fn look_again<T>(
     mut path_now: impl FnMut(&Attempt<T>) -> Result<LocalPath, FailReason>,
 ) {
     for attempt in attempts.iter_mut().filter(|attempt| attempt.has_loss()) {
-        if let (Ok(now), Ok(path)) = (path_now(attempt), &mut attempt.path) {
-            let is_same = now.interface.is_none() || now.interface == path.interface;
-            path.state = if is_same {
-                now.state
-            } else {
+        if let Ok(current) = path_now(attempt)
+            && let Ok(path) = &mut attempt.path
+        {
+            let has_moved = current.interface.is_some() && current.interface != path.interface;
+            path.state = if has_moved {
                 PathState::Elsewhere
+            } else {
+                current.state
             };
         }
     }

@@ -118,23 +118,26 @@ pub fn read(
         (Family::V4, SocketKind::Raw) => strip_ip_header(bytes)?,
         _ => bytes,
     };
-    let first = *icmp.first()?;
-    let is_echo = first == family.echo_types().1;
+    let icmp_type = *icmp.first()?;
+    let (_, reply_type) = family.echo_types();
+    let is_echo = icmp_type == reply_type;
     if is_echo && icmp.get(HEADER_LEN..PROBE_LEN)? != cookie {
         return None;
     }
-    let (target, its_ident, seq, code) = decode(from, kind, bytes)?;
+    let packet = decode(from, kind, bytes)?;
     // The kernel matches datagram sockets by an identifier that it chose itself.
-    if kind == SocketKind::Raw && its_ident != ident {
+    if kind == SocketKind::Raw && packet.ident != ident {
         return None;
     }
+    // An error usually comes from a router, so it is attributed to the destination of the probe that it quotes.
     let (address, error) = if is_echo {
         (from, None)
     } else {
-        (target, Some(error_of(family, first, code)?))
+        let status = error_of(family, icmp_type, packet.code)?;
+        (packet.destination, Some(status))
     };
     Some(ProbeReply {
-        seq,
+        seq: packet.seq,
         address,
         error,
     })
@@ -145,9 +148,17 @@ pub fn sequence_of_request(request: &[u8]) -> Option<u16> {
     Some(u16::from_be_bytes(request.get(6..8)?.try_into().ok()?))
 }
 
-/// Returns the destination of the packet or of the probe that it quotes, the identifier, the sequence number and the
-/// ICMP code.
-fn decode(from: IpAddr, kind: SocketKind, bytes: &[u8]) -> Option<(IpAddr, u16, u16, u8)> {
+/// The fields of a received packet that identify its probe.
+struct Decoded {
+    /// The destination of the packet, or of the probe that it quotes.
+    destination: IpAddr,
+    ident: u16,
+    seq: u16,
+    /// The ICMP code.
+    code: u8,
+}
+
+fn decode(from: IpAddr, kind: SocketKind, bytes: &[u8]) -> Option<Decoded> {
     let socket_type = match kind {
         SocketKind::Datagram => socket2::Type::DGRAM,
         SocketKind::Raw => socket2::Type::RAW,
@@ -157,23 +168,33 @@ fn decode(from: IpAddr, kind: SocketKind, bytes: &[u8]) -> Option<(IpAddr, u16, 
             // The destination argument is a placeholder. The decoder only stores it in the packet, and nothing here
             // reads it.
             let packet = Icmpv4Packet::decode(bytes, socket_type, from, from).ok()?;
-            let (ident, seq) = (packet.get_identifier(), packet.get_sequence());
-            let (target, code) = (packet.get_real_dest(), packet.get_icmp_code().0);
-            Some((target.into(), ident.into_u16(), seq.into_u16(), code))
+            Some(Decoded {
+                destination: packet.get_real_dest().into(),
+                ident: packet.get_identifier().into_u16(),
+                seq: packet.get_sequence().into_u16(),
+                code: packet.get_icmp_code().0,
+            })
         }
         IpAddr::V6(from) => {
             let packet = Icmpv6Packet::decode(bytes, from).ok()?;
-            let (ident, seq) = (packet.get_identifier(), packet.get_sequence());
-            let (target, code) = (packet.get_real_dest(), packet.get_icmpv6_code().0);
-            Some((target.into(), ident.into_u16(), seq.into_u16(), code))
+            Some(Decoded {
+                destination: packet.get_real_dest().into(),
+                ident: packet.get_identifier().into_u16(),
+                seq: packet.get_sequence().into_u16(),
+                code: packet.get_icmpv6_code().0,
+            })
         }
     }
 }
 
 /// Returns the payload after the variable-length IPv4 header.
 pub(super) fn strip_ip_header(bytes: &[u8]) -> Option<&[u8]> {
+    // The low four bits are the header's length in 32-bit words. A valid header has at least 20 bytes.
     let header_len = usize::from(bytes.first()? & 0x0f) * 4;
-    bytes.get(header_len..).filter(|_| header_len >= 20)
+    if header_len < 20 {
+        return None;
+    }
+    bytes.get(header_len..)
 }
 
 /// Computes and stores a packet's Internet checksum (RFC 1071).
@@ -198,9 +219,10 @@ mod tests {
     const GATEWAY6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 7));
 
     fn v4_header(from: IpAddr, to: IpAddr, payload: &[u8]) -> Vec<u8> {
-        let (IpAddr::V4(from), IpAddr::V4(to)) = (from, to) else {
+        let IpAddr::V4(from) = from else {
             unreachable!()
         };
+        let IpAddr::V4(to) = to else { unreachable!() };
         let mut bytes = vec![
             0x45,
             0,

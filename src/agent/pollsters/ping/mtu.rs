@@ -25,7 +25,13 @@ pub(crate) fn answers(
     let answers = results.tallies.iter().map(|tally| {
         let is_answered = tally.answered + tally.too_late > 0;
         let is_conclusive = results.void.is_none() && tally.sent == u32::from(plan.count);
-        (is_answered || is_conclusive).then_some(is_answered)
+        if is_answered {
+            Some(true)
+        } else if is_conclusive {
+            Some(false)
+        } else {
+            None
+        }
     });
     answers.collect()
 }

@@ -90,29 +90,59 @@ pub(crate) fn ask_addresses() -> Vec<u8> {
 /// Appends the addresses in one datagram of a dump.
 pub(crate) fn read_addresses(mut datagram: &[u8], addresses: &mut Vec<KernelAddress>) -> Dump {
     while !datagram.is_empty() {
-        let length = u32_at(datagram, 0).and_then(|length| usize::try_from(length).ok());
-        let (Some(length @ HEADER_LEN..), Some(kind), Some(flags)) =
-            (length, u16_at(datagram, 4), u16_at(datagram, 6))
+        let Some(Header {
+            length,
+            kind,
+            flags,
+        }) = Header::read(datagram)
         else {
             return Dump::Failed;
         };
+        if i32::from(flags) & libc::NLM_F_DUMP_INTR != 0 {
+            return Dump::Interrupted;
+        }
         match i32::from(kind) {
-            _ if i32::from(flags) & libc::NLM_F_DUMP_INTR != 0 => return Dump::Interrupted,
             libc::NLMSG_DONE => return Dump::Done,
             libc::NLMSG_ERROR => return Dump::Failed,
             _ => addresses.extend(read_address(datagram)),
         }
+        // Messages are aligned to four bytes.
         let rest = datagram.get(length.next_multiple_of(4)..);
         datagram = rest.unwrap_or_default();
     }
     Dump::More
 }
 
+/// The leading fields of `struct nlmsghdr`.
+struct Header {
+    /// The length of the message, including this header.
+    length: usize,
+    kind: u16,
+    flags: u16,
+}
+
+impl Header {
+    fn read(message: &[u8]) -> Option<Self> {
+        let length = usize::try_from(u32_at(message, 0)?).ok()?;
+        if length < HEADER_LEN {
+            return None;
+        }
+        Some(Header {
+            length,
+            kind: u16_at(message, 4)?,
+            flags: u16_at(message, 6)?,
+        })
+    }
+}
+
 fn read_address(message: &[u8]) -> Option<KernelAddress> {
     let body = body_of(message, libc::RTM_NEWADDR)?;
-    let (&[_family, prefix, flags, scope], all) = (body.first_chunk()?, body.get(ADDRESS_LEN..)?);
+    // The body is `struct ifaddrmsg`, followed by attributes.
+    let &[_family, prefix, flags, scope] = body.first_chunk()?;
+    let attributes = body.get(ADDRESS_LEN..)?;
     // Prefer IFA_LOCAL, because on a point-to-point link IFA_ADDRESS holds the peer's address.
-    let local = value_of(all, libc::IFA_LOCAL).or_else(|| value_of(all, libc::IFA_ADDRESS))?;
+    let local = value_of(attributes, libc::IFA_LOCAL)
+        .or_else(|| value_of(attributes, libc::IFA_ADDRESS))?;
     Some(KernelAddress {
         address: address(local)?,
         prefix,
@@ -137,8 +167,9 @@ pub fn ask_route(
     interface: Option<u32>,
 ) -> Vec<u8> {
     let bits = if target.is_ipv4() { 32 } else { 128 };
-    let source_bits = source.map_or(0, |_| bits);
+    let source_bits = if source.is_some() { bits } else { 0 };
     let (family, target) = encode(target);
+    // `struct rtmsg`: the family, the two prefix lengths, five unused fields and the flags.
     let mut body = vec![family, bits, source_bits, 0, 0, 0, 0, 0];
     body.extend((lookup as u32).to_ne_bytes());
     attribute(&mut body, libc::RTA_DST, &target);
@@ -153,6 +184,7 @@ pub fn ask_route(
 
 /// Builds a request for the interface with this index.
 pub fn ask_link(index: u32) -> Vec<u8> {
+    // `struct ifinfomsg`, in which only the index is set.
     let mut body = [[0; 4], index.to_ne_bytes(), [0; 4], [0; 4]].concat();
     let without_statistics = RTEXT_FILTER_SKIP_STATS.to_ne_bytes();
     attribute(&mut body, IFLA_EXT_MASK, &without_statistics);
@@ -162,6 +194,7 @@ pub fn ask_link(index: u32) -> Vec<u8> {
 /// Builds a request for the neighbour table entry of `address` on this interface.
 pub fn ask_neighbour(interface: u32, address: IpAddr) -> Vec<u8> {
     let (family, address) = encode(address);
+    // `struct ndmsg`, in which only the family and the interface are set.
     let mut body = [[family, 0, 0, 0], interface.to_ne_bytes(), [0; 4]].concat();
     attribute(&mut body, libc::NDA_DST, &address);
     simple_request(libc::RTM_GETNEIGH, &body)
@@ -170,25 +203,26 @@ pub fn ask_neighbour(interface: u32, address: IpAddr) -> Vec<u8> {
 /// Parses a route response; `None` for an error or a malformed message.
 pub fn read_route(answer: &[u8]) -> Option<KernelRoute> {
     let body = body_of(answer, libc::RTM_NEWROUTE)?;
+    // In `struct rtmsg`, byte 1 is the prefix length and byte 7 the route's type.
     let kind = *body.get(7)?;
     if kind != libc::RTN_UNICAST && kind != libc::RTN_LOCAL {
         return None;
     }
-    let all = body.get(ROUTE_LEN..)?;
-    let hops = match value_of(all, libc::RTA_OIF) {
+    let attributes = body.get(ROUTE_LEN..)?;
+    let hops = match value_of(attributes, libc::RTA_OIF) {
         Some(interface) => vec![Hop {
             interface: u32_at(interface, 0)?,
-            router: router(all),
+            router: router(attributes),
         }],
-        None => hops(value_of(all, libc::RTA_MULTIPATH)?),
+        None => hops(value_of(attributes, libc::RTA_MULTIPATH)?),
     };
-    let metrics = value_of(all, libc::RTA_METRICS);
+    let metrics = value_of(attributes, libc::RTA_METRICS);
     let mtu = metrics.and_then(|metrics| value_of(metrics, RTAX_MTU));
     Some(KernelRoute {
         hops,
         bits: *body.get(1)?,
         is_ours: kind == libc::RTN_LOCAL,
-        from: value_of(all, libc::RTA_PREFSRC).and_then(address),
+        from: value_of(attributes, libc::RTA_PREFSRC).and_then(address),
         mtu: mtu.and_then(|value| u32_at(value, 0)),
     })
 }
@@ -232,10 +266,13 @@ pub fn is_silent(answer: &[u8]) -> bool {
     state.is_some_and(|state| state & (libc::NUD_INCOMPLETE | libc::NUD_FAILED) != 0)
 }
 
+/// Returns what follows the header, if the message is of this kind.
 fn body_of(answer: &[u8], kind: u16) -> Option<&[u8]> {
-    let length = usize::try_from(u32_at(answer, 0)?).ok()?;
-    let body = answer.get(HEADER_LEN..length.min(answer.len()));
-    body.filter(|_| u16_at(answer, 4) == Some(kind))
+    let header = Header::read(answer)?;
+    if header.kind != kind {
+        return None;
+    }
+    answer.get(HEADER_LEN..header.length.min(answer.len()))
 }
 
 fn simple_request(kind: u16, body: &[u8]) -> Vec<u8> {
@@ -253,6 +290,7 @@ fn request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
     message
 }
 
+/// Appends an attribute: its length, kind and value, padded to four bytes.
 fn attribute(body: &mut Vec<u8>, kind: u16, value: &[u8]) {
     let length = u16::try_from(4 + value.len()).unwrap_or(4);
     body.extend(length.to_ne_bytes());
@@ -261,6 +299,7 @@ fn attribute(body: &mut Vec<u8>, kind: u16, value: &[u8]) {
     body.resize(body.len().next_multiple_of(4), 0);
 }
 
+/// Returns the value of the first attribute of the wanted kind.
 fn value_of(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16_at(bytes, 0)?);
@@ -282,9 +321,11 @@ fn encode(address: IpAddr) -> (u8, Vec<u8>) {
 }
 
 fn address(octets: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from))
-        .ok()
+    if let Ok(v4) = <[u8; 4]>::try_from(octets) {
+        return Some(v4.into());
+    }
+    let v6 = <[u8; 16]>::try_from(octets).ok()?;
+    Some(v6.into())
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {

@@ -129,8 +129,8 @@ impl Sockets {
         if round.is_late {
             return Some(FailReason::TimersLate);
         }
-        let mut sockets = self.0.values().flatten();
-        let has_dropped = sockets.any(|socket| socket.dropped > 0);
+        // A dropped reply would look like packet loss on the network.
+        let has_dropped = self.0.values().flatten().any(|socket| socket.dropped > 0);
         has_dropped.then_some(FailReason::ReceiveOverflow)
     }
 }
@@ -141,9 +141,9 @@ fn open_socket(
     packet_bytes: Option<usize>,
 ) -> Result<IcmpSocket, FailReason> {
     let mut socket = IcmpSocket::open(family)?;
-    let mut sources = sources.iter().copied();
-    let source = sources.find(|source| Family::of(*source) == family);
-    socket.source = source.unwrap_or(socket.source);
+    if let Some(source) = sources.iter().find(|source| Family::of(**source) == family) {
+        socket.source = *source;
+    }
     if let Some(bytes) = packet_bytes {
         socket
             .fill_up_to(bytes)

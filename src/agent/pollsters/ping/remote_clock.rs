@@ -19,7 +19,8 @@ pub fn behind_ms(host: Ipv4Addr, limit: Duration) -> io::Result<Option<i64>> {
     socket.connect(&SocketAddr::new(host.into(), 0).into())?;
     let [low, high, ..] = socket::random().to_ne_bytes();
     let ident = u16::from_ne_bytes([low, high]);
-    let (sent_ms, deadline) = (wall_ms(), clock::now() + limit);
+    let sent_ms = wall_ms();
+    let deadline = clock::now() + limit;
     socket.write_all(&stamp::request(ident))?;
     loop {
         let left = deadline.saturating_duration_since(clock::now());

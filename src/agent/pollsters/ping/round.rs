@@ -176,7 +176,10 @@ impl ProbeRound {
         let seq = usize::from(reply.seq);
         let target = self.targets.get(seq % self.targets.len().max(1));
         let is_from_target = target.is_some_and(|target| target.address == reply.address);
-        let Some(probe) = self.probes.get_mut(seq).filter(|_| is_from_target) else {
+        if !is_from_target {
+            return;
+        }
+        let Some(probe) = self.probes.get_mut(seq) else {
             return;
         };
         let Probe::Waiting(sent, error) = *probe else {
@@ -188,6 +191,7 @@ impl ProbeRound {
             self.waiting -= 1;
             self.spare();
         } else {
+            // The probe keeps waiting, because a reply in time overrides an error. Its first error is kept.
             let status = reply.error.unwrap_or(GatewayStatus::TooLate);
             let error = error.or(Some(status));
             *probe = Probe::Waiting(sent, error);
@@ -229,7 +233,8 @@ impl ProbeRound {
 
     fn tally(&self, target: usize) -> ProbeTally {
         let mut tally = ProbeTally::default();
-        let (mut silent, mut rtts) = (0, Vec::new());
+        let mut silent = 0;
+        let mut rtts = Vec::new();
         for probe in self.probes_of(target) {
             match *probe {
                 Probe::Due => {}
@@ -292,11 +297,14 @@ impl ProbeRound {
             .targets
             .get(target)
             .is_some_and(|target| target.is_well);
-        let tried = |probe: &&Probe| !matches!(probe, Probe::Due | Probe::Spared);
+        let is_tried = |probe: &&Probe| !matches!(probe, Probe::Due | Probe::Spared);
         let is_answered = |probe: &&Probe| matches!(probe, Probe::Answered(_));
         let answered = self.probes_of(target).filter(is_answered).count();
-        answered >= usize::from(self.plan.enough)
-            || (is_well && answered > 0 && answered == self.probes_of(target).filter(tried).count())
+        if answered >= usize::from(self.plan.enough) {
+            return true;
+        }
+        // One reply is enough from a target that has lost no probe in this round or the previous one.
+        is_well && answered > 0 && answered == self.probes_of(target).filter(is_tried).count()
     }
 }
 
@@ -419,20 +427,24 @@ mod tests {
     /// ten seconds. Returns the number of rounds that report the gateway as lost, and the number of pings that it
     /// receives per second.
     fn simulate_rate_limit(nodes: u32, plan: Plan, skips_probes: bool) -> (usize, usize) {
-        let (start, second, tick) = (clock::now(), MS * 1000, MS * 5);
-        let (mut lost, mut pings, mut answered) = (0, 0, [0; 12]);
+        let start = clock::now();
+        let second = MS * 1000;
+        let tick = MS * 5;
+        let mut lost = 0;
+        let mut pings = 0;
+        let mut answered = [0; 12];
         let mut rounds: Vec<Option<ProbeRound>> = (0..nodes).map(|_| None).collect();
         for at in 0..2200 {
             let now = start + tick * at;
             let this_second = usize::try_from((now - start).as_secs()).unwrap();
             for (node, running) in (0..nodes).zip(&mut rounds) {
                 let phase = MS * (node * 200 / nodes * 5);
-                if (now - start).saturating_sub(phase).as_millis() % 1000 == 0
-                    && now >= start + phase
-                {
+                let elapsed_ms = (now - start).saturating_sub(phase).as_millis();
+                if elapsed_ms.is_multiple_of(1000) && now >= start + phase {
                     let before = running.take().map(|round| round.tallies()[0]);
-                    lost +=
-                        usize::from(before.is_some_and(|tally| tally.answered * 2 < tally.sent));
+                    if before.is_some_and(|tally| tally.answered * 2 < tally.sent) {
+                        lost += 1;
+                    }
                     let target = ProbeTarget {
                         is_well: skips_probes
                             && before.is_none_or(|tally| tally.answered == tally.sent),
@@ -443,7 +455,8 @@ mod tests {
                 let Some(round) = running else { continue };
                 if let Some((_, seq)) = round.due(now) {
                     round.sent(now);
-                    (pings, answered[this_second]) = (pings + 1, answered[this_second] + 1);
+                    pings += 1;
+                    answered[this_second] += 1;
                     if answered[this_second] <= 200 {
                         round.heard(reply(seq, 1), now);
                     }

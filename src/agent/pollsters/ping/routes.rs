@@ -46,18 +46,23 @@ impl Routes {
         if source.is_some_and(|source| !may_send_from(source)) {
             return Ok(LocalPath::unusable(PathState::NoAddress));
         }
-        let by = match interface.map(if_nametoindex).transpose() {
+        let pinned = match interface.map(if_nametoindex).transpose() {
+            Ok(index) => index,
             Err(Errno::ENODEV) => return Ok(LocalPath::unusable(PathState::NoInterface)),
-            by => by?,
+            Err(errno) => return Err(errno.into()),
         };
-        let lookup = by.map_or(RouteLookup::Route, |_| RouteLookup::Entry);
-        let route = self.lookup(lookup, target, source, by)?;
+        // For a given interface, a plain lookup would pretend that an address without a route is on-link.
+        let lookup = if pinned.is_some() {
+            RouteLookup::Entry
+        } else {
+            RouteLookup::Route
+        };
+        let Some(route) = self.lookup(lookup, target, source, pinned)? else {
+            return Ok(LocalPath::unusable(PathState::NoRoute));
+        };
         // The matching table entry may list other interfaces than the requested one.
-        let is_wanted = |hop: &&Hop| by.is_none_or(|wanted| wanted == hop.interface);
-        let hop = route
-            .as_ref()
-            .and_then(|route| route.hops.iter().find(is_wanted));
-        let (Some(route), Some(hop)) = (&route, hop) else {
+        let is_wanted = |hop: &&Hop| pinned.is_none_or(|wanted| wanted == hop.interface);
+        let Some(hop) = route.hops.iter().find(is_wanted) else {
             return Ok(LocalPath::unusable(PathState::NoRoute));
         };
         let Some(link) = self.link(hop.interface)? else {
@@ -107,12 +112,16 @@ impl Routes {
         let Some(entry) = self.lookup(RouteLookup::Entry, target, source, Some(interface))? else {
             return Ok(None);
         };
-        let mut hops = entry.hops.iter();
-        let has_router = hops.any(|hop| hop.interface == interface && hop.router.is_some());
-        let directness = match entry.bits {
-            0 => Directness::DefaultRoute,
-            _ if has_router => Directness::OwnRoute,
-            _ => Directness::Neighbour,
+        let has_router = entry
+            .hops
+            .iter()
+            .any(|hop| hop.interface == interface && hop.router.is_some());
+        let directness = if entry.bits == 0 {
+            Directness::DefaultRoute
+        } else if has_router {
+            Directness::OwnRoute
+        } else {
+            Directness::Neighbour
         };
         // Omit the configured source, because the kernel's preferred source identifies the outgoing network.
         let route = self.lookup(RouteLookup::Route, target, None, Some(interface))?;
@@ -139,9 +148,12 @@ impl Routes {
         interface: Option<&str>,
     ) -> Option<(u32, IpAddr)> {
         let interface = interface.map(if_nametoindex).transpose().ok()?;
-        let route = self.lookup(RouteLookup::Route, target, source, interface);
-        let route = route.ok()??;
-        Some((route.hops.first()?.interface, source.or(route.from)?))
+        let Ok(Some(route)) = self.lookup(RouteLookup::Route, target, source, interface) else {
+            return None;
+        };
+        let hop = route.hops.first()?;
+        let source = source.or(route.from)?;
+        Some((hop.interface, source))
     }
 
     /// Returns every address of this host. Fails with `Interrupted` if the addresses changed while they were being
@@ -185,7 +197,9 @@ impl Routes {
             return Ok(Some(*known));
         }
         let link = netlink::read_link(self.query(&netlink::ask_link(index))?);
-        self.links.extend(link.map(|link| (index, link)));
+        if let Some(link) = link {
+            self.links.insert(index, link);
+        }
         Ok(link)
     }
 
@@ -205,14 +219,17 @@ pub fn interface_name(path: LocalPath) -> Option<String> {
 
 /// Returns the subnet of a local address, or a host-length subnet if the kernel reports no netmask.
 pub fn subnet_of(local: IpAddr) -> SourceNetwork {
-    let bits = getifaddrs().ok().and_then(|addresses| {
-        let mut all = addresses.filter(|one| one.address.as_ref().and_then(ip_of) == Some(local));
-        Some(match ip_of(all.next()?.netmask.as_ref()?)? {
-            IpAddr::V4(mask) => mask.to_bits().count_ones(),
-            IpAddr::V6(mask) => mask.to_bits().count_ones(),
-        })
-    });
-    SourceNetwork::of(local, bits.unwrap_or(u32::MAX))
+    SourceNetwork::of(local, prefix_length(local).unwrap_or(u32::MAX))
+}
+
+fn prefix_length(local: IpAddr) -> Option<u32> {
+    let assigned = getifaddrs()
+        .ok()?
+        .find(|assigned| assigned.address.as_ref().and_then(ip_of) == Some(local))?;
+    match ip_of(assigned.netmask.as_ref()?)? {
+        IpAddr::V4(mask) => Some(mask.to_bits().count_ones()),
+        IpAddr::V6(mask) => Some(mask.to_bits().count_ones()),
+    }
 }
 
 /// Whether the address is local and usable as a source. Any error other than `EADDRNOTAVAIL` counts as usable, because

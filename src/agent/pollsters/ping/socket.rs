@@ -132,8 +132,16 @@ impl IcmpSocket {
 
     /// Reads all pending errors and then all pending packets, with their arrival times.
     pub fn drain(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) {
-        let _ = (0..DRAIN_MAX).all(|_| self.read_error(replies));
-        let _ = (0..DRAIN_MAX).all(|_| self.read_packet(replies));
+        for _ in 0..DRAIN_MAX {
+            if !self.read_error(replies) {
+                break;
+            }
+        }
+        for _ in 0..DRAIN_MAX {
+            if !self.read_packet(replies) {
+                break;
+            }
+        }
         // Linux accepts SO_RXQ_OVFL on an unprivileged ICMP socket but never delivers the count.
         if self.kind == SocketKind::Datagram
             && let Ok([.., dropped]) = getsockopt(&self.socket, MemInfo)
@@ -167,7 +175,9 @@ impl IcmpSocket {
     fn send_packet(&self, packet: &[u8], target: IpAddr, interface: u32) -> nix::Result<()> {
         let parts = [IoSlice::new(packet), IoSlice::new(&self.padding)];
         let to = SockaddrStorage::from(SocketAddr::new(target, 0));
-        let (v4, v6);
+        // The control message borrows one of these, so they must outlive the `match`.
+        let v4;
+        let v6;
         let control = match self.source {
             IpAddr::V4(source) => {
                 let s_addr = u32::from_ne_bytes(source.octets());
@@ -187,7 +197,8 @@ impl IcmpSocket {
                 ControlMessage::Ipv6PacketInfo(&v6)
             }
         };
-        let (fd, flags) = (self.socket.as_raw_fd(), MsgFlags::MSG_DONTWAIT);
+        let fd = self.socket.as_raw_fd();
+        let flags = MsgFlags::MSG_DONTWAIT;
         sendmsg(fd, &parts, &[control], flags, Some(&to)).map(drop)
     }
 
@@ -215,9 +226,18 @@ impl IcmpSocket {
                 _ => {}
             }
         }
-        let (family, kind, ident, cookie) = (self.family, self.kind, self.ident, &self.cookie);
-        let reply = from.and_then(|from| icmp::read(family, kind, ident, cookie, from, bytes));
-        replies.extend(reply.map(|reply| (reply, arrival(self.last_read, stamp))));
+        if let Some(from) = from
+            && let Some(reply) = icmp::read(
+                self.family,
+                self.kind,
+                self.ident,
+                &self.cookie,
+                from,
+                bytes,
+            )
+        {
+            replies.push((reply, arrival(self.last_read, stamp)));
+        }
         true
     }
 
@@ -229,23 +249,13 @@ impl IcmpSocket {
                 Ok(message) => message,
                 Err(errno) => return errno == Errno::EINTR,
             };
-        let error =
-            control_messages
-                .into_iter()
-                .find_map(|control_message| match control_message {
-                    ControlMessageOwned::Ipv4RecvErr(error, _)
-                    | ControlMessageOwned::Ipv6RecvErr(error, _) => Some(error),
-                    _ => None,
-                });
-        let error = error.and_then(|error| match error.ee_origin {
-            libc::SO_EE_ORIGIN_LOCAL => Some(GatewayStatus::Unreachable),
-            _ => icmp::error_of(self.family, error.ee_type, error.ee_code),
-        });
-        let seq = icmp::sequence_of_request(request);
+        let error = queued_error(self.family, control_messages);
         // Use the error queue only on a datagram socket. A raw socket's queue holds the errors of all pings on this
         // host, and a raw socket also receives its own errors as packets.
         if self.kind == SocketKind::Datagram
-            && let (Some(address), Some(seq), Some(_)) = (target, seq, error)
+            && error.is_some()
+            && let Some(address) = target
+            && let Some(seq) = icmp::sequence_of_request(request)
         {
             let reply = ProbeReply {
                 seq,
@@ -265,7 +275,8 @@ impl IcmpSocket {
     ) -> nix::Result<(&'b [u8], Option<IpAddr>, Vec<ControlMessageOwned>)> {
         let (length, address, control_messages) = {
             let mut parts = [IoSliceMut::new(buffer)];
-            let (fd, flags) = (self.socket.as_raw_fd(), flags | MsgFlags::MSG_DONTWAIT);
+            let fd = self.socket.as_raw_fd();
+            let flags = flags | MsgFlags::MSG_DONTWAIT;
             let message =
                 recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut self.control), flags)?;
             let address = message.address.as_ref().and_then(ip_of);
@@ -277,6 +288,25 @@ impl IcmpSocket {
             address,
             control_messages,
         ))
+    }
+}
+
+/// Returns the status that an entry of the error queue stands for, if it is a probe error.
+fn queued_error(
+    family: Family,
+    control_messages: Vec<ControlMessageOwned>,
+) -> Option<GatewayStatus> {
+    let error = control_messages
+        .into_iter()
+        .find_map(|message| match message {
+            ControlMessageOwned::Ipv4RecvErr(error, _)
+            | ControlMessageOwned::Ipv6RecvErr(error, _) => Some(error),
+            _ => None,
+        })?;
+    if error.ee_origin == libc::SO_EE_ORIGIN_LOCAL {
+        Some(GatewayStatus::Unreachable)
+    } else {
+        icmp::error_of(family, error.ee_type, error.ee_code)
     }
 }
 
@@ -337,11 +367,11 @@ fn open_as(kind: SockType, family: Family) -> nix::Result<OwnedFd> {
 
 /// The IP address in a socket's address.
 pub(super) fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
-    match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
-        (Some(address), _) => Some(address.ip().into()),
-        (_, Some(address)) => Some(address.ip().into()),
-        _ => None,
+    if let Some(v4) = address.as_sockaddr_in() {
+        return Some(v4.ip().into());
     }
+    let v6 = address.as_sockaddr_in6()?;
+    Some(v6.ip().into())
 }
 
 fn fault_of(errno: Errno) -> SendFault {
@@ -393,14 +423,20 @@ fn filter(family: Family, ident: u16) -> Vec<SockFilter> {
         // IPv6 packets are delivered without their IP header, so the BPF index register X stays 0.
         Family::V6 => (None, 128),
     };
+    // Each step is an opcode, the number of steps that a jump skips if true and if false, and an operand.
     let steps = [
+        // Load the ICMP type.
         (LOAD_BYTE, 0, 0, 0),
+        // Accept an echo reply only if it has this identifier.
         (JUMP_EQUAL, 0, 2, reply.into()),
         (LOAD_HALF, 0, 0, 4),
         (JUMP_EQUAL, 2, 3, ident.into()),
+        // Drop the types after the errors, and echo requests.
         (JUMP_GREATER_EQUAL, 2, 0, errors_end),
         (JUMP_EQUAL, 1, 0, request.into()),
+        // Accept.
         (RETURN, 0, 0, u32::MAX),
+        // Drop.
         (RETURN, 0, 0, 0),
     ];
     let steps = first.into_iter().chain(steps);

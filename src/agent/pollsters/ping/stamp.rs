@@ -26,11 +26,14 @@ pub fn request(ident: u16) -> Vec<u8> {
 pub fn read(ident: u16, bytes: &[u8]) -> Option<(i64, i64)> {
     let icmp = strip_ip_header(bytes)?;
     let is_answer = *icmp.first()? == REPLY && icmp.get(4..6)? == ident.to_be_bytes();
+    if !is_answer {
+        return None;
+    }
     let stamp = |at: usize| {
         let stamp = u32::from_be_bytes(icmp.get(at..at + 4)?.try_into().ok()?);
         Some(i64::from(stamp)).filter(|stamp| *stamp < DAY_MS)
     };
-    is_answer.then_some((stamp(12)?, stamp(16)?))
+    Some((stamp(12)?, stamp(16)?))
 }
 
 /// Returns how many milliseconds the local clock is behind the remote one; negative if it is ahead. The network delay

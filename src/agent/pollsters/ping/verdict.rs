@@ -82,16 +82,19 @@ pub fn weigh(tally: Option<&ProbeTally>, count: u16, accepted_loss: f64) -> Ping
 
 /// Returns the most informative error received instead of replies.
 fn cause_of_loss(tally: &ProbeTally) -> GatewayStatus {
-    [
-        (tally.prohibited, GatewayStatus::Prohibited),
-        (tally.unreachable, GatewayStatus::Unreachable),
-        (tally.time_exceeded, GatewayStatus::TimeExceeded),
-        (tally.path_error, GatewayStatus::PathError),
-        (tally.too_late, GatewayStatus::TooLate),
-    ]
-    .into_iter()
-    .find_map(|(count, status)| (count > 0).then_some(status))
-    .unwrap_or(GatewayStatus::Silent)
+    if tally.prohibited > 0 {
+        GatewayStatus::Prohibited
+    } else if tally.unreachable > 0 {
+        GatewayStatus::Unreachable
+    } else if tally.time_exceeded > 0 {
+        GatewayStatus::TimeExceeded
+    } else if tally.path_error > 0 {
+        GatewayStatus::PathError
+    } else if tally.too_late > 0 {
+        GatewayStatus::TooLate
+    } else {
+        GatewayStatus::Silent
+    }
 }
 
 #[cfg(test)]

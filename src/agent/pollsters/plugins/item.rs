@@ -50,17 +50,24 @@ pub(super) struct PluginItems {
 impl PluginItems {
     /// Adds an item, or records its rejection under `name`. Each meter and resource may occur only once per run.
     pub(super) fn add(&mut self, name: &str, item: Result<PluginItem, String>) {
-        let key = |item: &PluginItem| (item.meter.clone(), item.resource.clone());
-        let checked = match item {
-            Ok(_) if self.items.len() >= ITEMS_MAX => Err("too many samples in one run".to_owned()),
-            Ok(item) if !self.seen.insert(key(&item)) => {
-                Err("duplicate meter and resource".to_owned())
+        let item = match item {
+            Ok(item) => item,
+            Err(why) => {
+                self.refuse(name, &why);
+                return;
             }
-            other => other,
         };
-        match checked {
-            Ok(item) => self.items.push(item),
-            Err(why) => self.refuse(name, &why),
+        if self.items.len() >= ITEMS_MAX {
+            self.refuse(name, "too many samples in one run");
+            return;
+        }
+        let is_new = self
+            .seen
+            .insert((item.meter.clone(), item.resource.clone()));
+        if is_new {
+            self.items.push(item);
+        } else {
+            self.refuse(name, "duplicate meter and resource");
         }
     }
 

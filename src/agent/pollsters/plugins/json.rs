@@ -75,16 +75,14 @@ fn item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginItem, Str
         return Err("a sample must be a JSON object".to_owned());
     }
     let sample = JsonSample::deserialize(value).map_err(|error| error.to_string())?;
-    let below = sample.meter.strip_prefix(name);
-    let is_own =
-        below.is_some_and(|below| below.is_empty() || (below.starts_with('.') && below.len() > 1));
-    if !is_own || !is_name(&sample.meter, "._-", METER_CHARS_MAX) {
+    if !is_own_meter(name, &sample.meter) || !is_name(&sample.meter, "._-", METER_CHARS_MAX) {
         return Err(format!(
             "meter must be {name} or {name}.SUFFIX, using letters, digits, '.', '_' and '-'"
         ));
     }
-    let resource = sample.resource_id.as_deref().unwrap_or("the host");
-    if resource.is_empty() || !is_short(resource, RESOURCE_CHARS_MAX) {
+    if let Some(resource) = &sample.resource_id
+        && (resource.is_empty() || !is_short(resource, RESOURCE_CHARS_MAX))
+    {
         return Err("resource_id must have 1 to 255 printable characters".to_owned());
     }
     let is_key = |key: &String| is_name(key, "_-", KEY_CHARS_MAX) && !reserved.contains(key);
@@ -93,21 +91,35 @@ fn item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginItem, Str
             "metadata has too many keys, an invalid key or a key reserved by the agent".to_owned(),
         );
     }
-    let metadata = sample.metadata.into_iter();
-    let metadata = metadata.map(|(key, value)| Some((key, plain_value(&value)?)));
+    let kind =
+        MeterType::from_name(&sample.kind).ok_or("type must be gauge, delta or cumulative")?;
+    if !is_short(&sample.unit, UNIT_CHARS_MAX) {
+        return Err("unit is too long or contains control characters".to_owned());
+    }
+    let volume = volume(&sample.volume).ok_or("volume must be a finite number")?;
+    let metadata = sample
+        .metadata
+        .into_iter()
+        .map(|(key, value)| Some((key, plain_value(&value)?)))
+        .collect::<Option<_>>()
+        .ok_or("metadata values must be short strings, numbers or booleans")?;
     Ok(PluginItem {
-        kind: MeterType::from_name(&sample.kind)
-            .ok_or("type must be gauge, delta or cumulative")?,
         meter: sample.meter,
-        unit: Some(sample.unit)
-            .filter(|unit| is_short(unit, UNIT_CHARS_MAX))
-            .ok_or("unit is too long or contains control characters")?,
-        volume: volume(&sample.volume).ok_or("volume must be a finite number")?,
+        kind,
+        unit: sample.unit,
+        volume,
         resource: sample.resource_id,
-        metadata: metadata
-            .collect::<Option<_>>()
-            .ok_or("metadata values must be short strings, numbers or booleans")?,
+        metadata,
     })
+}
+
+/// Whether a meter is the plug-in's name, alone or followed by a dot and a suffix.
+fn is_own_meter(plugin: &str, meter: &str) -> bool {
+    match meter.strip_prefix(plugin) {
+        Some("") => true,
+        Some(rest) => rest.starts_with('.') && rest.len() > 1,
+        None => false,
+    }
 }
 
 /// Whether a text consists of 1 to `chars_max` ASCII letters, digits and characters from `signs`.

@@ -67,7 +67,8 @@ impl Plugin {
 
     /// Parses the result of a run; `None` if the plug-in was killed because the agent is shutting down.
     fn read(&self, report: &CommandReport) -> Option<Result<PluginItems, FailReason>> {
-        let (name, output) = (&self.spec.name, &report.output);
+        let name = &self.spec.name;
+        let output = &report.output;
         let CommandEnd::Exited(status) = report.end else {
             return report.end.failure().map(Err);
         };

@@ -37,8 +37,10 @@ pub(super) fn read(name: &str, status: i32, output: &[u8]) -> PluginItems {
     };
     found.add(name, Ok(verdict));
     for (label, value) in tokens(&performance_data(&text)) {
-        if let Some(item) = number(name, &label, value).transpose() {
-            found.add(&label, item.map_err(str::to_owned));
+        match number(name, &label, value) {
+            Ok(Some(item)) => found.add(&label, Ok(item)),
+            Ok(None) => {}
+            Err(why) => found.add(&label, Err(why.to_owned())),
         }
     }
     found
@@ -110,12 +112,14 @@ fn number(name: &str, label: &str, value: &str) -> Result<Option<PluginItem>, &'
         .find_map(split)
         .unwrap_or((f64::NAN, ""));
     let volume = Volume::measured(number).ok_or("performance data has no numeric value")?;
+    // Convert to ASCII: both forms of the micro sign become `u`, and degree signs are dropped.
     let unit = unit
         .replace(['\u{b5}', '\u{3bc}'], "u")
         .replace(['\u{b0}', '\u{ba}'], "");
     if unit.len() > UNIT_CHARS_MAX || !unit.chars().all(is_unit_char) {
         return Err("performance data has an invalid unit");
     }
+    // The unit `c` marks a continuous counter.
     let (kind, unit) = if unit == "c" {
         (MeterType::Cumulative, String::new())
     } else {
@@ -142,9 +146,12 @@ fn meter(name: &str, label: &str) -> Result<String, &'static str> {
     if label.is_empty() || chars > METER_CHARS_MAX || label.chars().any(char::is_control) {
         return Err("performance data has a missing, overlong or invalid label");
     }
-    let plain = |c: char| match c.to_ascii_lowercase() {
-        c if c.is_ascii_alphanumeric() || c == '-' => c,
-        _ => '_',
+    let plain = |c: char| {
+        if c.is_ascii_alphanumeric() || c == '-' {
+            c.to_ascii_lowercase()
+        } else {
+            '_'
+        }
     };
     let label: String = label.chars().map(plain).collect();
     Ok(format!("{name}.{label}"))

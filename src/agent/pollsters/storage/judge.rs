@@ -41,23 +41,35 @@ pub fn route(
     (count, accepted_loss): (u16, f64),
 ) -> PingVerdict {
     let result = weigh(tally, count, accepted_loss)?;
-    let compared = best.zip(path.route.as_ref());
-    let compared = compared.map(|(best, route)| best.compare(route));
-    let path_is_gone = result.status == GatewayStatus::LocalPathLost
-        || path.state != PathState::Usable
-        || compared == Some(Compared::Around);
-    match (result.is_up(), best, compared) {
-        (true, None, _) | (true, _, Some(Compared::Better | Compared::Same)) => Ok(result),
-        (true, _, Some(Compared::Around)) => Ok(PingResult {
-            status: GatewayStatus::CameAround,
-            ..result
-        }),
-        (true, _, Some(Compared::Changed) | None) => Err(FailReason::PathChanged),
-        (false, None, _) if path_is_gone => Err(FailReason::PathNeverSeen),
-        (false, None, _) => Err(FailReason::NeverAnswered),
-        (false, Some(_), _) if path_is_gone => Ok(PingResult::LOCAL_PATH_LOST),
-        (false, Some(_), _) => Ok(result),
+    let is_path_broken =
+        result.status == GatewayStatus::LocalPathLost || path.state != PathState::Usable;
+    let Some(best) = best else {
+        // The address has never answered, so a failure may be a configuration error and is never a loss.
+        return if result.is_up() {
+            Ok(result)
+        } else if is_path_broken {
+            Err(FailReason::PathNeverSeen)
+        } else {
+            Err(FailReason::NeverAnswered)
+        };
+    };
+    let compared = path.route.map(|route| best.compare(&route));
+    if result.is_up() {
+        // A reply counts only if its route is at least as direct as the best one.
+        return match compared {
+            Some(Compared::Better | Compared::Same) => Ok(result),
+            Some(Compared::Around) => Ok(PingResult {
+                status: GatewayStatus::CameAround,
+                ..result
+            }),
+            Some(Compared::Changed) | None => Err(FailReason::PathChanged),
+        };
     }
+    // A route through another network shows that the link of the best route is down.
+    if is_path_broken || compared == Some(Compared::Around) {
+        return Ok(PingResult::LOCAL_PATH_LOST);
+    }
+    Ok(result)
 }
 
 /// Combines the verdicts of an address that was probed twice: through `storage_interface`, and through the interface
@@ -94,16 +106,16 @@ pub fn speaker(addresses: &[GatewayVerdict]) -> Option<&GatewayVerdict> {
 /// is excluded from the quorum, because its address may be mistyped.
 pub fn storage(gateways: &[GatewayVerdict], quorum: Quorum) -> Option<bool> {
     let known = gateways.iter().filter(|gateway| gateway.has_answered);
-    let n = known.clone().count();
-    let needed = quorum.needed(n);
-    if n < needed {
+    let total = known.clone().count();
+    let needed = quorum.needed(total);
+    if total < needed {
         return None;
     }
     let results = known.filter_map(|gateway| gateway.verdict.ok());
     let (up, down): (Vec<PingResult>, Vec<PingResult>) = results.partition(PingResult::is_up);
     if up.len() >= needed {
         Some(true)
-    } else if down.len() > n - needed {
+    } else if down.len() > total - needed {
         Some(false)
     } else {
         None
@@ -112,6 +124,7 @@ pub fn storage(gateways: &[GatewayVerdict], quorum: Quorum) -> Option<bool> {
 
 /// Returns the reason for a missing verdict: the reason shared by all counted gateways, or else `NoQuorum`.
 pub fn why_no_verdict(gateways: &[GatewayVerdict]) -> FailReason {
+    // Gateways that have never answered count only if there are no others.
     let any_answered = gateways.iter().any(|gateway| gateway.has_answered);
     let counts = |gateway: &&GatewayVerdict| gateway.has_answered || !any_answered;
     let mut reasons = gateways

@@ -151,17 +151,21 @@ impl StoragePollster {
     /// Builds the samples of a service or path probe. They are the same as a gateway's samples, but include the error
     /// and omit the loss ratio.
     fn probe_samples(&self, probe: &ProbeReport, at: UtcTime) -> Vec<Sample> {
+        if probe.is_pending {
+            return Vec::new();
+        }
         let mut samples = self.gateway_samples(&probe.name, &probe.result, at);
-        samples.retain(|sample| !probe.is_pending && sample.meter != meters::GATEWAY_LOSS_RATIO);
+        samples.retain(|sample| sample.meter != meters::GATEWAY_LOSS_RATIO);
         for sample in &mut samples {
             sample.metadata.remove("loss_threshold");
-            let error = probe.error.iter();
-            let error = error.map(|text| ("error".to_owned(), text.as_str().into()));
-            sample.metadata.extend(error);
-            let source = probe
-                .stored_on()
-                .map(|it| ("stored_on".to_owned(), it.into()));
-            sample.metadata.extend(source);
+            if let Some(error) = probe.error.as_deref() {
+                sample.metadata.insert("error".to_owned(), error.into());
+            }
+            if let Some(storage) = probe.stored_on() {
+                sample
+                    .metadata
+                    .insert("stored_on".to_owned(), storage.into());
+            }
         }
         samples
     }
@@ -178,20 +182,23 @@ impl StoragePollster {
         let threshold = self.settings.accepted_loss().to_string();
         metadata.insert("loss_threshold".to_owned(), threshold.into());
         // For a gateway configured by name, record which address was probed.
-        if let (Some(address), None) = (gateway.address, storage_probe::address(name)) {
+        if let Some(address) = gateway.address
+            && storage_probe::address(name).is_none()
+        {
             metadata.insert("address".to_owned(), address.to_string().into());
         }
-        let rtt = result.rtt.map(|rtt| i64::try_from(rtt.as_micros()));
-        let rtt = rtt.map(|rtt| (meters::GATEWAY_RTT, Volume::Int(rtt.unwrap_or(i64::MAX))));
-        let loss_ratio = Volume::ratio(result.loss_ratio);
-        let measured = [
-            (meters::GATEWAY_STATUS, Volume::Int(result.status.code())),
-            (meters::GATEWAY_LOSS_RATIO, loss_ratio),
-        ];
         let resource = format!("{}/{name}", self.host);
-        let of_gateway =
-            |(meter, volume)| Sample::new(meter, volume, &*resource, at, metadata.clone());
-        measured.into_iter().chain(rtt).map(of_gateway).collect()
+        let sample = |meter, volume| Sample::new(meter, volume, &*resource, at, metadata.clone());
+        let status = Volume::Int(result.status.code());
+        let loss_ratio = Volume::ratio(result.loss_ratio);
+        let mut samples = Vec::with_capacity(3);
+        samples.push(sample(meters::GATEWAY_STATUS, status));
+        samples.push(sample(meters::GATEWAY_LOSS_RATIO, loss_ratio));
+        if let Some(rtt) = result.rtt {
+            let micros = i64::try_from(rtt.as_micros()).unwrap_or(i64::MAX);
+            samples.push(sample(meters::GATEWAY_RTT, Volume::Int(micros)));
+        }
+        samples
     }
 }
 
@@ -220,8 +227,8 @@ impl Pollster for StoragePollster {
         for (name, gateway) in self.gateways().iter().zip(&gateways) {
             samples.extend(self.gateway_samples(name, gateway, at));
         }
-        let relevant = probes.iter().filter(|it| it.is_relevant());
-        samples.extend(relevant.flat_map(|it| self.probe_samples(it, at)));
+        let relevant = probes.iter().filter(|probe| probe.is_relevant());
+        samples.extend(relevant.flat_map(|probe| self.probe_samples(probe, at)));
         samples
     }
 
@@ -237,8 +244,9 @@ pub fn check_route(
     settings: &ComputeSettings,
     memory: &SharedMemory,
 ) -> io::Result<(LocalPath, Option<BestRoute>)> {
-    let (source, interface) = (settings.source_for(gateway), &settings.storage_interface);
-    let path = Routes::open()?.path_and_route(gateway, source, interface.as_deref())?;
+    let source = settings.source_for(gateway);
+    let interface = settings.storage_interface.as_deref();
+    let path = Routes::open()?.path_and_route(gateway, source, interface)?;
     let best = memory.best_route(&gateway_key(gateway, settings));
     Ok((path, best))
 }

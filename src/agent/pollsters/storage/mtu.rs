@@ -35,7 +35,9 @@ const PLAN: Plan = Plan {
 const ATTEMPTS: usize = 3;
 
 /// Probes the gateways with full-size packets.
-pub(crate) struct MtuPollster(Context);
+pub(crate) struct MtuPollster {
+    context: Context,
+}
 
 /// One address of a gateway.
 struct Target<'a> {
@@ -46,18 +48,31 @@ struct Target<'a> {
 
 impl MtuPollster {
     pub(crate) fn new(context: &Context) -> Self {
-        MtuPollster(context.clone())
+        MtuPollster {
+            context: context.clone(),
+        }
     }
 
     /// Returns the probe target for an address, unless it is local or its usual route is gone.
     fn target<'a>(&self, gateway: &'a str, address: IpAddr) -> Option<Target<'a>> {
-        let (path, best) = check_route(address, &self.0.settings.compute, &self.0.memory).ok()?;
-        let is_detour = best
-            .zip(path.route)
-            .is_some_and(|(best, route)| best.compare(&route) == Compared::Around);
+        let (path, best) = check_route(
+            address,
+            &self.context.settings.compute,
+            &self.context.memory,
+        )
+        .ok()?;
+        if path.state != PathState::Usable {
+            return None;
+        }
+        if let Some(best) = best
+            && let Some(route) = path.route
+            && best.compare(&route) == Compared::Around
+        {
+            return None;
+        }
         let interface = path.interface.filter(|index| *index != LOOPBACK)?;
         let mtu = path.mtu?.min(PACKET_BYTES_MAX);
-        (path.state == PathState::Usable && !is_detour).then_some(Target {
+        Some(Target {
             gateway,
             probe: ProbeTarget {
                 address,
@@ -74,19 +89,27 @@ impl MtuPollster {
         let mtu = suspects.first().map(|target| target.mtu);
         let mut results = Vec::new();
         for _ in 0..ATTEMPTS {
-            let large = self.ping(mtu, &suspects);
-            let with = |answer| large.iter().filter(move |(_, it)| *it == Some(answer));
-            results.extend(with(true).map(|(target, _)| (*target, true)));
-            let unanswered: Vec<_> = with(false).map(|(target, _)| *target).collect();
-            let small = self.ping(None, &unanswered).into_iter();
-            let answered = small.filter(|(_, answer)| *answer == Some(true));
-            suspects = answered.map(|(target, _)| target).collect();
+            let mut unanswered = Vec::new();
+            for (target, answer) in self.ping(mtu, &suspects) {
+                match answer {
+                    Some(true) => results.push((target, true)),
+                    Some(false) => unanswered.push(target),
+                    None => {}
+                }
+            }
+            // A gateway that ignores small pings too is down, which says nothing about the MTU.
+            suspects = self
+                .ping(None, &unanswered)
+                .into_iter()
+                .filter(|(_, answer)| *answer == Some(true))
+                .map(|(target, _)| target)
+                .collect();
         }
         // Skip targets whose route has changed. An ICMP "packet too big" message from a router lowers the route's MTU.
         // That is not a fault, and the next poll uses the new MTU.
         suspects.retain(|old| {
             let new = self.target(old.gateway, old.probe.address);
-            new.is_some_and(|new| (new.mtu, new.probe) == (old.mtu, old.probe))
+            new.is_some_and(|new| new.mtu == old.mtu && new.probe == old.probe)
         });
         results.extend(suspects.into_iter().map(|target| (target, false)));
         results
@@ -97,17 +120,17 @@ impl MtuPollster {
         packet_bytes: Option<u32>,
         targets: &[&'t Target<'a>],
     ) -> Vec<(&'t Target<'a>, Option<bool>)> {
-        if targets.is_empty() || self.0.ending.load(Ordering::Relaxed) {
+        if targets.is_empty() || self.context.ending.load(Ordering::Relaxed) {
             return Vec::new();
         }
         let probes = targets.iter().map(|target| target.probe).collect();
-        let sources = &self.0.settings.compute.storage_source_address;
+        let sources = &self.context.settings.compute.storage_source_address;
         let answers = mtu::answers(packet_bytes, PLAN, probes, sources);
         targets.iter().copied().zip(answers).collect()
     }
 
     fn sample(&self, target: &Target<'_>, passes: bool) -> Sample {
-        let host = self.0.settings.host.as_str();
+        let host = self.context.settings.host.as_str();
         let metadata = metadata([
             ("node", host.into()),
             ("gateway", target.gateway.into()),
@@ -128,8 +151,8 @@ impl MtuPollster {
 impl Pollster for MtuPollster {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
         let mut by_mtu: BTreeMap<u32, Vec<Target<'_>>> = BTreeMap::new();
-        for gateway in &self.0.settings.compute.storage_server_address {
-            let addresses = self.0.memory.addresses_of(gateway).into_iter();
+        for gateway in &self.context.settings.compute.storage_server_address {
+            let addresses = self.context.memory.addresses_of(gateway).into_iter();
             for target in addresses.filter_map(|address| self.target(gateway, address)) {
                 by_mtu.entry(target.mtu).or_default().push(target);
             }
@@ -141,8 +164,8 @@ impl Pollster for MtuPollster {
         // A gateway with several addresses fails if any of them does.
         results.sort_by_key(|(target, passes)| (target.gateway, *passes));
         results.dedup_by_key(|(target, _)| target.gateway);
-        let samples = results.into_iter();
-        samples
+        results
+            .into_iter()
             .map(|(target, passes)| self.sample(target, passes))
             .collect()
     }

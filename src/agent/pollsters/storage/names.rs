@@ -42,8 +42,10 @@ pub(crate) fn host_of(entry: &str) -> Option<&str> {
 pub fn refresh(names: &[String], memory: &SharedMemory) -> Duration {
     let mut again_in = REFRESH;
     for name in names {
-        let found = (name.as_str(), 0).to_socket_addrs().into_iter().flatten();
-        let addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+        let addresses: Vec<IpAddr> = match (name.as_str(), 0).to_socket_addrs() {
+            Ok(found) => found.map(|address| address.ip()).collect(),
+            Err(_) => Vec::new(),
+        };
         if addresses.is_empty() {
             LOOKUPS.inc(&["failed"]);
             again_in = RETRY;

@@ -96,7 +96,7 @@ fn ceph_banner(bytes: &[u8]) -> Option<Reply> {
         complete(bytes, CEPH_V1_BANNER.len() + CEPH_V1_ADDRESS_BYTES, None)
     } else {
         let is_start = CEPH_V2_BANNER.starts_with(bytes) || CEPH_V1_BANNER.starts_with(bytes);
-        (!is_start).then_some(Reply::Invalid)
+        if is_start { None } else { Some(Reply::Invalid) }
     }
 }
 
@@ -108,15 +108,23 @@ fn rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
     // Returned by a server without NFSv4.
     const PROG_MISMATCH: u32 = 2;
 
+    // The record mark holds the length of the fragment that follows it.
     let length = (word(bytes, 0)? & !RPC_LAST_FRAGMENT) as usize + 4;
     let valid = complete(bytes, length, None)?;
     let field = |offset| word(bytes.get(..length)?, offset);
-    let accept_status = || field(24 + (field(20)? as usize).min(length).next_multiple_of(4));
-    let is_valid = (field(4), field(8)) == (Some(token), Some(REPLY))
-        && match field(12) {
-            Some(MSG_ACCEPTED) => matches!(accept_status(), Some(SUCCESS | PROG_MISMATCH)),
-            status => status == Some(MSG_DENIED),
-        };
+    if field(4) != Some(token) || field(8) != Some(REPLY) {
+        return Some(Reply::Invalid);
+    }
+    // The status follows the verifier, whose padded body has a variable length.
+    let accept_status = || {
+        let verifier_bytes = (field(20)? as usize).min(length);
+        field(24 + verifier_bytes.next_multiple_of(4))
+    };
+    let is_valid = match field(12) {
+        Some(MSG_ACCEPTED) => matches!(accept_status(), Some(SUCCESS | PROG_MISMATCH)),
+        Some(MSG_DENIED) => true,
+        _ => false,
+    };
     Some(if is_valid { valid } else { Reply::Invalid })
 }
 
@@ -142,14 +150,19 @@ fn iscsi_login(token: u32) -> Vec<u8> {
 fn iscsi_login_response(token: u32, bytes: &[u8]) -> Option<Reply> {
     const LOGIN_RESPONSE: u8 = 0x23;
     const IMMEDIATE_LOGOUT: u32 = 0x4680_0000;
+    // The transit bit, with the full feature phase as the next stage.
+    const TO_FULL_FEATURE_PHASE: u8 = 0x83;
 
     let [opcode, flags, ..] = word(bytes, 0)?.to_be_bytes();
     if opcode & 0x3f != LOGIN_RESPONSE || word(bytes, 16)? != token {
         return Some(Reply::Invalid);
     }
     let data = (word(bytes, 4)? & 0x00ff_ffff) as usize;
-    let (stat_sn, cmd_sn) = (word(bytes, 24)?, word(bytes, 28)?);
-    let is_logged_in = word(bytes, 36)? >> 24 == 0 && flags & 0x83 == 0x83;
+    let stat_sn = word(bytes, 24)?;
+    let cmd_sn = word(bytes, 28)?;
+    let status_class = word(bytes, 36)? >> 24;
+    let is_logged_in =
+        status_class == 0 && (flags & TO_FULL_FEATURE_PHASE) == TO_FULL_FEATURE_PHASE;
     let next = stat_sn.wrapping_add(1);
     let logout = [IMMEDIATE_LOGOUT, 0, 0, 0, token, 0, cmd_sn, next];
     let logout = is_logged_in.then(|| iscsi_pdu(logout, &[]));
@@ -170,8 +183,10 @@ mod tests {
     /// Parses a reply. For a valid reply, also asserts that every shorter prefix is parsed as incomplete.
     fn parse(protocol: Protocol, bytes: &[u8]) -> Reply {
         let reply = protocol.reply(TOKEN, bytes);
-        for end in (0..bytes.len()).filter(|_| reply != Reply::Invalid) {
-            assert_eq!(protocol.reply(TOKEN, &bytes[..end]), Reply::Incomplete);
+        if reply != Reply::Invalid {
+            for end in 0..bytes.len() {
+                assert_eq!(protocol.reply(TOKEN, &bytes[..end]), Reply::Incomplete);
+            }
         }
         reply
     }

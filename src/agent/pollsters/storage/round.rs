@@ -77,14 +77,17 @@ impl Rounds {
         self.lossy = lossy.map(|attempt| attempt.address).collect();
         let interface = self.settings.storage_interface.as_deref();
         look_again(&mut attempts, |attempt| {
-            network.path(
-                attempt.address,
-                interface.filter(|_| !attempt.target.is_unpinned),
-            )
+            let interface = if attempt.target.is_unpinned {
+                None
+            } else {
+                interface
+            };
+            network.path(attempt.address, interface)
         });
-        let gateways = 0..self.settings.storage_server_address.len();
-        let gateways = gateways.map(|index| self.gateway(index, &attempts, network));
-        Ok(gateways.collect())
+        let gateway_count = self.settings.storage_server_address.len();
+        Ok((0..gateway_count)
+            .map(|index| self.gateway(index, &attempts, network))
+            .collect())
     }
 
     /// Returns one attempt for each address of each gateway and each route to try.
@@ -122,8 +125,11 @@ impl Rounds {
         self.settings.storage_interface.as_ref()?;
         let best = self.best_route(address)?;
         let path = network.path(address, None).ok()?;
-        let is_another = by_settings.is_ok_and(|by| by.interface != path.interface);
-        let route = path.route.filter(|_| is_another)?;
+        let is_other_interface = by_settings.is_ok_and(|pinned| pinned.interface != path.interface);
+        if !is_other_interface {
+            return None;
+        }
+        let route = path.route?;
         let is_as_good = matches!(best.compare(&route), Compared::Better | Compared::Same);
         (is_as_good && best.subnet.contains(route.from)).then_some(path)
     }
@@ -163,25 +169,27 @@ impl Rounds {
         attempts: &[Attempt<GatewayRoute>],
         network: &mut impl Network,
     ) -> GatewayVerdict {
-        let own_attempts = attempts.iter().filter(|one| one.target.gateway == index);
-        let by_settings = own_attempts.clone().filter(|one| !one.target.is_unpinned);
-        let judged: Vec<GatewayVerdict> = by_settings
-            .map(|one| {
-                let mut others = own_attempts
+        let own_attempts = attempts
+            .iter()
+            .filter(|attempt| attempt.target.gateway == index);
+        let judged: Vec<GatewayVerdict> = own_attempts
+            .clone()
+            .filter(|attempt| !attempt.target.is_unpinned)
+            .map(|attempt| {
+                let unpinned = own_attempts
                     .clone()
-                    .filter(|other| other.target.is_unpinned);
-                let without = others.find(|other| other.address == one.address);
-                self.address(one, without, network)
+                    .find(|other| other.target.is_unpinned && other.address == attempt.address);
+                self.address(attempt, unpinned, network)
             })
             .collect();
-        let nothing = GatewayVerdict {
+        let unresolved = GatewayVerdict {
             address: None,
             verdict: Err(FailReason::NameUnresolved),
             has_answered: false,
         };
         GatewayVerdict {
             has_answered: judged.iter().any(|address| address.has_answered),
-            ..*judge::speaker(&judged).unwrap_or(&nothing)
+            ..*judge::speaker(&judged).unwrap_or(&unresolved)
         }
     }
 
@@ -197,8 +205,8 @@ impl Rounds {
         let best = recorded.or_else(|| self.legacy_route(address, network));
         let mut verdict = self.verdict(by_settings, best.as_ref());
         let route = by_settings.path.ok().and_then(|path| path.route);
-        if let (Ok(result), Some(route)) = (verdict, route)
-            && result.is_up()
+        if verdict.is_ok_and(|result| result.is_up())
+            && let Some(route) = route
             && recorded.is_none_or(|best| best.compare(&route) == Compared::Better)
         {
             let route = BestRoute {

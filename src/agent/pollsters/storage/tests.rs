@@ -117,7 +117,8 @@ impl Node {
         self.fault = None;
         match step {
             Step::Rename(network, name) => {
-                let (name, other) = (NAMES[name], 1 - network);
+                let name = NAMES[name];
+                let other = 1 - network;
                 if self.names[other] == name {
                     self.names.swap(0, 1);
                 } else {
@@ -174,10 +175,10 @@ impl Network for Node {
     }
 
     fn probe(&mut self, targets: Vec<ProbeTarget>) -> ProbeResults {
-        let tally = |aim: &ProbeTarget| {
-            let network = usize::try_from(aim.interface).unwrap();
-            let answers = self.answers(gateway(aim.address), network);
-            let sent = if answers && aim.is_well { 1 } else { 4 };
+        let tally = |target: &ProbeTarget| {
+            let network = usize::try_from(target.interface).unwrap();
+            let answers = self.answers(gateway(target.address), network);
+            let sent = if answers && target.is_well { 1 } else { 4 };
             ProbeTally {
                 sent,
                 spared: 4 - sent,
@@ -242,7 +243,7 @@ impl Agent {
         let Ok(gateways) = self.rounds.round(node) else {
             return [None; 2];
         };
-        let readings = gateways.iter().map(|one| one.verdict.ok());
+        let readings = gateways.iter().map(|gateway| gateway.verdict.ok());
         let values = readings.map(|reading| Some(reading?.is_up()));
         values.collect::<Vec<_>>().try_into().unwrap()
     }
@@ -305,7 +306,8 @@ fn gateways_of_a_format_1_state_file_count_as_having_answered() {
         (&[Step::Rename(STORAGE, 2)], Some("st0"), None),
         (&[Step::Nothing], Some("mg0"), None),
     ] {
-        let (mut node, mut agent) = (Node::new(), Agent::new());
+        let mut node = Node::new();
+        let mut agent = Agent::new();
         let memory = SharedMemory::restore(MemorySnapshot {
             legacy_interfaces: GATEWAYS
                 .map(|(address, _)| (ip(address), "st0".to_owned()))
@@ -357,7 +359,8 @@ proptest! {
     fn random_network_changes_cause_no_false_storage_verdict(
         steps in proptest::collection::vec(any_step(), 1..60),
     ) {
-        let (mut node, mut agent) = (Node::new(), Agent::new());
+        let mut node = Node::new();
+        let mut agent = Agent::new();
         for (at, step) in steps.into_iter().enumerate() {
             node.apply(step);
             agent.apply(step);

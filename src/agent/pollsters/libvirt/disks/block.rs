@@ -40,11 +40,12 @@ impl BlockDevices {
         let name = match parts[..] {
             // The link name is `ip-PORTAL-iscsi-IQN-lun-N`, optionally preceded by a PCI address.
             ["", "dev", "disk", "by-path", link] => {
-                let rest = link.split_once("-iscsi-").map(|(_, rest)| rest);
-                match rest.and_then(|rest| rest.rsplit_once("-lun-")) {
-                    Some((target, _)) => return vec![Backing::Iscsi(target.to_owned())],
-                    None => None,
+                if let Some((_, rest)) = link.split_once("-iscsi-")
+                    && let Some((target, _)) = rest.rsplit_once("-lun-")
+                {
+                    return vec![Backing::Iscsi(target.to_owned())];
                 }
+                None
             }
             ["", "dev", "rbd", pool, _, ..] => return vec![Backing::Rbd(pool.to_owned())],
             // For an encrypted volume, the link name contains the device path, with each `/` replaced by `+`.
@@ -54,7 +55,9 @@ impl BlockDevices {
             },
             ["", "dev", "mapper", name] => alias(&format!("dm-name-{name}")),
             ["", "dev", group, volume] => {
-                let [group, volume] = [group, volume].map(|name| name.replace('-', "--"));
+                // LVM doubles the hyphens within both names, because a single one separates them.
+                let group = group.replace('-', "--");
+                let volume = volume.replace('-', "--");
                 alias(&format!("dm-name-{group}-{volume}"))
             }
             ["", "dev", name] => Some(name.to_owned()),
@@ -70,25 +73,31 @@ impl BlockDevices {
         self.aliases.get_or_init(|| {
             let mut aliases = BTreeMap::new();
             for device in entries(&self.sys.join("class/block")) {
+                let mut add = |link: String| aliases.insert(link, name_of(&device).to_owned());
                 let wwid = read(&device.join("device/wwid"));
-                let naa = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa."));
-                let links = [
-                    read(&device.join("dm/name")).map(|name| format!("dm-name-{name}")),
-                    read(&device.join("dm/uuid")).map(|uuid| format!("dm-uuid-{uuid}")),
-                    naa.map(|naa| format!("scsi-3{naa}")),
-                    naa.map(|naa| format!("wwn-0x{naa}")),
-                ];
-                let links = links.into_iter().flatten();
-                aliases.extend(links.map(|link| (link, name_of(&device).to_owned())));
+                if let Some(name) = read(&device.join("dm/name")) {
+                    add(format!("dm-name-{name}"));
+                }
+                if let Some(uuid) = read(&device.join("dm/uuid")) {
+                    add(format!("dm-uuid-{uuid}"));
+                }
+                if let Some(naa) = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa.")) {
+                    add(format!("scsi-3{naa}"));
+                    add(format!("wwn-0x{naa}"));
+                }
             }
             aliases
         })
     }
 
     fn trace(&self, link: &Path, layers_left: usize) -> Vec<Backing> {
-        let (Ok(mut device), Some(left)) = (link.canonicalize(), layers_left.checked_sub(1)) else {
+        let Ok(mut device) = link.canonicalize() else {
             return Backing::unknown("block");
         };
+        let Some(left) = layers_left.checked_sub(1) else {
+            return Backing::unknown("block");
+        };
+        // In sysfs, a partition is a subdirectory of its disk.
         if device.join("partition").exists() {
             device.pop();
         }
@@ -97,10 +106,15 @@ impl BlockDevices {
         // Follow only device-mapper and RAID devices. DRBD also has an underlying device, but replicates it to other
         // hosts.
         if !lower.is_empty() && (name.starts_with("dm-") || name.starts_with("md")) {
-            return lower.iter().flat_map(|it| self.trace(it, left)).collect();
+            return lower
+                .iter()
+                .flat_map(|below| self.trace(below, left))
+                .collect();
         }
-        let backing = self.disk(&device);
-        backing.map_or_else(|| Backing::unknown("block"), |backing| vec![backing])
+        match self.disk(&device) {
+            Some(backing) => vec![backing],
+            None => Backing::unknown("block"),
+        }
     }
 
     /// Classifies a disk by its place in the device tree.
@@ -138,8 +152,10 @@ impl BlockDevices {
 }
 
 fn entries(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).collect()
+    let Ok(entries) = fs::read_dir(directory) else {
+        return Vec::new();
+    };
+    entries.flatten().map(|entry| entry.path()).collect()
 }
 
 fn name_of(path: &Path) -> &str {

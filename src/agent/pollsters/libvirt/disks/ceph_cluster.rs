@@ -66,10 +66,14 @@ impl CephClient {
         let fsid = conf.client_option(&self.user, "fsid");
         let fsid = fsid.and_then(|id| uuid::Uuid::try_parse(id).ok());
         let names = |list| services_of(ProbeKind::Ceph, &with_cluster_name(list, &self.conf));
-        let lists = conf.monitors(&self.user).into_iter();
+
         CephCluster {
             fsid: fsid.map(|id| id.to_string()),
-            monitors: lists.flat_map(names).collect(),
+            monitors: conf
+                .monitors(&self.user)
+                .into_iter()
+                .flat_map(names)
+                .collect(),
         }
     }
 }
@@ -92,7 +96,8 @@ mod tests {
             conf: "/etc/ceph/az1.conf".into(),
             user: "nova".to_owned(),
         };
-        let (first, both) = ("10.0.0.1:3300", "10.0.0.1:3300 10.0.0.2:3300");
+        let first = "10.0.0.1:3300";
+        let both = "10.0.0.1:3300 10.0.0.2:3300";
         #[rustfmt::skip]
         let table = [
             ("# minimal\n[global]\n\tmon_host = [v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0] [v2:10.0.0.2:3300/0]\n", both),

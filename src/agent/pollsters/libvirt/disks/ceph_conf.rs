@@ -26,7 +26,8 @@ impl CephConf {
                 let name = heading.split_once(']').map_or(heading, |(name, _)| name);
                 section = conf.0.entry(name.to_owned()).or_default();
             } else if let Some((key, value)) = line.split_once('=') {
-                let key = Vec::from_iter(key.split_whitespace()).join("_");
+                // Ceph treats spaces, hyphens and underscores in an option's name alike.
+                let key = key.split_whitespace().collect::<Vec<_>>().join("_");
                 section.insert(key.replace('-', "_"), value.trim().to_owned());
             }
         }
@@ -51,26 +52,35 @@ impl CephConf {
         };
         let sections = self.0.keys().filter(|name| name.starts_with("mon."));
         let inherits = sections.clone().any(|name| address(name).is_none());
-        let inherited = self.value(&["mon", "global"], "mon_addr");
-        let own = sections.filter_map(address);
-        own.chain(inherited.filter(|_| inherits)).collect()
+        let mut addresses: Vec<&str> = sections.filter_map(address).collect();
+        // A monitor section without an address of its own inherits `mon_addr`.
+        if inherits {
+            addresses.extend(self.value(&["mon", "global"], "mon_addr"));
+        }
+        addresses
     }
 
     /// Returns the value in the first section that sets the option. An empty value hides those of later sections.
     fn value(&self, sections: &[&str], key: &str) -> Option<&str> {
-        let value = sections.iter().find_map(|it| self.0.get(*it)?.get(key))?;
+        let value = sections
+            .iter()
+            .find_map(|section| self.0.get(*section)?.get(key))?;
         Some(value.as_str()).filter(|value| !value.is_empty())
     }
 }
 
 /// Consumes one line and its continuations. Returns it without its comment, escapes and quotes.
 fn logical_line(rest: &mut impl Iterator<Item = char>) -> String {
-    let (mut line, mut quote, mut follows_equals) = (String::new(), None, false);
+    let mut line = String::new();
+    let mut quote = None;
+    let mut follows_equals = false;
     while let Some(c) = rest.next() {
         match c {
             '\n' => break,
+            // A backslash escapes the next character. Before a newline, it continues the line.
             '\\' => line.extend(rest.next().filter(|next| *next != '\n')),
             '#' | ';' if quote.is_none() => {
+                // Skip the comment. A backslash does not continue it.
                 rest.find(|next| *next == '\n');
                 break;
             }
@@ -78,7 +88,9 @@ fn logical_line(rest: &mut impl Iterator<Item = char>) -> String {
             '"' | '\'' if quote.is_none() && follows_equals => quote = Some(c),
             _ => line.push(c),
         }
-        follows_equals = c == '=' || follows_equals && (c == '\\' || c.is_whitespace());
+        // A quote is special only at the start of a value.
+        let is_padding = c == '\\' || c.is_whitespace();
+        follows_equals = c == '=' || (follows_equals && is_padding);
     }
     line
 }

@@ -25,11 +25,17 @@ pub(super) fn read_file(path: &Path) -> io::Result<String> {
 
 /// Returns the sorted paths of `*.conf` in a directory, which may be missing.
 pub(super) fn conf_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let Some(entries) = existing(fs::read_dir(directory))? else {
+        return Ok(Vec::new());
+    };
     let mut paths = Vec::new();
-    for entry in existing(fs::read_dir(directory))?.into_iter().flatten() {
+    for entry in entries {
         paths.push(entry?.path());
     }
-    paths.retain(|path| path.extension().is_some_and(|it| it == "conf"));
+    paths.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "conf")
+    });
     paths.sort();
     Ok(paths)
 }

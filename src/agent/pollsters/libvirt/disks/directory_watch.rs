@@ -139,11 +139,13 @@ impl DirectoryWatch {
 
 impl Watched {
     fn check(&self) {
+        // Work on a copy, because a check can block and must not hold the lock meanwhile.
         let directories = self.directories.lock().clone();
         for (path, before) in directories {
             let after = before.checked(&path, &Resolver::for_nova(&self.container));
             if after != before {
                 let mut directories = self.directories.lock();
+                // `watch` may have removed the directory in the meantime, so do not insert it again.
                 directories.entry(path).and_modify(|known| *known = after);
                 drop(directories);
                 self.has_changed.store(true, Ordering::SeqCst);

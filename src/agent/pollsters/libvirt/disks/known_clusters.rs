@@ -66,9 +66,10 @@ impl KnownClusters {
             .iter()
             .find(|cluster| cluster.fsid.as_ref() == Some(&fsid) && !cluster.monitors.is_empty())?;
         let prefix = ProbeKind::Ceph.prefix();
-        let names = cluster.monitors.iter();
         Some(
-            names
+            cluster
+                .monitors
+                .iter()
                 .map(|name| name.trim_start_matches(prefix).to_owned())
                 .collect(),
         )
@@ -100,6 +101,7 @@ impl CephCluster {
     fn lists_most_of(&self, monitors: &[String]) -> bool {
         let is_listed = |monitor: &&String| {
             self.monitors.iter().any(|own| {
+                // A monitor can listen on both standard ports, and the two lists may name different ones.
                 let have_standard_ports =
                     other_port(own).is_some() && other_port(monitor).is_some();
                 own == *monitor || (have_standard_ports && server(own) == server(monitor))

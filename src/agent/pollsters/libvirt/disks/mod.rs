@@ -98,25 +98,7 @@ pub(crate) fn of_guests(
     container: &[ContainerMount],
     clusters: &KnownClusters,
 ) -> Result<Disks, FailReason> {
-    let mut domains: Vec<Domain> = Vec::new();
-    for states in link
-        .ask(LibvirtConnection::states)?
-        .chunks(DEFINITIONS_PER_REQUEST)
-    {
-        let states = states.to_vec();
-        let read = move |connection: &LibvirtConnection| {
-            states
-                .iter()
-                .map(|it| connection.xml_of(it.uuid))
-                .collect::<Result<Vec<_>, _>>()
-        };
-        domains.extend(
-            link.ask(read)?
-                .iter()
-                .flatten()
-                .filter_map(|xml| domain::parse(xml).ok()),
-        );
-    }
+    let domains = read_domains(link)?;
     let resolver = Resolver::for_nova(container);
     let mut found = Disks::new();
     for domain in &domains {
@@ -135,12 +117,40 @@ pub(crate) fn of_guests(
     Ok(found)
 }
 
+/// Reads the definitions of all domains. Those that have vanished or cannot be parsed are skipped.
+fn read_domains(link: &mut LibvirtLink) -> Result<Vec<Domain>, FailReason> {
+    let states = link.ask(LibvirtConnection::states)?;
+    let mut domains = Vec::new();
+    for chunk in states.chunks(DEFINITIONS_PER_REQUEST) {
+        let chunk = chunk.to_vec();
+        let definitions: Vec<Option<String>> = link.ask(move |connection| {
+            chunk
+                .iter()
+                .map(|state| connection.xml_of(state.uuid))
+                .collect()
+        })?;
+        domains.extend(
+            definitions
+                .iter()
+                .flatten()
+                .filter_map(|xml| domain::parse(xml).ok()),
+        );
+    }
+    Ok(domains)
+}
+
 fn servers(disk: &DiskSource) -> Vec<String> {
     match disk {
         DiskSource::Network { servers, .. } => servers.clone(),
         DiskSource::Block(path) => {
-            let portal = || path.split_once("-iscsi-")?.0.rsplit_once("ip-");
-            Vec::from_iter(portal().map(|(_, portal)| portal.to_owned()))
+            // The link name of an iSCSI disk contains `ip-PORTAL-iscsi-`.
+            if let Some((start, _)) = path.split_once("-iscsi-")
+                && let Some((_, portal)) = start.rsplit_once("ip-")
+            {
+                vec![portal.to_owned()]
+            } else {
+                Vec::new()
+            }
         }
         DiskSource::File(_) | DiskSource::Other(_) => Vec::new(),
     }
@@ -164,23 +174,26 @@ pub(super) struct DiskReport {
 
 impl DiskReport {
     pub(super) fn is_in_shared_directory(&self) -> bool {
-        let mut stores = self.nova_storage.iter();
-        stores.any(|store| is_shared_directory(store))
+        self.nova_storage
+            .iter()
+            .any(|store| is_shared_directory(store))
     }
 }
 
 /// The distinct entries, sorted and limited to [`LIST_BYTES_MAX`].
 fn bounded(entries: impl Iterator<Item = String>) -> Vec<String> {
+    let distinct: BTreeSet<String> = entries.collect();
+    let mut kept = BTreeSet::new();
     let mut bytes = 0;
-    let texts = BTreeSet::from_iter(entries).into_iter().map(|text| {
+    for text in distinct {
         bytes += text.len() + 2;
-        if bytes <= LIST_BYTES_MAX {
-            text
-        } else {
-            "unknown:truncated".to_owned()
+        if bytes > LIST_BYTES_MAX {
+            kept.insert("unknown:truncated".to_owned());
+            break;
         }
-    });
-    texts.collect::<BTreeSet<_>>().into_iter().collect()
+        kept.insert(text);
+    }
+    kept.into_iter().collect()
 }
 
 /// Resolves disks against one snapshot of the mount table.
@@ -212,9 +225,7 @@ impl Resolver {
 
     /// Resolves the backing storage of an instance's disks.
     pub(super) fn report(&self, domain: &Domain) -> DiskReport {
-        let stores = |disks: &mut dyn Iterator<Item = &DiskSource>| {
-            bounded(disks.flat_map(|disk| self.nova_storage(disk, &domain.uuid)))
-        };
+        let stores_of = |disk| self.nova_storage(disk, &domain.uuid);
         let is_named_by_nova = |disk: &&DiskSource| disk.location().contains(&domain.uuid);
         let mut directories = BTreeSet::new();
         let mut others = Vec::new();
@@ -231,8 +242,8 @@ impl Resolver {
             disks: self.describe(&domain.disk_sources),
             rbd_monitors: self.rbd_monitors(&domain.disk_sources),
             rbd_fsids: Vec::new(),
-            nova_storage: stores(&mut domain.nova_disks.iter()),
-            host_storage: stores(&mut others.into_iter()),
+            nova_storage: bounded(domain.nova_disks.iter().flat_map(stores_of)),
+            host_storage: bounded(others.into_iter().flat_map(stores_of)),
             directories,
         }
     }
@@ -285,22 +296,38 @@ impl Resolver {
                 return self.follow(&parent.join(components), links_left);
             }
             walked.push(component);
-            let found = match is_local(&walked).then(|| fs::symlink_metadata(&walked)) {
-                Some(Ok(found)) => found,
-                Some(Err(error)) if error.kind() != ErrorKind::PermissionDenied => break,
-                // Only root may search a container engine's volumes, so the mount table has to do.
-                _ if self.is_declared(path) => return Some(path.to_owned()),
-                _ => break,
+            // Only a local path is inspected, because remote storage may hang.
+            let metadata = if is_local(&walked) {
+                match fs::symlink_metadata(&walked) {
+                    Ok(metadata) => Some(metadata),
+                    Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
+                    Err(_) => break,
+                }
+            } else {
+                None
             };
-            if found.is_symlink() {
-                let (Ok(target), Some(left)) = (fs::read_link(&walked), links_left.checked_sub(1))
-                else {
+            let Some(metadata) = metadata else {
+                // Only root may search a container engine's volumes, so the mount table has to do.
+                if self.is_declared(path) {
+                    return Some(path.to_owned());
+                }
+                break;
+            };
+            if metadata.is_symlink() {
+                let Ok(target) = fs::read_link(&walked) else {
+                    break;
+                };
+                let Some(left) = links_left.checked_sub(1) else {
                     break;
                 };
                 walked.pop();
                 let mut target = target.join(components);
                 // The container follows the links inside its mounts.
-                if self.container.iter().any(|it| walked.starts_with(&it.host)) {
+                if self
+                    .container
+                    .iter()
+                    .any(|mount| walked.starts_with(&mount.host))
+                {
                     target = ContainerMount::host_path(&self.container, &target);
                 }
                 return self.follow(&walked.join(target), left);
@@ -309,12 +336,21 @@ impl Resolver {
                 return Some(walked);
             }
         }
-        (!is_local(path)).then(|| path.to_owned())
+        // The walk has not confirmed the path. The mount table alone is trusted only for remote storage.
+        if is_local(path) {
+            None
+        } else {
+            Some(path.to_owned())
+        }
     }
 
     /// Whether `container_mounts` says that libvirt sees this path of the host.
     fn is_declared(&self, path: &Path) -> bool {
-        !path.starts_with(NOVA_MOUNTS) && self.container.iter().any(|it| path.starts_with(&it.host))
+        !path.starts_with(NOVA_MOUNTS)
+            && self
+                .container
+                .iter()
+                .any(|mount| path.starts_with(&mount.host))
     }
 
     fn mounts(&self) -> &[Mount] {
@@ -355,7 +391,10 @@ impl Resolver {
 fn network(protocol: &str, host: Option<&str>, name: &str) -> Option<Backing> {
     match protocol {
         // POOL/IMAGE
-        "rbd" => Some(Backing::Rbd(name.split_once('/')?.0.to_owned())),
+        "rbd" => {
+            let (pool, _image) = name.split_once('/')?;
+            Some(Backing::Rbd(pool.to_owned()))
+        }
         // IQN[/LUN]
         "iscsi" => Some(Backing::Iscsi(name.split('/').next()?.to_owned())),
         "nfs" => {

@@ -43,8 +43,14 @@ impl NovaConfig {
 
     pub(super) fn read_from(directory: &Path, excerpt: Option<&Path>) -> Option<Self> {
         let own = read_all(directory).ok().filter(|text| !text.is_empty());
-        let text = own.or_else(|| read_file(excerpt?).ok());
-        Some(Self::parse(&text.filter(|text| !text.is_empty())?))
+        let text = match own {
+            Some(text) => text,
+            None => read_file(excerpt?).ok()?,
+        };
+        if text.is_empty() {
+            return None;
+        }
+        Some(Self::parse(&text))
     }
 
     fn parse(text: &str) -> Self {
@@ -73,7 +79,7 @@ impl NovaConfig {
 
 /// Returns an option's value. The last assignment wins.
 fn value<'a>(entries: &'a [Entry], section: &str, key: &str) -> Option<&'a str> {
-    let is_match = |it: &&Entry| it.section.eq_ignore_ascii_case(section) && it.key == key;
+    let is_match = |entry: &&Entry| entry.section.eq_ignore_ascii_case(section) && entry.key == key;
     let value = entries.iter().rfind(is_match).map(|entry| &*entry.value);
     value.filter(|value| !value.is_empty())
 }

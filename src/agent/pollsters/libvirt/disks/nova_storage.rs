@@ -36,8 +36,16 @@ impl Resolver {
                 None => Vec::new(),
             };
         }
-        let on_rbd = config.filter(|it| matches!(it.backend, ImageBackend::Rbd { .. }));
-        let ceph_fsid = on_rbd.and_then(|it| it.ceph.read_as_nova(&self.container).ok()?.fsid);
+        let ceph_fsid = match config {
+            Some(NovaConfig {
+                backend: ImageBackend::Rbd { .. },
+                ceph,
+            }) => ceph
+                .read_as_nova(&self.container)
+                .ok()
+                .and_then(|cluster| cluster.fsid),
+            _ => None,
+        };
         HostStorage { stores, ceph_fsid }
     }
 
@@ -62,7 +70,9 @@ impl Resolver {
         };
         let shared = self.mount(&path).and_then(|mount| {
             let below = path.strip_prefix(&mount.point).ok()?;
-            shared_directory(mount, below.ancestors().take(levels + 1).last()?)
+            // Go up by `levels`, but not beyond the mount point.
+            let directory = below.ancestors().take(levels + 1).last()?;
+            shared_directory(mount, directory)
         });
         match shared {
             Some(directory) => vec![directory],
@@ -74,7 +84,7 @@ impl Resolver {
 /// Returns how many levels a disk of the instance with this UUID is below the instances directory.
 pub(super) fn depth(disk: &Path, uuid: &str) -> usize {
     let is_in_own_directory = disk.parent().is_some_and(|parent| parent.ends_with(uuid));
-    1 + usize::from(is_in_own_directory)
+    if is_in_own_directory { 2 } else { 1 }
 }
 
 /// Formats the backing storage as local. A file system or logical volume belongs to a single host, even if it is on a
@@ -98,20 +108,22 @@ fn shared_directory(mount: &Mount, below: &Path) -> Option<String> {
         },
         _ => return None,
     };
-    let servers = Vec::from_iter(BTreeSet::from_iter(server.split(','))).join(",");
+    // Sort the servers, so that hosts that list them in different orders report the same location.
+    let servers: BTreeSet<&str> = server.split(',').collect();
+    let servers = servers.into_iter().collect::<Vec<_>>().join(",");
     // A loopback NFS server is a different server on each host.
-    if kind == "nfs" && (server == "localhost" || server.starts_with("127.") || server == "[::1]") {
+    let is_loopback = server == "localhost" || server.starts_with("127.") || server == "[::1]";
+    if kind == "nfs" && is_loopback {
         return Some(format!("local:nfs:{server}:/{export}"));
     }
-    let parts = [Path::new(export), &mount.root, below].into_iter();
-    let names = parts
-        .flat_map(Path::components)
-        .filter_map(|part| match part {
+    let names: Vec<&str> = Path::new(export)
+        .components()
+        .chain(mount.root.components())
+        .chain(below.components())
+        .filter_map(|component| match component {
             Component::Normal(name) => name.to_str(),
             _ => None,
-        });
-    Some(format!(
-        "{kind}:{servers}:/{}",
-        Vec::from_iter(names).join("/")
-    ))
+        })
+        .collect();
+    Some(format!("{kind}:{servers}:/{}", names.join("/")))
 }

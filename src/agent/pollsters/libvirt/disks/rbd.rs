@@ -21,22 +21,28 @@ impl Resolver {
     /// XML and yields `unknown`.
     pub(super) fn rbd_monitors(&self, disks: &[DiskSource]) -> Vec<String> {
         let is_rbd = |disk: &&DiskSource| {
-            let mut backings = self.resolve(disk).into_iter();
-            backings.any(|backing| matches!(backing, Backing::Rbd(_)))
+            self.resolve(disk)
+                .iter()
+                .any(|backing| matches!(backing, Backing::Rbd(_)))
         };
-        let entry = |disk: &DiskSource| match disk {
-            DiskSource::Network { servers, .. } if !servers.is_empty() => {
-                let sorted = BTreeSet::from_iter(servers.iter().map(String::as_str));
-                Vec::from_iter(sorted.into_iter().take(MONITORS_MAX)).join(",")
-            }
-            _ => UNKNOWN.to_owned(),
-        };
-        let entries = BTreeSet::from_iter(disks.iter().filter(is_rbd).map(entry));
+        let entries: BTreeSet<String> = disks.iter().filter(is_rbd).map(monitor_list).collect();
         if entries.iter().map(String::len).sum::<usize>() <= LIST_BYTES_MAX {
             entries.into_iter().collect()
         } else {
             vec![UNKNOWN.to_owned()]
         }
+    }
+}
+
+/// Returns a disk's first monitors in sorted order, separated by commas.
+fn monitor_list(disk: &DiskSource) -> String {
+    match disk {
+        DiskSource::Network { servers, .. } if !servers.is_empty() => {
+            let sorted: BTreeSet<&str> = servers.iter().map(String::as_str).collect();
+            let first: Vec<&str> = sorted.into_iter().take(MONITORS_MAX).collect();
+            first.join(",")
+        }
+        _ => UNKNOWN.to_owned(),
     }
 }
 
@@ -46,23 +52,24 @@ mod tests {
     use crate::pollsters::libvirt::domain;
 
     fn monitors(sources: &[String]) -> Vec<String> {
-        let disks = sources
+        let disks: String = sources
             .iter()
-            .map(|it| format!("<disk type='network'>{it}</disk>"));
-        let disks = String::from_iter(disks);
+            .map(|source| format!("<disk type='network'>{source}</disk>"))
+            .collect();
         let xml =
             format!("<domain><uuid>u</uuid><name>n</name><devices>{disks}</devices></domain>");
         Resolver::new().rbd_monitors(&domain::parse(&xml).unwrap().disk_sources)
     }
 
     fn source(protocol: &str, hosts: &[&str]) -> String {
-        let hosts = String::from_iter(hosts.iter().map(|host| format!("<host {host}/>")));
+        let hosts: String = hosts.iter().map(|host| format!("<host {host}/>")).collect();
         format!("<source protocol='{protocol}' name='vms/a'>{hosts}</source>")
     }
 
     #[test]
     fn same_named_pools_on_two_clusters_have_different_monitors() {
-        let [a, b] = ["name='10.0.0.1' port='6789'", "name='10.0.0.2'"];
+        let a = "name='10.0.0.1' port='6789'";
+        let b = "name='10.0.0.2'";
         let sources = [
             source("rbd", &[a, b]),
             source("rbd", &[b, a]),
@@ -77,6 +84,6 @@ mod tests {
     #[test]
     fn oversized_monitor_list_is_reported_as_unknown() {
         let sources = (0..30).map(|n| source("rbd", &[&format!("name='10.0.0.{n}'")]));
-        assert_eq!(monitors(&Vec::from_iter(sources)), ["unknown"]);
+        assert_eq!(monitors(&sources.collect::<Vec<_>>()), ["unknown"]);
     }
 }

@@ -37,12 +37,17 @@ pub(crate) struct Search {
 /// without a guest, so that an empty host is a witness.
 pub(crate) fn discover(of_guests: &Disks, settings: &AllSettings) -> Search {
     let resolver = Resolver::for_nova(&settings.storage_probes.container_mounts);
-    let (nova, mut search) = (NovaConfig::read(), Search::default());
-    let client = nova.as_ref().map(|it| it.ceph.clone()).unwrap_or_default();
+    let nova = NovaConfig::read();
+    let mut search = Search::default();
+    let client = nova
+        .as_ref()
+        .map(|config| config.ceph.clone())
+        .unwrap_or_default();
     let of_nova = search.monitors(&client.conf, client.read_as_nova(&resolver.container));
     let of_cinder = search.cinder_clusters(&settings.directory.join("ceph"));
     let mut disks = of_guests.clone();
-    for store in resolver.host_storage([].iter(), nova).stores {
+    // Without guests' disks, `host_storage` returns the location in Nova's configuration.
+    for store in resolver.host_storage(std::iter::empty(), nova).stores {
         disks.entry(store).or_default();
     }
     search.services = services(&of_nova, &of_cinder, &disks);
@@ -52,17 +57,21 @@ pub(crate) fn discover(of_guests: &Disks, settings: &AllSettings) -> Search {
 impl Search {
     /// Returns the monitors in each file of the directory.
     fn cinder_clusters(&mut self, directory: &Path) -> Vec<Vec<String>> {
-        let files = conf_files(directory);
-        match &files {
-            Ok(files) if files.is_empty() => self.miss(directory, "no *.conf file"),
-            Ok(_) => {}
-            Err(error) => self.miss(directory, &error.to_string()),
-        }
-        let read = |conf| {
-            let client = CephClient::of_cinder(conf);
-            self.monitors(&client.conf, client.read())
+        let files = match conf_files(directory) {
+            Ok(files) => files,
+            Err(error) => {
+                self.miss(directory, &error.to_string());
+                return Vec::new();
+            }
         };
-        files.into_iter().flatten().map(read).collect()
+        if files.is_empty() {
+            self.miss(directory, "no *.conf file");
+        }
+        files
+            .into_iter()
+            .map(CephClient::of_cinder)
+            .map(|client| self.monitors(&client.conf, client.read()))
+            .collect()
     }
 
     fn monitors(&mut self, path: &Path, cluster: io::Result<CephCluster>) -> Vec<String> {
@@ -86,11 +95,13 @@ impl Search {
 fn services(of_nova: &[String], of_cinder: &[Vec<String>], disks: &Disks) -> Services {
     let listed = || of_cinder.iter().flatten().chain(of_nova);
     let first_name = |name: &String| {
-        let other = other_port(name).zip(server(name));
-        let other = other.map(|(port, host)| format!("{}{host}:{port}", ProbeKind::Ceph.prefix()));
-        listed().find(|it| *it == name || Some(*it) == other.as_ref())
+        let on_other_port = match (server(name), other_port(name)) {
+            (Some(host), Some(port)) => Some(format!("{}{host}:{port}", ProbeKind::Ceph.prefix())),
+            _ => None,
+        };
+        listed().find(|monitor| *monitor == name || Some(*monitor) == on_other_port.as_ref())
     };
-    let mut used = BTreeSet::from_iter(of_nova.iter().filter_map(first_name).cloned());
+    let mut used: BTreeSet<String> = of_nova.iter().filter_map(first_name).cloned().collect();
     let mut unused = BTreeSet::new();
     for name in disks
         .iter()
@@ -109,7 +120,8 @@ fn services(of_nova: &[String], of_cinder: &[Vec<String>], disks: &Disks) -> Ser
         };
     }
     for cluster in of_cinder {
-        let monitors = BTreeSet::from_iter(cluster.iter().filter_map(first_name).cloned());
+        let monitors: BTreeSet<String> = cluster.iter().filter_map(first_name).cloned().collect();
+        // If any monitor of a cluster is in use, all of them are.
         if monitors.is_disjoint(&used) {
             unused.extend(monitors);
         } else {
@@ -122,15 +134,26 @@ fn services(of_nova: &[String], of_cinder: &[Vec<String>], disks: &Disks) -> Ser
 
 /// Returns the probe names of a disk's servers.
 fn of_disk(disk: &str, servers: &BTreeSet<String>) -> Vec<String> {
-    let mut kinds = [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi].into_iter();
-    let found = kinds.find_map(|it| Some((it, disk.strip_prefix(it.disk_prefix()?)?)));
+    let found = [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi]
+        .into_iter()
+        .find_map(|kind| {
+            let source = disk.strip_prefix(kind.disk_prefix()?)?;
+            Some((kind, source))
+        });
     let Some((kind, source)) = found else {
         return Vec::new();
     };
-    let mounted = source.split_once(":/").map(|(host, _)| host);
-    let mounted = mounted.filter(|_| kind == ProbeKind::Nfs && servers.is_empty());
-    let servers = servers.iter().map(String::as_str).chain(mounted);
-    servers.flat_map(|it| services_of(kind, it)).collect()
+    // For a file on an NFS mount, libvirt names no server, but the export does.
+    if kind == ProbeKind::Nfs
+        && servers.is_empty()
+        && let Some((host, _)) = source.split_once(":/")
+    {
+        return services_of(kind, host);
+    }
+    servers
+        .iter()
+        .flat_map(|server| services_of(kind, server))
+        .collect()
 }
 
 #[cfg(test)]
@@ -140,13 +163,13 @@ mod tests {
     /// Returns the used and the unused services.
     fn found(of_nova: &str, of_cinder: &[&str], disks: &[(&str, &str)]) -> [String; 2] {
         let monitors = |list: &str| services_of(ProbeKind::Ceph, list);
-        let of_cinder = Vec::from_iter(of_cinder.iter().map(|list| monitors(list)));
+        let of_cinder: Vec<_> = of_cinder.iter().map(|list| monitors(list)).collect();
         let disks = disks.iter().map(|&(disk, servers)| {
             let servers = servers.split_whitespace().map(str::to_owned);
             (disk.to_owned(), servers.collect())
         });
         let Services { used, unused } = services(&monitors(of_nova), &of_cinder, &disks.collect());
-        [used, unused].map(|names| Vec::from_iter(names).join(" "))
+        [used, unused].map(|names| names.into_iter().collect::<Vec<_>>().join(" "))
     }
 
     #[test]
@@ -181,7 +204,8 @@ mod tests {
     #[test]
     fn empty_host_and_host_with_a_volume_have_the_same_probe_names() {
         let of_cinder = ["a b", "c:6789"];
-        let [first, second] = ["ceph://a:3300 ceph://b:3300", "ceph://c:6789"];
+        let first = "ceph://a:3300 ceph://b:3300";
+        let second = "ceph://c:6789";
         let all = format!("{first} {second}");
         assert_eq!(found("", &of_cinder, &[]), ["", all.as_str()]);
         let volume = [("rbd:volumes", "a:6789")];

@@ -284,7 +284,7 @@ fn volumes_and_swap_are_excluded_from_nova_storage() {
         (report.disks, report.nova_storage),
         (vec!["unknown:fc".to_owned()], vec![])
     );
-    let flags = |it: Domain| (it.volumes, it.has_encrypted_volume, it.has_tpm);
+    let flags = |domain: Domain| (domain.volumes, domain.has_encrypted_volume, domain.has_tpm);
     assert_eq!(flags(with_devices(&devices)), (1, false, false));
     let encrypted = devices.replace("<serial>", "<encryption format='luks'/><serial>") + "<tpm/>";
     assert_eq!(flags(with_devices(&encrypted)), (1, true, true));
@@ -293,7 +293,8 @@ fn volumes_and_swap_are_excluded_from_nova_storage() {
 #[test]
 fn host_without_guests_reads_its_storage_from_nova_conf() {
     let host = Host::new();
-    let (root, excerpt) = (host.root.display(), host.root.join("excerpt"));
+    let root = host.root.display();
+    let excerpt = host.root.join("excerpt");
     let storage = |of_guests: &[String]| {
         let config = NovaConfig::read_from(&host.root.join("etc"), Some(&excerpt));
         host.resolver().host_storage(of_guests.iter(), config)
@@ -313,7 +314,8 @@ fn host_without_guests_reads_its_storage_from_nova_conf() {
     );
     let rbd = format!("[libvirt]\nimages_type = rbd\nimages_rbd_ceph_conf = {root}/ceph.conf");
     host.write("etc/nova.conf.d/ceph.conf", &rbd);
-    let (stores, ceph_fsid) = (vec!["rbd:rbd".to_owned()], Some(UUID.to_owned()));
+    let stores = vec!["rbd:rbd".to_owned()];
+    let ceph_fsid = Some(UUID.to_owned());
     assert_eq!(storage(&[]), HostStorage { stores, ceph_fsid });
     assert_eq!(storage(&["rbd:vms".to_owned()]).stores, ["rbd:vms"]);
 }

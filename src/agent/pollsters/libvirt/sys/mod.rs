@@ -153,7 +153,7 @@ impl LibvirtConnection {
             let count = unsafe {
                 sys::virDomainListGetStats(list.as_mut_ptr(), GROUPS, &raw mut records, 0)
             };
-            take_records(records, count, |it| Some(counters_of(it))).pop()
+            take_records(records, count, |record| Some(counters_of(record))).pop()
         })
     }
 
@@ -168,7 +168,11 @@ impl LibvirtConnection {
         // end, because freeing it may reset the last error.
         unsafe {
             let domain = sys::virDomainLookupByUUID(self.ptr(), uuid.as_bytes().as_ptr());
-            let answer = (!domain.is_null()).then(|| request(domain)).flatten();
+            let answer = if domain.is_null() {
+                None
+            } else {
+                request(domain)
+            };
             // A domain that vanished during the call yields neither statistics nor an error.
             let code = u32::try_from(sys::virGetLastErrorCode());
             let is_gone = matches!(code, Ok(sys::VIR_ERR_NO_DOMAIN | sys::VIR_ERR_OK));
@@ -190,8 +194,10 @@ impl LibvirtConnection {
         let LibvirtFailure { reason, text } = last_failure();
         // SAFETY: the connection is valid.
         let is_alive = unsafe { sys::virConnectIsAlive(self.ptr()) } != 0;
+        if !is_alive {
+            return LibvirtFailure::new(FailReason::HypervisorSilent, text);
+        }
         let reason = match reason {
-            _ if !is_alive => FailReason::HypervisorSilent,
             // The connection is alive, so these errors mean only that this request failed.
             FailReason::HypervisorUnusable | FailReason::HypervisorNeverSeen => {
                 FailReason::HypervisorError

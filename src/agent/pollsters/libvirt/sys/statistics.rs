@@ -16,14 +16,18 @@ pub(super) fn take_records<T>(
     count: c_int,
     convert: impl Fn(&sys::virDomainStatsRecord) -> Option<T>,
 ) -> Vec<T> {
-    let Some(count) = usize::try_from(count).ok().filter(|_| !records.is_null()) else {
+    if records.is_null() {
+        return Vec::new();
+    }
+    let Ok(count) = usize::try_from(count) else {
         return Vec::new();
     };
     // SAFETY: libvirt returned an array of `count` record pointers, which are valid until the array is freed, once.
     unsafe {
-        let all = slice::from_raw_parts(records, count).iter();
-        let copies = all.filter_map(|record| convert(record.as_ref()?));
-        let copies = copies.collect();
+        let copies = slice::from_raw_parts(records, count)
+            .iter()
+            .filter_map(|record| convert(record.as_ref()?))
+            .collect();
         sys::virDomainStatsRecordListFree(records);
         copies
     }
@@ -56,12 +60,10 @@ fn parameters(record: &sys::virDomainStatsRecord) -> impl Iterator<Item = (&CStr
         },
         _ => &[],
     };
-    // SAFETY: each name is NUL-terminated within its 80 bytes.
-    all.iter().filter_map(|one| {
-        Some((
-            unsafe { CStr::from_ptr(one.field.as_ptr()) },
-            value_of(one)?,
-        ))
+    all.iter().filter_map(|parameter| {
+        // SAFETY: each name is NUL-terminated within its 80 bytes.
+        let name = unsafe { CStr::from_ptr(parameter.field.as_ptr()) };
+        Some((name, value_of(parameter)?))
     })
 }
 

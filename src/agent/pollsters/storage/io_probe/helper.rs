@@ -94,10 +94,13 @@ fn respond(id: u64, result: ReadResult) {
 
 impl PathState {
     fn probe(&mut self, access: Access, path: &Path, timeout: Duration) -> ReadResult {
-        let mount = mount_of(self.known.as_ref().map_or(path, |(file, _)| &file.path));
+        // Prefer the path that the last read resolved, because a symbolic link may lead to another mount.
+        let resolved = self.known.as_ref().map_or(path, |(file, _)| &file.path);
+        let mount = mount_of(resolved);
         if let Some(stuck) = self.stuck.take()
             && matches!(stuck.result.try_recv(), Err(TryRecvError::Empty))
         {
+            // The earlier read still hangs. Unless the mount was replaced, a new one would only block another thread.
             if mount.is_none() || mount == stuck.mount {
                 self.stuck = Some(stuck);
                 return ReadResult::TimedOut;
@@ -149,8 +152,11 @@ impl PathState {
     }
 
     fn done(&mut self, file: Opened, took: Duration) -> ReadResult {
-        let known = self.known.take().filter(|(before, _)| *before == file);
-        let Some(location) = known.map(|(_, it)| it).or_else(|| locate(&file)) else {
+        let location = match self.known.take() {
+            Some((before, location)) if before == file => Some(location),
+            _ => locate(&file),
+        };
+        let Some(location) = location else {
             return ReadResult::Inconclusive("failed to read the mount table".to_owned());
         };
         self.known = Some((file, location.clone()));
@@ -208,6 +214,7 @@ fn read(path: &Path) -> io::Result<Opened> {
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(libc::O_DIRECT);
     let file = options.open(path).map_err(explain)?;
+    // Direct I/O needs an aligned buffer, and one of twice the size always contains an aligned block.
     let mut buffer = vec![0; 2 * BLOCK_BYTES];
     let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
     let block = buffer.get_mut(start..start.saturating_add(BLOCK_BYTES));

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
@@ -60,21 +60,28 @@ fn request(access: Access, path: &Path, timeout: Duration) -> ReadResult {
         Ok(sent) => sent,
         Err(error) => return failed(&format!("is unavailable: {error}")),
     };
-    result
-        .recv_timeout(timeout + HELPER_GRACE)
-        .unwrap_or_else(|_| {
-            let mut helper = HELPER.lock();
-            if let Some(helper) = helper.as_mut().filter(|it| it.child.id() == pid) {
-                helper.kill();
-            }
-            failed("did not respond")
-        })
+    if let Ok(result) = result.recv_timeout(timeout + HELPER_GRACE) {
+        return result;
+    }
+    let mut slot = HELPER.lock();
+    // Another request may already have replaced the helper.
+    if let Some(helper) = slot.as_mut()
+        && helper.child.id() == pid
+    {
+        helper.kill();
+    }
+    failed("did not respond")
 }
 
 /// Sends a request, starting the helper if needed. Returns the helper's PID and the channel that receives the result.
 fn send(access: Access, path: &Path, timeout: Duration) -> io::Result<(u32, Receiver<ReadResult>)> {
     let mut slot = HELPER.lock();
-    slot.take_if(|helper| matches!(helper.child.try_wait(), Ok(Some(_))));
+    let has_exited = slot
+        .as_mut()
+        .is_some_and(|helper| matches!(helper.child.try_wait(), Ok(Some(_))));
+    if has_exited {
+        *slot = None;
+    }
     let helper = match &mut *slot {
         Some(helper) => helper,
         None => slot.insert(Helper::start()?),
@@ -83,6 +90,19 @@ fn send(access: Access, path: &Path, timeout: Duration) -> io::Result<(u32, Rece
         .send(access, path, timeout)
         .inspect_err(|_| helper.kill());
     Ok((helper.child.id(), sent?))
+}
+
+/// Passes each response to the request that waits for it, until the helper's output ends or is invalid.
+fn forward_responses(output: ChildStdout, waiting: &Waiting) {
+    let lines = BufReader::new(output).lines();
+    let responses = lines.map_while(|line| serde_json::from_str(&line.ok()?).ok());
+    for Response { id, result } in responses {
+        if let Some(senders) = waiting.lock().as_mut()
+            && let Some(sender) = senders.remove(&id)
+        {
+            let _ = sender.send(result);
+        }
+    }
 }
 
 impl Helper {
@@ -100,15 +120,13 @@ impl Helper {
             waiting: Arc::new(Mutex::new(Some(BTreeMap::new()))),
             next_id: 0,
         };
-        let (output, waiting) = (helper.child.stdout.take(), Arc::clone(&helper.waiting));
+        let output = helper.child.stdout.take();
+        let waiting = Arc::clone(&helper.waiting);
         let receive = move || {
-            let lines = output.into_iter().flat_map(|it| BufReader::new(it).lines());
-            let responses = lines.map_while(|line| serde_json::from_str(&line.ok()?).ok());
-            for Response { id, result } in responses {
-                if let Some(sender) = waiting.lock().as_mut().and_then(|all| all.remove(&id)) {
-                    let _ = sender.send(result);
-                }
+            if let Some(output) = output {
+                forward_responses(output, &waiting);
             }
+            // Dropping the senders ends the wait of every pending request.
             waiting.lock().take();
         };
         let thread = std::thread::Builder::new().name("io probe".into());
@@ -125,7 +143,8 @@ impl Helper {
         timeout: Duration,
     ) -> io::Result<Receiver<ReadResult>> {
         let (sender, receiver) = mpsc::channel();
-        let (id, path) = (self.next_id, path.to_owned());
+        let id = self.next_id;
+        let path = path.to_owned();
         self.next_id += 1;
         let request = Request {
             id,
@@ -134,13 +153,17 @@ impl Helper {
             timeout,
         };
         let line = serde_json::to_string(&request)? + "\n";
-        let waiting = self
-            .waiting
-            .lock()
-            .as_mut()
-            .map(|all| all.insert(id, sender));
-        let input = self.child.stdin.as_mut().filter(|_| waiting.is_some());
-        let input = input.ok_or_else(|| io::Error::other("the previous one has not exited"))?;
+        let is_alive = match self.waiting.lock().as_mut() {
+            Some(senders) => {
+                senders.insert(id, sender);
+                true
+            }
+            None => false,
+        };
+        let input = match &mut self.child.stdin {
+            Some(input) if is_alive => input,
+            _ => return Err(io::Error::other("the previous one has not exited")),
+        };
         input.write_all(line.as_bytes())?;
         Ok(receiver)
     }

@@ -48,14 +48,17 @@ fn first_ready(
     event: PollFlags,
     deadline: Instant,
 ) -> io::Result<Option<usize>> {
-    let mut polled = Vec::from_iter(sockets.iter().map(|it| PollFd::new(it.as_fd(), event)));
+    let mut polled: Vec<PollFd<'_>> = sockets
+        .iter()
+        .map(|socket| PollFd::new(socket.as_fd(), event))
+        .collect();
     loop {
         let left = deadline.saturating_duration_since(clock::now());
         let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
         match poll(&mut polled, timeout) {
             Err(Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
-            Ok(_) => return Ok(polled.iter().position(|it| it.any() != Some(false))),
+            Ok(_) => return Ok(polled.iter().position(|fd| fd.any() != Some(false))),
         }
     }
 }

@@ -113,7 +113,8 @@ impl Probes {
         started: Instant,
         deadline: Instant,
     ) -> Vec<ProbeReport> {
-        let (now, pings_are_up) = (clock::now(), pings == Ok(true));
+        let now = clock::now();
+        let pings_are_up = pings == Ok(true);
         match pings {
             Ok(true) => self.pings_lost_at = None,
             Ok(false) if self.pings_lost_at.is_none() => {
@@ -125,20 +126,33 @@ impl Probes {
             let progress = worker.progress();
             let has_started = progress.started.is_some_and(|at| at >= started);
             let is_due = !pings_are_up || self.is_due(&progress, now);
-            worker.schedule((is_due && !has_started).then_some(now));
+            // Start the probe that `begin` scheduled at once if it is needed, and cancel it otherwise.
+            let start = if is_due && !has_started {
+                Some(now)
+            } else {
+                None
+            };
+            worker.schedule(start);
         }
-        if std::mem::take(&mut self.is_first_round) || !pings_are_up {
-            let is_open = |it: &Progress| !it.is_stalled && !is_lost(it);
-            for Entry { name, workers } in &self.entries {
-                let relevant = workers.iter().filter(|(address, _)| {
-                    !self.unused.contains(name) || self.has_answered(name, **address)
-                });
-                for worker in relevant.flat_map(|(_, worker)| worker) {
-                    worker.wait(deadline, is_open);
+        let is_first_round = std::mem::take(&mut self.is_first_round);
+        if is_first_round || !pings_are_up {
+            self.wait_for_results(deadline);
+        }
+        self.reports(pings_are_up)
+    }
+
+    /// Waits until `deadline` for the running probes, except those that are already stalled or lost.
+    fn wait_for_results(&self, deadline: Instant) {
+        let is_undecided = |progress: &Progress| !progress.is_stalled && !is_lost(progress);
+        for Entry { name, workers } in &self.entries {
+            for (address, worker) in workers {
+                // An unused service that has never answered does not affect the verdict.
+                let is_relevant = !self.unused.contains(name) || self.has_answered(name, *address);
+                if is_relevant && let Ok(worker) = worker {
+                    worker.wait(deadline, is_undecided);
                 }
             }
         }
-        self.reports(pings_are_up)
     }
 
     /// Probes everything once and waits for the results, for one-shot commands that have just sent their pings.
@@ -164,17 +178,27 @@ impl Probes {
     /// reported for several rounds.
     fn is_due(&self, progress: &Progress, now: Instant) -> bool {
         let interval = self.settings.storage_probe_interval;
+        // Probe in the round that is nearest to the due time, even if that is slightly early.
         let nearest = now + self.poll_interval / 2;
         is_lost(progress) || progress.started.is_none_or(|at| at + interval <= nearest)
     }
 
+    /// Returns the keys of an entry's workers.
     fn addresses(&self, name: &str) -> BTreeSet<Option<IpAddr>> {
-        let addresses = host_of(name).map(|host| self.memory.addresses_of(host));
-        addresses.map_or([None].into(), |all| all.into_iter().map(Some).collect())
+        match host_of(name) {
+            Some(host) => self
+                .memory
+                .addresses_of(host)
+                .into_iter()
+                .map(Some)
+                .collect(),
+            None => BTreeSet::from([None]),
+        }
     }
 
     fn start(&self, name: &str, address: Option<IpAddr>) -> io::Result<Worker> {
-        let (timeout, memory) = (self.settings.storage_probe_timeout, self.memory.clone());
+        let timeout = self.settings.storage_probe_timeout;
+        let memory = self.memory.clone();
         let kind = ProbeKind::of(name);
         let Some(ip) = address else {
             let mut probe = PathProbe {
@@ -205,7 +229,8 @@ impl Probes {
 
     /// Returns the key under which the saved route of a service's address is stored.
     fn route_key(&self, name: &str, ip: IpAddr) -> String {
-        let (scheme, gateway) = (ProbeKind::of(name).prefix(), gateway_key(ip, &self.compute));
+        let scheme = ProbeKind::of(name).prefix();
+        let gateway = gateway_key(ip, &self.compute);
         format!("{scheme}{gateway} port {}", port_of(name))
     }
 
@@ -273,10 +298,13 @@ impl Probes {
     /// addresses.
     fn merge(&self, name: &str, addresses: &[ProbeReport]) -> ProbeReport {
         let mut addresses = addresses.to_vec();
+        // Of equal results the first is chosen, so prefer an address that was reached, and then a remote one.
         addresses.sort_by_key(|report| (!report.is_reached, report.is_local));
-        let results = Vec::from_iter(addresses.iter().map(|report| report.result));
+        let results: Vec<GatewayVerdict> = addresses.iter().map(|report| report.result).collect();
         let speaker = judge::speaker(&results);
-        let chosen = addresses.into_iter().find(|it| Some(&it.result) == speaker);
+        let chosen = addresses
+            .into_iter()
+            .find(|report| Some(&report.result) == speaker);
         let mut report = chosen.unwrap_or_else(|| ProbeReport {
             name: name.to_owned(),
             result: GatewayVerdict {
@@ -299,6 +327,7 @@ impl Probes {
     fn storage_of(&self, name: &str) -> Vec<String> {
         match (ProbeKind::of(name), host_of(name)) {
             (ProbeKind::Nfs, Some(host)) => {
+                // A disk may name the server by its host name or by any of its addresses.
                 let addresses = self.memory.addresses_of(host).into_iter();
                 let spellings = addresses.map(|ip| ip.to_string()).chain([host.to_owned()]);
                 let prefix = |host: String| {

@@ -36,15 +36,16 @@ impl PathProbe {
             self.hung_since = None;
         }
         let outcome = match &result {
-            ReadResult::Done(_, location)
-                if location.is_local() && known.as_ref().is_some_and(|it| it.hid(location)) =>
-            {
-                let error = "its file system is not mounted";
-                Outcome::unknown(FailReason::PathChanged, error)
-            }
             ReadResult::Done(took, location) => {
-                self.memory.path_was_read(&self.name, location);
-                Outcome::up(*took, location.is_local())
+                // After an unmount, the read may succeed on the local directory below the mount point.
+                let is_unmounted = location.is_local()
+                    && known.as_ref().is_some_and(|before| before.hid(location));
+                if is_unmounted {
+                    Outcome::unknown(FailReason::PathChanged, "its file system is not mounted")
+                } else {
+                    self.memory.path_was_read(&self.name, location);
+                    Outcome::up(*took, location.is_local())
+                }
             }
             ReadResult::TimedOut if self.may_be_in_grace_period(known.as_ref()) => {
                 let error = "the NFS server answers, but delays the read, as in its grace period";

@@ -100,16 +100,25 @@ impl ServiceProbe {
         } else {
             self.route().inspect_err(|_| attempt.reached(false))?
         };
-        let compared = best.filter(|_| !is_local).map(|best| best.compare(&route));
+        let compared = if is_local {
+            None
+        } else {
+            best.map(|best| best.compare(&route))
+        };
         let is_detour = matches!(compared, Some(Compared::Around | Compared::Changed));
         let started = clock::now();
         let socket = self.connect(interface, attempt);
-        let was_refused = |error: &io::Error| error.kind() == ErrorKind::ConnectionRefused;
-        let is_reached = socket.as_ref().map_or_else(was_refused, Result::is_ok);
+        let is_reached = match &socket {
+            Ok(connected) => connected.is_ok(),
+            // A refusal comes from the server, so the network works.
+            Err(error) => error.kind() == ErrorKind::ConnectionRefused,
+        };
         attempt.reached(is_reached && !is_local && !is_detour);
-        let exchanged = socket
-            .map_err(Failure::from)
-            .and_then(|socket| self.exchange(&socket?, started));
+        let exchanged = match socket {
+            Ok(Ok(socket)) => self.exchange(&socket, started),
+            Ok(Err(failure)) => Err(failure),
+            Err(error) => Err(Failure::from(error)),
+        };
         let rtt = match (exchanged, compared) {
             (Ok(_), Some(Compared::Around)) => {
                 let error = "responds only through another network";
@@ -135,15 +144,24 @@ impl ServiceProbe {
     /// Returns the interface to bind to and the route to use. If `storage_interface` no longer has a route to the
     /// address, for example after a rename or bonding, the kernel chooses the route.
     fn route(&self) -> Result<(Option<&str>, Route), Failure> {
-        let (ip, mut routes) = (self.address.ip(), Routes::open()?);
-        let pinned = self.settings.storage_interface.as_deref();
-        for interface in pinned.map(Some).into_iter().chain([None]) {
-            let path = routes.path_and_route(ip, self.settings.source_for(ip), interface)?;
-            if let (PathState::Usable, Some(route)) = (path.state, path.route) {
-                return Ok((interface, route));
-            }
+        let ip = self.address.ip();
+        let source = self.settings.source_for(ip);
+        let mut routes = Routes::open()?;
+        let mut usable_route = |interface: Option<&str>| -> io::Result<Option<Route>> {
+            let path = routes.path_and_route(ip, source, interface)?;
+            Ok(if path.state == PathState::Usable {
+                path.route
+            } else {
+                None
+            })
+        };
+        if let Some(pinned) = self.settings.storage_interface.as_deref()
+            && let Some(route) = usable_route(Some(pinned))?
+        {
+            return Ok((Some(pinned), route));
         }
-        Err(NO_ROUTE)
+        let route = usable_route(None)?.ok_or(NO_ROUTE)?;
+        Ok((None, route))
     }
 
     /// Connects to the service. The outer error is an operating system error. The inner error is a timeout or a
@@ -210,7 +228,8 @@ impl ServiceProbe {
         let token = u32::try_from(random() >> 33).unwrap_or_default();
         socket.write_all(&protocol.request(token))?;
         let deadline = clock::now() + self.timeout;
-        let (mut received, mut chunk) = (Vec::new(), [0; 1024]);
+        let mut received = Vec::new();
+        let mut chunk = [0; 1024];
         let logout = loop {
             match protocol.reply(token, &received) {
                 Reply::Valid { logout } => break logout,
@@ -218,8 +237,10 @@ impl ServiceProbe {
                     let error = "invalid reply for this protocol";
                     return Err(Failure::Remote(GatewayStatus::Unreachable, error));
                 }
-                Reply::Incomplete if is_readable(socket, deadline)? => {}
-                Reply::Incomplete => return Err(NO_REPLY),
+                Reply::Incomplete => {}
+            }
+            if !is_readable(socket, deadline)? {
+                return Err(NO_REPLY);
             }
             match socket.read(&mut chunk)? {
                 0 => return Err(CLOSED),
@@ -228,7 +249,9 @@ impl ServiceProbe {
         };
         let now = clock::now();
         // Log out, because iSCSI targets write a log message for each session that ends without a logout.
-        if logout.is_some_and(|logout| socket.write_all(&logout).is_ok()) {
+        if let Some(logout) = logout
+            && socket.write_all(&logout).is_ok()
+        {
             let _ = is_readable(socket, now + LOGOUT_TIMEOUT);
             let _ = socket.read(&mut chunk);
         }

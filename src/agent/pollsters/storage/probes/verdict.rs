@@ -42,9 +42,13 @@ impl Outcome {
             loss_ratio: 1.0,
             rtt: None,
         };
-        let verdict = has_answered.then_some(lost);
+        let verdict = if has_answered {
+            Ok(lost)
+        } else {
+            Err(FailReason::NeverAnswered)
+        };
         Outcome {
-            verdict: verdict.ok_or(FailReason::NeverAnswered),
+            verdict,
             error: Some(error.to_owned()),
             is_local: false,
         }
@@ -91,7 +95,10 @@ impl ProbeReport {
             return Some(LOCAL_DISK.to_owned());
         }
         let is_path = ProbeKind::of(&self.name) == ProbeKind::Path;
-        (is_path && !self.storage.is_empty()).then(|| self.storage.join(","))
+        if !is_path || self.storage.is_empty() {
+            return None;
+        }
+        Some(self.storage.join(","))
     }
 
     /// Whether the result concerns this node. An unused service that has never responded may be in another zone.
@@ -122,35 +129,50 @@ pub(crate) fn combine(
     probes: &[ProbeReport],
     quorum: Quorum,
 ) -> Result<Storage, FailReason> {
-    let probes = Vec::from_iter(probes.iter().filter(|probe| probe.is_relevant()));
+    let probes: Vec<&ProbeReport> = probes.iter().filter(|probe| probe.is_relevant()).collect();
     let mut backends: BTreeMap<&str, Vec<&ProbeReport>> = BTreeMap::new();
     for &probe in &probes {
         let members = backends.entry(backend(&probe.name)).or_default();
         members.push(probe);
     }
-    backends.retain(|_, members| is_lost(members, quorum));
-    let failed = backends.values().flatten().filter(|probe| probe.is_lost());
-    let mut lost: BTreeSet<String> = failed.flat_map(|probe| probe.storage.clone()).collect();
-    let any = |is: fn(&ProbeReport) -> bool| probes.iter().copied().any(is);
+    let pings_failed = pings == Ok(false);
+
+    // One lost backend makes storage lost, whatever else responds.
+    backends.retain(|_, members| is_backend_lost(members, quorum));
     if !backends.is_empty() {
+        let mut lost: BTreeSet<String> = backends
+            .values()
+            .flatten()
+            .filter(|probe| probe.is_lost())
+            .flat_map(|probe| probe.storage.clone())
+            .collect();
         // The whole network is unreachable, so also report all storage that has no probe of its own as lost.
-        if pings == Ok(false) && !any(|probe| probe.is_reached) {
+        if pings_failed && !probes.iter().any(|probe| probe.is_reached) {
             lost.insert(ANY_STORAGE.to_owned());
         }
         return Ok(Storage::Lost(lost));
     }
+
+    // Failed pings are overridden only by a recent reply from another machine.
+    let has_recent_reply = probes.iter().any(|probe| probe.is_up() && probe.is_reached);
+    if pings_failed && !has_recent_reply {
+        return Ok(Storage::Lost(BTreeSet::new()));
+    }
+
+    // Give no verdict while the first probe is pending, so that a restart or reload during an outage does not
+    // report a recovery.
+    if probes
+        .iter()
+        .any(|probe| probe.is_pending && probe.result.has_answered)
+    {
+        return Err(FailReason::NoQuorum);
+    }
+
     match pings {
-        Ok(false) if !any(|probe| probe.is_up() && probe.is_reached) => Ok(Storage::Lost(lost)),
-        // Give no verdict while the first probe is pending, so that a restart or reload during an outage does not
-        // report a recovery.
-        _ if any(|probe| probe.is_pending && probe.result.has_answered) => {
-            Err(FailReason::NoQuorum)
-        }
         Ok(_) => Ok(Storage::Reachable),
-        Err(_) if any(ProbeReport::is_up) => Ok(Storage::Reachable),
+        Err(_) if probes.iter().any(|probe| probe.is_up()) => Ok(Storage::Reachable),
         Err(FailReason::NotConfigured) if !probes.is_empty() => {
-            let results = Vec::from_iter(probes.iter().map(|probe| probe.result));
-            Err(judge::why_no_verdict(&results))
+            Err(judge::why_no_verdict(&results_of(&probes)))
         }
         Err(reason) => Err(reason),
     }
@@ -161,19 +183,31 @@ pub(crate) fn combine(
 ///
 /// Unused servers neither cause nor hide the loss of those in use. If all are unused, they may belong to several
 /// clusters, so one is enough.
-fn is_lost(members: &[&ProbeReport], quorum: Quorum) -> bool {
-    let used = Vec::from_iter(members.iter().copied().filter(|probe| !probe.is_unused));
+fn is_backend_lost(members: &[&ProbeReport], quorum: Quorum) -> bool {
+    let used: Vec<&ProbeReport> = members
+        .iter()
+        .copied()
+        .filter(|probe| !probe.is_unused)
+        .collect();
     let (members, quorum) = if used.is_empty() {
         (members, Quorum::Any)
     } else {
         (used.as_slice(), quorum)
     };
-    let misses = |members: &[&ProbeReport], quorum| {
-        let results = Vec::from_iter(members.iter().map(|probe| probe.result));
-        judge::storage(&results, quorum) == Some(false)
-    };
-    let remote = Vec::from_iter(members.iter().copied().filter(|probe| !probe.is_local));
-    misses(members, quorum.among(members.len())) || misses(&remote, Quorum::Any)
+    let remote: Vec<&ProbeReport> = members
+        .iter()
+        .copied()
+        .filter(|probe| !probe.is_local)
+        .collect();
+    misses_quorum(members, quorum.among(members.len())) || misses_quorum(&remote, Quorum::Any)
+}
+
+fn misses_quorum(probes: &[&ProbeReport], quorum: Quorum) -> bool {
+    judge::storage(&results_of(probes), quorum) == Some(false)
+}
+
+fn results_of(probes: &[&ProbeReport]) -> Vec<GatewayVerdict> {
+    probes.iter().map(|probe| probe.result).collect()
 }
 
 #[cfg(test)]
@@ -260,7 +294,9 @@ mod tests {
         for (pings, text, quorum, expected) in table {
             let verdict = match combine(pings, &probes(text), quorum) {
                 Ok(Storage::Reachable) => "1".to_owned(),
-                Ok(Storage::Lost(lost)) => format!("0 {}", Vec::from_iter(lost).join(" ")),
+                Ok(Storage::Lost(lost)) => {
+                    format!("0 {}", lost.into_iter().collect::<Vec<_>>().join(" "))
+                }
                 Err(reason) => reason.to_string(),
             };
             assert_eq!(verdict.trim(), expected, "{pings:?}, {text}, {quorum}");

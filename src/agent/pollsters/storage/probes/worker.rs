@@ -39,14 +39,19 @@ impl Attempt {
     /// Records whether the running attempt reached the server.
     pub(super) fn reached(&self, is_reached: bool) {
         let mut progress = self.progress.lock();
-        progress.contact = progress.started.filter(|_| is_reached);
-        progress.is_stalled &= !is_reached;
+        if is_reached {
+            progress.contact = progress.started;
+            progress.is_stalled = false;
+        } else {
+            progress.contact = None;
+        }
     }
 
     /// Records that the connection request is still unanswered.
     pub(super) fn stalled(&self) {
         let mut progress = self.progress.lock();
-        (progress.contact, progress.is_stalled) = (None, true);
+        progress.contact = None;
+        progress.is_stalled = true;
         self.changed.notify_all();
     }
 
@@ -56,12 +61,18 @@ impl Attempt {
             let now = clock::now();
             match progress.due {
                 None => self.changed.wait(&mut progress),
-                Some(due) if now < due => drop(self.changed.wait_until(&mut progress, due)),
+                Some(due) if now < due => {
+                    self.changed.wait_until(&mut progress, due);
+                }
                 Some(_) => {
-                    (progress.due, progress.started) = (None, Some(now));
+                    progress.due = None;
+                    progress.started = Some(now);
                     progress.is_running = true;
-                    progress.last = Some(MutexGuard::unlocked(&mut progress, || probe(self)));
-                    (progress.is_running, progress.is_stalled) = (false, false);
+                    // The probe may block, and it takes the lock itself to record its progress.
+                    let outcome = MutexGuard::unlocked(&mut progress, || probe(self));
+                    progress.last = Some(outcome);
+                    progress.is_running = false;
+                    progress.is_stalled = false;
                     self.changed.notify_all();
                 }
             }
@@ -97,11 +108,14 @@ impl Worker {
 
     /// Waits until no attempt is running or scheduled. Returns earlier at `deadline` or when `is_needed` returns false.
     pub(super) fn wait(&self, deadline: Instant, is_needed: impl Fn(&Progress) -> bool) {
-        let is_open = |it: &mut Progress| (it.is_running || it.due.is_some()) && is_needed(it);
+        let must_wait = |progress: &mut Progress| {
+            let is_busy = progress.is_running || progress.due.is_some();
+            is_busy && is_needed(progress)
+        };
         let mut progress = self.0.progress.lock();
         self.0
             .changed
-            .wait_while_until(&mut progress, is_open, deadline);
+            .wait_while_until(&mut progress, must_wait, deadline);
     }
 
     pub(super) fn progress(&self) -> Progress {
