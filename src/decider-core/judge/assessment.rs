@@ -7,7 +7,8 @@ use crate::{Assessment, GateReport};
 impl Case {
     /// Evaluates the verdict table and all gates.
     pub fn assess(&self) -> Assessment {
-        let (found, mut missing) = (verdict::find(self), Vec::new());
+        let found = verdict::find(self);
+        let mut missing = Vec::new();
         if !self.decider.has_nova {
             missing.push("Nova's services and instances: no OpenStack credentials".to_owned());
         }

@@ -113,11 +113,13 @@ impl NovaView {
 impl Case {
     /// Whether the host is silent but went on running after its agent's last report.
     pub(crate) fn has_outlived_its_agent(&self) -> bool {
-        self.host.silent_since().is_some_and(|since| {
-            let is_late =
-                |it: ServiceReport| between(since, it.after.sent_at) > self.stale_period();
-            self.host.is_agent_stopped || self.nova.report().is_some_and(is_late)
-        })
+        let Some(silent_since) = self.host.silent_since() else {
+            return false;
+        };
+        let has_reported_long_after = self.nova.report().is_some_and(|report| {
+            between(silent_since, report.after.sent_at) > self.stale_period()
+        });
+        self.host.is_agent_stopped || has_reported_long_after
     }
 
     pub(crate) fn timer(&self) -> Timer {
@@ -138,21 +140,28 @@ impl Case {
     /// Returns who approved the fence. A duplicate counts as approval, except in `approve` mode. For a host that
     /// responds, it does so only once the second copy has been seen.
     pub(crate) fn approver(&self) -> Option<&str> {
-        let approval = self.incident.as_ref()?.approval.as_ref();
-        let is_duplicated =
-            self.has_duplicates() && (!self.host.responds() || self.has_second_copy());
-        match approval.filter(|it| it.at <= self.at && self.at < it.until) {
-            Some(approval) => Some(&approval.by),
-            // Only completing the fence gets the guests of such a host running again.
-            None if self.incident.as_ref()?.has_sent_off
-                && self.power == Some(Power::Off)
-                && !self.host.responds() =>
-            {
-                Some("the earlier power-off")
-            }
-            None if !is_duplicated || self.mode() == Mode::Approve => None,
-            None if self.has_evacuated_guests() => Some("an evacuation in Nova"),
-            None => Some("a second copy of a guest"),
+        let incident = self.incident.as_ref()?;
+        if let Some(approval) = &incident.approval
+            && (approval.at..approval.until).contains(&self.at)
+        {
+            return Some(&approval.by);
+        }
+        // Only completing the fence gets the guests of such a host running again.
+        let is_switched_off =
+            incident.has_sent_off && self.power == Some(Power::Off) && !self.host.responds();
+        if is_switched_off {
+            return Some("the earlier power-off");
+        }
+        if !self.has_duplicates() || self.mode() == Mode::Approve {
+            return None;
+        }
+        if self.host.responds() && !self.has_second_copy() {
+            return None;
+        }
+        if self.has_evacuated_guests() {
+            Some("an evacuation in Nova")
+        } else {
+            Some("a second copy of a guest")
         }
     }
 
@@ -165,18 +174,20 @@ impl Case {
     pub(crate) fn duplication(&self) -> Option<&'static str> {
         if self.has_evacuated_guests() {
             Some("Nova has evacuated guests that may still run on the host")
+        } else if self.misplaced > 0 {
+            Some("the host runs a second copy of another host's guest")
         } else {
-            (self.misplaced > 0).then_some("the host runs a second copy of another host's guest")
+            None
         }
     }
 
     fn has_evacuated_guests(&self) -> bool {
-        self.host.excuse.is_none() && self.impact.is_some_and(|it| it.duplicates > 0)
+        self.host.excuse.is_none() && self.impact.is_some_and(|impact| impact.duplicates > 0)
     }
 
     /// Whether another host reports one of those guests as active.
     pub(crate) fn has_second_copy(&self) -> bool {
-        self.misplaced > 0 || self.impact.is_some_and(|it| it.second_copies > 0)
+        self.misplaced > 0 || self.impact.is_some_and(|impact| impact.second_copies > 0)
     }
 
     /// Whether a fence of the host counts against the hourly limit.
@@ -199,7 +210,8 @@ impl Case {
     /// Whether the host is short of observers that report it unreachable, and silent observers account for the
     /// shortfall.
     pub(crate) fn has_lost_an_observer(&self) -> bool {
-        let (found, required) = (self.unreachable_since().len(), self.observers_required());
+        let found = self.unreachable_since().len();
+        let required = self.observers_required();
         (1..required).contains(&found) && found + self.peers.observers_silent >= required
     }
 
@@ -221,7 +233,11 @@ impl Case {
             return false;
         };
         !self.host.lost_storage.is_empty()
-            && self.peers.witnesses.iter().any(|one| one.since > since)
+            && self
+                .peers
+                .witnesses
+                .iter()
+                .any(|witness| witness.since > since)
     }
 
     /// Returns the usable power levels in order: first the level that a drill tests, then the verified levels.
@@ -229,25 +245,24 @@ impl Case {
         let drilled = self
             .incident
             .as_ref()
-            .and_then(|it| it.drill_level.as_ref());
-        let levels = self
-            .devices
-            .levels
-            .iter()
-            .filter(move |it| Some(*it) != drilled);
-        let verified = levels.filter(|level| self.record.is_verified(level, &self.host));
-        let is_usable =
-            |it: &&String| !self.record.is_wrong(it) && !self.devices.is_storage_level(it);
-        drilled.filter(is_usable).into_iter().chain(verified)
+            .and_then(|incident| incident.drill_level.as_ref());
+        // A drill may use a level that is not verified yet, but none that is known to be wrong.
+        let first = drilled
+            .filter(|level| !self.record.is_wrong(level) && !self.devices.is_storage_level(level));
+        let others = self.devices.levels.iter().filter(move |level| {
+            Some(*level) != drilled && self.record.is_verified(level, &self.host)
+        });
+        first.into_iter().chain(others)
     }
 
     /// Returns the time at which each observer first found the host unreachable, earliest first.
     pub(crate) fn unreachable_since(&self) -> Vec<UtcTime> {
-        let down = self.host.probes.iter().filter_map(|it| match it.result {
-            ProbeResult::Down { since, .. } => Some(since),
-            ProbeResult::Answers | ProbeResult::Unknown => None,
-        });
-        let mut times = Vec::from_iter(down);
+        let mut times = Vec::new();
+        for probe in &self.host.probes {
+            if let ProbeResult::Down { since, .. } = probe.result {
+                times.push(since);
+            }
+        }
         times.sort();
         times
     }
@@ -255,14 +270,18 @@ impl Case {
     /// Returns the times that restart a dead host's grace period. These are the host's last ping reply, its last report
     /// to Nova, and the times at which the first two observers found it unreachable.
     pub(crate) fn last_signs(&self) -> Vec<UtcTime> {
-        let reported = self.nova.report().map(|it| it.after.sent_at);
-        let unreachable = self.unreachable_since().into_iter().take(2);
-        Vec::from_iter(unreachable.chain(self.answered_at).chain(reported))
+        let mut signs = self.unreachable_since();
+        signs.truncate(2);
+        signs.extend(self.answered_at);
+        signs.extend(self.nova.report().map(|report| report.after.sent_at));
+        signs
     }
 
     /// How long Nova's service listings have shown no new report from the host's service.
     pub(crate) fn service_still_for(&self) -> Option<Duration> {
-        let (history, listing) = self.nova.history.as_ref().zip(self.nova.listing)?;
+        let history = self.nova.history.as_ref()?;
+        let listing = self.nova.listing?;
+        // The service may have reported since the listing was requested, so that time does not count.
         let unseen = self.timer().age(listing.sent_at);
         let still_for = self.timer().held(history.still_since);
         Some(still_for.saturating_sub(unseen))
@@ -270,16 +289,25 @@ impl Case {
 
     /// Whether the host's Nova service has not reported for `period`, while another host's service keeps reporting.
     pub(crate) fn is_service_stale(&self, period: Duration) -> bool {
-        let reports = self.nova.listing.zip(self.nova.other_report);
-        let (Some(history), Some((listing, other))) = (&self.nova.history, reports) else {
+        let nova = &self.nova;
+        let (Some(history), Some(listing), Some(other)) =
+            (&nova.history, nova.listing, nova.other_report)
+        else {
             return false;
         };
+        let has_stopped_reporting = self
+            .service_still_for()
+            .is_some_and(|still| still >= period);
         // Services reconnect one by one after an outage of the message broker.
-        let resumed_for = self.nova.resumed_at.map(|at| self.timer().age(at));
-        self.service_still_for() >= Some(period)
-            && resumed_for.is_none_or(|it| it >= period)
-            && other.after.at >= history.still_since.min(listing.at)
-            && between(other.seen_at, listing.at) <= 2 * self.policy.nova_report_interval
+        let has_had_time_to_reconnect = nova
+            .resumed_at
+            .is_none_or(|at| self.timer().age(at) >= period);
+        // If no other service reports either, the fault may be in the control plane.
+        let other_has_reported_since = other.after.at >= history.still_since.min(listing.at);
+        let other_still_reports =
+            between(other.seen_at, listing.at) <= 2 * self.policy.nova_report_interval;
+        let is_control_plane_working = other_has_reported_since && other_still_reports;
+        has_stopped_reporting && has_had_time_to_reconnect && is_control_plane_working
     }
 
     /// How long a Nova service must be silent to count as stopped.
@@ -291,7 +319,11 @@ impl Case {
     pub(crate) fn inability(&self) -> Option<Cause> {
         if self.decider.lease.is_none() {
             Some(Cause::NoLease)
-        } else if self.incident.as_ref().is_some_and(|one| one.is_unsettled) {
+        } else if self
+            .incident
+            .as_ref()
+            .is_some_and(|incident| incident.is_unsettled)
+        {
             Some(Cause::Unsettled)
         } else if self.timer().age(self.decider.read_at) > EVIDENCE_AGE_MAX {
             Some(Cause::StaleEvidence)

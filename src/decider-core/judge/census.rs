@@ -13,8 +13,8 @@ use crate::memory::hosts_to_process::HostsToProcess;
 use crate::memory::outages::has_companion;
 use crate::memory::storage_loss::Losses;
 use crate::{
-    Facts, Gateway, Host, HostRecord, Incident, PastFence, Phase, Policy, State, Storage, Timer,
-    Verdict, between, seconds, seek,
+    Facts, Gateway, Host, HostRecord, Incident, Phase, Policy, State, Storage, Timer, Verdict,
+    between, seconds, seek,
 };
 
 /// Storage is lost after this many consecutive failed rounds.
@@ -121,8 +121,8 @@ struct Failures(Vec<UtcTime>);
 
 impl Failures {
     fn add(&mut self, began: UtcTime) {
-        self.0
-            .insert(self.0.partition_point(|at| *at <= began), began);
+        let place = self.0.partition_point(|at| *at <= began);
+        self.0.insert(place, began);
     }
 
     fn count(&self) -> usize {
@@ -131,10 +131,10 @@ impl Failures {
 
     /// Counts the failures that may share a cause with one that began then.
     fn count_for(&self, began: UtcTime) -> usize {
-        self.count()
-            - self
-                .0
-                .partition_point(|at| between(*at, began) > RECENT_FENCE)
+        let much_earlier = self
+            .0
+            .partition_point(|at| between(*at, began) > RECENT_FENCE);
+        self.count() - much_earlier
     }
 }
 
@@ -145,7 +145,32 @@ type Target<'a> = (&'a str, Option<&'a str>);
 #[derive(Debug, Default)]
 struct Users<'a> {
     count: usize,
-    witnesses: Vec<(UtcTime, &'a str, &'a Host)>,
+    witnesses: Vec<Candidate<'a>>,
+}
+
+/// A host that could be a witness for one gateway.
+#[derive(Debug)]
+struct Candidate<'a> {
+    name: &'a str,
+    host: &'a Host,
+    /// When it gained access to the storage.
+    since: UtcTime,
+}
+
+/// The witnesses for one storage backend that a host has lost.
+struct BackendWitnesses<'a> {
+    backend: &'a str,
+    lost_at: UtcTime,
+    witnesses: Vec<Witness>,
+    required: usize,
+}
+
+/// What the decider's state holds about one host.
+struct HostState<'a> {
+    /// Present only if the host was fenced or abandoned.
+    record: Option<&'a HostRecord>,
+    incident: Option<&'a Incident>,
+    memory: Option<&'a HostMemory>,
 }
 
 impl<'a> Census<'a> {
@@ -156,88 +181,104 @@ impl<'a> Census<'a> {
         state: &State,
         timer: Timer,
     ) -> Census<'a> {
+        // Begin with every host as healthy and in service, and correct that for the exceptions.
         let mut census = Census::default();
         for (name, size) in &to_process.cluster_sizes {
             census.clusters.entry(*name).or_default().size = *size;
             census.attendance.expected += size;
         }
-        let marked = state.fenced_or_abandoned.iter();
-        let records = marked.filter_map(|name| state.stored.hosts.get_key_value(name));
-        let mut records = records.peekable();
+        let mut records = state
+            .fenced_or_abandoned
+            .iter()
+            .filter_map(|name| state.stored.hosts.get_key_value(name))
+            .peekable();
         let mut incidents = state.stored.incidents.iter().peekable();
         let mut host_memories = state.host_memories.iter().peekable();
-        let unknown = &state.services.unknown_agents;
         for (name, host) in exceptions(facts, to_process, state) {
-            let record = seek(&mut records, name);
-            let incident = seek(&mut incidents, name);
-            let memory = seek(&mut host_memories, name).map(Box::as_ref);
-            let verdict = memory.and_then(HostMemory::verdict);
-            let is_absent = host.excuse.is_some()
-                || record.is_some_and(|record| record.is_abandoned)
-                || incident
-                    .is_some_and(|it| it.fenced_at.is_some() && it.phase != Phase::Releasing);
-            if is_absent {
+            let known = HostState {
+                record: seek(&mut records, name),
+                incident: seek(&mut incidents, name),
+                memory: seek(&mut host_memories, name).map(Box::as_ref),
+            };
+            if known.is_absent(host) {
                 census.absent.push(name);
             } else if host.is_silent() {
                 census.silent.push(name);
             }
-            let is_down =
-                has_lost_storage(host) || !host.is_alive() && verdict != Some(Verdict::AgentDown);
-            for role in host.roles.iter().filter(|_| is_down) {
-                let down = census.roles_down.entry(role).or_default();
-                down.extend((down.len() < 2).then_some(name.as_str()));
-            }
+            census.count_roles(name, host, known.verdict());
             let cluster = census.clusters.entry(host.cluster_key()).or_default();
-            // Anyone with an agent's secret can invent hosts, but cannot invent their Nova services.
-            if !host.is_compute || unknown.contains(name) {
-                cluster.size -= usize::from(host.is_compute);
-                census.attendance.expected -= usize::from(host.is_compute);
+            if !host.is_compute {
                 continue;
             }
-            let began = memory.and_then(|it| it.down_since);
-            let failed_at = incident
-                .filter(|it| it.phase == Phase::Failed)
-                .map(|it| it.failed_at);
-            let is_old = began
-                .or(failed_at)
-                .or(host.silent_since())
-                .is_some_and(|at| !timer.is_within(at, policy.domain_grace));
-            let is_handled = incident
-                .and_then(|it| it.fenced_at)
-                .is_some_and(|at| !timer.is_within(at, HANDLED_AFTER));
-            census.attendance.count(host, verdict, is_old || is_handled);
-            let is_retired = memory.is_some_and(|it| it.is_empty)
-                && began.is_some_and(|at| !timer.is_within(at, RECENT_FENCE));
-            let is_present = !is_absent && !is_retired;
-            let healthy_since = memory.and_then(|memory| memory.healthy_since);
-            let is_back = match healthy_since {
-                Some(at) => host.is_healthy() && timer.age(at) >= WITNESS_AFTER,
-                None => host.is_healthy() && incident.is_none(),
-            };
-            let is_failing = is_present && !is_back && is_failing(host, incident, verdict);
-            let fence = if is_back {
-                None
-            } else {
-                recent_fence(record, timer)
-            };
-            if is_failing || fence.is_some() {
-                let since = began.filter(|_| fence.is_none()).unwrap_or(timer.now);
-                cluster.failed.add(since);
-                for domain in &host.domains {
-                    census.domains.entry(domain).or_default().add(since);
-                }
-                census.outages.extend(began.map(|at| (at, name.as_str())));
-                census.failed.push(name);
-            } else if !is_present {
+            // Anyone with an agent's secret can invent hosts, but cannot invent their Nova services.
+            if state.services.unknown_agents.contains(name) {
                 cluster.size -= 1;
-                // An abandoned host still shows that an outage is shared.
-                let began = began.filter(|_| record.is_some_and(|it| it.is_abandoned));
-                census.outages.extend(began.map(|at| (at, name.as_str())));
+                census.attendance.expected -= 1;
+                continue;
             }
+            let is_old = known.has_old_outage(host, policy, timer);
+            census.attendance.count(host, known.verdict(), is_old);
+            census.count_failure(name, host, &known, timer);
         }
         census.outages.sort_by_key(|(began, _)| *began);
         census.find_witnesses(facts, to_process, state, timer);
         census
+    }
+
+    /// Lists the host under each of its roles, if it is down.
+    fn count_roles(&mut self, name: &'a str, host: &'a Host, verdict: Option<Verdict>) {
+        let may_be_dead = !host.is_alive() && verdict != Some(Verdict::AgentDown);
+        let is_down = has_lost_storage(host) || may_be_dead;
+        if !is_down {
+            return;
+        }
+        for role in &host.roles {
+            let down = self.roles_down.entry(role).or_default();
+            // Two are enough for every host to find one other than itself.
+            if down.len() < 2 {
+                down.push(name);
+            }
+        }
+    }
+
+    /// Counts a compute host as failed, or removes it from its cluster's size if it is out of service.
+    fn count_failure(
+        &mut self,
+        name: &'a str,
+        host: &'a Host,
+        known: &HostState<'_>,
+        timer: Timer,
+    ) {
+        let is_in_service = known.is_in_service(host, timer);
+        let is_back = known.is_back(host, timer);
+        let is_failing =
+            is_in_service && !is_back && is_failing(host, known.incident, known.verdict());
+        let is_recently_fenced = !is_back && has_recent_fence(known.record, timer);
+        let down_since = known.down_since();
+        let cluster = self.clusters.entry(host.cluster_key()).or_default();
+        if is_failing || is_recently_fenced {
+            let since = if is_recently_fenced {
+                timer.now
+            } else {
+                down_since.unwrap_or(timer.now)
+            };
+            cluster.failed.add(since);
+            for domain in &host.domains {
+                self.domains.entry(domain).or_default().add(since);
+            }
+            if let Some(began) = down_since {
+                self.outages.push((began, name));
+            }
+            self.failed.push(name);
+        } else if !is_in_service {
+            cluster.size -= 1;
+            // An abandoned host still shows that an outage is shared.
+            if known.is_abandoned()
+                && let Some(began) = down_since
+            {
+                self.outages.push((began, name));
+            }
+        }
     }
 
     /// Collects witness candidates. The scan of the fleet stops once every host that has lost storage has enough
@@ -249,8 +290,12 @@ impl<'a> Census<'a> {
         state: &State,
         timer: Timer,
     ) {
-        let lost = to_process.hosts.iter().map(|(_, host)| *host);
-        let mut lost = lost.filter(|host| has_lost_storage(host)).peekable();
+        let mut lost = to_process
+            .hosts
+            .iter()
+            .map(|(_, host)| *host)
+            .filter(|host| has_lost_storage(host))
+            .peekable();
         for (name, host) in &facts.hosts {
             if lost.peek().is_none() {
                 return;
@@ -263,12 +308,21 @@ impl<'a> Census<'a> {
             }
             let cluster = self.clusters.entry(host.cluster_key()).or_default();
             cluster.add_user(name, host, timer);
-            let is_served = |other: &&Host| {
-                let cluster = self.clusters.get(&other.cluster_key());
-                cluster.is_none_or(|it| it.has_full_choice(other))
-            };
-            while host.is_healthy() && lost.next_if(is_served).is_some() {}
+            // Only a healthy host can have added a candidate.
+            if host.is_healthy() {
+                while lost
+                    .peek()
+                    .is_some_and(|other| self.has_enough_candidates(other))
+                {
+                    lost.next();
+                }
+            }
         }
+    }
+
+    fn has_enough_candidates(&self, host: &Host) -> bool {
+        let cluster = self.clusters.get(&host.cluster_key());
+        cluster.is_none_or(|cluster| cluster.has_full_choice(host))
     }
 
     pub(crate) fn counts_as_failed(&self, name: &str) -> bool {
@@ -288,66 +342,151 @@ impl<'a> Census<'a> {
             silent,
             unknown,
         } = self.attendance;
-        let affected = silent + booted + if booted > 0 { unknown } else { 0 };
+        let mut affected = silent + booted;
+        if booted > 0 {
+            affected += unknown;
+        }
         affected > 1 && 2 * affected > expected
     }
 
     /// Returns the state of the other hosts for assessing `host`, whose outage `began` then. The witnesses are not
     /// filled in.
     pub(crate) fn peers(&self, name: &str, host: &Host, began: UtcTime) -> Peers {
-        let observers = host.probes.iter().map(|probe| probe.observer.as_str());
-        let observers = observers.filter(|observer| self.absent.binary_search(observer).is_err());
-        let is_silent = |observer: &&str| self.silent.binary_search(observer).is_ok();
+        let mut observers = 0;
+        let mut observers_silent = 0;
+        for probe in &host.probes {
+            let observer = probe.observer.as_str();
+            // An observer that is in maintenance, rebooting or fenced is not required to confirm anything.
+            if self.absent.binary_search(&observer).is_ok() {
+                continue;
+            }
+            observers += 1;
+            if self.silent.binary_search(&observer).is_ok() {
+                observers_silent += 1;
+            }
+        }
         let mut peers = Peers {
-            observers_silent: observers.clone().filter(is_silent).count(),
-            observers_required: observers.count().min(CONFIRMATIONS),
-            role_down: host.roles.iter().find_map(|role| {
-                let mut down = self.roles_down.get(role.as_str())?.iter();
-                let other = down.find(|other| **other != name)?;
-                Some((role.clone(), (*other).to_owned()))
-            }),
+            observers_silent,
+            observers_required: CONFIRMATIONS.min(observers),
+            role_down: self.role_down(name, host),
             ..Peers::default()
         };
         let Some(cluster) = self.clusters.get(&host.cluster_key()) else {
             return peers;
         };
-        (peers.cluster_size, peers.failed) = (cluster.size, cluster.failed.count());
+        peers.cluster_size = cluster.size;
+        peers.failed = cluster.failed.count();
         peers.failed_earlier = peers.failed - cluster.failed.count_for(began);
-        let failures = |domain: &String| {
-            Some((
-                domain.clone(),
-                self.domains.get(&**domain)?.count_for(began),
-            ))
-        };
-        let domains = host.domains.iter().filter_map(failures);
-        peers.worst_domain = domains.max_by_key(|(_, count)| *count);
+        peers.worst_domain = host
+            .domains
+            .iter()
+            .filter_map(|domain| {
+                let failures = self.domains.get(domain.as_str())?;
+                Some((domain.clone(), failures.count_for(began)))
+            })
+            .max_by_key(|(_, count)| *count);
         peers
+    }
+
+    /// Returns one of the host's roles, and another host with that role that is down.
+    fn role_down(&self, name: &str, host: &Host) -> Option<(String, String)> {
+        host.roles.iter().find_map(|role| {
+            let down = self.roles_down.get(role.as_str())?;
+            let other = down.iter().find(|other| **other != name)?;
+            Some((role.clone(), (*other).to_owned()))
+        })
     }
 
     /// Adds the witnesses for a host that has lost storage. If the host has lost several backends, witnesses for one
     /// backend are enough.
     pub(crate) fn add_witnesses(&self, peers: &mut Peers, host: &Host, losses: &Losses) {
-        let (Storage::Lost { .. }, Some(cluster)) =
-            (host.storage, self.clusters.get(&host.cluster_key()))
-        else {
+        if !matches!(host.storage, Storage::Lost { .. }) {
+            return;
+        }
+        let Some(cluster) = self.clusters.get(&host.cluster_key()) else {
             return;
         };
-        let candidates = losses.iter().map(|(name, since)| {
-            let lost = host
-                .lost_gateways()
-                .filter(|one| backend(&one.address) == name);
-            (name, since, cluster.witnesses(host, lost, since))
-        });
-        let best = candidates.min_by_key(|(_, since, (witnesses, required))| {
-            let start = witnesses.iter().map(|one| one.since).fold(*since, Ord::max);
-            let found = witnesses.len();
-            (found < *required, found < CONFIRMATIONS, start)
-        });
+        let best = losses
+            .iter()
+            .map(|(backend, lost_at)| cluster.witnesses(host, backend, lost_at))
+            .min_by_key(BackendWitnesses::rank);
         peers.witnesses_required = 1;
-        if let Some((name, since, found)) = best {
-            (peers.lost_backend, peers.lost_since) = (Some(name.to_owned()), Some(since));
-            (peers.witnesses, peers.witnesses_required) = found;
+        if let Some(best) = best {
+            peers.lost_backend = Some(best.backend.to_owned());
+            peers.lost_since = Some(best.lost_at);
+            peers.witnesses = best.witnesses;
+            peers.witnesses_required = best.required;
         }
+    }
+}
+
+impl BackendWitnesses<'_> {
+    /// Sorts the backend with the strongest evidence first: one with the required witnesses, then one with two, and
+    /// then the one whose grace period began first.
+    fn rank(&self) -> (bool, bool, UtcTime) {
+        let has_too_few = self.witnesses.len() < self.required;
+        let has_fewer_than_two = self.witnesses.len() < CONFIRMATIONS;
+        let grace_start = self
+            .witnesses
+            .iter()
+            .map(|witness| witness.since)
+            .fold(self.lost_at, Ord::max);
+        (has_too_few, has_fewer_than_two, grace_start)
+    }
+}
+
+impl HostState<'_> {
+    fn verdict(&self) -> Option<Verdict> {
+        self.memory?.verdict()
+    }
+
+    fn down_since(&self) -> Option<UtcTime> {
+        self.memory?.down_since
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.record.is_some_and(|record| record.is_abandoned)
+    }
+
+    /// Whether the host is expected to be down.
+    fn is_absent(&self, host: &Host) -> bool {
+        let is_fenced = self.incident.is_some_and(|incident| {
+            incident.fenced_at.is_some() && incident.phase != Phase::Releasing
+        });
+        host.excuse.is_some() || self.is_abandoned() || is_fenced
+    }
+
+    /// Whether the host is expected to work. An empty one no longer is once it has been down for `RECENT_FENCE`.
+    fn is_in_service(&self, host: &Host, timer: Timer) -> bool {
+        let is_empty = self.memory.is_some_and(|memory| memory.is_empty);
+        let is_retired = is_empty
+            && self
+                .down_since()
+                .is_some_and(|at| !timer.is_within(at, RECENT_FENCE));
+        !self.is_absent(host) && !is_retired
+    }
+
+    /// Whether the host is healthy, and has been for `WITNESS_AFTER` if it was in trouble.
+    fn is_back(&self, host: &Host, timer: Timer) -> bool {
+        if !host.is_healthy() {
+            return false;
+        }
+        match self.memory.and_then(|memory| memory.healthy_since) {
+            Some(at) => timer.age(at) >= WITNESS_AFTER,
+            None => self.incident.is_none(),
+        }
+    }
+
+    /// Whether the host failed or was fenced too long ago to be part of a new outage.
+    fn has_old_outage(&self, host: &Host, policy: &Policy, timer: Timer) -> bool {
+        let failed_at = self
+            .incident
+            .filter(|incident| incident.phase == Phase::Failed)
+            .map(|incident| incident.failed_at);
+        let began = self.down_since().or(failed_at).or(host.silent_since());
+        let fenced_at = self.incident.and_then(|incident| incident.fenced_at);
+        began.is_some_and(|at| !timer.is_within(at, policy.domain_grace))
+            || fenced_at.is_some_and(|at| !timer.is_within(at, HANDLED_AFTER))
     }
 }
 
@@ -375,61 +514,87 @@ impl<'a> Cluster<'a> {
         };
         host.lost_gateways().all(|gateway| {
             let users = self.gateways.get(&target(gateway));
-            let last = users.and_then(|it| it.witnesses.get(WITNESS_CHOICES_MAX - 1));
-            last.is_some_and(|(since, ..)| *since <= lost_at)
+            let last = users.and_then(|users| users.witnesses.get(WITNESS_CHOICES_MAX - 1));
+            last.is_some_and(|candidate| candidate.since <= lost_at)
         })
     }
 
     fn add_user(&mut self, name: &'a str, host: &'a Host, timer: Timer) {
-        for gateway in host.gateways.iter().filter(|one| !one.is_local()) {
+        // A local disk has no witness.
+        for gateway in host.gateways.iter().filter(|gateway| !gateway.is_local()) {
             let users = self.gateways.entry(target(gateway)).or_default();
             users.count += 1;
-            if let (true, Storage::Reachable { since }, Some(up_since)) =
-                (host.is_alive(), host.storage, gateway.up_since)
-                && timer.age(since.max(up_since)) >= WITNESS_AFTER
+            if host.is_alive()
+                && let Storage::Reachable { since } = host.storage
+                && let Some(up_since) = gateway.up_since
             {
-                users.add_witness(since.max(up_since), name, host);
+                let since = since.max(up_since);
+                if timer.age(since) >= WITNESS_AFTER {
+                    users.add_witness(Candidate { name, host, since });
+                }
             }
         }
     }
 
     /// Returns the best witnesses for the failed probes of one backend, and the number of witnesses required.
-    fn witnesses(
+    fn witnesses<'b>(
         &self,
-        host: &Host,
-        lost: impl Iterator<Item = &'a Gateway>,
+        host: &'a Host,
+        lost_backend: &'b str,
         lost_at: UtcTime,
-    ) -> (Vec<Witness>, usize) {
-        let users = Vec::from_iter(lost.filter_map(|one| self.gateways.get(&target(one))));
-        let others = users.iter().map(|users| users.count.saturating_sub(1));
-        let required = others.max().unwrap_or(0).clamp(1, CONFIRMATIONS);
-        let mut choices = Vec::from_iter(users.iter().flat_map(|users| &users.witnesses));
-        choices.sort_by_key(|(since, _, other)| {
-            let shares_domain = other.domains.iter().any(|one| host.domains.contains(one));
-            (lost_at.max(*since), shares_domain)
+    ) -> BackendWitnesses<'b> {
+        let users: Vec<&Users<'_>> = host
+            .lost_gateways()
+            .filter(|gateway| backend(&gateway.address) == lost_backend)
+            .filter_map(|gateway| self.gateways.get(&target(gateway)))
+            .collect();
+        let other_users = users.iter().map(|users| users.count.saturating_sub(1));
+        let required = other_users.max().unwrap_or(0).clamp(1, CONFIRMATIONS);
+
+        // Prefer the candidates that let the grace period begin earliest, and then those in other failure domains.
+        let mut candidates: Vec<&Candidate<'_>> =
+            users.iter().flat_map(|users| &users.witnesses).collect();
+        candidates.sort_by_key(|candidate| {
+            let domains = &candidate.host.domains;
+            let shares_domain = domains.iter().any(|domain| host.domains.contains(domain));
+            (lost_at.max(candidate.since), shares_domain)
         });
-        let mut chosen: Vec<Witness> = Vec::new();
-        for (since, name, other) in choices {
-            if chosen.len() < CONFIRMATIONS && chosen.iter().all(|one| one.host != *name) {
-                chosen.push(Witness {
-                    host: (*name).to_owned(),
-                    since: *since,
-                    read_at: other.read_at,
+        let mut witnesses: Vec<Witness> = Vec::new();
+        for candidate in candidates {
+            if witnesses.len() == CONFIRMATIONS {
+                break;
+            }
+            // A host is a candidate once for each gateway that it reaches.
+            if witnesses
+                .iter()
+                .all(|witness| witness.host != candidate.name)
+            {
+                witnesses.push(Witness {
+                    host: candidate.name.to_owned(),
+                    since: candidate.since,
+                    read_at: candidate.host.read_at,
                 });
             }
         }
-        (chosen, required)
+        BackendWitnesses {
+            backend: lost_backend,
+            lost_at,
+            witnesses,
+            required,
+        }
     }
 }
 
 impl<'a> Users<'a> {
     /// Adds a witness candidate. The list keeps the hosts that have had access to the storage the longest, in that
     /// order.
-    fn add_witness(&mut self, since: UtcTime, name: &'a str, host: &'a Host) {
-        let place = self.witnesses.partition_point(|other| other.0 <= since);
+    fn add_witness(&mut self, candidate: Candidate<'a>) {
+        let place = self
+            .witnesses
+            .partition_point(|other| other.since <= candidate.since);
         if place < WITNESS_CHOICES_MAX {
             self.witnesses.truncate(WITNESS_CHOICES_MAX - 1);
-            self.witnesses.insert(place, (since, name, host));
+            self.witnesses.insert(place, candidate);
         }
     }
 }
@@ -446,6 +611,7 @@ fn exceptions<'a>(
         &mut state.fenced_or_abandoned.iter(),
         &mut state.services.unknown_agents.iter(),
     ];
+    // Each list is sorted, so one pass over `to_process` finds the names that it lacks.
     let mut further = BTreeMap::new();
     for names in lists {
         let mut known = to_process.hosts.iter().copied().peekable();
@@ -469,11 +635,15 @@ pub(crate) fn has_lost_storage(host: &Host) -> bool {
         && host.ping_veto().is_none()
 }
 
-fn recent_fence(record: Option<&HostRecord>, timer: Timer) -> Option<&PastFence> {
-    record?
+/// Whether the host was fenced within `RECENT_FENCE`, unless it had been found off.
+fn has_recent_fence(record: Option<&HostRecord>, timer: Timer) -> bool {
+    let Some(record) = record else {
+        return false;
+    };
+    record
         .fences
         .iter()
-        .rfind(|fence| !fence.was_off && timer.is_within(fence.at, RECENT_FENCE))
+        .any(|fence| !fence.was_off && timer.is_within(fence.at, RECENT_FENCE))
 }
 
 /// Whether a host counts as failing.
@@ -482,11 +652,17 @@ fn recent_fence(record: Option<&HostRecord>, timer: Timer) -> Option<&PastFence>
 /// be mistaken for a single failure. A silent host therefore counts before it has a verdict, and a recovered host
 /// counts for `WITNESS_AFTER`.
 fn is_failing(host: &Host, incident: Option<&Incident>, verdict: Option<Verdict>) -> bool {
-    let incident = incident.filter(|one| matches!(one.phase, Phase::Failed | Phase::Fencing));
-    match incident {
-        _ if verdict == Some(Verdict::AgentDown) => false,
-        Some(incident) => incident.verdict != Verdict::FailedPoweredOff,
-        None if host.is_silent() => verdict != Some(Verdict::FailedPoweredOff),
-        None => has_lost_storage(host),
+    if verdict == Some(Verdict::AgentDown) {
+        return false;
+    }
+    if let Some(incident) = incident
+        && matches!(incident.phase, Phase::Failed | Phase::Fencing)
+    {
+        return incident.verdict != Verdict::FailedPoweredOff;
+    }
+    if host.is_silent() {
+        verdict != Some(Verdict::FailedPoweredOff)
+    } else {
+        has_lost_storage(host)
     }
 }

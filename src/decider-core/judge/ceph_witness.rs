@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::memory::requests::Finished;
 use crate::survey::host_instances::HostInstances;
-use crate::{Action, Case, Facts, Guest, Host, HostRecord, Phase, Sessions, State, Timer, seconds};
+use crate::{
+    Action, Case, Facts, Guest, Host, HostRecord, Phase, Sessions, State, StorageLevel, Timer,
+    seconds,
+};
 
 /// How long a host is down before the sessions are read. Most are fenced by then, and their own sessions still exist.
 const READ_AFTER: Duration = seconds(60);
@@ -67,8 +70,10 @@ impl Case {
 
     /// Whether the addresses of the host's Ceph clients are known.
     pub(crate) fn knows_ceph_clients(&self) -> bool {
-        let mut level = self.devices.storage.iter();
-        level.any(|it| self.record.is_verified(&it.id, &self.host))
+        let Some(level) = &self.devices.storage else {
+            return false;
+        };
+        self.record.is_verified(&level.id, &self.host)
             && !self.record.has_unlisted_clients
             && !self.has_outlived_its_agent()
     }
@@ -91,56 +96,94 @@ pub(crate) fn consult(
     state: &State,
     host_instances: Option<HostInstances<'_>>,
 ) -> CephClients {
-    let level = case
-        .devices
-        .storage
-        .as_ref()
-        .filter(|_| case.knows_ceph_clients());
-    let Some((level, since)) = level.zip(case.trouble_since()) else {
+    let Some(level) = &case.devices.storage else {
         return CephClients::Unknown;
     };
+    let Some(since) = case.trouble_since() else {
+        return CephClients::Unknown;
+    };
+    if !case.knows_ceph_clients() {
+        return CephClients::Unknown;
+    }
     let history = state.sessions.get(&level.cluster);
-    let is_connected = history.is_some_and(|it| it.shows(&level.clients(&case.host, &case.record)));
+    let is_connected =
+        history.is_some_and(|history| history.shows(&level.clients(&case.host, &case.record)));
     if is_connected {
         case.record.ceph_client_boot.clone_from(&case.host.boot_id);
     }
-    let is_absent = !is_connected
-        && case.record.has_had_sessions(&case.host)
-        && history.is_some_and(|it| it.is_conclusive(case.timer()));
-    let is_witnessed = host_instances.is_some_and(|it| {
-        let mut active = it.residents().filter(|server| server.vm_state == "active");
-        active.all(|server| it.own_guest(&server.id).is_some())
-            && it.own_guests().any(Guest::is_active)
-            && it.own_guests().all(|guest| case.record.is_witnessed(guest))
-    });
-    // For a host that answers nowhere, the end of its sessions is an answer even if some guests never had one.
-    let is_dead_client = !case.host.responds() && case.record.has_had_sessions(&case.host);
-    let may_answer = is_witnessed || is_dead_client || host_instances.is_none();
-    match (is_absent, is_witnessed) {
-        (true, true) => CephClients::Gone,
-        (true, false) => CephClients::Absent,
-        (false, _) if may_answer && case.timer().age(since) < ANSWER_WAIT => CephClients::Awaited,
-        (false, _) if is_connected => CephClients::Connected,
-        (false, _) => CephClients::Unknown,
+    // A missing session shows nothing unless a monitor has shown one at these addresses since the host's last boot.
+    let has_had_sessions = case.record.has_had_sessions(&case.host);
+    let have_sessions_ended = !is_connected
+        && has_had_sessions
+        && history.is_some_and(|history| history.is_conclusive(case.timer()));
+    let is_witnessed =
+        host_instances.is_some_and(|surveyed| all_guests_need_sessions(&case.record, surveyed));
+    if have_sessions_ended {
+        return if is_witnessed {
+            CephClients::Gone
+        } else {
+            CephClients::Absent
+        };
     }
+    // For a host that answers nowhere, the end of its sessions is an answer even if some guests never had one.
+    let is_dead_client = !case.host.responds() && has_had_sessions;
+    let may_answer = is_witnessed || is_dead_client || host_instances.is_none();
+    if may_answer && case.timer().age(since) < ANSWER_WAIT {
+        CephClients::Awaited
+    } else if is_connected {
+        CephClients::Connected
+    } else {
+        CephClients::Unknown
+    }
+}
+
+/// Whether the agent has reported each active instance, the host ran a guest, and each running guest had a disk on the
+/// cluster.
+fn all_guests_need_sessions(record: &HostRecord, host_instances: HostInstances<'_>) -> bool {
+    let are_all_reported = host_instances
+        .residents()
+        .filter(|server| server.vm_state == "active")
+        .all(|server| host_instances.own_guest(&server.id).is_some());
+    are_all_reported
+        && host_instances.own_guests().any(Guest::is_active)
+        && host_instances
+            .own_guests()
+            .all(|guest| record.is_witnessed(guest))
 }
 
 /// Reads the sessions of each cluster on which a host with instances is down, and is not fenced or has returned since.
 pub(crate) fn poll(state: &mut State, facts: &Facts, timer: Timer) {
-    let mut intervals: BTreeMap<&String, Duration> = BTreeMap::new();
+    let intervals = read_intervals(state, facts, timer);
+    state
+        .sessions
+        .retain(|cluster, _| intervals.contains_key(cluster));
+    for (cluster, interval) in intervals {
+        let history = state.sessions.entry(cluster.clone()).or_default();
+        if timer.is_due(history.attempted_at, interval)
+            && !state.requests.is_listing_sessions(cluster)
+        {
+            let action = list_sessions(state, facts, cluster);
+            state.requests.send("", None, action, timer.now);
+        }
+    }
+}
+
+/// Returns the clusters whose sessions are needed, each with the interval between its readings.
+fn read_intervals<'a>(
+    state: &State,
+    facts: &'a Facts,
+    timer: Timer,
+) -> BTreeMap<&'a String, Duration> {
+    let mut intervals = BTreeMap::new();
     for (name, memory) in &state.host_memories {
-        if let Some(since) = memory
-            .down_since
-            .filter(|at| !memory.is_empty && timer.age(*at) >= READ_AFTER)
-            && let Some(level) = facts.devices.get(name).and_then(|it| it.storage.as_ref())
-            && state.stored.incidents.get(name).is_none_or(|incident| {
-                incident.fenced_at.is_none() || incident.phase == Phase::Releasing
-            })
-            && state
-                .stored
-                .hosts
-                .get(name)
-                .is_some_and(|it| !it.is_abandoned)
+        let Some(since) = memory.down_since else {
+            continue;
+        };
+        if memory.is_empty || timer.age(since) < READ_AFTER {
+            continue;
+        }
+        if let Some(level) = storage_level(facts, name)
+            && may_need_a_fence(state, name)
         {
             let interval = intervals.entry(&level.cluster).or_insert(IDLE_INTERVAL);
             if timer.held(since) < ANSWER_WAIT {
@@ -148,37 +191,56 @@ pub(crate) fn poll(state: &mut State, facts: &Facts, timer: Timer) {
             }
         }
     }
-    state
-        .sessions
-        .retain(|cluster, _| intervals.contains_key(cluster));
-    for (cluster, interval) in intervals {
-        let history = state.sessions.entry(cluster.clone()).or_default();
-        if !timer.is_due(history.attempted_at, interval)
-            || state.requests.is_listing_sessions(cluster)
-        {
-            continue;
-        }
-        let bystanders = state.stored.hosts.iter().filter(|(name, record)| {
-            let level = facts.devices.get(*name).and_then(|it| it.storage.as_ref());
-            level.is_some_and(|it| it.cluster == *cluster)
-                && facts
-                    .hosts
-                    .get(*name)
-                    .is_some_and(|it| it.is_healthy() && record.has_had_sessions(it))
+    intervals
+}
+
+/// Whether the host is not abandoned, and is not fenced or has returned since.
+fn may_need_a_fence(state: &State, name: &str) -> bool {
+    let is_unfenced =
+        state.stored.incidents.get(name).is_none_or(|incident| {
+            incident.fenced_at.is_none() || incident.phase == Phase::Releasing
         });
-        let bystanders = bystanders.take(BYSTANDERS_MAX);
-        let monitors = bystanders.clone().flat_map(|(_, it)| &it.ceph_monitors);
-        let fsid = bystanders
-            .clone()
-            .find_map(|(_, record)| record.ceph_fsid.clone());
-        let action = Action::ListSessions {
-            cluster: cluster.clone(),
-            fsid,
-            monitors: monitors.copied().collect(),
-            bystanders: bystanders.map(|(name, _)| name.clone()).collect(),
-        };
-        state.requests.send("", None, action, timer.now);
+    is_unfenced
+        && state
+            .stored
+            .hosts
+            .get(name)
+            .is_some_and(|record| !record.is_abandoned)
+}
+
+/// Builds the request for a cluster's sessions. It names some healthy hosts that have had sessions, so that a reading
+/// that lacks them can be recognised as incomplete.
+fn list_sessions(state: &State, facts: &Facts, cluster: &str) -> Action {
+    let is_bystander = |name: &str, record: &HostRecord| {
+        storage_level(facts, name).is_some_and(|level| level.cluster == cluster)
+            && facts
+                .hosts
+                .get(name)
+                .is_some_and(|host| host.is_healthy() && record.has_had_sessions(host))
+    };
+    let bystanders: Vec<(&String, &HostRecord)> = state
+        .stored
+        .hosts
+        .iter()
+        .filter(|(name, record)| is_bystander(name, record))
+        .take(BYSTANDERS_MAX)
+        .collect();
+    Action::ListSessions {
+        cluster: cluster.to_owned(),
+        fsid: bystanders
+            .iter()
+            .find_map(|(_, record)| record.ceph_fsid.clone()),
+        monitors: bystanders
+            .iter()
+            .flat_map(|(_, record)| &record.ceph_monitors)
+            .copied()
+            .collect(),
+        bystanders: bystanders.iter().map(|(name, _)| (*name).clone()).collect(),
     }
+}
+
+fn storage_level<'a>(facts: &'a Facts, name: &str) -> Option<&'a StorageLevel> {
+    facts.devices.get(name)?.storage.as_ref()
 }
 
 /// Records a reading. It is incomplete if it lacks a healthy host that runs a guest on the cluster.
@@ -189,7 +251,7 @@ pub(crate) fn record(
     finished: &Finished<&Sessions>,
 ) {
     let clients = |name: &String| {
-        let level = facts.devices.get(name)?.storage.as_ref()?;
+        let level = storage_level(facts, name)?;
         Some(level.clients(facts.hosts.get(name)?, state.stored.hosts.get(name)?))
     };
     let is_complete = |sessions: &Sessions| {
@@ -197,7 +259,7 @@ pub(crate) fn record(
             .expected
             .iter()
             .filter_map(clients)
-            .all(|it| !it.is_disjoint(&sessions.clients))
+            .all(|addresses| !addresses.is_disjoint(&sessions.clients))
     };
     let timer = Timer {
         now: finished.at,

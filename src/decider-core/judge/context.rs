@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::case::{Case, NovaView};
-use super::census::Census;
+use super::census::{Census, Peers};
 use super::ceph_witness;
 use crate::memory::faulty_paths::FaultyPaths;
 use crate::memory::host_memory::HostMemory;
@@ -11,8 +13,8 @@ use crate::memory::outages::has_companion;
 use crate::memory::targets::matching_reserves;
 use crate::survey::host_instances::{Fences, HostInstances};
 use crate::{
-    CephClients, Decider, Excuse, Facts, Heartbeat, Host, Incident, Phase, Policy, State, Timer,
-    seconds,
+    CephClients, Decider, Devices, Excuse, Facts, Failure, Heartbeat, Host, HostRecord, Incident,
+    Phase, Policy, Power, State, Timer, seconds,
 };
 
 /// Margin added to the maximum wait for a previous leader, which is otherwise twice the duration of the longest effect.
@@ -37,108 +39,46 @@ impl Context<'_> {
         name: &str,
         incident: Option<&Incident>,
     ) -> (Box<HostMemory>, Case) {
-        let (policy, facts, timer) = (self.policy, self.facts, self.timer);
-        let host = facts.hosts.get(name).cloned();
-        let mut host = host.unwrap_or_else(|| forgotten(incident, timer));
-        if incident.is_some_and(|it| it.phase == Phase::Drained) {
-            // The stored maintenance window may be an operator's, and expire.
-            host.excuse = Some(Excuse::Maintenance);
-        }
-        let known = state.host_memories.remove(name);
-        let since = known.as_ref().map_or(timer.now, |it| it.since);
-        let mut memory = known.unwrap_or_default();
-        memory.since = since;
-        memory.observe(&host, timer.now);
-        memory.losses.update(&host, timer.now);
-        match policy.drain_mode {
-            Some(_) => memory.faulty_paths.update(&host, timer),
-            None => memory.faulty_paths = FaultyPaths::default(),
-        }
-        if let Some(began) = memory.follow_outage(&host, incident) {
-            state
-                .stored
-                .fleet
-                .outages
-                .add_return(name, began, timer.now);
-        }
-        let mut peers = self
-            .census
-            .peers(name, &host, memory.down_since.unwrap_or(timer.now));
-        let outages = &state.stored.fleet.outages;
-        if let Some(began) = memory.down_since {
-            peers.has_companion = self.census.has_companion(name, began)
-                || has_companion(&outages.ended, name, began)
-                || memory.shared_outage == Some(began);
-            if peers.has_companion && !timer.is_within(began, policy.grace) {
-                memory.shared_outage = Some(began);
-            }
-            peers.returned_at = outages.last_return_from(began);
-            peers.is_widespread = outages.is_widespread(began);
-        }
-        self.census.add_witnesses(&mut peers, &host, &memory.losses);
-        let devices = facts.devices.get(name).cloned().unwrap_or_default();
+        let timer = self.timer;
+        let host = self.host(name, incident);
+        let mut memory = self.take_memory(state, name, &host, incident);
+        let peers = self.peers(state, name, &host, &mut memory);
+        let devices = self.facts.devices.get(name).cloned().unwrap_or_default();
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
-        let history = state.services.by_host.get(name);
-        let (preflight, service) = (memory.preflight(), state.services.of(name));
-        let (survey, hosting) = (memory.survey().cloned(), host.hosting.clone());
+
+        // `HostInstances` borrows these copies, because the originals change below.
+        let preflight = memory.preflight();
+        let survey = memory.survey().cloned();
+        let hosting = host.hosting.clone();
         let host_instances = HostInstances::new(
             name,
             &hosting,
             survey.as_deref(),
             preflight.as_deref(),
-            policy,
+            self.policy,
             &state.services,
             Fences::of(&state.stored),
         );
-        let impact = host_instances.map(|it| it.impact(&host.lost_disks(), incident));
-        memory.is_empty = impact.map_or(memory.is_empty, |it| it.instances == 0);
-        let survey_error = memory
-            .survey
-            .as_ref()
-            .and_then(|it| it.result.as_ref().err())
-            .map(ToString::to_string);
-        let error = state.nova_error().map(str::to_owned);
-        let level = devices
-            .levels
-            .iter()
-            .find(|level| record.is_verified(level, &host));
-        let power = level.and_then(|level| memory.power.get(level));
-        let power = power.filter(|it| host.silent_since().is_some_and(|at| it.sent_at >= at));
-        let power = power.map(|reading| reading.result.clone());
+        let impact = host_instances.map(|surveyed| surveyed.impact(&host.lost_disks(), incident));
+        if let Some(impact) = impact {
+            memory.is_empty = impact.instances == 0;
+        }
+
+        let power = power_reading(&host, &devices, &record, &memory);
         memory.follow_power(&host, power.as_ref(), timer.now);
-        let restarts = [
-            memory.down_since,
-            memory.answered_at,
-            memory.powered_at,
-            incident.and_then(|incident| incident.found_off_at),
-            peers.returned_at,
-        ];
-        let restarted_at = restarts.into_iter().flatten().max();
-        let unreachable_for = if host.responds() {
-            memory.unreachable.read(None, timer)
-        } else {
-            memory.unreachable.read(restarted_at, timer)
-        };
-        let mark = record.valid_log_mark(&host, &devices);
-        let crash = mark
-            .zip(memory.bmc_log.as_ref())
-            .and_then(|(mark, it)| mark.crash(it, timer));
-        let reserves = |it| matching_reserves(state.services.reserves(), &facts.hosts, &host, it);
+        let unreachable_since = long_grace_start(&host, &memory, &peers, incident);
+        let unreachable_for = memory.unreachable.read(unreachable_since, timer);
+        let crash = record
+            .valid_log_mark(&host, &devices)
+            .and_then(|mark| mark.crash(memory.bmc_log.as_ref()?, timer));
+
         let mut case = Case {
             at: timer.now,
-            policy: policy.clone(),
+            policy: self.policy.clone(),
             decider: self.decider.clone(),
             name: name.to_owned(),
             peers,
-            nova: NovaView {
-                listing: state.services.listing,
-                error: error.or(survey_error),
-                history: history.cloned(),
-                other_report: state.services.other_report(name),
-                resumed_at: state.services.resumed_at,
-                targets: state.services.targets.count(&host.hosting, service),
-                reserves: service.map_or(0, |it| reserves(it).len()),
-            },
+            nova: self.nova_view(state, name, &host, &memory),
             power: power.and_then(Result::ok),
             powered_at: memory.powered_at,
             crash,
@@ -156,6 +96,7 @@ impl Context<'_> {
             record,
         };
         memory.keep_doubt(&mut case.host, timer);
+        // These two findings are derived from the rest of the case.
         case.ceph_clients = ceph_witness::consult(&mut case, state, host_instances);
         case.is_gone = case.ceph_clients.has_no_session()
             && !case.host.responds()
@@ -163,22 +104,149 @@ impl Context<'_> {
         (memory, case)
     }
 
+    /// Returns the evidence about the host.
+    fn host(&self, name: &str, incident: Option<&Incident>) -> Host {
+        let mut host = match self.facts.hosts.get(name) {
+            Some(host) => host.clone(),
+            None => forgotten(incident, self.timer),
+        };
+        if incident.is_some_and(|incident| incident.phase == Phase::Drained) {
+            // The stored maintenance window may be an operator's, and expire.
+            host.excuse = Some(Excuse::Maintenance);
+        }
+        host
+    }
+
+    /// Takes the host's memory out of the state, and updates it from the evidence. Records an outage that has ended.
+    fn take_memory(
+        &self,
+        state: &mut State,
+        name: &str,
+        host: &Host,
+        incident: Option<&Incident>,
+    ) -> Box<HostMemory> {
+        let now = self.timer.now;
+        let mut memory = state.host_memories.remove(name).unwrap_or_else(|| {
+            Box::new(HostMemory {
+                since: now,
+                ..HostMemory::default()
+            })
+        });
+        memory.observe(host, now);
+        memory.losses.update(host, now);
+        if self.policy.drain_mode.is_some() {
+            memory.faulty_paths.update(host, self.timer);
+        } else {
+            memory.faulty_paths = FaultyPaths::default();
+        }
+        if let Some(began) = memory.follow_outage(host, incident) {
+            state.stored.fleet.outages.add_return(name, began, now);
+        }
+        memory
+    }
+
+    /// Returns the state of the other hosts. Notes in `memory` if one of them shares this host's outage.
+    fn peers(&self, state: &State, name: &str, host: &Host, memory: &mut HostMemory) -> Peers {
+        let down_since = memory.down_since;
+        let mut peers = self
+            .census
+            .peers(name, host, down_since.unwrap_or(self.timer.now));
+        if let Some(began) = down_since {
+            let outages = &state.stored.fleet.outages;
+            peers.has_companion = self.census.has_companion(name, began)
+                || has_companion(&outages.ended, name, began)
+                || memory.shared_outage == Some(began);
+            // After the usual grace period, the outage stays shared whatever becomes of the other host.
+            if peers.has_companion && !self.timer.is_within(began, self.policy.grace) {
+                memory.shared_outage = Some(began);
+            }
+            peers.returned_at = outages.last_return_from(began);
+            peers.is_widespread = outages.is_widespread(began);
+        }
+        self.census.add_witnesses(&mut peers, host, &memory.losses);
+        peers
+    }
+
+    fn nova_view(&self, state: &State, name: &str, host: &Host, memory: &HostMemory) -> NovaView {
+        let services = &state.services;
+        let service = services.of(name);
+        let listing_error = state.nova_error().map(str::to_owned);
+        let survey_error = memory
+            .survey
+            .as_ref()
+            .and_then(|survey| survey.result.as_ref().err())
+            .map(ToString::to_string);
+        let reserves = service.map_or(0, |service| {
+            matching_reserves(services.reserves(), &self.facts.hosts, host, service).len()
+        });
+        NovaView {
+            listing: services.listing,
+            error: listing_error.or(survey_error),
+            history: services.by_host.get(name).cloned(),
+            other_report: services.other_report(name),
+            resumed_at: services.resumed_at,
+            targets: services.targets.count(&host.hosting, service),
+            reserves,
+        }
+    }
+
     /// Whether a previous leader may still be acting on this incident. Every effect is journalled under an incident
     /// first, so only incidents that the previous leader left open qualify.
     pub(crate) fn is_inherited(&self, state: &State, incident: &Incident) -> bool {
-        let (timer, lease) = (self.timer, self.decider.lease);
+        let timer = self.timer;
         let limit = 2 * self.policy.longest_effect() + SETTLE_SLACK;
         incident.id <= state.inherited
-            && lease.is_some_and(|lease| timer.now < lease.settled_at)
+            && self
+                .decider
+                .lease
+                .is_some_and(|lease| timer.now < lease.settled_at)
             && timer.held(state.started_at.unwrap_or(timer.now)) < limit
     }
+}
+
+/// Returns the latest answer of the first verified power level, if it was asked after the host fell silent.
+fn power_reading(
+    host: &Host,
+    devices: &Devices,
+    record: &HostRecord,
+    memory: &HostMemory,
+) -> Option<Result<Power, Failure>> {
+    let silent_since = host.silent_since()?;
+    let level = devices
+        .levels
+        .iter()
+        .find(|level| record.is_verified(level, host))?;
+    let reading = memory.power.get(level)?;
+    if reading.sent_at < silent_since {
+        return None;
+    }
+    Some(reading.result.clone())
+}
+
+/// Returns when the long grace period of a host that answers nowhere last started; None for a host that responds.
+fn long_grace_start(
+    host: &Host,
+    memory: &HostMemory,
+    peers: &Peers,
+    incident: Option<&Incident>,
+) -> Option<UtcTime> {
+    if host.responds() {
+        return None;
+    }
+    let found_off_at = incident.and_then(|incident| incident.found_off_at);
+    memory
+        .down_since
+        .max(memory.answered_at)
+        .max(memory.powered_at)
+        .max(found_off_at)
+        .max(peers.returned_at)
 }
 
 /// Returns a placeholder for a host that `compute-ha forget` has removed.
 fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
     Host {
         read_at: timer.now,
-        cluster: incident.map_or(String::new(), |it| it.cluster.clone()),
+        cluster: incident.map_or(String::new(), |incident| incident.cluster.clone()),
         is_compute: true,
         heartbeat: Heartbeat::Unusable {
             reason: "forgotten".to_owned(),

@@ -37,11 +37,14 @@ impl LogMark {
 impl Case {
     /// Returns the recorded crash, unless a heartbeat, ping reply or Nova report is newer.
     pub(crate) fn proven_crash(&self) -> Option<CrashKind> {
-        let crash = self
-            .crash
-            .filter(|_| self.host.is_silent() && !self.host.answers_pings())?;
+        let crash = self.crash?;
+        if !self.host.is_silent() || self.host.answers_pings() {
+            return None;
+        }
         let signs = self.last_signs().into_iter().chain(self.trouble_since());
         let quiet_for = signs.map(|at| self.timer().held(at)).min()?;
-        (crash.age <= quiet_for + SIGN_DELAY).then_some(crash.kind)
+        // The host has run again since an older crash, so that one proves nothing.
+        let follows_last_sign = crash.age <= quiet_for + SIGN_DELAY;
+        follows_last_sign.then_some(crash.kind)
     }
 }

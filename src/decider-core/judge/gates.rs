@@ -48,38 +48,58 @@ fn closed_with<T>(cause: Cause, detail: impl Into<String>) -> Result<T, Closed> 
 }
 
 pub(crate) fn check_all(case: &Case, verdict: Verdict) -> Vec<GateReport> {
-    let report = |(gate, check): (Gate, Check)| {
-        let (detail, cause) = match (check(case, verdict), case.approver()) {
-            (Ok(detail), _) => (detail, None),
-            (Err(closed), Some(by)) if closed.cause.remedy().is_none() => {
-                (format!("{}; approved by {by}", closed.detail), None)
-            }
-            (Err(closed), _) => (closed.detail, Some(closed.cause)),
-        };
-        let (opened_by, remedy) = cause.map(|cause| remedy(case, cause)).unzip();
-        GateReport {
-            gate,
-            is_open: cause.is_none(),
-            detail,
-            cause,
-            opened_by,
-            remedy: remedy.unwrap_or_default(),
-        }
+    GATES
+        .into_iter()
+        .map(|(gate, check)| report(case, gate, check(case, verdict)))
+        .collect()
+}
+
+/// Applies any approval to the result of a gate's check, and describes the gate.
+fn report(case: &Case, gate: Gate, result: Result<String, Closed>) -> GateReport {
+    let open = |detail| GateReport {
+        gate,
+        is_open: true,
+        detail,
+        cause: None,
+        opened_by: None,
+        remedy: String::new(),
     };
-    GATES.map(report).into()
+    let Closed { cause, detail } = match result {
+        Ok(detail) => return open(detail),
+        Err(closed) => closed,
+    };
+    // An approval overrides exactly the causes that have no remedy of their own.
+    if cause.remedy().is_none()
+        && let Some(approver) = case.approver()
+    {
+        return open(format!("{detail}; approved by {approver}"));
+    }
+    let (opener, remedy) = remedy(case, cause);
+    GateReport {
+        gate,
+        is_open: false,
+        detail,
+        cause: Some(cause),
+        opened_by: Some(opener),
+        remedy,
+    }
 }
 
 fn remedy(case: &Case, cause: Cause) -> (Opener, String) {
     match (cause.remedy(), &case.incident) {
         (Some((opener, how)), _) => (opener, how.replace("HOST", &case.name)),
-        (None, Some(it)) => (Opener::Approval, format!("compute-ha approve {}", it.id)),
+        (None, Some(incident)) => (
+            Opener::Approval,
+            format!("compute-ha approve {}", incident.id),
+        ),
         (None, None) => (Opener::Approval, "an operator's approval".to_owned()),
     }
 }
 
 fn startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let held = case.timer().held(case.decider.continuous_since);
-    let (have, need) = (held.as_secs(), case.policy.startup.as_secs());
+    let have = held.as_secs();
+    let need = case.policy.startup.as_secs();
     let mut detail = format!("{have} s of continuous evidence, {need} s required");
     if held < case.policy.startup {
         if verdict != Verdict::FailedPoweredOff {
@@ -87,11 +107,13 @@ fn startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
         }
         detail += "; the host is already off";
     }
-    let failed_at = case.incident.as_ref().map(|incident| incident.failed_at);
-    match failed_at.zip(case.auto_since) {
-        Some((failed_at, auto_since)) if failed_at < auto_since => closed(Cause::FailedBeforeAuto),
-        _ => Ok(detail),
+    if let Some(incident) = &case.incident
+        && let Some(auto_since) = case.auto_since
+        && incident.failed_at < auto_since
+    {
+        return closed(Cause::FailedBeforeAuto);
     }
+    Ok(detail)
 }
 
 fn self_check(case: &Case, _: Verdict) -> Result<String, Closed> {
@@ -99,9 +121,9 @@ fn self_check(case: &Case, _: Verdict) -> Result<String, Closed> {
     if let Some(cause) = case.inability() {
         return closed(cause);
     }
-    let witnesses = case.peers.witnesses.iter().map(|witness| witness.read_at);
-    let mut reads = witnesses.chain([case.host.read_at]);
-    if reads.any(|read_at| timer.age(read_at) > EVIDENCE_AGE_MAX) {
+    let is_stale = |read_at| timer.age(read_at) > EVIDENCE_AGE_MAX;
+    let witnesses = &case.peers.witnesses;
+    if is_stale(case.host.read_at) || witnesses.iter().any(|witness| is_stale(witness.read_at)) {
         let detail = "the evidence about the host or a witness is more than 3 s old";
         return closed_with(Cause::StaleEvidence, detail);
     }
@@ -111,44 +133,49 @@ fn self_check(case: &Case, _: Verdict) -> Result<String, Closed> {
     if !case.decider.has_nova {
         return closed(Cause::NoCredentials);
     }
-    match (&case.nova.error, case.nova.listing) {
-        (None, Some(listing)) if listing.is_recent(timer, LISTING_AGE_MAX) => Ok(format!(
+    if case.nova.error.is_none()
+        && let Some(listing) = case.nova.listing
+        && listing.is_recent(timer, LISTING_AGE_MAX)
+    {
+        return Ok(format!(
             "lease held, evidence current, Nova answered {} s ago",
             timer.age(listing.at).as_secs()
-        )),
-        (error, _) => {
-            let error = error.as_deref().unwrap_or("no answer yet");
-            let detail = format!("OpenStack is unavailable: {error}");
-            closed_with(Cause::OpenStackUnavailable, detail)
-        }
+        ));
     }
+    let error = case.nova.error.as_deref().unwrap_or("no answer yet");
+    let detail = format!("OpenStack is unavailable: {error}");
+    closed_with(Cause::OpenStackUnavailable, detail)
 }
 
 /// Closes the calling gate until Nova's service list is available.
 fn require_listing(case: &Case) -> Result<(), Closed> {
-    match (case.decider.has_nova, case.nova.listing) {
-        (false, _) => closed(Cause::NoCredentials),
-        (true, None) => closed_with(Cause::AwaitingNova, "no service list yet"),
-        (true, Some(_)) => Ok(()),
+    if !case.decider.has_nova {
+        return closed(Cause::NoCredentials);
     }
+    if case.nova.listing.is_none() {
+        return closed_with(Cause::AwaitingNova, "no service list yet");
+    }
+    Ok(())
 }
 
 fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
     let levels = &case.devices.levels;
     // A storage level counts only if the operator has chosen to list it alone.
     let (verified, all) = match case.devices.sole_storage() {
-        Some(level) => (case.record.is_verified(&level.id, &case.host).into(), 1),
+        Some(level) if case.record.is_verified(&level.id, &case.host) => (1, 1),
+        Some(_) => (0, 1),
         None => (case.levels().count(), levels.len()),
     };
     if all == 0 {
         return closed(Cause::NoFenceDevice);
     }
-    let problems = case.record.device_problems.iter();
-    let problems = problems.map(|(level, problem)| format!("; {level}: {}", problem.message));
-    let problems = String::from_iter(problems);
-    let detail = format!("{verified} of {all} fence levels verified{problems}");
+    let mut detail = format!("{verified} of {all} fence levels verified");
+    for (level, problem) in &case.record.device_problems {
+        detail += &format!("; {level}: {}", problem.message);
+    }
     if verified == 0 {
-        return if levels.iter().filter(|it| case.record.is_wrong(it)).count() == all {
+        let wrong = levels.iter().filter(|level| case.record.is_wrong(level));
+        return if wrong.count() == all {
             closed_with(Cause::WrongFenceDevice, detail)
         } else {
             closed_with(Cause::IdentityUnverified, detail)
@@ -168,6 +195,7 @@ fn mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
         let detail = format!("this decider has powered off {count} hosts within an hour{remark}");
         return closed_until_ceph_answers(case, Cause::PowerOffLimit, detail);
     }
+    // Hosts that failed long before this one do not share its cause, so they count neither as failed nor as in service.
     let peers = &case.peers;
     let failed = peers.failed.saturating_sub(peers.failed_earlier);
     let size = peers.cluster_size.saturating_sub(peers.failed_earlier);
@@ -175,13 +203,14 @@ fn mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let detail =
         format!("{failed} of {size} hosts failed or were fenced recently, {allowed} allowed");
     // A dead rack must not use up the hourly limit in the minute before Ceph exempts it.
-    let would_exhaust_limit = failed > 1
-        && failed >= case.policy.power_offs_per_hour as usize
-        && verdict == Verdict::FailedDead
-        && case.ceph_clients == CephClients::Awaited;
-    if failed <= allowed && !would_exhaust_limit {
+    let would_exhaust_limit = failed > 1 && failed >= case.policy.power_offs_per_hour as usize;
+    let may_become_exempt =
+        verdict == Verdict::FailedDead && case.ceph_clients == CephClients::Awaited;
+    let must_wait_for_ceph = would_exhaust_limit && may_become_exempt;
+    if failed <= allowed && !must_wait_for_ceph {
         return Ok(detail);
     }
+    // Ceph can open the gate only for a host that is dead or off, and only if fewer than half have failed.
     let is_minority = 2 * failed < size;
     if !is_minority || !is_dead(verdict) {
         return closed_with(Cause::MassFailure, detail);
@@ -206,28 +235,29 @@ fn closed_until_ceph_answers<T>(case: &Case, cause: Cause, detail: String) -> Re
 }
 
 fn converged_role(case: &Case, verdict: Verdict) -> Result<String, Closed> {
-    match &case.peers.role_down {
-        _ if case.host.roles.is_empty() => Ok("the host has no storage or control role".to_owned()),
-        _ if verdict == Verdict::FailedPoweredOff => Ok("the host is already off".to_owned()),
-        _ if verdict == Verdict::FailedDead => {
-            Ok("the host answers on no network, so it is in no quorum".to_owned())
-        }
-        Some((role, other)) => {
-            let detail = format!("{other}, another {role} node, is down");
-            closed_with(Cause::RoleDown, detail)
-        }
-        None => Ok(format!(
-            "no other {} node is down",
-            case.host.roles.join(" or ")
-        )),
+    if case.host.roles.is_empty() {
+        return Ok("the host has no storage or control role".to_owned());
     }
+    if verdict == Verdict::FailedPoweredOff {
+        return Ok("the host is already off".to_owned());
+    }
+    if verdict == Verdict::FailedDead {
+        return Ok("the host answers on no network, so it is in no quorum".to_owned());
+    }
+    if let Some((role, other)) = &case.peers.role_down {
+        let detail = format!("{other}, another {role} node, is down");
+        return closed_with(Cause::RoleDown, detail);
+    }
+    let roles = case.host.roles.join(" or ");
+    Ok(format!("no other {roles} node is down"))
 }
 
 impl Case {
     /// How often the host was fenced within the last day.
     pub(crate) fn recent_fences(&self) -> usize {
-        let fences = self.record.fences.iter();
-        fences
+        self.record
+            .fences
+            .iter()
             .filter(|fence| self.timer().is_within(fence.at, FLAPPING_PERIOD))
             .count()
     }
@@ -257,19 +287,29 @@ fn foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let Some(history) = &case.nova.history else {
         return Ok("the host has no Nova service".to_owned());
     };
-    let (service, incident) = (&history.service, case.incident.as_ref());
-    if service.is_forced_down && !incident.is_some_and(|incident| incident.has_forced_down) {
+    let service = &history.service;
+    let incident = case.incident.as_ref();
+    let is_forced_down_by_us = incident.is_some_and(|incident| incident.has_forced_down);
+    if service.is_forced_down && !is_forced_down_by_us {
         return closed(Cause::ForcedDown);
     }
-    if service.is_open() || incident.is_some_and(|it| service.is_disabled_for(it.id)) {
+    if service.is_open() || incident.is_some_and(|incident| service.is_disabled_for(incident.id)) {
         return Ok("no one else disabled its Nova service or forced it down".to_owned());
     }
-    let reason = service.disabled_reason.as_deref();
-    let reason = reason.unwrap_or("no reason given");
-    let failed_at = incident.map(|it| it.failed_at).or(case.trouble_since());
+    let reason = service
+        .disabled_reason
+        .as_deref()
+        .unwrap_or("no reason given");
+    let failed_at = incident
+        .map(|incident| incident.failed_at)
+        .or(case.trouble_since());
+    let may_follow_failure = failed_at.is_some_and(|failed_at| {
+        history
+            .disabled_no_later
+            .is_some_and(|disabled_at| disabled_at > failed_at)
+    });
     // A drill must disable the service itself, so a service that someone else disabled always blocks a drill.
-    if verdict == Verdict::Drill || failed_at.is_some_and(|at| history.disabled_no_later > Some(at))
-    {
+    if verdict == Verdict::Drill || may_follow_failure {
         let detail = format!("{} ({reason})", Cause::Disabled.summary());
         return closed_with(Cause::Disabled, detail);
     }
@@ -290,10 +330,46 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
         let detail = "the rights that its instances need have not been tested";
         return closed_with(Cause::AwaitingNova, detail);
     }
-    let (recoverable, targets) = (impact.recoverable, case.nova.targets);
+    let detail = describe_impact(case, impact);
+
+    // Until the fence, its last report of a migrating guest would block that guest's evacuation.
+    let stops_working_guests = verdict == Verdict::FailedStorage && impact.unaffected > 0;
+    if impact.incoming > 0 && !stops_working_guests {
+        return Ok(format!("{detail}; a migration to it was cut short"));
+    }
+    // If no evacuation would get a guest running, the fence can still be the first half of a power cycle.
+    let has_target = case.nova.targets + case.nova.reserves > 0;
+    let no_recoverable_should_run = impact.recoverable == impact.stopped;
+    let is_evacuation_futile = no_recoverable_should_run || !has_target;
+    if is_evacuation_futile && is_power_cycle_due(case, verdict, impact) {
+        return Ok(format!(
+            "{detail}; the host is powered on again for waiting guests"
+        ));
+    }
+    if impact.recoverable == 0 {
+        return if impact.without_rights > 0 {
+            closed_with(Cause::MissingRights, detail)
+        } else {
+            closed_with(Cause::NothingEvacuable, detail)
+        };
+    }
+    if !has_target {
+        return closed_with(Cause::NoTarget, detail);
+    }
+    // Instances that should not run count only if the host is already off.
+    if no_recoverable_should_run && !is_off {
+        return closed_with(Cause::NothingRunning, format!("{detail}; none was running"));
+    }
+    if verdict == Verdict::FailedStorage {
+        return weigh_storage_failure(case, impact, detail);
+    }
+    Ok(detail)
+}
+
+fn describe_impact(case: &Case, impact: FenceImpact) -> String {
     let mut detail = format!(
-        "{recoverable} of {} instances can be evacuated; target hosts: {targets}",
-        impact.instances
+        "{} of {} instances can be evacuated; target hosts: {}",
+        impact.recoverable, impact.instances, case.nova.targets
     );
     if case.nova.reserves > 0 {
         detail += &format!("; reserved hosts: {}", case.nova.reserves);
@@ -301,51 +377,31 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if impact.without_rights > 0 {
         detail += &format!("; without proven rights: {}", impact.without_rights);
     }
-    match recoverable {
-        // Until the fence, its last report of a migrating guest would block that guest's evacuation.
-        _ if impact.incoming > 0
-            && (verdict != Verdict::FailedStorage || impact.unaffected == 0) =>
-        {
-            Ok(format!("{detail}; a migration to it was cut short"))
-        }
-        _ if (recoverable == impact.stopped || targets + case.nova.reserves == 0)
-            && is_power_cycle_due(case, verdict, impact) =>
-        {
-            Ok(format!(
-                "{detail}; the host is powered on again for waiting guests"
-            ))
-        }
-        0 if impact.without_rights > 0 => closed_with(Cause::MissingRights, detail),
-        _ if targets + case.nova.reserves == 0 && recoverable > 0 => {
-            closed_with(Cause::NoTarget, detail)
-        }
-        0 => closed_with(Cause::NothingEvacuable, detail),
-        _ if impact.stopped == recoverable && !is_off => {
-            closed_with(Cause::NothingRunning, format!("{detail}; none was running"))
-        }
-        _ if verdict == Verdict::FailedStorage => weigh_storage_failure(case, impact, detail),
-        _ => Ok(detail),
-    }
+    detail
 }
 
 /// Whether guests wait for a host that has had the time to come back by itself, and that its BMC can restart.
 fn is_power_cycle_due(case: &Case, verdict: Verdict, impact: FenceImpact) -> bool {
+    // Without this option, no host is powered on for a guest.
     let Some(return_after) = case.policy.return_stranded_after else {
         return false;
     };
-    if impact.wanted == 0 && !case.peers.is_room_needed {
+    let are_guests_waiting = impact.wanted > 0 || case.peers.is_room_needed;
+    if !are_guests_waiting {
         return false;
     }
-    let wait = match (verdict, case.power) {
-        (Verdict::FailedPoweredOff, _) => return_after,
-        (Verdict::FailedDead | Verdict::Hung, Some(Power::On)) if impact.never_stop == 0 => {
-            case.policy.domain_grace
-        }
-        _ => return false,
+    let is_down_with_power =
+        matches!(verdict, Verdict::FailedDead | Verdict::Hung) && case.power == Some(Power::On);
+    let wait = if verdict == Verdict::FailedPoweredOff {
+        return_after
+    } else if is_down_with_power && impact.never_stop == 0 {
+        case.policy.domain_grace
+    } else {
+        return false;
     };
-    case.trouble_since()
-        .max(case.powered_at)
-        .is_some_and(|since| case.timer().held(since) >= wait)
+    // The wait starts again when the power returns, since the host may then be booting.
+    let waiting_since = case.trouble_since().max(case.powered_at);
+    waiting_since.is_some_and(|since| case.timer().held(since) >= wait)
 }
 
 /// Weighs the benefit of a fence after a storage failure against its cost: the fence also stops guests that may still
@@ -358,13 +414,12 @@ fn weigh_storage_failure(
     let rescued = impact
         .recoverable
         .saturating_sub(impact.independent + impact.stopped);
-    match (impact.unaffected, rescued) {
-        (0, 0) => {
+    if impact.unaffected == 0 {
+        if rescued == 0 {
             let detail = format!("{detail}; none needs the lost storage");
             return closed_with(Cause::NothingAffected, detail);
         }
-        (0, _) => return Ok(detail),
-        _ => {}
+        return Ok(detail);
     }
     let mut detail = format!(
         "{detail}; running guests that may not need the lost storage: {}",
@@ -373,6 +428,7 @@ fn weigh_storage_failure(
     if impact.never_stop > 0 {
         detail += &format!(", of which {} must never be stopped", impact.never_stop);
     } else if rescued > impact.unaffected {
+        // The fence does more good than harm, so an operator gets only a limited time to decide.
         let held = case.timer().held(case.trouble_since().unwrap_or(case.at));
         let wait = (case.policy.grace + case.policy.benefit_wait).saturating_sub(held);
         if wait.is_zero() {
@@ -398,45 +454,76 @@ fn operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
 }
 
-/// Fails if the evidence for a verdict is too weak to act on without approval.
+/// Fails if the host may still be working, so that its fence needs approval.
 fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
-    let (observers, required) = (case.unreachable_since().len(), case.observers_required());
-    let is_probed_on_storage = case
-        .host
-        .probes
-        .iter()
-        .any(|it| matches!(it.result, ProbeResult::Down { on_storage, .. } if on_storage));
     match verdict {
-        Verdict::FailedStorage if case.devices.sole_storage().is_some() => {
-            closed(Cause::NoPowerLevel)
+        Verdict::FailedPoweredOff => Ok(()),
+        Verdict::FailedStorage => check_storage_loss(case),
+        Verdict::FailedDead | Verdict::Hung if case.host.is_agent_stopped => {
+            closed(Cause::AgentStopped)
         }
-        Verdict::FailedStorage if case.host.may_have_filtered_pings() => {
-            closed(Cause::PingsFiltered)
-        }
-        Verdict::FailedStorage | Verdict::FailedPoweredOff => Ok(()),
-        _ if !verdict.is_failure() && case.has_duplicates() && !case.has_second_copy() => {
-            closed(Cause::CopyUnseen)
-        }
-        _ if !verdict.is_failure() => Ok(()),
-        _ if case.host.is_agent_stopped => closed(Cause::AgentStopped),
+        Verdict::FailedDead => check_dead(case),
         Verdict::Hung => check_hung(case),
-        Verdict::FailedDead if observers < required && !case.has_lost_an_observer() => {
-            let detail =
-                format!("only {observers} of {required} required observers confirm the failure");
-            closed_with(Cause::TooFewObservers, detail)
-        }
-        Verdict::FailedDead if case.has_live_ceph_client() => closed(Cause::CephClientAlive),
-        Verdict::FailedDead if !is_probed_on_storage => closed(Cause::NoStorageObserver),
-        _ => Ok(()),
+        _ => check_not_failed(case),
     }
 }
 
+fn check_storage_loss(case: &Case) -> Result<(), Closed> {
+    if case.devices.sole_storage().is_some() {
+        return closed(Cause::NoPowerLevel);
+    }
+    if case.host.may_have_filtered_pings() {
+        return closed(Cause::PingsFiltered);
+    }
+    Ok(())
+}
+
+fn check_dead(case: &Case) -> Result<(), Closed> {
+    let observers = case.unreachable_since().len();
+    let required = case.observers_required();
+    // An observer that is silent itself does not contradict the other. The host gets the long grace period instead.
+    if observers < required && !case.has_lost_an_observer() {
+        let detail =
+            format!("only {observers} of {required} required observers confirm the failure");
+        return closed_with(Cause::TooFewObservers, detail);
+    }
+    if case.has_live_ceph_client() {
+        return closed(Cause::CephClientAlive);
+    }
+    let is_unreachable_on_storage = case.host.probes.iter().any(|probe| {
+        matches!(
+            probe.result,
+            ProbeResult::Down {
+                on_storage: true,
+                ..
+            }
+        )
+    });
+    if !is_unreachable_on_storage {
+        return closed(Cause::NoStorageObserver);
+    }
+    Ok(())
+}
+
+/// A host that has not failed is fenced only for its duplicates.
+fn check_not_failed(case: &Case) -> Result<(), Closed> {
+    if case.has_duplicates() && !case.has_second_copy() {
+        return closed(Cause::CopyUnseen);
+    }
+    Ok(())
+}
+
 fn check_hung(case: &Case) -> Result<(), Closed> {
-    let cause = match case.devices.sole_storage() {
-        _ if case.ceph_clients == CephClients::Gone => return Ok(()),
-        Some(_) => Cause::NoPowerLevel,
-        None if case.policy.fence_hung_hosts => return Ok(()),
-        None => Cause::Hung,
+    // Its guests have stopped working, so it needs no approval even without a power level.
+    if case.ceph_clients == CephClients::Gone {
+        return Ok(());
+    }
+    let cause = if case.devices.sole_storage().is_some() {
+        Cause::NoPowerLevel
+    } else if case.policy.fence_hung_hosts {
+        return Ok(());
+    } else {
+        Cause::Hung
     };
     let detail = format!("{}{}", cause.summary(), case.ceph_clients.remark());
     closed_until_ceph_answers(case, cause, detail)

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::case::{Case, KdumpWait};
 use crate::{Grace, KDUMP_WAIT, Verdict, between, seconds};
 
@@ -11,56 +13,43 @@ const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
 
 /// The grace period of a failed host: none, the usual one, or the long one.
 pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
+    // After most hosts were down at once, even one that is off or has crashed may be about to boot.
     let may_be_switched_on = case.peers.is_widespread && case.approver().is_none();
     let is_off = verdict == Verdict::FailedPoweredOff;
     if (is_off && !may_be_switched_on) || case.has_duplicates() {
         return Some(report(Duration::ZERO, Duration::ZERO, &[]));
     }
-    let (signs, single) = match verdict {
-        Verdict::FailedStorage => {
-            let witnesses = &case.peers.witnesses;
-            let single = (witnesses.len() == 1).then_some("doubled for a single witness");
-            (witnesses.iter().map(|one| one.since).collect(), single)
-        }
-        Verdict::FailedDead => {
-            let single =
-                (case.unreachable_since().len() == 1).then_some("doubled for a single observer");
-            (case.last_signs(), single)
-        }
-        Verdict::FailedPoweredOff => {
-            let incident = case.incident.as_ref();
-            let found_off_at = incident.and_then(|incident| incident.found_off_at);
-            (found_off_at.into_iter().collect(), None)
-        }
-        Verdict::Hung => (Vec::new(), None),
-        _ => return None,
-    };
-    // Compare elapsed durations instead of timestamps. If the clock was set back, the highest timestamp may not belong
-    // to the most recent event.
-    let starts = signs.into_iter().chain(case.trouble_since());
-    let held = starts.map(|start| case.timer().held(start)).min();
-    let held = held.unwrap_or_default();
+    let held = failed_for(case, verdict)?;
 
-    let mut period = case.policy.grace * if single.is_some() { 2 } else { 1 };
+    let mut period = case.policy.grace;
+    let mut notes = Vec::new();
+    if let Some(note) = reason_for_doubling(case, verdict) {
+        period *= 2;
+        notes.push(note.to_owned());
+    }
     let mut remaining = period.saturating_sub(held);
-    let mut notes: Vec<String> = single.map(str::to_owned).into_iter().collect();
-    if verdict == Verdict::FailedDead && case.proven_crash().is_some() && !may_be_switched_on {
+
+    let has_crashed = verdict == Verdict::FailedDead && case.proven_crash().is_some();
+    if has_crashed && !may_be_switched_on {
         period = Duration::ZERO;
         remaining = Duration::ZERO;
         notes.clear();
     } else if let Some(why) = reason_for_long_period(case, verdict) {
         notes = vec![format!("extended because {why}")];
+        // The long period starts again when the host's power returns, and when another host returns.
+        let mut elapsed = held;
+        if let Some(powered_at) = case.powered_at {
+            elapsed = elapsed.min(case.timer().held(powered_at));
+        }
         // Fencing a host that is off stops no guest, so it need not wait for the others.
-        let returned_at = if is_off { None } else { case.peers.returned_at };
-        if returned_at.is_some() {
+        if !is_off && let Some(returned_at) = case.peers.returned_at {
+            elapsed = elapsed.min(case.timer().held(returned_at));
             notes.push("restarted when another host returned".to_owned());
         }
-        let restarts = case.powered_at.into_iter().chain(returned_at);
-        let unbroken = restarts
-            .map(|at| case.timer().held(at))
-            .fold(held, Ord::min);
+        // For a host that answers nowhere, a gap in the evidence only pauses it.
+        elapsed = elapsed.max(case.unreachable_for);
         period = period.max(long_period(case));
-        remaining = remaining.max(period.saturating_sub(unbroken.max(case.unreachable_for)));
+        remaining = remaining.max(period.saturating_sub(elapsed));
     }
     if let Some((wait, note)) = kdump(case, verdict, held) {
         remaining = remaining.max(wait);
@@ -68,6 +57,46 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         notes.push(note.to_owned());
     }
     Some(report(period, remaining, &notes))
+}
+
+/// Returns how long all the evidence for a failure verdict has held; None for any other verdict.
+fn failed_for(case: &Case, verdict: Verdict) -> Option<Duration> {
+    let starts: Vec<UtcTime> = match verdict {
+        Verdict::FailedStorage => case
+            .peers
+            .witnesses
+            .iter()
+            .map(|witness| witness.since)
+            .collect(),
+        Verdict::FailedDead => case.last_signs(),
+        Verdict::FailedPoweredOff => {
+            let incident = case.incident.as_ref();
+            let found_off_at = incident.and_then(|incident| incident.found_off_at);
+            found_off_at.into_iter().collect()
+        }
+        Verdict::Hung => Vec::new(),
+        _ => return None,
+    };
+    // Compare elapsed durations instead of timestamps. If the clock was set back, the highest timestamp may not belong
+    // to the most recent event.
+    let shortest = starts
+        .into_iter()
+        .chain(case.trouble_since())
+        .map(|start| case.timer().held(start))
+        .min();
+    Some(shortest.unwrap_or_default())
+}
+
+fn reason_for_doubling(case: &Case, verdict: Verdict) -> Option<&'static str> {
+    match verdict {
+        Verdict::FailedStorage if case.peers.witnesses.len() == 1 => {
+            Some("doubled for a single witness")
+        }
+        Verdict::FailedDead if case.unreachable_since().len() == 1 => {
+            Some("doubled for a single observer")
+        }
+        _ => None,
+    }
 }
 
 fn long_period(case: &Case) -> Duration {
@@ -83,7 +112,9 @@ fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
     if case.approver().is_some() {
         return None;
     }
-    if let Some((domain, count @ 2..)) = &case.peers.worst_domain {
+    if let Some((domain, count)) = &case.peers.worst_domain
+        && *count >= 2
+    {
         return Some(format!("{count} hosts in {domain} have failed"));
     }
     let is_dead = verdict == Verdict::FailedDead;
@@ -105,17 +136,26 @@ fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
 
 /// Whether the power of a host has returned that could not be fenced without it, and some of its guests cannot move.
 fn boots_for_its_guests(case: &Case) -> bool {
-    let is_needed = case
+    let Some(powered_at) = case.powered_at else {
+        return false;
+    };
+    let has_power_after_usual_period = case
+        .trouble_since()
+        .is_some_and(|lost_at| between(lost_at, powered_at) > case.policy.grace);
+    // Of the `wanted` guests, `recoverable - stopped` can move.
+    let has_guests_that_cannot_move = case
         .impact
         .is_some_and(|impact| impact.wanted + impact.stopped > impact.recoverable);
-    let outage = case.trouble_since().zip(case.powered_at);
-    is_needed && outage.is_some_and(|(lost_at, at)| between(lost_at, at) > case.policy.grace)
+    has_power_after_usual_period && has_guests_that_cannot_move
 }
 
 /// Returns how much longer the fence may wait for kdump. `held` is how long the host has been down.
 fn kdump(case: &Case, verdict: Verdict, held: Duration) -> Option<(Duration, &'static str)> {
+    // A host that sends heartbeats or is off is not writing a dump.
+    if matches!(verdict, Verdict::FailedStorage | Verdict::FailedPoweredOff) {
+        return None;
+    }
     match case.kdump {
-        _ if matches!(verdict, Verdict::FailedStorage | Verdict::FailedPoweredOff) => None,
         KdumpWait::Over => None,
         KdumpWait::Listening => {
             // The kdump listener starts after the host falls silent, and later still if it is busy.
@@ -133,9 +173,14 @@ fn kdump(case: &Case, verdict: Verdict, held: Duration) -> Option<(Duration, &'s
 }
 
 fn report(period: Duration, remaining: Duration, notes: &[String]) -> Grace {
+    // Round up, because zero means that the period has ended.
+    let mut remaining_seconds = remaining.as_secs();
+    if remaining.subsec_nanos() > 0 {
+        remaining_seconds += 1;
+    }
     Grace {
         seconds: period.as_secs(),
-        remaining_seconds: remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0),
+        remaining_seconds,
         detail: notes.join("; "),
     }
 }

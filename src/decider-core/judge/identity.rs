@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::{
-    DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power, Storage,
-    StorageLevel, Timer, Verification, between, seconds,
+    CephCluster, DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power,
+    Storage, StorageLevel, Timer, Verification, between, seconds,
 };
 use ha_model::UtcTime;
 
@@ -47,10 +47,14 @@ impl DeviceProblem {
 
 impl HostRecord {
     pub(crate) fn is_verified(&self, level: &str, host: &Host) -> bool {
-        self.verified.get(level).is_some_and(|it| {
-            let uuids = it.system_uuid.as_ref().zip(host.system_uuid.as_ref());
-            uuids.is_none_or(|(then, now)| then == now)
-        })
+        let Some(verification) = self.verified.get(level) else {
+            return false;
+        };
+        // A different system UUID means that the hardware has changed, so the level may control the old machine.
+        match (&verification.system_uuid, &host.system_uuid) {
+            (Some(verified), Some(current)) => verified == current,
+            _ => true,
+        }
     }
 
     /// Returns the mark in the BMC's log, if that BMC is verified and the host has not rebooted since.
@@ -69,18 +73,27 @@ impl HostRecord {
     }
 
     pub(crate) fn is_check_due(&self, host: &Host, devices: &Devices, timer: Timer) -> bool {
-        let mut problems = self.device_problems.values();
-        let period = match problems.len() {
-            0 => CHECK_EVERY,
-            _ if problems.any(|it| it.reports_off && !it.is_wrong_device) => RECHECK_OFF_AFTER,
-            _ => RECHECK_PROBLEM_EVERY,
+        let has_unconfirmed_off = self
+            .device_problems
+            .values()
+            .any(|problem| problem.reports_off && !problem.is_wrong_device);
+        let period = if self.device_problems.is_empty() {
+            CHECK_EVERY
+        } else if has_unconfirmed_off {
+            RECHECK_OFF_AFTER
+        } else {
+            RECHECK_PROBLEM_EVERY
         };
-        timer.is_due(self.checked_at, period)
-            || !self.checked.iter().eq(subject(host, devices))
-            || self
-                .log_mark
-                .as_ref()
-                .is_some_and(|it| it.boot_id != host.boot_id)
+        if timer.is_due(self.checked_at, period) {
+            return true;
+        }
+        let have_inputs_changed = !self.checked.iter().eq(check_inputs(host, devices));
+        // A mark in the BMC's log is valid for one boot only.
+        let needs_new_mark = self
+            .log_mark
+            .as_ref()
+            .is_some_and(|mark| mark.boot_id != host.boot_id);
+        have_inputs_changed || needs_new_mark
     }
 
     /// Records the result of checking a running host's fence devices. Returns a description of each change.
@@ -98,29 +111,15 @@ impl HostRecord {
         // triggers another check.
         let levels = checks.iter().map(|check| &check.level);
         self.checked = levels.chain(evidence(host, devices)).cloned().collect();
-        let is_configured = |level: &String| devices.all_levels().any(|one| one == level);
+        let is_configured =
+            |level: &String| devices.all_levels().any(|configured| configured == level);
         self.verified.retain(|level, _| is_configured(level));
         self.device_problems.retain(|level, _| is_configured(level));
         self.unrelated_uuids.retain(|level, _| is_configured(level));
-        // Some vendors use the same system UUID in every machine, so only a unique UUID verifies a device.
-        let is_twin = |other: &&Host| other.system_uuid == host.system_uuid;
-        let is_unique = || facts.hosts.values().filter(is_twin).count() == 1;
         let mut changes = Vec::new();
-        for check in checks
-            .iter()
-            .filter(|it| devices.levels.contains(&it.level))
-        {
-            let level = &check.level;
-            let owner = other_owner(check, host, facts);
-            let problem = self.problem(check, owner);
-            let is_match = problem.is_none() && uuids_match(check, host) == Some(true);
-            changes.extend(self.set_problem(level, problem));
-            if owner.is_none() {
-                changes.extend(self.note_uuid(check, host));
-            }
-            if is_match && !self.is_verified(level, host) && is_unique() {
-                self.verify(level, host, None, now);
-                changes.push(format!("{level} verified by its system UUID"));
+        for check in checks {
+            if devices.levels.contains(&check.level) {
+                changes.extend(self.record_power_check(facts, host, check, now));
             }
         }
         self.log_mark = checks.iter().find_map(|check| {
@@ -138,6 +137,30 @@ impl HostRecord {
         changes
     }
 
+    fn record_power_check(
+        &mut self,
+        facts: &Facts,
+        host: &Host,
+        check: &LevelCheck,
+        now: UtcTime,
+    ) -> Vec<String> {
+        let level = &check.level;
+        let owner = other_owner(check, host, facts);
+        let problem = self.problem(check, owner);
+        let is_match = problem.is_none() && uuids_match(check, host) == Some(true);
+        let mut changes = Vec::new();
+        changes.extend(self.set_problem(level, problem));
+        if owner.is_none() {
+            changes.extend(self.note_uuid(check, host));
+        }
+        // Some vendors use the same system UUID in every machine, so only a unique UUID verifies a device.
+        if is_match && !self.is_verified(level, host) && has_unique_uuid(host, facts) {
+            self.verify(level, host, None, now);
+            changes.push(format!("{level} verified by its system UUID"));
+        }
+        changes
+    }
+
     fn record_storage_check(
         &mut self,
         facts: &Facts,
@@ -148,31 +171,13 @@ impl HostRecord {
         now: UtcTime,
     ) -> Vec<String> {
         let message = match &check.ceph {
+            Some(cluster) => self.record_inspection(facts, name, host, level, cluster, now),
             None => check.power.clone().err(),
-            Some(cluster) => {
-                if matches!(host.storage, Storage::Reachable { since } if between(since, now) >= DAEMON_START_MAX)
-                {
-                    self.metadata_server = None;
-                }
-                self.note_cluster(name, host, level, facts, cluster);
-                let clients = level.clients(host, self);
-                let has_session = cluster.clients.as_ref().map(|it| !it.is_disjoint(&clients));
-                self.has_unlisted_clients = has_session == Some(false);
-                if has_session == Some(true) {
-                    self.ceph_client_boot.clone_from(&host.boot_id);
-                }
-                level
-                    .problem(name, host, self, facts)
-                    .or_else(|| clients.iter().find_map(|it| cluster.listing(*it)))
-                    .or_else(|| {
-                        self.has_unlisted_clients
-                            .then(|| UNLISTED_CLIENTS.to_owned())
-                    })
-            }
         };
         let is_sound = message.is_none();
         let problem = message.map(|message| DeviceProblem::new(message, false));
-        let mut changes = Vec::from_iter(self.set_problem(&level.id, problem));
+        let mut changes = Vec::new();
+        changes.extend(self.set_problem(&level.id, problem));
         if self.unconfirmed(level, host).is_some() {
             self.verified.remove(&level.id);
         } else if is_sound && !self.is_verified(&level.id, host) {
@@ -182,10 +187,53 @@ impl HostRecord {
         changes
     }
 
+    /// Records what the storage level's cluster shows about the running host. Returns the level's problem, if any.
+    fn record_inspection(
+        &mut self,
+        facts: &Facts,
+        name: &str,
+        host: &Host,
+        level: &StorageLevel,
+        cluster: &CephCluster,
+        now: UtcTime,
+    ) -> Option<String> {
+        // A metadata server is forgotten only once it would have had the time to appear in Ceph's map again.
+        if let Storage::Reachable { since } = host.storage
+            && between(since, now) >= DAEMON_START_MAX
+        {
+            self.metadata_server = None;
+        }
+        self.note_cluster(name, host, level, facts, cluster);
+        let addresses = level.clients(host, self);
+        let has_session = cluster
+            .clients
+            .as_ref()
+            .map(|clients| !clients.is_disjoint(&addresses));
+        self.has_unlisted_clients = has_session == Some(false);
+        if has_session == Some(true) {
+            self.ceph_client_boot.clone_from(&host.boot_id);
+        }
+
+        if let Some(problem) = level.problem(name, host, self, facts) {
+            return Some(problem);
+        }
+        if let Some(entry) = addresses
+            .iter()
+            .find_map(|address| cluster.listing(*address))
+        {
+            return Some(entry);
+        }
+        if self.has_unlisted_clients {
+            return Some(UNLISTED_CLIENTS.to_owned());
+        }
+        None
+    }
+
     /// Records a device's system UUID if it matches no host. A mismatch alone is inconclusive, because some BMCs report
     /// a UUID of their own. A change of that UUID, however, may indicate a different device.
     fn note_uuid(&mut self, check: &LevelCheck, host: &Host) -> Option<String> {
-        let (level, device_uuid) = (&check.level, check.system_uuid.as_ref()?);
+        let level = &check.level;
+        let device_uuid = check.system_uuid.as_ref()?;
         if uuids_match(check, host)? {
             self.unrelated_uuids.remove(level);
             return None;
@@ -212,15 +260,19 @@ impl HostRecord {
     /// Returns the problem that a check found. `owner` is another host whose UUID the level reports.
     fn problem(&self, check: &LevelCheck, owner: Option<&String>) -> Option<DeviceProblem> {
         let old = self.device_problems.get(&check.level);
-        if let Some((owner, uuid)) = owner.zip(check.system_uuid.as_ref()) {
+        if let Some(owner) = owner
+            && let Some(uuid) = &check.system_uuid
+        {
             let message = format!("reports system UUID {uuid}, which belongs to {owner}");
             return Some(DeviceProblem::new(message, true));
         }
         match &check.power {
+            // A wrong device does not become trustworthy by failing to answer.
             Err(_) if self.is_wrong(&check.level) => old.cloned(),
             Err(error) => Some(DeviceProblem::new(error.clone(), false)),
             Ok(Power::Off) => {
-                let mut problem = DeviceProblem::off(old.is_some_and(|it| it.reports_off));
+                let is_second_off = old.is_some_and(|old| old.reports_off);
+                let mut problem = DeviceProblem::off(is_second_off);
                 if !check.outlets_off.is_empty() {
                     problem.message += &format!(" ({})", check.outlets_off.join(", "));
                 }
@@ -252,18 +304,17 @@ impl HostRecord {
     }
 
     pub(crate) fn verify(&mut self, level: &str, host: &Host, by: Option<&str>, at: UtcTime) {
-        let (by, system_uuid) = (by.map(str::to_owned), host.system_uuid.clone());
         let verification = Verification {
             at,
-            by,
-            system_uuid,
+            by: by.map(str::to_owned),
+            system_uuid: host.system_uuid.clone(),
         };
         self.verified.insert(level.to_owned(), verification);
     }
 }
 
 /// Returns the inputs of a device check: the levels, Ceph's monitors and the agent's data.
-fn subject<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item = &'a String> {
+fn check_inputs<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item = &'a String> {
     let mon_host = devices.storage.iter().flat_map(|level| &level.mon_host);
     devices
         .all_levels()
@@ -273,8 +324,21 @@ fn subject<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item = &'a
 
 /// Returns the agent's data against which the levels are verified: addresses and system UUID.
 fn evidence<'a>(host: &'a Host, devices: &Devices) -> impl Iterator<Item = &'a String> {
-    let addresses = devices.storage.as_ref().map(|_| &host.addresses);
-    addresses.into_iter().flatten().chain(&host.system_uuid)
+    // Only a storage level depends on the addresses.
+    let addresses: &[String] = if devices.storage.is_some() {
+        &host.addresses
+    } else {
+        &[]
+    };
+    addresses.iter().chain(&host.system_uuid)
+}
+
+fn has_unique_uuid(host: &Host, facts: &Facts) -> bool {
+    let owners = facts
+        .hosts
+        .values()
+        .filter(|other| other.system_uuid == host.system_uuid);
+    owners.count() == 1
 }
 
 /// Returns the other host whose system UUID this host's fence level reports.
@@ -305,14 +369,23 @@ pub fn is_same_uuid(of_bmc: &str, of_host: &str) -> Option<bool> {
 /// and IPMI reverses all 16 bytes.
 fn byte_orders(uuid: &str) -> Option<[[u8; 16]; 4]> {
     let given = bytes(uuid)?;
-    let back = u128::from_be_bytes(given).to_le_bytes();
-    Some([given, fields_swapped(given), back, fields_swapped(back)])
+    let mut reversed = given;
+    reversed.reverse();
+    Some([
+        given,
+        fields_swapped(given),
+        reversed,
+        fields_swapped(reversed),
+    ])
 }
 
 fn bytes(uuid: &str) -> Option<[u8; 16]> {
     let digits = uuid.replace('-', "");
-    let number = u128::from_str_radix(&digits, 16).ok();
-    number.filter(|_| digits.len() == 32).map(u128::to_be_bytes)
+    if digits.len() != 32 {
+        return None;
+    }
+    let number = u128::from_str_radix(&digits, 16).ok()?;
+    Some(number.to_be_bytes())
 }
 
 fn fields_swapped(mut uuid: [u8; 16]) -> [u8; 16] {

@@ -39,14 +39,19 @@ pub(crate) struct Finding {
 }
 
 pub(crate) fn find(case: &Case) -> Finding {
-    let mut rows = (1..).zip(ROWS);
-    let matched = rows.find_map(|(number, row)| Some((number, row(case)?)));
-    let unknown = || (10, (Verdict::Unknown, silence(case)));
-    let (row, (verdict, evidence)) = matched.unwrap_or_else(unknown);
+    for (row, evaluate) in (1..).zip(ROWS) {
+        if let Some((verdict, evidence)) = evaluate(case) {
+            return Finding {
+                row,
+                verdict,
+                evidence,
+            };
+        }
+    }
     Finding {
-        row,
-        verdict,
-        evidence,
+        row: 10,
+        verdict: Verdict::Unknown,
+        evidence: silence(case),
     }
 }
 
@@ -65,12 +70,11 @@ fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
 
 /// Returns when a reporting host lost its storage, if enough polls have failed.
 fn lost_since(case: &Case) -> Option<UtcTime> {
-    match case.host.storage {
-        Storage::Lost { since, rounds, .. } if case.host.is_alive() => {
-            suspicion(case, rounds).is_none().then_some(since)
-        }
-        _ => None,
-    }
+    let Storage::Lost { since, rounds, .. } = case.host.storage else {
+        return None;
+    };
+    let is_confirmed = case.host.is_alive() && suspicion(case, rounds).is_none();
+    is_confirmed.then_some(since)
 }
 
 /// Returns why the failed polls do not count as a storage loss; None if they do.
@@ -82,10 +86,15 @@ fn suspicion(case: &Case, rounds: u32) -> Option<String> {
         return Some(format!("pings are lost, but {} responds", service.address));
     }
     let age = case.timer().age(case.trouble_since()?);
-    (!case.host.lost_storage.is_empty() && age < NOTICE_PERIOD).then(|| {
-        let (have, need) = (age.as_secs(), NOTICE_PERIOD.as_secs());
-        format!("storage lost for {have} s; other hosts have {need} s to notice it too")
-    })
+    let has_lost_service_or_path = !case.host.lost_storage.is_empty();
+    if has_lost_service_or_path && age < NOTICE_PERIOD {
+        let have = age.as_secs();
+        let need = NOTICE_PERIOD.as_secs();
+        return Some(format!(
+            "storage lost for {have} s; other hosts have {need} s to notice it too"
+        ));
+    }
+    None
 }
 
 /// Describes the loss, with the failed services or path and the guests that confirm it.
@@ -93,12 +102,17 @@ fn loss(case: &Case, since: UtcTime) -> String {
     let seconds = between(since, case.at).as_secs();
     let mut details = Vec::new();
     if !case.host.lost_storage.is_empty() {
-        let names = case.host.lost_gateways().map(|one| one.address.as_str());
-        let names = names.filter(|name| case.peers.lost_backend.as_deref() == Some(backend(name)));
-        details.extend(names.map(str::to_owned));
+        for gateway in case.host.lost_gateways() {
+            if case.peers.lost_backend.as_deref() == Some(backend(&gateway.address)) {
+                details.push(gateway.address.clone());
+            }
+        }
     }
-    let paused = case.impact.map(|it| it.io_errors).filter(|it| *it > 0);
-    details.extend(paused.map(|count| format!("guests with I/O errors: {count}")));
+    if let Some(impact) = case.impact
+        && impact.io_errors > 0
+    {
+        details.push(format!("guests with I/O errors: {}", impact.io_errors));
+    }
     if details.is_empty() {
         format!("storage lost for {seconds} s")
     } else {
@@ -107,33 +121,49 @@ fn loss(case: &Case, since: UtcTime) -> String {
 }
 
 fn storage_failed(case: &Case) -> Option<(Verdict, String)> {
-    let (since, witnesses) = (lost_since(case)?, &case.peers.witnesses);
-    (witnesses.len() >= case.peers.witnesses_required.max(1)).then(|| {
-        let names = Vec::from_iter(witnesses.iter().map(|one| one.host.as_str())).join(" and ");
-        let evidence = format!("{}, but reachable from {names}", loss(case, since));
-        (Verdict::FailedStorage, evidence)
-    })
+    let since = lost_since(case)?;
+    let witnesses = &case.peers.witnesses;
+    if witnesses.len() < case.peers.witnesses_required.max(1) {
+        return None;
+    }
+    let names: Vec<&str> = witnesses
+        .iter()
+        .map(|witness| witness.host.as_str())
+        .collect();
+    let evidence = format!(
+        "{}, but reachable from {}",
+        loss(case, since),
+        names.join(" and ")
+    );
+    Some((Verdict::FailedStorage, evidence))
 }
 
 fn shared_storage_outage(case: &Case) -> Option<(Verdict, String)> {
     let loss = loss(case, lost_since(case)?);
-    let (found, required) = (case.peers.witnesses.len(), case.peers.witnesses_required);
+    let found = case.peers.witnesses.len();
+    let required = case.peers.witnesses_required;
     let evidence = format!("{loss}; {found} of {required} required witnesses reach it");
     Some((Verdict::SharedStorageOutage, evidence))
 }
 
 fn healthy_or_suspect(case: &Case) -> Option<(Verdict, String)> {
+    if !case.host.is_alive() {
+        return None;
+    }
     match case.host.storage {
-        _ if !case.host.is_alive() => None,
         Storage::Reachable { .. } => Some((Verdict::Healthy, "storage reachable".to_owned())),
         Storage::Lost { rounds, .. } => Some((Verdict::Suspect, suspicion(case, rounds)?)),
         Storage::Unknown => None,
     }
 }
 
+/// Matches every remaining host that sends heartbeats, so the later rows see only silent hosts.
 fn no_storage_reading(case: &Case) -> Option<(Verdict, String)> {
-    let evidence = || "heartbeats arrive, but there is no storage reading".to_owned();
-    case.host.is_alive().then(|| (Verdict::Unknown, evidence()))
+    if !case.host.is_alive() {
+        return None;
+    }
+    let evidence = "heartbeats arrive, but there is no storage reading";
+    Some((Verdict::Unknown, evidence.to_owned()))
 }
 
 /// Matches a host whose fence device reports off. A host that answers pings never matches, regardless of what its BMC
@@ -152,8 +182,8 @@ fn powered_off(case: &Case) -> Option<(Verdict, String)> {
 fn dead(case: &Case) -> Option<(Verdict, String)> {
     let is_unreachable = !case.unreachable_since().is_empty() && !case.host.answers_pings();
     let is_stale = !case.decider.has_nova || case.is_service_stale(case.stale_period());
-    (is_unreachable && (is_stale || case.proven_crash().is_some()))
-        .then(|| (Verdict::FailedDead, silence(case)))
+    let is_dead = is_unreachable && (is_stale || case.proven_crash().is_some());
+    is_dead.then(|| (Verdict::FailedDead, silence(case)))
 }
 
 fn hung(case: &Case) -> Option<(Verdict, String)> {
@@ -167,42 +197,59 @@ fn agent_down(case: &Case) -> Option<(Verdict, String)> {
 
 /// Whether the host's Nova service has reported since its agent fell silent, and still reports.
 fn is_service_alive(case: &Case) -> bool {
-    case.nova
-        .report()
-        .is_some_and(|report| Some(report.after.sent_at) >= case.trouble_since())
-        && case.service_still_for() < Some(case.stale_period())
+    let Some(report) = case.nova.report() else {
+        return false;
+    };
+    let has_reported_since = case
+        .trouble_since()
+        .is_none_or(|since| report.after.sent_at >= since);
+    let still_reports = case
+        .service_still_for()
+        .is_none_or(|still| still < case.stale_period());
+    has_reported_since && still_reports
 }
 
 /// All the evidence about a silent host.
 fn silence(case: &Case) -> String {
     let since = case.trouble_since().unwrap_or(case.at);
     let seconds = between(since, case.at).as_secs();
-    let mut parts = vec![format!("silent for {seconds} s")];
-    let (down, all) = (case.unreachable_since().len(), case.host.probes.len());
-    parts.push(match all {
-        _ if case.host.answers_pings() => "answers pings".to_owned(),
-        0 => "no observer probes it".to_owned(),
-        _ if down == 0 => "no observer has confirmed it yet".to_owned(),
-        _ => format!("unreachable from {down} of {all} observers"),
-    });
-    parts.extend(
-        case.power
-            .map(|it| format!("its fence device reports power {it}")),
-    );
-    parts.extend(case.proven_crash().map(|kind| kind.describe().to_owned()));
+    let mut parts = vec![format!("silent for {seconds} s"), probe_evidence(case)];
+    if let Some(power) = case.power {
+        parts.push(format!("its fence device reports power {power}"));
+    }
+    if let Some(crash) = case.proven_crash() {
+        parts.push(crash.describe().to_owned());
+    }
     parts.extend(service_evidence(case));
     parts.join("; ")
 }
 
+fn probe_evidence(case: &Case) -> String {
+    let down = case.unreachable_since().len();
+    let all = case.host.probes.len();
+    if case.host.answers_pings() {
+        "answers pings".to_owned()
+    } else if all == 0 {
+        "no observer probes it".to_owned()
+    } else if down == 0 {
+        "no observer has confirmed it yet".to_owned()
+    } else {
+        format!("unreachable from {down} of {all} observers")
+    }
+}
+
 fn service_evidence(case: &Case) -> Option<String> {
     let still = case.service_still_for()?;
-    let (seconds, is_stale) = (still.as_secs(), still >= case.stale_period());
+    let seconds = still.as_secs();
+    let is_stale = still >= case.stale_period();
     let silence = format!("no report to Nova for {seconds} s");
     if is_service_alive(case) {
         Some(format!("its Nova service reported about {seconds} s ago"))
     } else if is_stale && !case.is_service_stale(case.stale_period()) {
         Some(format!("{silence}, but none from other hosts either"))
+    } else if still > case.policy.nova_report_interval {
+        Some(silence)
     } else {
-        (still > case.policy.nova_report_interval).then_some(silence)
+        None
     }
 }
