@@ -15,7 +15,8 @@ impl StorageLevel {
     /// Creates a level. Its ID changes with the addresses, so that an operator's confirmation covers only these
     /// addresses.
     pub fn new(cluster: &str, addresses: BTreeSet<IpAddr>, ignored: BTreeSet<IpAddr>) -> Self {
-        let [added, omitted] = [&addresses, &ignored].map(address_list);
+        let added = address_list(&addresses);
+        let omitted = address_list(&ignored);
         let digest = Sha256::digest(format!("{cluster}\n{added}\n{omitted}"));
         let hash = base16ct::lower::encode_string(digest.get(..3).unwrap_or_default());
         StorageLevel {
@@ -76,20 +77,32 @@ impl StorageLevel {
         host: &Host,
         monitors: &BTreeSet<SocketAddr>,
     ) -> Option<IpAddr> {
-        let monitors = || monitors.iter().map(SocketAddr::ip);
         // A client keeps the address that its first monitor saw, so only the monitors that the host is given matter.
-        let is_learned = monitors().any(|it| host.ceph_monitors.contains(&it))
-            && host
-                .ceph_sources
-                .iter()
-                .all(|it| !self.ignored.contains(it));
-        let is_known = |monitor: &IpAddr| {
-            self.addresses
-                .iter()
-                .any(|address| address.is_ipv4() == monitor.is_ipv4())
-                || monitor.is_ipv4() && self.subnets(host).any(|subnet| subnet.contains(*monitor))
-        };
-        monitors().find(|it| !is_learned && !is_known(it))
+        let has_reported_sources = monitors
+            .iter()
+            .any(|monitor| host.ceph_monitors.contains(&monitor.ip()));
+        let is_source_ignored = host
+            .ceph_sources
+            .iter()
+            .any(|source| self.ignored.contains(source));
+        if has_reported_sources && !is_source_ignored {
+            return None;
+        }
+        monitors
+            .iter()
+            .map(SocketAddr::ip)
+            .find(|monitor| !self.has_source_for(host, *monitor))
+    }
+
+    /// Whether the operator has listed an address of the monitor's family, or the host is on the monitor's IPv4 subnet.
+    fn has_source_for(&self, host: &Host, monitor: IpAddr) -> bool {
+        let is_configured = self
+            .addresses
+            .iter()
+            .any(|address| address.is_ipv4() == monitor.is_ipv4());
+        let is_on_subnet =
+            monitor.is_ipv4() && self.subnets(host).any(|subnet| subnet.contains(monitor));
+        is_configured || is_on_subnet
     }
 
     fn subnets(&self, host: &Host) -> impl Iterator<Item = Subnet> {
@@ -111,25 +124,36 @@ impl HostRecord {
         self.ceph_monitors.clone_from(&cluster.monitors);
         let may_be_source = |subnet: &Subnet| {
             host.ceph_sources.contains(&subnet.address())
-                || cluster.monitors.iter().any(|it| subnet.contains(it.ip()))
+                || cluster
+                    .monitors
+                    .iter()
+                    .any(|monitor| subnet.contains(monitor.ip()))
         };
-        let unused = level.subnets(host).filter(|it| !may_be_source(it));
-        let unused = BTreeSet::from_iter(unused.map(|it| it.address()));
-        let of_others = addresses_of_others(name, facts).map(|(_, address)| address);
-        self.shared_addresses = of_others.filter(|it| unused.contains(it)).collect();
+        // An address that another host has too is left out of the fence, unless this host may use it for Ceph.
+        let unused: BTreeSet<IpAddr> = level
+            .subnets(host)
+            .filter(|subnet| !may_be_source(subnet))
+            .map(|subnet| subnet.address())
+            .collect();
+        self.shared_addresses = addresses_of_others(name, facts)
+            .map(|(_, address)| address)
+            .filter(|address| unused.contains(address))
+            .collect();
+        // Ceph forgets a dead metadata server before its host is fenced, so an earlier finding is kept.
         let clients = level.clients(host, self);
-        let server = clients.intersection(&cluster.metadata_servers).next();
-        self.metadata_server = server.copied().or(self.metadata_server);
+        if let Some(address) = clients.intersection(&cluster.metadata_servers).next() {
+            self.metadata_server = Some(*address);
+        }
     }
 
     /// A configured address that neither the agent nor an operator has confirmed as the host's.
     pub(crate) fn unconfirmed(&self, level: &StorageLevel, host: &Host) -> Option<IpAddr> {
-        let is_confirmed = self.is_verified(&level.id, host)
-            && self
-                .verified
-                .get(&level.id)
-                .is_some_and(|it| it.by.is_some());
-        level.unreported(host).filter(|_| !is_confirmed)
+        let verification = self.verified.get(&level.id);
+        let is_by_operator = verification.is_some_and(|verification| verification.by.is_some());
+        if is_by_operator && self.is_verified(&level.id, host) {
+            return None;
+        }
+        level.unreported(host)
     }
 }
 
@@ -145,13 +169,17 @@ impl Blocklist {
     }
 
     pub(crate) fn adding(&self) -> Action {
-        let (cluster, addresses) = (self.cluster.clone(), self.addresses.clone());
-        Action::Blocklist { cluster, addresses }
+        Action::Blocklist {
+            cluster: self.cluster.clone(),
+            addresses: self.addresses.clone(),
+        }
     }
 
     pub(crate) fn removal(&self) -> Action {
-        let (cluster, addresses) = (self.cluster.clone(), self.addresses.clone());
-        Action::Unblocklist { cluster, addresses }
+        Action::Unblocklist {
+            cluster: self.cluster.clone(),
+            addresses: self.addresses.clone(),
+        }
     }
 }
 
@@ -161,20 +189,24 @@ pub(crate) fn unfenced_instance(
     guest: Option<&Guest>,
     cluster: CephIdentity<'_>,
 ) -> Option<String> {
-    let has_new_volume =
-        |(server, guest): (&Server, &Guest)| server.volumes.len() > guest.devices.volumes;
-    unfenced_disk(guest, cluster).or_else(|| {
-        let why = || "it has a volume that the agent has not reported".to_owned();
-        server.zip(guest).is_some_and(has_new_volume).then(why)
-    })
+    if let Some(why) = unfenced_disk(guest, cluster) {
+        return Some(why);
+    }
+    if let Some(server) = server
+        && let Some(guest) = guest
+        && server.volumes.len() > guest.devices.volumes
+    {
+        return Some("it has a volume that the agent has not reported".to_owned());
+    }
+    None
 }
 
 impl CephCluster {
     /// Describes the blocklist entry that covers an address, if there is one.
     pub(crate) fn listing(&self, address: IpAddr) -> Option<String> {
-        let covers =
-            |range: &&String| Subnet::from_cidr(range).is_some_and(|it| it.contains(address));
-        let range = self.listed.iter().find(covers)?;
+        let range = self.listed.iter().find(|range| {
+            Subnet::from_cidr(range).is_some_and(|subnet| subnet.contains(address))
+        })?;
         Some(format!(
             "{address} is blocklisted, although the host has no incident (the entry covers {range})"
         ))
@@ -183,8 +215,12 @@ impl CephCluster {
 
 /// Returns the reason why a disk of the guest may stay writable after its host is blocklisted on this cluster, if any.
 pub(crate) fn unfenced_disk(guest: Option<&Guest>, cluster: CephIdentity<'_>) -> Option<String> {
-    let Some((guest, disks)) = guest.and_then(|guest| Some((guest, guest.disks.as_ref()?))) else {
-        return Some("the agent has not reported its disks".to_owned());
+    const UNREPORTED: &str = "the agent has not reported its disks";
+    let Some(guest) = guest else {
+        return Some(UNREPORTED.to_owned());
+    };
+    let Some(disks) = &guest.disks else {
+        return Some(UNREPORTED.to_owned());
     };
     if let Some(disk) = disks.iter().find(|disk| !disk.starts_with("rbd:")) {
         return Some(format!("its disk {disk} is not on Ceph"));
@@ -212,21 +248,31 @@ pub(crate) fn reported(host: &Host) -> impl Iterator<Item = Subnet> {
     addresses.filter_map(|text| Subnet::from_cidr(text))
 }
 
+/// Returns the reported and configured addresses of every host but `name`, each with its host.
 fn addresses_of_others<'a>(
     name: &str,
     facts: &'a Facts,
 ) -> impl Iterator<Item = (&'a String, IpAddr)> {
     let others = facts.hosts.iter().filter(move |(other, _)| *other != name);
     others.flat_map(|(other, host)| {
-        let level = facts.devices.get(other).and_then(|it| it.storage.as_ref());
-        let configured = level.into_iter().flat_map(|it| &it.addresses).copied();
-        let all = reported(host).map(|it| it.address()).chain(configured);
+        let level = facts
+            .devices
+            .get(other)
+            .and_then(|devices| devices.storage.as_ref());
+        let configured = level
+            .into_iter()
+            .flat_map(|level| &level.addresses)
+            .copied();
+        let all = reported(host)
+            .map(|subnet| subnet.address())
+            .chain(configured);
         all.map(move |address| (other, address))
     })
 }
 
 fn address_list(addresses: &BTreeSet<IpAddr>) -> String {
-    Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(", ")
+    let texts: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
+    texts.join(", ")
 }
 
 #[cfg(test)]
@@ -235,7 +281,7 @@ mod tests {
 
     #[test]
     fn a_disk_is_on_the_cluster_if_one_of_its_monitors_is() {
-        let monitors = ["10.0.0.1:6789", "[fd00::1]:3300"].map(|it| it.parse().unwrap());
+        let monitors = ["10.0.0.1:6789", "[fd00::1]:3300"].map(|address| address.parse().unwrap());
         for (lists, is_released) in [
             (&["10.0.0.1:6789"][..], true),
             (&["10.0.0.9:6789,10.0.0.1:6789", "[fd00::1]:3300"], true),

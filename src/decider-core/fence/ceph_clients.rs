@@ -5,6 +5,7 @@
 //! it is not repeated if it fails.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use super::blocklist::reported;
 use crate::Action;
@@ -20,14 +21,17 @@ pub(crate) fn evict(turn: &mut Turn<'_>) {
     if !case.devices.has_ceph || is_ambiguous || case.has_outlived_its_agent() {
         return;
     }
-    let mut addresses = BTreeSet::from_iter(reported(&case.host).map(|it| it.address()));
-    let others = turn
-        .facts
-        .hosts
-        .iter()
-        .filter(|(name, _)| **name != case.name);
-    for subnet in others.flat_map(|(_, host)| reported(host)) {
-        addresses.remove(&subnet.address());
+    let mut addresses: BTreeSet<IpAddr> = reported(&case.host)
+        .map(|subnet| subnet.address())
+        .collect();
+    // A client at an address that another host has too may belong to that host.
+    for (name, other) in &turn.facts.hosts {
+        if *name == case.name {
+            continue;
+        }
+        for subnet in reported(other) {
+            addresses.remove(&subnet.address());
+        }
     }
     if !addresses.is_empty() {
         let what = "evicting the host's Ceph clients, to release their locks";

@@ -10,9 +10,10 @@ use crate::guests::ledger;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::gates::FLAPPING_PERIOD;
 use crate::memory::host_memory::Attempt;
+use crate::memory::requests::Finished;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, DeviceProblem, EventKind, FailureKind, Fence, FencedBy, Goal, Heartbeat, Incident,
+    Action, DeviceProblem, EventKind, Failure, FailureKind, Fence, FencedBy, Goal, Incident,
     NeedCode, PastFence, Phase, Power, Verdict, between, seconds,
 };
 
@@ -36,20 +37,21 @@ const CONFIRMATION_AGE_MAX: Duration = seconds(60);
 
 /// Escalates the incident to an operator once every fence level has failed.
 pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
-    if turn.memory.round.has_failed {
-        let cause = match turn.case.levels().next() {
-            Some(_) => "no fence device has confirmed that the host is off; retrying every minute",
-            None if turn.case.devices.sole_storage().is_some() => {
-                "Ceph has not blocklisted the host; retrying every minute"
-            }
-            None => "the host has no fence device that can be trusted",
-        };
-        let message = format!(
-            "{cause}. Power it off, then run `compute-ha confirm-off {} --reason 'powered off by hand'`",
-            incident.id
-        );
-        turn.need(NeedCode::FenceFailed, message);
+    if !turn.memory.round.has_failed {
+        return;
     }
+    let cause = if turn.case.levels().next().is_some() {
+        "no fence device has confirmed that the host is off; retrying every minute"
+    } else if turn.case.devices.sole_storage().is_some() {
+        "Ceph has not blocklisted the host; retrying every minute"
+    } else {
+        "the host has no fence device that can be trusted"
+    };
+    let message = format!(
+        "{cause}. Power it off, then run `compute-ha confirm-off {} --reason 'powered off by hand'`",
+        incident.id
+    );
+    turn.need(NeedCode::FenceFailed, message);
 }
 
 /// Tries the next power level of this round. If all levels have failed, waits for the next round.
@@ -62,9 +64,14 @@ pub(crate) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// The first verified power level that has not failed in this round. A deferred one comes last.
 pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
-    let levels = turn.case.levels().filter(|level| !has_failed(turn, level));
-    let deferred = turn.memory.round.deferred.as_ref();
-    levels.min_by_key(|level| Some(*level) == deferred).cloned()
+    let mut last_resort = None;
+    for level in turn.case.levels().filter(|level| !has_failed(turn, level)) {
+        if turn.memory.round.deferred.as_ref() != Some(level) {
+            return Some(level.clone());
+        }
+        last_resort = Some(level);
+    }
+    last_resort.cloned()
 }
 
 /// Returns the level that was polled during the grace period, if it has not answered. A BMC dies with its host's power,
@@ -80,9 +87,14 @@ pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
 }
 
 pub(crate) fn has_failed(turn: &Turn<'_>, level: &str) -> bool {
-    turn.memory.round.failed.iter().any(|it| it == level)
+    turn.memory
+        .round
+        .failed
+        .iter()
+        .any(|failed| failed == level)
 }
 
+/// Waits after a round in which every level has failed, and then begins the next round.
 fn pause(turn: &mut Turn<'_>, incident: &Incident) {
     // A host that was fenced and has power may be booting with an evacuated guest. If it runs under its blocklist, its
     // guests are down only because of the fence.
@@ -101,74 +113,108 @@ fn pause(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
+/// Sends `off` to a level, and follows it until the fence is confirmed or the level has failed.
 fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     prepare_evacuation(turn, incident, &level);
     let off = Action::PowerOff {
         level: level.clone(),
     };
     let Some(Attempt::Ended(ended, mark)) = turn.memory.attempts.get(&off).cloned() else {
-        if turn.is_pending(&off) {
-            watch_power_off(turn, incident, &level);
-        }
-        let is_sent = turn.act(off, format!("powering off through {level}"));
-        incident.is_switched_off |= is_sent && may_have_power(turn, incident);
-        if is_sent && !incident.levels_off.contains(&level) {
-            incident.levels_off.push(level);
-        }
+        send_power_off(turn, incident, off, level);
         return;
     };
+    let is_unfenced_drill =
+        incident.drill.is_some() && incident.fenced_at.is_none() && incident.blocklist.is_none();
     // A BMC may accept `off` but complete it only after its fence agent has timed out. A drill has no other level to
     // try, so it keeps waiting.
-    let is_rehearsal =
-        incident.drill.is_some() && incident.fenced_at.is_none() && incident.blocklist.is_none();
-    let is_unknown = ended
-        .result
-        .as_ref()
-        .is_err_and(|it| it.kind == FailureKind::Unknown);
+    let is_worth_watching =
+        |failure: &Failure| is_unfenced_drill && failure.kind == FailureKind::Unknown;
     let failure = match &ended.result {
-        Err(failure) if !(is_rehearsal && is_unknown) => failure.message.clone(),
-        result => match obstacle(turn, &level, mark) {
-            None => {
-                let off_mark = turn.memory.round.off_mark;
-                confirm(turn, incident, FencedBy::Level(level));
-                turn.memory.read_mark = off_mark.unwrap_or(turn.memory.read_mark);
-                return;
-            }
-            // Wait for a slow device's power readings, each of which has its own timeout.
-            Some(Unconfirmed::Reading) => {
-                return turn.wait(format!("{level} has not reported off twice yet"));
-            }
-            Some(_) if turn.timer.age(ended.at) < CONFIRM_TIMEOUT => return,
-            Some(Unconfirmed::Contradicted(obstacle)) => {
-                let message = format!("{level} did not fence the host: {obstacle}");
-                turn.log(EventKind::ActionFailed, message);
-                distrust_if_contradicted(turn, &level);
-                result.clone().err().map_or(obstacle, |it| {
-                    format!("{}; the device may still switch the host off", it.message)
-                })
-            }
-        },
+        Err(failure) if !is_worth_watching(failure) => Some(failure.message.clone()),
+        _ => await_confirmation(turn, incident, &level, &ended, mark),
     };
-    if is_rehearsal && turn.case.host.is_alive() {
+    let Some(failure) = failure else {
+        return;
+    };
+
+    if is_unfenced_drill && turn.case.host.is_alive() {
         let why = format!("{level} did not power the host off: {failure}");
-        return turn.abort_drill(incident, why);
+        turn.abort_drill(incident, why);
+        return;
     }
     turn.memory.attempts.remove(&off);
     turn.memory.round.off_at = None;
     turn.memory.round.off_mark = None;
-    incident.is_switched_off &= ended.result.is_ok();
+    if ended.result.is_err() {
+        incident.is_switched_off = false;
+    }
     turn.memory.round.failed.push(level);
+}
+
+/// Sends `off`, or watches the one that is pending.
+fn send_power_off(turn: &mut Turn<'_>, incident: &mut Incident, off: Action, level: String) {
+    if turn.is_pending(&off) {
+        watch_power_off(turn, incident, &level);
+        return;
+    }
+    let is_sent = turn.act(off, format!("powering off through {level}"));
+    if !is_sent {
+        return;
+    }
+    if may_have_power(turn, incident) {
+        incident.is_switched_off = true;
+    }
+    if !incident.levels_off.contains(&level) {
+        incident.levels_off.push(level);
+    }
+}
+
+/// Confirms the fence once the level and the host show that the `off` has worked. Returns why the level has failed, or
+/// None if it has succeeded or still may. `mark` is the last request ID at the time the `off` ended.
+fn await_confirmation(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    level: &str,
+    off: &Finished<()>,
+    mark: u64,
+) -> Option<String> {
+    let contradiction = match obstacle(turn, level, mark) {
+        None => {
+            // Entering `fenced` outdates all earlier reads, but those since the host was seen off remain valid.
+            let off_mark = turn.memory.round.off_mark;
+            confirm(turn, incident, FencedBy::Level(level.to_owned()));
+            if let Some(off_mark) = off_mark {
+                turn.memory.read_mark = off_mark;
+            }
+            return None;
+        }
+        // Wait for a slow device's power readings, each of which has its own timeout.
+        Some(Unconfirmed::Reading) => {
+            turn.wait(format!("{level} has not reported off twice yet"));
+            return None;
+        }
+        Some(Unconfirmed::Contradicted(contradiction)) => contradiction,
+    };
+    if turn.timer.age(off.at) < CONFIRM_TIMEOUT {
+        return None;
+    }
+    let message = format!("{level} did not fence the host: {contradiction}");
+    turn.log(EventKind::ActionFailed, message);
+    distrust_if_contradicted(turn, level);
+    match &off.result {
+        Ok(()) => Some(contradiction),
+        Err(failure) => Some(format!(
+            "{}; the device may still switch the host off",
+            failure.message
+        )),
+    }
 }
 
 /// Takes the first "off" reading while the power-off is pending. Only a BMC that has shown its system UUID is read,
 /// because a PDU may allow just one session.
 fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
-    let is_bmc = turn
-        .case
-        .record
-        .verified
-        .get(level)
-        .is_some_and(|it| it.by.is_none());
+    let verification = turn.case.record.verified.get(level);
+    let is_bmc = verification.is_some_and(|verification| verification.by.is_none());
     let is_due = (WATCH_INTERVAL..CONFIRM_GAP).contains(&turn.timer.age(incident.phase_since));
     if turn.fresh_power(level) == Some(Power::Off) {
         turn.memory.round.off_at.get_or_insert(turn.timer.now);
@@ -195,7 +241,12 @@ fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
         .round
         .off_mark
         .get_or_insert(turn.requests.mark());
-    let is_surveyed = turn.memory.survey.as_ref().is_some_and(|it| it.id > mark);
+    // The evacuation can use only a survey that was sent after the mark, so the first one is due at once.
+    let is_surveyed = turn
+        .memory
+        .survey
+        .as_ref()
+        .is_some_and(|survey| survey.id > mark);
     let pace = if is_surveyed {
         Pace::URGENT
     } else {
@@ -205,11 +256,13 @@ fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
 }
 
 fn may_have_power(turn: &Turn<'_>, incident: &Incident) -> bool {
-    turn.case.host.responds()
-        || turn
-            .case
-            .power
-            .map_or(incident.found_off_at.is_none(), |it| it == Power::On)
+    if turn.case.host.responds() {
+        return true;
+    }
+    match turn.case.power {
+        Some(power) => power == Power::On,
+        None => incident.found_off_at.is_none(),
+    }
 }
 
 /// Why a fence is not confirmed yet.
@@ -219,53 +272,86 @@ enum Unconfirmed {
     Contradicted(String),
 }
 
-/// Polls the level's power state, and returns why the fence is not confirmed yet. Readings with a request ID up to
-/// `mark` predate the power-off and are ignored.
+/// Polls the level's power state, and returns why the fence is not confirmed yet. The level must report off twice,
+/// `CONFIRM_GAP` apart and once after the `off`, with heartbeats and pings stopped. Readings with a request ID up to
+/// `mark` predate the power-off.
 fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
-    let reading = turn.memory.power.get(level).cloned();
-    let reading = reading.filter(|it| it.id > mark);
-    let first = first_off(turn, level);
-    let is_second = reading.as_ref().is_some_and(|it| {
-        first.is_none_or(|first| between(first, it.sent_at) >= CONFIRM_GAP)
-            && Some(it.id) > turn.memory.round.off_mark
+    let reading = turn
+        .memory
+        .power
+        .get(level)
+        .filter(|reading| reading.id > mark)
+        .cloned();
+    let first_off_at = first_off(turn, level);
+    poll_second_reading(turn, level, reading.as_ref(), first_off_at);
+    let Some(reading) = reading else {
+        return Some(Unconfirmed::Reading);
+    };
+    let contradicted = |why: &str| Some(Unconfirmed::Contradicted(why.to_owned()));
+    if reading.result != Ok(Power::Off) {
+        turn.memory.round.off_at = None;
+        return match &reading.result {
+            Ok(_) => contradicted("it reports power on"),
+            Err(failure) => contradicted(&failure.message),
+        };
+    }
+    turn.memory.round.off_at.get_or_insert(reading.at);
+
+    // The device's word is not enough, because it may control another machine.
+    let host = &turn.case.host;
+    if host.is_alive() {
+        return contradicted("heartbeats continue");
+    }
+    if host.answers_pings() {
+        return contradicted("the host still answers pings");
+    }
+    if !host.is_silent() {
+        return contradicted("no collector can confirm that the heartbeats have stopped");
+    }
+    let first_off_at = first_off_at.unwrap_or(reading.at);
+    let has_reported_off_twice = between(first_off_at, reading.sent_at) >= CONFIRM_GAP;
+    if !has_reported_off_twice || turn.fresh_power(level).is_none() {
+        return Some(Unconfirmed::Reading);
+    }
+    None
+}
+
+/// Polls the level so that the second "off" reading arrives as early as it can count. `latest` is the latest reading
+/// since the power-off.
+fn poll_second_reading(
+    turn: &mut Turn<'_>,
+    level: &str,
+    latest: Option<&Finished<Power>>,
+    first_off_at: Option<UtcTime>,
+) {
+    // An earlier reading could not be the second, and would delay it.
+    if !turn.timer.is_due(first_off_at, CONFIRM_GAP) {
+        return;
+    }
+    let has_second = latest.is_some_and(|reading| {
+        let keeps_gap = first_off_at.is_none_or(|at| between(at, reading.sent_at) >= CONFIRM_GAP);
+        let follows_off_mark = turn
+            .memory
+            .round
+            .off_mark
+            .is_none_or(|mark| reading.id > mark);
+        keeps_gap && follows_off_mark
     });
-    let interval = if is_second {
+    let interval = if has_second {
         CONFIRM_GAP
     } else {
         Duration::ZERO
     };
-    // An earlier reading could not be the second, and would delay it.
-    if turn.timer.is_due(first, CONFIRM_GAP) {
-        turn.poll_power(level, Pace::Urgent(interval));
-    }
-    let Some(reading) = reading else {
-        return Some(Unconfirmed::Reading);
-    };
-    if reading.result != Ok(Power::Off) {
-        turn.memory.round.off_at = None;
-        let error = reading.result.err();
-        let why = error.map_or("it reports power on".to_owned(), |error| error.message);
-        return Some(Unconfirmed::Contradicted(why));
-    }
-    turn.memory.round.off_at.get_or_insert(reading.at);
-    let first = first.unwrap_or(reading.at);
-    let obstacle = match &turn.case.host.heartbeat {
-        Heartbeat::Alive => "heartbeats continue",
-        _ if turn.case.host.answers_pings() => "the host still answers pings",
-        Heartbeat::Unusable { .. } => "no collector can confirm that the heartbeats have stopped",
-        _ if between(first, reading.sent_at) < CONFIRM_GAP || turn.fresh_power(level).is_none() => {
-            return Some(Unconfirmed::Reading);
-        }
-        Heartbeat::Silent { .. } => return None,
-    };
-    Some(Unconfirmed::Contradicted(obstacle.to_owned()))
+    turn.poll_power(level, Pace::Urgent(interval));
 }
 
 /// Marks a device as wrong if it reports off while the host is running. The device may control another machine, which
 /// must not be powered off again.
 fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
-    let off_for = turn.memory.round.off_at.map(|at| turn.timer.held(at));
-    if turn.case.host.is_alive() && off_for >= Some(CONFIRM_TIMEOUT / 2) {
+    // A host that has just lost its power counts as alive for a few more seconds.
+    let off_at = turn.memory.round.off_at;
+    let has_long_reported_off = off_at.is_some_and(|at| turn.timer.held(at) >= CONFIRM_TIMEOUT / 2);
+    if turn.case.host.is_alive() && has_long_reported_off {
         let problem = DeviceProblem::off(true);
         if let Some(change) = turn.case.record.set_problem(level, Some(problem)) {
             turn.log(EventKind::Device, change);
@@ -275,43 +361,24 @@ fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
 
 /// Records that the host is fenced.
 pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy) {
-    let (timer, at) = (turn.timer, turn.timer.now);
-    if let (Some(drill), FencedBy::Level(level)) = (&incident.drill, &by)
-        && !turn.case.record.is_verified(level, &turn.case.host)
-    {
-        let case = &mut turn.case;
-        case.record.verify(level, &case.host, Some(&drill.by), at);
-        turn.log(EventKind::Device, format!("{level} verified by the drill"));
-    }
-    // A drill of the storage level ends with a power-off.
-    let has_passed = incident.is_storage_fenced();
-    if let Some(drill) = &mut incident.drill
-        && !has_passed
-        && !matches!(&by, FencedBy::Level(it) | FencedBy::Storage(it) if *it == drill.level)
-    {
-        drill.failure = Some(format!("{} did not confirm the fence", drill.level));
-    }
+    let now = turn.timer.now;
+    record_drill_result(turn, incident, &by);
     // Once its outlets are on again, the host may still have to be powered on through its BMC.
-    if let (FencedBy::Level(_), Some(skipped)) = (&by, &turn.memory.round.deferred)
+    if matches!(by, FencedBy::Level(_))
+        && let Some(skipped) = &turn.memory.round.deferred
         && !incident.levels_off.contains(skipped)
     {
         incident.levels_off.insert(0, skipped.clone());
     }
-    if incident.fenced_at.is_none() && incident.drill.is_none() {
-        let was_off = incident.verdict == Verdict::FailedPoweredOff;
-        let fences = &mut turn.case.record.fences;
-        fences.retain(|fence| timer.is_within(fence.at, FLAPPING_PERIOD));
-        fences.push(PastFence { at, was_off });
+    if incident.fenced_at.is_none() {
+        record_first_fence(turn, incident, &by);
     }
-    if incident.fenced_at.is_none() && !matches!(by, FencedBy::Storage(_)) {
-        ceph_clients::evict(turn);
+    for entry in incident.ledger.values_mut() {
+        if entry.goal == Goal::Running {
+            entry.set(Goal::Start, now);
+        }
     }
-    incident.fenced_at.get_or_insert(at);
-    let entries = incident.ledger.values_mut();
-    entries
-        .filter(|it| it.goal == Goal::Running)
-        .for_each(|it| it.set(Goal::Start, at));
-    turn.memory.confirmed_at = Some(at);
+    turn.memory.confirmed_at = Some(now);
     incident.fenced_boot_id.clone_from(&turn.case.host.boot_id);
     incident.tried_return_at = None;
     turn.memory.powered_at = None;
@@ -326,8 +393,51 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         FencedBy::Operator(operator) => format!("{operator} confirmed that the host is off"),
     };
     incident.fenced_by = Some(by.clone());
-    incident.fence = Some(Fence { at, by });
+    incident.fence = Some(Fence { at: now, by });
     turn.enter(incident, Phase::Fenced, &why);
+}
+
+/// In a drill, verifies the power level that has switched the host off. Fails the drill unless the level under test
+/// has confirmed the fence.
+fn record_drill_result(turn: &mut Turn<'_>, incident: &mut Incident, by: &FencedBy) {
+    // A drill of the storage level ends with a power-off.
+    let has_passed = incident.is_storage_fenced();
+    let Some(drill) = &mut incident.drill else {
+        return;
+    };
+    if let FencedBy::Level(level) = by
+        && !turn.case.record.is_verified(level, &turn.case.host)
+    {
+        let case = &mut turn.case;
+        case.record
+            .verify(level, &case.host, Some(&drill.by), turn.timer.now);
+        turn.log(EventKind::Device, format!("{level} verified by the drill"));
+    }
+    let is_by_tested_level = match by {
+        FencedBy::Level(level) | FencedBy::Storage(level) => *level == drill.level,
+        FencedBy::Operator(_) => false,
+    };
+    if !has_passed && !is_by_tested_level {
+        drill.failure = Some(format!("{} did not confirm the fence", drill.level));
+    }
+}
+
+/// Does what is due only once in an incident, however often its fence is repeated.
+fn record_first_fence(turn: &mut Turn<'_>, incident: &mut Incident, by: &FencedBy) {
+    let timer = turn.timer;
+    // A drill is no failure, so the gate `flapping` and the probation must not count it.
+    if incident.drill.is_none() {
+        let fences = &mut turn.case.record.fences;
+        fences.retain(|fence| timer.is_within(fence.at, FLAPPING_PERIOD));
+        fences.push(PastFence {
+            at: timer.now,
+            was_off: incident.verdict == Verdict::FailedPoweredOff,
+        });
+    }
+    if !matches!(by, FencedBy::Storage(_)) {
+        ceph_clients::evict(turn);
+    }
+    incident.fenced_at = Some(timer.now);
 }
 
 /// Returns the fence level whose power state is polled to check that the host is off.
@@ -344,7 +454,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         .case
         .nova
         .report()
-        .is_some_and(|it| it.after.id > turn.memory.phase_mark);
+        .is_some_and(|report| report.after.id > turn.memory.phase_mark);
     let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
     // No device would contradict a confirmation from a backup.
     let is_by_operator = incident.is_confirmed_by_operator();
@@ -358,7 +468,8 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         Some("it has booted since".to_owned())
     } else {
         let level = watched_level(turn, incident)?;
-        (turn.fresh_power(&level) == Some(Power::On)).then(|| format!("{level} reports power on"))
+        let has_power = turn.fresh_power(&level) == Some(Power::On);
+        has_power.then(|| format!("{level} reports power on"))
     }
 }
 
@@ -386,7 +497,9 @@ pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 impl Incident {
     pub(crate) fn is_confirmed_by_operator(&self) -> bool {
-        matches!(&self.fence, Some(fence) if matches!(fence.by, FencedBy::Operator(_)))
+        self.fence
+            .as_ref()
+            .is_some_and(|fence| matches!(fence.by, FencedBy::Operator(_)))
     }
 }
 
@@ -396,16 +509,12 @@ impl Turn<'_> {
         self.memory
             .attempts
             .keys()
-            .any(|it| matches!(it, Action::PowerOff { .. }))
+            .any(|action| matches!(action, Action::PowerOff { .. }))
     }
 
     pub(crate) fn has_booted_since_fence(&self, incident: &Incident) -> bool {
-        self.has_rebooted(
-            incident
-                .fenced_boot_id
-                .as_ref()
-                .or(incident.boot_id.as_ref()),
-        )
+        let fenced_boot = incident.fenced_boot_id.as_ref();
+        self.has_rebooted(fenced_boot.or(incident.boot_id.as_ref()))
     }
 
     /// Whether a device, Ceph or an operator has just confirmed the fence to this leader. The host cannot have been

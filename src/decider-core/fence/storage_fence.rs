@@ -4,7 +4,6 @@
 //! The host may keep running under this fence. Only the blocklist confirms the fence, and evidence that the host is
 //! running does not invalidate it.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use crate::memory::host_memory::Attempt;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Approval, Blocklist, Cause, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode,
+    Action, Blocklist, Cause, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode,
     POWER_AGE_MAX, Phase, StorageLevel, backoff, seconds,
 };
 
@@ -32,19 +31,29 @@ const REINFORCE_INTERVAL: Duration = seconds(60);
 impl Incident {
     /// Whether the host is fenced only by the Ceph blocklist, and not by a power-off.
     pub fn is_storage_fenced(&self) -> bool {
-        matches!(&self.fence, Some(fence) if matches!(fence.by, FencedBy::Storage(_)))
+        self.fence
+            .as_ref()
+            .is_some_and(|fence| matches!(fence.by, FencedBy::Storage(_)))
     }
 }
 
 /// Returns the storage level if it is the next to try. A drill uses it only if that is the level under test.
 pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageLevel> {
     let level = turn.case.devices.storage.as_ref()?;
-    let (round, next) = (&turn.memory.round, fencing::next_level(turn));
+    if fencing::has_failed(turn, &level.id) {
+        return None;
+    }
     let is_next = match &incident.drill {
         Some(drill) => drill.level == level.id,
-        None => round.is_storage_first || next.is_none() || next == round.deferred,
+        None => {
+            // The storage level follows the power levels, but precedes one that has not answered.
+            let round = &turn.memory.round;
+            let power_level = fencing::next_level(turn);
+            let are_power_levels_used_up = power_level.is_none() || power_level == round.deferred;
+            round.is_storage_first || are_power_levels_used_up
+        }
     };
-    (is_next && !fencing::has_failed(turn, &level.id)).then(|| level.clone())
+    is_next.then(|| level.clone())
 }
 
 /// Whether the incident is a drill of the storage level.
@@ -52,7 +61,7 @@ pub(crate) fn is_drilled(turn: &Turn<'_>, incident: &Incident) -> bool {
     incident
         .drill
         .as_ref()
-        .is_some_and(|it| turn.case.devices.is_storage_level(&it.level))
+        .is_some_and(|drill| turn.case.devices.is_storage_level(&drill.level))
 }
 
 /// Inspects the cluster just before a grace period ends, if no power level is likely to work.
@@ -60,12 +69,13 @@ pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
     let Some(level) = &turn.case.devices.storage else {
         return;
     };
-    let (cluster, pace) = (level.cluster.clone(), Pace::Routine(POWER_AGE_MAX));
+    let cluster = level.cluster.clone();
+    let pace = Pace::Routine(POWER_AGE_MAX);
     let unresponsive = fencing::unresponsive_level(turn);
     let is_first = turn
         .case
         .levels()
-        .all(|it| Some(it) == unresponsive.as_ref());
+        .all(|power_level| Some(power_level) == unresponsive.as_ref());
     if is_first && turn.is_due(turn.memory.ceph.as_ref(), pace) {
         turn.read(Action::InspectCeph { cluster }, pace);
     }
@@ -74,7 +84,9 @@ pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
 /// Inspects the cluster, blocklists the host, and reads the blocklist back.
 pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) {
     let sent = incident.blocklist.as_ref().map(Blocklist::adding);
-    let attempt = sent.as_ref().and_then(|it| turn.memory.attempts.get(it));
+    let attempt = sent
+        .as_ref()
+        .and_then(|action| turn.memory.attempts.get(action));
     let result = match attempt.cloned() {
         None => send(turn, incident, level),
         Some(Attempt::Pending) => Ok(()),
@@ -83,18 +95,21 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
             Err(failure) => Err(failure.message),
         },
     };
-    if let Err(why) = result {
-        if let Some(action) = &sent {
-            turn.memory.attempts.remove(action);
-        }
-        let message = format!("{} did not fence the host: {why}", level.id);
-        if incident.drill.is_some() && incident.blocklist.is_none() {
-            return turn.abort_drill(incident, message);
-        }
-        turn.log(EventKind::ActionFailed, message);
-        turn.memory.round.awaits_ceph_since = None;
-        turn.memory.round.failed.push(level.id.clone());
+    let Err(why) = result else {
+        return;
+    };
+    if let Some(action) = &sent {
+        turn.memory.attempts.remove(action);
     }
+    let message = format!("{} did not fence the host: {why}", level.id);
+    // Once an entry may have been added, the host's guests may have lost their disks, so a drill has to go on.
+    if incident.drill.is_some() && incident.blocklist.is_none() {
+        turn.abort_drill(incident, message);
+        return;
+    }
+    turn.log(EventKind::ActionFailed, message);
+    turn.memory.round.awaits_ceph_since = None;
+    turn.memory.round.failed.push(level.id.clone());
 }
 
 /// Blocklists a host that is off, so that it cannot write even if it is switched on while no decider can react.
@@ -104,32 +119,41 @@ pub(crate) fn reinforce(turn: &mut Turn<'_>, incident: &mut Incident) {
     };
     let is_off = incident.fence.is_some() && !incident.is_storage_fenced();
     let last_attempt = turn.memory.round.reinforced_at;
-    if !is_off || !turn.is_fence_recent() || !turn.timer.is_due(last_attempt, REINFORCE_INTERVAL) {
+    // An older confirmation may come from a backup, and the host may be in service again.
+    let is_known_off = is_off && turn.is_fence_recent();
+    if !is_known_off || !turn.timer.is_due(last_attempt, REINFORCE_INTERVAL) {
         return;
     }
     if let Some(blocklist) = &incident.blocklist
         && unblocked_address(turn, blocklist).is_none()
     {
-        return turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(REINFORCE_INTERVAL));
+        turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(REINFORCE_INTERVAL));
+        return;
     }
     let result = send(turn, incident, &level);
     let adding = incident.blocklist.as_ref().map(Blocklist::adding);
     if result.is_err() || adding.is_some_and(|action| turn.is_pending(&action)) {
         turn.memory.round.reinforced_at = Some(turn.timer.now);
     }
-    if let (Err(why), None) = (result, last_attempt) {
+    // The attempt is repeated every minute, so only a failure of the first is journalled.
+    if let Err(why) = result
+        && last_attempt.is_none()
+    {
         let message = format!("{} did not blocklist the host: {why}", level.id);
         turn.log(EventKind::ActionFailed, message);
     }
 }
 
+/// Adds the host's addresses to the blocklist, once a fresh inspection of the cluster allows it. `Ok` may also mean
+/// that it is still waiting.
 fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> Result<(), String> {
     if !turn.may_act() {
         return Ok(());
     }
     let timer = turn.timer;
+    // Each inspection is used once, so that another attempt reads the cluster again.
     let inspection = turn.memory.ceph.take();
-    let Some(read) = inspection.filter(|it| timer.age(it.at) <= POWER_AGE_MAX) else {
+    let Some(read) = inspection.filter(|read| timer.age(read.at) <= POWER_AGE_MAX) else {
         if turn.memory.round.awaits_ceph_since.is_some() {
             turn.wait("Ceph has not marked the host's monitor or OSD as down");
         }
@@ -144,10 +168,12 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     if let Some(why) = refusal(turn, incident, level, &cluster) {
         return Err(why);
     }
-    // Ceph must confirm the failure of a host that runs its daemons. They may return while the host is listed.
+    // Ceph must confirm the failure of a host that runs its daemons. They may return while the host is listed, so
+    // restoring an entry does not wait.
     let clients = level.clients(&turn.case.host, &turn.case.record);
-    let daemon = clients.intersection(&cluster.daemons).next();
-    if let Some(address) = daemon.filter(|_| incident.blocklist.is_none()) {
+    if incident.blocklist.is_none()
+        && let Some(address) = clients.intersection(&cluster.daemons).next()
+    {
         turn.wait("Ceph has not marked the host's monitor or OSD as down");
         let since = *turn.memory.round.awaits_ceph_since.get_or_insert(timer.now);
         return if timer.age(since) < DAEMON_WAIT {
@@ -186,32 +212,38 @@ fn refusal(
         let why = format!("{address} is not verified as an address of the host");
         return Some(why);
     }
-    let why = match (&incident.blocklist, case.host.heartbeat.unknown_reason()) {
-        (_, Some(UnknownReason::IdentityConflict)) => {
-            "several machines report under the host's name"
+    if case.host.heartbeat.unknown_reason() == Some(UnknownReason::IdentityConflict) {
+        return Some("several machines report under the host's name".to_owned());
+    }
+    if let Some(earlier) = &incident.blocklist {
+        if earlier.cluster != level.cluster {
+            return Some("the host is already blocklisted on another cluster".to_owned());
         }
-        (Some(earlier), _) if earlier.cluster != level.cluster => {
-            "the host is already blocklisted on another cluster"
-        }
-        (Some(_), _) => return None,
-        (None, _) if turn.case.has_outlived_its_agent() => {
-            "the host ran on without its agent, so its addresses and disks may have changed"
-        }
-        (None, _) if case.record.has_unlisted_clients => UNLISTED_CLIENTS,
-        (None, _) if incident.drill.is_none() && releases_nothing(turn, cluster) => {
-            "it would release no instance"
-        }
-        (None, _) => return None,
-    };
-    Some(why.to_owned())
+        // Evacuations may rely on the earlier entries, so the remaining reasons must not prevent restoring them.
+        return None;
+    }
+    if case.has_outlived_its_agent() {
+        let why = "the host ran on without its agent, so its addresses and disks may have changed";
+        return Some(why.to_owned());
+    }
+    if case.record.has_unlisted_clients {
+        return Some(UNLISTED_CLIENTS.to_owned());
+    }
+    if incident.drill.is_none() && releases_nothing(turn, cluster) {
+        return Some("it would release no instance".to_owned());
+    }
+    None
 }
 
+/// Whether each guest has a disk that the blocklist would not cover, and no migration to the host waits for the fence.
 fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
-    turn.host_instances().is_some_and(|host_instances| {
-        let mut guests = host_instances.own_guests();
-        guests.all(|guest| unfenced_disk(Some(guest), cluster.identity()).is_some())
-            && host_instances.incoming_migrations().next().is_none()
-    })
+    let Some(host_instances) = turn.host_instances() else {
+        return false;
+    };
+    let covers_no_guest = host_instances
+        .own_guests()
+        .all(|guest| unfenced_disk(Some(guest), cluster.identity()).is_some());
+    covers_no_guest && host_instances.incoming_migrations().next().is_none()
 }
 
 /// Confirms the fence by reading the blocklist back. Readings with a request ID up to `mark` predate the blocklist
@@ -222,8 +254,10 @@ fn read_back(
     mark: u64,
     waited: Duration,
 ) -> Result<(), String> {
-    let level = turn.case.devices.storage.clone();
-    let Some((blocklist, level)) = incident.blocklist.as_ref().zip(level) else {
+    let Some(level) = turn.case.devices.storage.clone() else {
+        return Ok(());
+    };
+    let Some(blocklist) = &incident.blocklist else {
         return Ok(());
     };
     turn.memory.blocked.take_if(|read| read.id <= mark);
@@ -274,7 +308,8 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     if turn.fresh_blocklist().is_some() {
         turn.memory.confirmed_at = Some(turn.timer.now);
     }
-    let is_waiting = incident.any_instance(|one| one.is_held_by(None));
+    // Each evacuation request needs a fresh reading, so poll faster while an instance is ready for one.
+    let is_waiting = incident.any_instance(|instance| instance.is_held_by(None));
     let interval = if is_waiting {
         seconds(2)
     } else {
@@ -282,34 +317,58 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     };
     turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(interval));
 
-    let is_unreadable = matches!(&turn.memory.blocked, Some(read) if read.result.is_err());
-    let is_underway = turn.is_powering_off();
-    // A drill evacuates a running host, as a real failure may require.
-    let is_rehearsing = is_drilled(turn, incident) && incident.phase != Phase::Evacuated;
-    let needs_power_off = fencing::evidence_of_running(turn, incident).is_some() && !is_rehearsing
-        || incident.any_instance(|one| one.is_held_by(Some(Hold::Withheld)))
-        || is_waiting && is_unreadable;
     let is_running = turn.case.host.responds();
     if incident.phase == Phase::Evacuated && is_running && turn.memory.round.has_failed {
         let message = "the host is blocklisted but still running, and its copies of the evacuated guests may use the network; power it off";
         turn.need(NeedCode::FenceFailed, message);
     }
-    let is_due = is_underway || needs_power_off && !(is_running && must_keep_role(turn, incident));
-    is_due && !turn.case.is_own_host()
+    // An `off` that has been sent is followed to its end, whatever has changed since.
+    if !turn.is_powering_off() {
+        if !needs_power_off(turn, incident) {
+            return false;
+        }
+        if is_running && must_keep_role(turn, incident) {
+            return false;
+        }
+    }
+    !turn.case.is_own_host()
+}
+
+/// Whether a blocklisted host is running, or instances wait for its power-off.
+fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
+    // A drill evacuates a running host, as a real failure may require.
+    let is_rehearsing = is_drilled(turn, incident) && incident.phase != Phase::Evacuated;
+    if !is_rehearsing && fencing::evidence_of_running(turn, incident).is_some() {
+        return true;
+    }
+    // The blocklist does not cover all disks of these instances.
+    if incident.any_instance(|instance| instance.is_held_by(Some(Hold::Withheld))) {
+        return true;
+    }
+    // While the blocklist cannot be read, it releases no instance at all.
+    let is_unreadable = turn
+        .memory
+        .blocked
+        .as_ref()
+        .is_some_and(|read| read.result.is_err());
+    is_unreadable && incident.any_instance(|instance| instance.is_held_by(None))
 }
 
 /// Whether a blocklisted host must stay on until an operator approves, because it may be keeping Ceph or the control
 /// plane available. Its disks are safe meanwhile.
 fn must_keep_role(turn: &mut Turn<'_>, incident: &Incident) -> bool {
-    let (now, fenced_at) = (turn.timer.now, incident.fenced_at);
-    let is_current = |it: &Approval| Some(it.at) >= fenced_at && (it.at..it.until).contains(&now);
-    let is_approved = incident.approval.as_ref().is_some_and(is_current);
-    let role_down = turn.case.peers.role_down.as_ref();
-    let Some((role, other)) =
-        role_down.filter(|_| !is_approved && turn.case.levels().next().is_some())
-    else {
+    let Some((role, other)) = &turn.case.peers.role_down else {
         return false;
     };
+    let is_approved = incident.approval.as_ref().is_some_and(|approval| {
+        // An approval from before the fence was not given for this power-off.
+        let follows_fence = incident.fenced_at.is_none_or(|at| approval.at >= at);
+        follows_fence && (approval.at..approval.until).contains(&turn.timer.now)
+    });
+    let has_power_level = turn.case.levels().next().is_some();
+    if is_approved || !has_power_level {
+        return false;
+    }
     let message = format!(
         "the host is blocklisted but still running; powering it off needs approval, because {other}, another {role} \
          node, is down. Repair that node, or run `compute-ha approve {}`",
@@ -322,18 +381,14 @@ fn must_keep_role(turn: &mut Turn<'_>, incident: &Incident) -> bool {
 /// Returns an address of the host that is missing from the blocklist, because the address is new or someone removed its
 /// entry.
 fn unblocked_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
-    let level = turn.case.devices.storage.as_ref();
-    let clients = level.map_or(BTreeSet::new(), |level| {
-        level.clients(&turn.case.host, &turn.case.record)
-    });
-    let new = clients.difference(&blocklist.addresses).next();
-    let removed = || {
-        blocklist
-            .addresses
-            .difference(turn.fresh_blocklist()?)
-            .next()
-    };
-    new.or_else(removed).copied()
+    if let Some(level) = &turn.case.devices.storage {
+        let clients = level.clients(&turn.case.host, &turn.case.record);
+        if let Some(new) = clients.difference(&blocklist.addresses).next() {
+            return Some(*new);
+        }
+    }
+    let blocked = turn.fresh_blocklist()?;
+    blocklist.addresses.difference(blocked).next().copied()
 }
 
 /// Whether a fresh read of the blocklist shows every address of the host.
@@ -352,7 +407,8 @@ pub(crate) fn withholds(
     host_instances: HostInstances<'_>,
     id: &str,
 ) -> Option<String> {
-    let (server, guest) = (host_instances.server(id), host_instances.own_guest(id));
+    let server = host_instances.server(id);
+    let guest = host_instances.own_guest(id);
     let why = unfenced_instance(server, guest, blocklist.identity())?;
     Some(format!("not released by the storage fence: {why}"))
 }

@@ -19,68 +19,85 @@ pub(crate) fn lift(
     is_settled: bool,
     is_safe: bool,
 ) -> Option<String> {
-    let blocklist = incident.blocklist.as_ref()?;
-    let (action, entries) = (blocklist.removal(), blocklist.describe());
-    let result = turn.ended(&action).map(|ended| ended.result.is_ok());
-    if result == Some(true) {
-        incident.blocklist = None;
-        turn.log(EventKind::Device, AFTERMATH);
-        return None;
+    let blocklist = incident.blocklist.as_mut()?;
+    let removal = blocklist.removal();
+    if let Some(ended) = turn.ended(&removal) {
+        if ended.result.is_ok() {
+            incident.blocklist = None;
+            turn.log(EventKind::Device, AFTERMATH);
+            return None;
+        }
+        blocklist.has_removal_failed = true;
     }
-    let is_failing = result.is_some() || blocklist.has_removal_failed;
-    incident.blocklist.as_mut()?.has_removal_failed = is_failing;
-    let (host, blocklist) = (&turn.case.host, incident.blocklist.as_ref()?);
+
+    let blocklist = incident.blocklist.as_ref()?;
+    let host = &turn.case.host;
     if !host.is_alive() {
         return None;
     }
-    if host.boot_id.is_none() || host.boot_id == blocklist.boot_id {
+    let has_new_boot_id = host.boot_id.is_some() && host.boot_id != blocklist.boot_id;
+    if !has_new_boot_id {
         return Some("the host has not rebooted since it was blocklisted; reboot it".to_owned());
     }
     let host_instances = turn.host_instances()?;
     // A guest may have been evacuated or deleted. The next survey reads it by its ID.
-    let is_unread = |it: &Guest| {
-        host_instances.server(&it.instance).is_none()
-            && !turn.memory.surveyed.contains(&it.instance)
+    let is_unread = |guest: &Guest| {
+        host_instances.server(&guest.instance).is_none()
+            && !turn.memory.surveyed.contains(&guest.instance)
     };
     if host_instances.own_guests().any(is_unread) {
         return None;
     }
-    let leftovers = leftovers(incident, host_instances);
+    let leftovers: Vec<&str> = host_instances
+        .own_guests()
+        .filter(|guest| is_leftover(guest, incident, host_instances))
+        .map(|guest| guest.instance.as_str())
+        .collect();
     if !leftovers.is_empty() {
+        if !is_settled {
+            return None;
+        }
         let names = name_list(&leftovers);
-        return is_settled.then(|| {
-            format!("the host stays blocklisted while it has the evacuated guests {names}; restart its nova-compute, or undefine them in its libvirt")
-        });
+        return Some(format!(
+            "the host stays blocklisted while it has the evacuated guests {names}; restart its nova-compute, or undefine them in its libvirt"
+        ));
     }
+
+    let entries = blocklist.describe();
+    // An addition that is still pending could overtake the removal.
     if incident.fence.is_none() && is_safe && !turn.is_pending(&blocklist.adding()) {
         let what = format!("removing {entries} from the blocklist");
-        turn.ensure(action, &what);
+        turn.ensure(removal, &what);
     }
-    is_failing.then(|| format!("failed to remove {entries} from the blocklist; retrying"))
+    if blocklist.has_removal_failed {
+        return Some(format!(
+            "failed to remove {entries} from the blocklist; retrying"
+        ));
+    }
+    None
 }
 
-/// Returns the libvirt domains that remain on the host although their instances have moved away. Stopped domains are
-/// included, because they could start on boot.
-fn leftovers<'a>(incident: &Incident, host_instances: HostInstances<'a>) -> Vec<&'a str> {
-    let has_left = |guest: &&Guest| match host_instances.server(&guest.instance) {
-        // Nova neither starts nor removes a stopped domain that an earlier mishap has left behind.
-        Some(server) => {
-            !host_instances.is_here(server)
-                && (guest.is_active()
-                    || guest.starts_on_boot
-                    || incident.has_moved(&server.id)
-                    || host_instances
-                        .evacuations_of(&server.id)
-                        .any(|row| row.is_open() || row.status == "done"))
-        }
-        // Nova removes the domain of a deleted instance only once it can list the pool again.
-        None if !guest.is_active() && !guest.starts_on_boot => false,
+/// Whether a libvirt domain remains on the host although its instance has moved away. A stopped domain can count too,
+/// because it could start on boot.
+fn is_leftover(guest: &Guest, incident: &Incident, host_instances: HostInstances<'_>) -> bool {
+    let may_run = guest.is_active() || guest.starts_on_boot;
+    let Some(server) = host_instances.server(&guest.instance) else {
         // The `Ineligible` state here marks a guest that Nova never listed, so that guest has not moved away.
-        None => incident
+        let was_listed = incident
             .instances
             .get(&guest.instance)
-            .is_some_and(|it| it.state != InstanceState::Ineligible),
+            .is_some_and(|instance| instance.state != InstanceState::Ineligible);
+        // Nova removes the domain of a deleted instance only once it can list the pool again, so the removal of the
+        // entries must not wait for one that cannot run.
+        return may_run && was_listed;
     };
-    let guests = host_instances.own_guests().filter(has_left);
-    guests.map(|guest| guest.instance.as_str()).collect()
+    if host_instances.is_here(server) {
+        return false;
+    }
+    let was_evacuated = incident.has_moved(&server.id)
+        || host_instances
+            .evacuations_of(&server.id)
+            .any(|migration| migration.is_open() || migration.status == "done");
+    // Nova neither starts nor removes a stopped domain that an earlier mishap has left behind.
+    may_run || was_evacuated
 }

@@ -30,7 +30,8 @@ pub(crate) fn track_boots(
     hosts: &[(&String, &Host)],
     report: &mut Report,
 ) -> (Vec<String>, bool) {
-    let (mut rebooted, mut adopted) = (Vec::new(), Vec::new());
+    let mut rebooted = Vec::new();
+    let mut adopted = Vec::new();
     let mut records = stored.hosts.iter().peekable();
     let is_sparse = hosts.len() * SPARSE_RATIO < stored.hosts.len();
     for &(name, host) in hosts {
@@ -39,7 +40,7 @@ pub(crate) fn track_boots(
         } else {
             seek(&mut records, name)
         };
-        let known = record.and_then(|it| it.boot_id.as_ref());
+        let known = record.and_then(|record| record.boot_id.as_ref());
         let is_new = host.boot_id.is_some() && host.boot_id.as_ref() != known;
         if !is_new || !host.is_compute || !host.is_alive() {
             continue;
@@ -47,10 +48,15 @@ pub(crate) fn track_boots(
         let is_left_to_operator = record.is_some_and(|record| record.is_abandoned)
             || policy.mode_of(&host.cluster) == Mode::Observe
             || !facts.decider.has_nova;
-        match known {
-            Some(_) if !is_left_to_operator => rebooted.push(name.clone()),
-            None if adopted.len() >= ADOPTIONS_MAX => {}
-            _ => adopted.push((name, host)),
+        if known.is_none() {
+            // A host's first boot ID shows no reboot.
+            if adopted.len() < ADOPTIONS_MAX {
+                adopted.push((name, host));
+            }
+        } else if is_left_to_operator {
+            adopted.push((name, host));
+        } else {
+            rebooted.push(name.clone());
         }
     }
     let has_backlog = adopted.len() >= ADOPTIONS_MAX;
@@ -85,22 +91,30 @@ pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<Reboot> {
     let booted_at = *turn.memory.booted_at.get_or_insert(turn.timer.now);
     let is_overdue = turn.timer.age(booted_at) >= LIST_WAIT;
     let list = turn.guests_since(booted_at);
-    let Some(list) = list.filter(|it| it.is_complete || is_overdue) else {
+    let Some(list) = list.filter(|list| list.is_complete || is_overdue) else {
         turn.poll_guests();
         return None;
     };
     let was_running = |guest: &&Guest| match guest.state {
         GuestState::Stopped => list.interrupted.contains(&guest.instance),
+        // In a complete list, it is active in the new boot. An incomplete one may still show the old boot.
         _ => !list.is_complete,
     };
-    let guests = list.guests.iter().filter(was_running);
-    let stopped = BTreeSet::from_iter(guests.map(|guest| guest.instance.clone()));
-    let inactive = list.guests.iter().filter(|it| !it.is_active());
-    turn.case.record.relisted_at = inactive.map(|it| it.since).max();
+    let stopped: BTreeSet<String> = list
+        .guests
+        .iter()
+        .filter(was_running)
+        .map(|guest| guest.instance.clone())
+        .collect();
+    let inactive = list.guests.iter().filter(|guest| !guest.is_active());
+    turn.case.record.relisted_at = inactive.map(|guest| guest.since).max();
     let ended_boot = turn.case.record.boot_id.take();
     turn.case.record.boot_id = turn.case.host.boot_id.clone();
     turn.memory.booted_at = None;
-    (!stopped.is_empty()).then_some(Reboot {
+    if stopped.is_empty() {
+        return None;
+    }
+    Some(Reboot {
         ended_boot,
         stopped,
     })

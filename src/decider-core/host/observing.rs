@@ -34,23 +34,25 @@ impl HostMemory {
         if self.boot_id.is_none() {
             self.boot_id.clone_from(&host.boot_id);
         }
-        let is_unreachable = host
+        let has_failed_probe = host
             .probes
             .iter()
-            .any(|it| matches!(it.result, ProbeResult::Down { .. }));
-        self.may_have_rebooted = !host.is_alive()
-            && (self.may_have_rebooted
-                || host.excuse == Some(Excuse::Reboot)
-                || is_unreachable && !host.answers_pings());
+            .any(|probe| matches!(probe.result, ProbeResult::Down { .. }));
+        let is_unreachable = has_failed_probe && !host.answers_pings();
         if host.is_alive() {
-            (self.kdump, self.bmc_log) = (None, None);
+            self.may_have_rebooted = false;
+            self.kdump = None;
+            self.bmc_log = None;
+        } else if is_unreachable || host.excuse == Some(Excuse::Reboot) {
+            self.may_have_rebooted = true;
         }
         // An "off" counts only if no sign of the host has followed it.
         if host.responds() && !host.is_late() {
             self.off_since.clear();
         }
-        self.off_since
-            .retain(|_, at| Some(*at) >= host.silent_since().max(host.late_since));
+        if let Some(last_sign) = host.silent_since().max(host.late_since) {
+            self.off_since.retain(|_, at| *at >= last_sign);
+        }
         // The clock may have been set back.
         self.off_since.retain(|_, at| *at <= now);
         self.round.off_at.take_if(|at| *at > now);
@@ -64,11 +66,18 @@ impl HostMemory {
         now: UtcTime,
     ) {
         if host.is_alive() {
-            (self.was_unpowered, self.powered_at) = (false, None);
-        } else if !host.answers_pings() && reading != Some(&Ok(Power::On)) {
-            self.was_unpowered |= reading.is_some();
-        } else if self.was_unpowered {
-            self.powered_at.get_or_insert(now);
+            self.was_unpowered = false;
+            self.powered_at = None;
+            return;
+        }
+        let shows_power = host.answers_pings() || reading == Some(&Ok(Power::On));
+        if shows_power {
+            if self.was_unpowered {
+                self.powered_at.get_or_insert(now);
+            }
+        } else if reading.is_some() {
+            // A failed reading counts like an "off", because a BMC dies with its host's power.
+            self.was_unpowered = true;
         }
     }
 
@@ -78,48 +87,60 @@ impl HostMemory {
         host: &Host,
         incident: Option<&Incident>,
     ) -> Option<UtcTime> {
+        if host.excuse.is_some() || self.verdict() == Some(Verdict::AgentDown) {
+            self.down_since = None;
+            return None;
+        }
+        if host.is_healthy() {
+            let began = self.down_since.take();
+            let was_fenced = incident.is_some_and(|incident| incident.fenced_at.is_some());
+            return if was_fenced { None } else { began };
+        }
         let since = match (&host.heartbeat, host.storage) {
-            _ if host.excuse.is_some() || self.verdict() == Some(Verdict::AgentDown) => {
-                self.down_since = None;
-                return None;
-            }
-            _ if host.is_healthy() => {
-                let was_fenced = incident.is_some_and(|it| it.fenced_at.is_some());
-                return self.down_since.take().filter(|_| !was_fenced);
-            }
             (Heartbeat::Silent { since }, _) => Some(*since),
             (_, Storage::Lost { since, .. }) if has_lost_storage(host) => Some(since),
             (Heartbeat::Unusable { .. }, _) => None,
             _ => return None,
         };
         // A new leader learns from the incident when the outage began.
-        let inherited = incident.filter(|it| it.returned_at.is_none() && !it.is_draining());
-        let inherited = inherited
-            .map(|it| it.failed_at)
-            .filter(|_| self.verdict.is_none());
-        self.down_since = self.down_since.or(inherited).or(since);
+        let is_first_turn = self.verdict.is_none();
+        if is_first_turn
+            && let Some(incident) = incident
+            && incident.returned_at.is_none()
+            && !incident.is_draining()
+        {
+            self.down_since.get_or_insert(incident.failed_at);
+        }
+        self.down_since = self.down_since.or(since);
         None
     }
 
     pub(crate) fn kdump_wait(&self, devices: &Devices, incident: Option<&Incident>) -> KdumpWait {
-        match self.kdump.as_ref().map(|wait| (&wait.result, wait.at)) {
-            _ if !devices.has_kdump => KdumpWait::Over,
-            None => KdumpWait::Listening,
-            Some((Ok(true), at)) => {
-                KdumpWait::Dumping(incident.and_then(|one| one.kdump_at).unwrap_or(at))
-            }
-            Some(_) => KdumpWait::Over,
+        if !devices.has_kdump {
+            return KdumpWait::Over;
         }
+        let Some(last_wait) = &self.kdump else {
+            return KdumpWait::Listening;
+        };
+        let has_notice = last_wait.result == Ok(true);
+        if !has_notice {
+            return KdumpWait::Over;
+        }
+        let first_notice_at = incident.and_then(|incident| incident.kdump_at);
+        KdumpWait::Dumping(first_notice_at.unwrap_or(last_wait.at))
     }
 }
 
 /// Tracks and journals changes of the verdict. A failure verdict without an incident is skipped here, because it is
 /// journalled when the incident opens.
 pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
-    let (verdict, now) = (turn.finding.verdict, turn.timer.now);
+    let verdict = turn.finding.verdict;
+    let now = turn.timer.now;
     let memory = &mut turn.memory;
-    let lasting = memory.verdict.filter(|(old, _)| *old == verdict);
-    let since = lasting.map_or(now, |(_, since)| since);
+    let since = match memory.verdict {
+        Some((previous, since)) if previous == verdict => since,
+        _ => now,
+    };
     memory.verdict = Some((verdict, since));
     memory.healthy_since = match verdict {
         Verdict::Healthy => memory.healthy_since.or(Some(now)),
@@ -138,8 +159,15 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     }
     let is_due =
         verdict.is_failure() || verdict == Verdict::Healthy || turn.timer.age(since) >= LOG_AFTER;
-    let is_wanted = incident.map_or(!verdict.is_failure(), |it| it.phase == Phase::Failed);
-    if is_due && std::mem::replace(&mut memory.logged, verdict) != verdict && is_wanted {
+    if !is_due || memory.logged == verdict {
+        return;
+    }
+    memory.logged = verdict;
+    let belongs_in_journal = match incident {
+        Some(incident) => incident.phase == Phase::Failed,
+        None => !verdict.is_failure(),
+    };
+    if belongs_in_journal {
         let message = format!("{verdict}: {}", turn.finding.evidence);
         turn.log(EventKind::Verdict, message);
     }
@@ -148,18 +176,18 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 /// Reads what the verdict table and the gates need about a host that has not been fenced. The survey for an incident is
 /// left to the caller, at the returned pace.
 pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Option<Pace> {
-    let is_idle = turn.case.record.ledger.is_empty() && turn.memory.duplicates.is_empty();
-    if turn.case.host.excuse.is_some() && incident.is_none() && is_idle {
-        turn.memory
-            .survey
-            .take_if(|_| turn.memory.explaining_since.is_none());
+    let has_incident = incident.is_some();
+    if !has_incident {
+        discard_unused_survey(turn);
+        if turn.case.record.is_abandoned {
+            return None;
+        }
     }
     let verdict = turn.finding.verdict;
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
-    if turn.case.record.is_abandoned && incident.is_none() {
-        return None;
-    }
-    if !(is_silent || verdict.is_failure() || incident.is_some()) {
+    let is_troubled = is_silent || verdict.is_failure() || has_incident;
+    if !is_troubled {
+        // Nova evacuates any host whose service is down, even a healthy one.
         if turn.memory.service_down_at.is_some() && turn.case.host.excuse.is_none() {
             turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
         }
@@ -168,40 +196,22 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
         }
         return None;
     }
-    let since = turn.case.trouble_since().unwrap_or(turn.memory.since);
-    // The wait for a stale service begins with the first listing of this leader, or when the reports resume.
-    let unreported = turn
-        .case
-        .nova
-        .history
-        .as_ref()
-        .filter(|it| it.report.is_none());
-    let start = unreported
-        .map(|it| it.still_since)
-        .max(turn.case.nova.resumed_at);
-    let since = since.max(start.unwrap_or(since));
-    let pace = Pace::Routine(backoff(turn.timer.held(since)));
-    turn.poll_services(pace);
-    if verdict == Verdict::Unknown && !turn.memory.is_empty {
-        // Poll at Nova's report interval, because the next service reports may decide the verdict.
-        turn.poll_services(Pace::Routine(turn.case.policy.nova_report_interval));
-    }
-    if verdict == Verdict::Unknown && would_show_stale_service(turn) {
-        turn.poll_services(Pace::Urgent(Duration::ZERO));
-    }
+
+    let pace = polling_pace(turn);
+    poll_service_reports(turn, pace);
     // Keep surveying while the service is down, because Nova then also accepts evacuation requests from other clients.
     let is_service_down = turn.service().is_some_and(|service| !service.is_up);
-    if incident.is_some() {
+    if has_incident {
         turn.poll_rights();
     } else if is_service_down || turn.memory.survey().is_none() {
         turn.poll_survey(pace);
     }
-    let is_gone = is_silent && !turn.case.host.answers_pings();
-    if is_gone && incident.is_none() && turn.memory.rights.is_none() {
+    let answers_nowhere = is_silent && !turn.case.host.answers_pings();
+    if answers_nowhere && !has_incident && turn.memory.rights.is_none() {
         // Test the rights during the grace period, so that the fence need not wait for them.
         turn.poll_rights();
     }
-    if is_gone && turn.case.power != Some(Power::Off) {
+    if answers_nowhere && turn.case.power != Some(Power::Off) {
         turn.poll_bmc_log(pace);
     }
     if is_silent {
@@ -215,6 +225,47 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
         turn.memory.power.clear();
     }
     Some(pace)
+}
+
+/// Drops the survey of an excused host unless something uses it. Such a host is not surveyed, so it would go stale.
+fn discard_unused_survey(turn: &mut Turn<'_>) {
+    let is_in_use = !turn.case.record.ledger.is_empty()
+        || !turn.memory.duplicates.is_empty()
+        || turn.memory.explaining_since.is_some();
+    if turn.case.host.excuse.is_some() && !is_in_use {
+        turn.memory.survey = None;
+    }
+}
+
+/// Returns the pace of the reads about a troubled host, which slows down as the trouble lasts.
+fn polling_pace(turn: &Turn<'_>) -> Pace {
+    let nova = &turn.case.nova;
+    let mut since = turn.case.trouble_since().unwrap_or(turn.memory.since);
+    // The wait for a stale service begins with the first listing of this leader, or when the reports resume.
+    if let Some(history) = &nova.history
+        && history.report.is_none()
+    {
+        since = since.max(history.still_since);
+    }
+    if let Some(resumed_at) = nova.resumed_at {
+        since = since.max(resumed_at);
+    }
+    Pace::Routine(backoff(turn.timer.held(since)))
+}
+
+/// Asks for Nova's service list at `pace`, or sooner while the host has no verdict.
+fn poll_service_reports(turn: &mut Turn<'_>, pace: Pace) {
+    turn.poll_services(pace);
+    if turn.finding.verdict != Verdict::Unknown {
+        return;
+    }
+    if !turn.memory.is_empty {
+        // Poll at Nova's report interval, because the next service reports may decide the verdict.
+        turn.poll_services(Pace::Routine(turn.case.policy.nova_report_interval));
+    }
+    if would_show_stale_service(turn) {
+        turn.poll_services(Pace::Urgent(Duration::ZERO));
+    }
 }
 
 /// Reads what a verdict will need if the host falls silent.
@@ -233,13 +284,17 @@ fn read_ahead(turn: &mut Turn<'_>) {
 
 /// Whether only a new listing is missing for the host's service to count as stale.
 fn would_show_stale_service(turn: &Turn<'_>) -> bool {
-    let (nova, period) = (&turn.case.nova, turn.case.stale_period());
-    nova.error.is_none()
-        && nova
-            .history
-            .as_ref()
-            .is_some_and(|it| turn.timer.held(it.still_since) >= period)
-        && turn.case.service_still_for() < Some(period)
+    let nova = &turn.case.nova;
+    let Some(history) = &nova.history else {
+        return false;
+    };
+    let period = turn.case.stale_period();
+    let has_period_passed = turn.timer.held(history.still_since) >= period;
+    let is_listing_too_old = turn
+        .case
+        .service_still_for()
+        .is_none_or(|still| still < period);
+    nova.error.is_none() && has_period_passed && is_listing_too_old
 }
 
 fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
@@ -247,14 +302,17 @@ fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
         KdumpWait::Over => {}
         KdumpWait::Listening => turn.read(Action::AwaitKdump, Pace::URGENT),
         KdumpWait::Dumping(since) => {
-            if let Some(incident) = incident.filter(|incident| incident.kdump_at.is_none()) {
+            if let Some(incident) = incident
+                && incident.kdump_at.is_none()
+            {
                 incident.kdump_at = Some(since);
                 let limit = turn.case.policy.kdump_max.as_secs();
                 let message = format!("the host is writing a crash dump; waiting up to {limit} s");
                 turn.log(EventKind::Kdump, message);
             }
-            let last = turn.memory.kdump.as_ref().map(|it| turn.timer.age(it.at));
-            if last >= Some(KDUMP_PAUSE) && turn.timer.held(since) < turn.case.policy.kdump_max {
+            let last_wait = turn.memory.kdump.as_ref();
+            let has_paused = last_wait.is_some_and(|wait| turn.timer.age(wait.at) >= KDUMP_PAUSE);
+            if has_paused && turn.timer.held(since) < turn.case.policy.kdump_max {
                 turn.read(Action::AwaitKdump, Pace::URGENT);
             }
         }

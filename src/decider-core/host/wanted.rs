@@ -40,26 +40,31 @@ pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
             return false;
         }
     }
-    incident.is_on_probation &= !turn.has_passed_probation();
-    let is_empty = incident.drain.as_ref().is_some_and(|it| it.is_empty);
-    let is_excused =
-        incident.phase == Phase::Drained || incident.phase == Phase::Draining && is_empty;
-    let has_maintenance = set_maintenance(turn, is_excused);
-    let has_service = match service_goal(turn, incident) {
+    if turn.has_passed_probation() {
+        incident.is_on_probation = false;
+    }
+    let wants_maintenance = match incident.phase {
+        Phase::Draining => incident.drain.as_ref().is_some_and(|drain| drain.is_empty),
+        Phase::Drained => true,
+        _ => false,
+    };
+    let is_maintenance_as_wanted = set_maintenance(turn, wants_maintenance);
+    let is_service_as_wanted = match service_goal(turn, incident) {
         ServiceGoal::Untouched => true,
         ServiceGoal::Disabled => disable(turn, incident),
         ServiceGoal::ForcedDown => force_down(turn, incident),
-        ServiceGoal::Restored => has_maintenance && restore(turn, incident),
+        ServiceGoal::Restored => is_maintenance_as_wanted && restore(turn, incident),
     };
-    has_maintenance && has_service
+    is_maintenance_as_wanted && is_service_as_wanted
 }
 
 fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
-    let (timer, is_failed) = (turn.timer, turn.finding.verdict.is_failure());
-    let has_started = timer.held(timer.continuous_since) >= turn.case.policy.startup;
+    let timer = turn.timer;
+    let is_failed = turn.finding.verdict.is_failure();
+    let is_past_startup = timer.held(timer.continuous_since) >= turn.case.policy.startup;
     match incident.phase {
         Phase::Failed if incident.drill.is_some() && !is_failed => ServiceGoal::Disabled,
-        Phase::Failed if turn.must_be_fenced() && has_started && !turn.is_handing_over() => {
+        Phase::Failed if turn.must_be_fenced() && is_past_startup && !turn.is_handing_over() => {
             ServiceGoal::Disabled
         }
         Phase::Fenced | Phase::Evacuating => ServiceGoal::ForcedDown,
@@ -75,30 +80,53 @@ fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
 
 /// Whether someone has enabled the host of a drain, which ends the drain. That includes a drain from a backup.
 pub(crate) fn is_taken_back(turn: &Turn<'_>, incident: &Incident) -> bool {
-    let was_disabled = incident.drain.as_ref().is_some_and(|it| it.was_disabled);
-    let is_outdated = incident.phase_since < turn.memory.since
-        && between(incident.changed_at(), turn.memory.since) >= OUTDATED_AFTER;
-    (was_disabled || is_outdated) && turn.fresh_service().is_some_and(|it| it.is_enabled)
+    let was_disabled = incident
+        .drain
+        .as_ref()
+        .is_some_and(|drain| drain.was_disabled);
+    let is_inherited = incident.phase_since < turn.memory.since;
+    let is_outdated =
+        is_inherited && between(incident.changed_at(), turn.memory.since) >= OUTDATED_AFTER;
+    (was_disabled || is_outdated)
+        && turn
+            .fresh_service()
+            .is_some_and(|service| service.is_enabled)
 }
 
 /// Starts the host's maintenance, or ends the one that the decider has started. An operator's window is left to expire,
 /// and is then continued. Returns whether nothing is left to do.
 pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
-    let [start, end] = [true, false].map(|is_on| Action::SetMaintenance { is_on });
     if is_wanted {
-        let host = turn.facts.hosts.get(&turn.case.name);
-        let is_set = host.is_none_or(|it| it.is_in_maintenance());
-        // A crashed guest in the host's ledger is about to be restarted.
-        if !is_set && turn.case.record.ledger.is_empty() && is_seen_empty(turn) {
-            let what = "starting the host's maintenance";
-            turn.case.record.has_maintenance |= turn.ensure(start, what);
-        }
-        return is_set;
+        start_maintenance(turn)
+    } else {
+        end_maintenance(turn)
     }
-    if turn.ended(&end).is_some_and(|it| it.result.is_ok()) {
+}
+
+fn start_maintenance(turn: &mut Turn<'_>) -> bool {
+    // The case shows a drained host as in maintenance in any event, so this reads the facts.
+    let host = turn.facts.hosts.get(&turn.case.name);
+    if host.is_none_or(|host| host.is_in_maintenance()) {
+        return true;
+    }
+    // A crashed guest in the host's ledger is about to be restarted.
+    if turn.case.record.ledger.is_empty() && is_seen_empty(turn) {
+        let start = Action::SetMaintenance { is_on: true };
+        if turn.ensure(start, "starting the host's maintenance") {
+            turn.case.record.has_maintenance = true;
+        }
+    }
+    false
+}
+
+fn end_maintenance(turn: &mut Turn<'_>) -> bool {
+    let start = Action::SetMaintenance { is_on: true };
+    let end = Action::SetMaintenance { is_on: false };
+    if turn.ended(&end).is_some_and(|ended| ended.result.is_ok()) {
         turn.memory.attempts.remove(&end);
         turn.case.record.has_maintenance = false;
     }
+    // A start that is still pending could overtake the end.
     if turn.case.record.has_maintenance && !turn.is_pending(&start) {
         turn.ensure(end, "ending the host's maintenance");
         turn.wait("the host's maintenance has not ended");
@@ -125,39 +153,47 @@ fn disable(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let Some(service) = turn.service() else {
         return false;
     };
-    if service.is_open() {
-        turn.poll_services(Pace::URGENT);
+    if !service.is_open() {
+        return true;
     }
-    if service.is_open() && turn.fresh_service().is_some() {
-        let (service, reason) = (service.id.clone(), disabled_reason(incident.id));
-        let what = "disabling the Nova service";
-        incident.has_disabled |= turn.ensure(Action::Disable { service, reason }, what);
+    turn.poll_services(Pace::URGENT);
+    // An old listing may miss that an administrator has disabled the service, whose reason must not be overwritten.
+    if turn.fresh_service().is_some() {
+        let action = Action::Disable {
+            service: service.id.clone(),
+            reason: disabled_reason(incident.id),
+        };
+        if turn.ensure(action, "disabling the Nova service") {
+            incident.has_disabled = true;
+        }
     }
-    !service.is_open()
+    false
 }
 
 /// Forces the service down, which Nova requires for an evacuation. Returns whether the service is forced down.
 fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     // Unless this decider confirmed the fence itself, require that Nova shows the service as down. The incident may
     // have been restored from a backup after its host returned to service.
-    let is_down = |service: &&Service| turn.memory.confirmed_at.is_some() || !service.is_up;
-    let service = turn.service().filter(is_down);
-    if service.is_some() {
+    let has_confirmed_fence = turn.memory.confirmed_at.is_some();
+    let dead_service = turn
+        .service()
+        .filter(|service| has_confirmed_fence || !service.is_up);
+    if dead_service.is_some() {
         disable(turn, incident);
-    }
-    if service.is_some() && turn.services.is_forced_down(&turn.case.name) {
-        return true;
+        if turn.services.is_forced_down(&turn.case.name) {
+            return true;
+        }
     }
     turn.poll_services(Pace::URGENT);
     turn.wait("the Nova service is not forced down yet");
-    if let Some(service) = service {
-        let (action, what) = (forcing(service, true), "forcing the Nova service down");
-        incident.has_forced_down |= turn.ensure(action, what);
-    }
-    if turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT
-        && turn.services.attempt.is_some()
-        && turn.may_act()
+    if let Some(service) = dead_service
+        && turn.ensure(forcing(service, true), "forcing the Nova service down")
     {
+        incident.has_forced_down = true;
+    }
+    let is_overdue = turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT;
+    let has_asked_nova = turn.services.attempt.is_some();
+    if is_overdue && has_asked_nova && turn.may_act() {
         let message = match turn.service() {
             Some(_) => "the Nova service cannot be forced down; check Nova and the decider's role",
             None => "Nova lists no service for this host; check Nova and the host's name",
@@ -195,34 +231,41 @@ fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
 
 /// Powers the levels on in reverse order, so that outlets are on before the BMC that they supply is contacted.
 pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let is_off = |it: &&Action| matches!(it, Action::PowerOff { .. });
-    if turn
+    // An `off` that is still pending could overtake the `on`.
+    let is_off_pending = turn
         .memory
         .attempts
         .keys()
-        .filter(is_off)
-        .any(|it| turn.is_pending(it))
-    {
+        .any(|action| matches!(action, Action::PowerOff { .. }) && turn.is_pending(action));
+    if is_off_pending {
         return;
     }
-    (incident.is_switched_off, incident.found_off_at) = (false, None);
-    if incident.fence.take().is_some() && incident.levels_off.is_empty() {
-        incident
-            .levels_off
-            .extend(turn.case.levels().next().cloned());
+    incident.is_switched_off = false;
+    incident.found_off_at = None;
+    let was_fenced = incident.fence.take().is_some();
+    // If the fence was confirmed without an `off`, as by an operator, the first level powers the host on.
+    if was_fenced
+        && incident.levels_off.is_empty()
+        && let Some(level) = turn.case.levels().next()
+    {
+        incident.levels_off.push(level.clone());
     }
     for level in incident.levels_off.clone().into_iter().rev() {
         let action = Action::PowerOn {
             level: level.clone(),
         };
-        let is_done = turn.ended(&action).map(|ended| ended.result.is_ok());
-        if is_done == Some(true) || is_done.is_some() && turn.case.host.is_alive() {
+        let ended = turn.ended(&action);
+        let has_ended = ended.is_some();
+        // A failed `on` no longer matters once the host runs.
+        let is_on = ended.is_some_and(|ended| ended.result.is_ok() || turn.case.host.is_alive());
+        if is_on {
             incident.levels_off.retain(|other| *other != level);
             continue;
         }
         let what = format!("powering on through {level}");
         turn.ensure(action, &what);
-        if is_done.is_none() {
+        // The next level waits for this one's answer, but a level that has failed does not hold it up.
+        if !has_ended {
             return;
         }
     }

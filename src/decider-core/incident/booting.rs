@@ -9,7 +9,7 @@ use super::power;
 use crate::guests::{connections, guard, placement};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Goal, Hold, Incident, Instance, InstanceState as State, Power, Server, seconds};
+use crate::{Goal, Hold, Incident, InstanceState, Power, Server, seconds};
 
 const POWER_INTERVAL: Duration = seconds(10);
 /// How long a BMC may still report off after it has accepted `on`.
@@ -19,6 +19,7 @@ const RETURNS_MAX: u32 = 3;
 
 /// Returns why the host must be fenced again.
 pub(crate) fn interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
+    // The host has not been powered on yet.
     if incident.fence.is_some() {
         return None;
     }
@@ -28,38 +29,42 @@ pub(crate) fn interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<S
     if turn.case.host.is_healthy() {
         return None;
     }
-    let is_at_risk = |it: HostInstances<'_>| {
-        it.open_evacuation().is_some() || power::starts_copies(incident, it)
-    };
-    if turn.fresh_host_instances().is_some_and(is_at_risk) {
+    if let Some(host_instances) = turn.fresh_host_instances()
+        && (host_instances.open_evacuation().is_some()
+            || power::starts_copies(incident, host_instances))
+    {
         return Some("someone has evacuated the starting host".to_owned());
     }
-    let why = reports_off(turn, incident).or_else(|| gives_way(turn, incident).map(str::to_owned));
-    why.filter(|_| {
-        turn.may_act()
-            && !turn.requests.has_effect(&incident.host)
-            && turn.case.host.excuse.is_none()
-    })
+    // Both checks send reads, so they run even while the boot cannot be interrupted.
+    let why = match reports_off(turn, incident) {
+        Some(why) => why,
+        None => reason_to_stop_waiting(turn, incident)?.to_owned(),
+    };
+    let may_interrupt = turn.may_act()
+        && !turn.requests.has_effect(&incident.host)
+        && turn.case.host.excuse.is_none();
+    may_interrupt.then_some(why)
 }
 
+/// Polls the first fence level of a silent host, and describes its answer if the host is off after its power-on.
 fn reports_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
-    let level = turn
-        .case
-        .levels()
-        .next()
-        .filter(|_| turn.case.host.is_silent())?
-        .clone();
+    if !turn.case.host.is_silent() {
+        return None;
+    }
+    let level = turn.case.levels().next()?.clone();
     turn.poll_power(&level, Pace::Urgent(POWER_INTERVAL));
-    let is_settled = incident.levels_off.is_empty()
+    let should_have_power = incident.levels_off.is_empty()
         && turn
             .timer
             .is_due(turn.memory.switched_on_at(), POWER_ON_LAG);
-    (is_settled && turn.fresh_power(&level) == Some(Power::Off))
-        .then(|| format!("{level} reports power off"))
+    if should_have_power && turn.fresh_power(&level) == Some(Power::Off) {
+        return Some(format!("{level} reports power off"));
+    }
+    None
 }
 
 /// Returns why the host has had enough time to boot. A boot for which no guest waits is never cut short.
-fn gives_way(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
+fn reason_to_stop_waiting(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
     let host_instances = turn.host_instances()?;
     let waiting: Vec<&Server> = host_instances
         .residents()
@@ -73,21 +78,16 @@ fn gives_way(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
         turn.poll_rights();
     }
     let host = &turn.case.host;
-    let timer = turn.timer;
 
-    let is_newly_approved = |instance: &Instance| {
-        instance.is_approved
-            && instance.state == State::Planned
-            && (instance.since >= incident.phase_since || instance.hold == Some(Hold::Repeated))
-    };
+    // An approval asks for the evacuation now, so it does not wait for the boot time.
     let awaited_approval = incident.any_instance(|instance| instance.hold == Some(Hold::Repeated));
     let may_all_move = movable == waiting.len() || awaited_approval;
-    if !host.is_alive() && incident.any_instance(is_newly_approved) && may_all_move {
+    if !host.is_alive() && is_evacuation_approved(incident) && may_all_move {
         return Some("the host has not come back yet, and its instances may now run elsewhere");
     }
 
-    let is_dark = host.is_silent() && !host.answers_pings();
-    if !is_dark && !turn.finding.verdict.is_failure() {
+    let answers_nowhere = host.is_silent() && !host.answers_pings();
+    if !answers_nowhere && !turn.finding.verdict.is_failure() {
         return None;
     }
     // The time grows in case the last boot was only slow. A host that shows no power is not booting slowly.
@@ -98,23 +98,40 @@ fn gives_way(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
         1
     };
     let boot_time = turn.case.policy.domain_grace * attempt;
-    if movable > 0 && timer.held(incident.phase_since) >= boot_time {
+    if movable > 0 && turn.timer.held(incident.phase_since) >= boot_time {
         return Some("the host has not come back, and its instances may run elsewhere");
     }
-    let starts = [
-        Some(incident.phase_since),
-        host.silent_since(),
+    // Guests that can run nowhere else gain only from another boot.
+    let is_needed = !waiting.is_empty() || power::is_room_needed(turn, incident);
+    let can_be_cycled = has_power && incident.returns < RETURNS_MAX;
+    if is_needed && can_be_cycled && booting_for(turn, incident) >= boot_time {
+        return Some("the host has not come back");
+    }
+    None
+}
+
+/// Whether an operator has approved an evacuation during this return, or one that was held for an approval.
+fn is_evacuation_approved(incident: &Incident) -> bool {
+    incident.any_instance(|instance| {
+        let is_new =
+            instance.since >= incident.phase_since || instance.hold == Some(Hold::Repeated);
+        instance.is_approved && instance.state == InstanceState::Planned && is_new
+    })
+}
+
+/// Returns the time since the latest event that may have begun a boot.
+fn booting_for(turn: &Turn<'_>, incident: &Incident) -> Duration {
+    let timer = turn.timer;
+    let restarts = [
+        turn.case.host.silent_since(),
         turn.memory.powered_at,
         turn.memory.switched_on_at(),
     ];
-    let silent_for = starts
-        .into_iter()
-        .flatten()
-        .map(|at| timer.held(at))
-        .min()?;
-    let is_needed = !waiting.is_empty() || power::is_room_needed(turn, incident);
-    let can_be_cycled = has_power && incident.returns < RETURNS_MAX;
-    (is_needed && can_be_cycled && silent_for >= boot_time).then_some("the host has not come back")
+    let mut shortest = timer.held(incident.phase_since);
+    for at in restarts.into_iter().flatten() {
+        shortest = shortest.min(timer.held(at));
+    }
+    shortest
 }
 
 /// Whether nothing rules out the evacuation of a waiting instance.
@@ -124,16 +141,22 @@ fn can_move(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let is_possible = host_instances.exclusion(server).is_none()
-        && connections::obstacle(turn, server).is_none()
-        && placement::has_target(turn, &server.id, host_instances)
-        && guard::objection_after_fence(turn, incident, server, host_instances).is_none();
-    match incident.instances.get(&server.id) {
-        _ if !is_possible => false,
-        Some(instance) if instance.is_held_by(Some(Hold::Repeated)) => false,
-        Some(instance) if instance.lacks_room() || instance.is_approved => {
-            placement::has_room(turn, server, host_instances) == Some(true)
-        }
-        _ => true,
+    let is_eligible =
+        host_instances.exclusion(server).is_none() && connections::obstacle(turn, server).is_none();
+    if !is_eligible || !placement::has_target(turn, &server.id, host_instances) {
+        return false;
     }
+    if guard::objection_after_fence(turn, incident, server, host_instances).is_some() {
+        return false;
+    }
+    let Some(instance) = incident.instances.get(&server.id) else {
+        return true;
+    };
+    if instance.is_held_by(Some(Hold::Repeated)) {
+        return false;
+    }
+    if instance.lacks_room() || instance.is_approved {
+        return placement::has_room(turn, server, host_instances) == Some(true);
+    }
+    true
 }

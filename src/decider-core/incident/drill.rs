@@ -23,6 +23,7 @@ const PREPARE_TIMEOUT: Duration = seconds(120);
 
 const CLOSED: &str = "the host is closed to new instances";
 
+/// The description of a check that has passed or failed.
 type Checked = Result<String, String>;
 
 /// Runs the checks. If they pass and this is not a dry run, opens an incident with the given ID.
@@ -38,61 +39,80 @@ pub(crate) fn order(
         return Response::Refused(format!("{name} has incident {}", incident.id));
     }
     if turn.finding.verdict != Verdict::Healthy {
-        let (verdict, evidence) = (turn.finding.verdict, &turn.finding.evidence);
+        let verdict = turn.finding.verdict;
+        let evidence = &turn.finding.evidence;
         return Response::Refused(format!("{name} is {verdict}: {evidence}"));
     }
     if !gather(turn) {
         return Response::Pending;
     }
     turn.memory.drill_since = None;
-    let (host_instances, devices) = (turn.host_instances(), &turn.case.devices);
+    let host_instances = turn.host_instances();
+    let devices = &turn.case.devices;
+    // The command numbers the levels from 1.
     let index = order.level.checked_sub(1);
-    let level = index.and_then(|it| devices.all_levels().nth(it)).cloned();
+    let level = index
+        .and_then(|index| devices.all_levels().nth(index))
+        .cloned();
     let mut report = DrillReport {
         checks: checks(turn, order, level.as_ref(), host_instances),
         instances: host_instances.map_or(Vec::new(), HostInstances::prospects),
         host: name.clone(),
-        is_storage_level: level.iter().any(|it| devices.is_storage_level(it)),
+        is_storage_level: level
+            .as_ref()
+            .is_some_and(|level| devices.is_storage_level(level)),
         level: level.clone(),
         incident: None,
     };
-    if let (true, false, Some(level)) = (report.has_passed(), order.is_dry_run, level) {
+    if report.has_passed()
+        && !order.is_dry_run
+        && let Some(level) = level
+    {
         let drill = Drill {
             by: command.by.clone(),
             level,
-            instances: report.instances.iter().map(|one| one.id.clone()).collect(),
+            instances: report
+                .instances
+                .iter()
+                .map(|instance| instance.id.clone())
+                .collect(),
             failure: None,
         };
         let message = format!("drill: ordered by {}", command.author());
         turn.log(EventKind::Opened, message);
         let mut opened = turn.new_incident(id, Verdict::Drill);
-        (opened.failed_at, opened.drill) = (turn.timer.now, Some(drill));
-        (*incident, report.incident) = (Some(opened), Some(id));
+        opened.failed_at = turn.timer.now;
+        opened.drill = Some(drill);
+        *incident = Some(opened);
+        report.incident = Some(id);
     }
     Response::Drill(Box::new(report))
 }
 
 /// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results have arrived.
 fn gather(turn: &mut Turn<'_>) -> bool {
+    // Only results from after the command count.
     if turn.memory.drill_since.is_none() {
-        (turn.memory.survey, turn.memory.rights) = (None, None);
+        turn.memory.survey = None;
+        turn.memory.rights = None;
     }
     let since = *turn.memory.drill_since.get_or_insert(turn.timer.now);
-    let has_devices = turn.case.devices.all_levels().next().is_none()
-        || turn.case.record.checked_at > Some(since);
-    if !has_devices {
+    let are_devices_checked = turn.case.devices.all_levels().next().is_none()
+        || turn.case.record.checked_at.is_some_and(|at| at > since);
+    if !are_devices_checked {
         turn.read(Action::CheckDevices, Pace::URGENT);
     }
     turn.poll_services(Pace::URGENT);
     if turn.service().is_none() {
-        return has_devices;
+        return are_devices_checked;
     }
+    // The permissions are tested on the instances that the survey finds.
     if turn.memory.survey.is_none() {
         turn.poll_survey(Pace::URGENT);
     } else if turn.memory.rights.is_none() {
         turn.check_rights(true);
     }
-    has_devices && turn.memory.rights.is_some()
+    are_devices_checked && turn.memory.rights.is_some()
 }
 
 fn checks(
@@ -105,29 +125,35 @@ fn checks(
         Mode::Observe => Err("the cluster is in observe mode".to_owned()),
         mode => Ok(format!("the cluster is in {mode} mode")),
     };
-    let mut checks = vec![("mode", mode), ("cluster", cluster(turn, 0))];
-    checks.extend(relevant_gates(turn).map(|it| {
-        if it.is_open {
-            (it.gate.as_str(), Ok(it.detail))
-        } else {
-            (it.gate.as_str(), Err(it.detail))
-        }
-    }));
-    checks.push(("fence_device", device(turn, order, level)));
-    checks.push(("rights", rights(turn)));
-    checks.push((
-        "instances",
-        instances(turn, &order.instances, host_instances),
-    ));
-    if level.is_some_and(|it| turn.case.devices.is_storage_level(it)) {
-        checks.extend(host_instances.map(|it| ("disks", disks(turn, it))));
+    let mut checks = vec![
+        named("mode", mode),
+        named("cluster", check_cluster(turn, 0)),
+    ];
+    for gate in relevant_gates(turn) {
+        checks.push(DrillCheck {
+            name: gate.gate.as_str().to_owned(),
+            is_ok: gate.is_open,
+            detail: gate.detail,
+        });
     }
-    let check = |(name, result): (&str, Checked)| DrillCheck {
+    checks.push(named("fence_device", check_device(turn, order, level)));
+    checks.push(named("rights", check_rights(turn)));
+    let instances = check_instances(turn, &order.instances, host_instances);
+    checks.push(named("instances", instances));
+    if level.is_some_and(|level| turn.case.devices.is_storage_level(level))
+        && let Some(host_instances) = host_instances
+    {
+        checks.push(named("disks", check_disks(turn, host_instances)));
+    }
+    checks
+}
+
+fn named(name: &str, result: Checked) -> DrillCheck {
+    DrillCheck {
         name: name.to_owned(),
         is_ok: result.is_ok(),
         detail: result.unwrap_or_else(|why| why),
-    };
-    checks.into_iter().map(check).collect()
+    }
 }
 
 /// Returns the closed gates that block the drill, and the open gates that a drill report always shows.
@@ -144,39 +170,46 @@ fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
 }
 
 /// Checks that no other host has failed. `own` is the number of failures that the drill itself contributes: 0 or 1.
-fn cluster(turn: &Turn<'_>, own: usize) -> Checked {
+fn check_cluster(turn: &Turn<'_>, own: usize) -> Checked {
     let failed = turn.case.peers.failed.saturating_sub(own);
-    let why = format!("other hosts that failed or were fenced recently: {failed}");
-    (failed == 0)
-        .then(|| "no other host has failed".to_owned())
-        .ok_or(why)
+    if failed > 0 {
+        return Err(format!(
+            "other hosts that failed or were fenced recently: {failed}"
+        ));
+    }
+    Ok("no other host has failed".to_owned())
 }
 
-fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checked {
-    let (record, count) = (&turn.case.record, turn.case.devices.all_levels().count());
-    let level = level.ok_or_else(|| match count {
-        0 => "no fence device is configured".to_owned(),
-        _ => format!("there is no level {}; the host has {count}", order.level),
-    })?;
-    let is_verified = record.is_verified(level, &turn.case.host);
-    match record.device_problems.get(level) {
-        Some(problem) => Err(format!("{level}: {}", problem.message)),
-        None if turn.case.devices.is_storage_level(level) => {
-            if is_verified {
-                Ok(format!("{level} passed its check, and is verified"))
-            } else {
-                Err(format!("{level} is not verified"))
-            }
+fn check_device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checked {
+    let case = &turn.case;
+    let Some(level) = level else {
+        return Err(match case.devices.all_levels().count() {
+            0 => "no fence device is configured".to_owned(),
+            count => format!("there is no level {}; the host has {count}", order.level),
+        });
+    };
+    if let Some(problem) = case.record.device_problems.get(level) {
+        return Err(format!("{level}: {}", problem.message));
+    }
+    let is_verified = case.record.is_verified(level, &case.host);
+    // A drill can verify a power level, because the host goes off. A storage level must be verified beforehand.
+    if case.devices.is_storage_level(level) {
+        if is_verified {
+            Ok(format!("{level} passed its check, and is verified"))
+        } else {
+            Err(format!("{level} is not verified"))
         }
-        None if is_verified => Ok(format!("{level} reports power on, and is verified")),
-        None => Ok(format!(
+    } else if is_verified {
+        Ok(format!("{level} reports power on, and is verified"))
+    } else {
+        Ok(format!(
             "{level} reports power on, but is NOT verified: if it belongs to another machine, the drill powers that one off"
-        )),
+        ))
     }
 }
 
 /// Checks that the storage level would release every instance.
-fn disks(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Checked {
+fn check_disks(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Checked {
     for server in host_instances.residents() {
         let guest = host_instances.own_guest(&server.id);
         if let Some(why) = unfenced_instance(Some(server), guest, turn.case.record.ceph()) {
@@ -186,40 +219,49 @@ fn disks(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Checked {
     Ok("all are on the level's cluster".to_owned())
 }
 
-fn rights(turn: &Turn<'_>) -> Checked {
-    let rights = turn
-        .memory
-        .rights
-        .as_ref()
-        .ok_or("Nova lists no service for this host")?;
-    let tested = &rights.result.as_ref().map_err(ToString::to_string)?.rights;
-    if let Some(problem) = tested.iter().find_map(|(right, it)| it.problem(*right)) {
-        return Err(problem);
-    }
-    let verbs = |is_tested| {
-        let is_listed = |it: &Right| !it.is_for_drains() && tested.contains_key(it) == is_tested;
-        let rights = Right::ALL.into_iter().filter(is_listed);
-        Vec::from_iter(rights.map(Right::verb)).join(", ")
+fn check_rights(turn: &Turn<'_>) -> Checked {
+    let Some(test) = &turn.memory.rights else {
+        return Err("Nova lists no service for this host".to_owned());
     };
-    let allowed = format!("allowed to {}", verbs(true));
-    Ok(match verbs(false).as_str() {
-        "" => allowed,
-        others => format!("{allowed}; not tested, since no instance here needs it: {others}"),
-    })
+    let preflight = test.result.as_ref().map_err(ToString::to_string)?;
+    for (right, access) in &preflight.rights {
+        if let Some(problem) = access.problem(*right) {
+            return Err(problem);
+        }
+    }
+    let mut tested = Vec::new();
+    let mut untested = Vec::new();
+    for right in Right::ALL
+        .into_iter()
+        .filter(|right| !right.is_for_drains())
+    {
+        if preflight.rights.contains_key(&right) {
+            tested.push(right.verb());
+        } else {
+            untested.push(right.verb());
+        }
+    }
+    let mut detail = format!("allowed to {}", tested.join(", "));
+    if !untested.is_empty() {
+        let untested = untested.join(", ");
+        detail += &format!("; not tested, since no instance here needs it: {untested}");
+    }
+    Ok(detail)
 }
 
-fn instances(
+/// Checks that the operator has named every instance on the host, and that all of them can be evacuated.
+fn check_instances(
     turn: &Turn<'_>,
-    named: &[String],
+    names: &[String],
     host_instances: Option<HostInstances<'_>>,
 ) -> Checked {
     let host_instances = host_instances.ok_or("the host's instances could not be listed")?;
-    let fits = |server: &Server, name: &String| {
-        server.id.eq_ignore_ascii_case(name) || server.name == *name
-    };
     let mut chosen = BTreeSet::new();
-    for name in named {
-        let found = Vec::from_iter(host_instances.residents().filter(|it| fits(it, name)));
+    for name in names {
+        let found: Vec<&Server> = host_instances
+            .residents()
+            .filter(|server| server.id.eq_ignore_ascii_case(name) || server.name == *name)
+            .collect();
         let count = found.len();
         match found[..] {
             [] => return Err(format!("{name} is not on this host")),
@@ -231,7 +273,7 @@ fn instances(
             }
         };
     }
-    only(host_instances, &chosen)?;
+    check_no_others(host_instances, &chosen)?;
     for server in host_instances.residents() {
         if let Some(why) = host_instances.exclusion(server) {
             return Err(format!("{} would stay down: {why}", server.name));
@@ -245,18 +287,26 @@ fn instances(
 }
 
 /// Fails if the host has an instance or an active guest that is not in `chosen`.
-fn only(host_instances: HostInstances<'_>, chosen: &BTreeSet<String>) -> Result<(), String> {
-    let servers = host_instances
-        .residents()
-        .filter(|it| !chosen.contains(&it.id));
-    let guests = host_instances.own_guests().filter(|it| it.is_active());
-    let strays = guests.filter(|it| host_instances.resident(&it.instance).is_none());
-    let others = servers
-        .map(|it| &it.name)
-        .chain(strays.map(|it| &it.instance));
-    match Vec::from_iter(others.map(String::as_str)).as_slice() {
-        [] => Ok(()),
-        others => Err(format!("not named for the drill: {}", name_list(others))),
+fn check_no_others(
+    host_instances: HostInstances<'_>,
+    chosen: &BTreeSet<String>,
+) -> Result<(), String> {
+    let mut others: Vec<&str> = Vec::new();
+    for server in host_instances.residents() {
+        if !chosen.contains(&server.id) {
+            others.push(&server.name);
+        }
+    }
+    // The power-off would also stop a guest that Nova does not have on this host.
+    for guest in host_instances.own_guests() {
+        if guest.is_active() && host_instances.resident(&guest.instance).is_none() {
+            others.push(&guest.instance);
+        }
+    }
+    if others.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("not named for the drill: {}", name_list(&others)))
     }
 }
 
@@ -266,12 +316,14 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
     turn.poll_services(Pace::URGENT);
     if turn.timer.held(incident.phase_since) >= PREPARE_TIMEOUT {
         let why = "the host or Nova was not ready in time";
-        return turn.abort_drill(incident, why.to_owned());
+        turn.abort_drill(incident, why.to_owned());
+        return;
     }
-    if !turn
+    let is_disabled = turn
         .fresh_service()
-        .is_some_and(|it| it.is_disabled_for(incident.id))
-    {
+        .is_some_and(|service| service.is_disabled_for(incident.id));
+    if !is_disabled {
+        // Instances can still arrive, so only a later survey counts.
         turn.memory.survey = None;
         return;
     }
@@ -282,7 +334,7 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
     let is_ready = turn.finding.verdict == Verdict::Healthy
         && turn.may_act()
         && relevant_gates(turn).all(|gate| gate.is_open);
-    match only(host_instances, &drill.instances).and_then(|()| cluster(turn, 1)) {
+    match check_no_others(host_instances, &drill.instances).and_then(|()| check_cluster(turn, 1)) {
         Err(why) => turn.abort_drill(incident, why),
         Ok(_) if is_ready => turn.enter(incident, Phase::Fencing, CLOSED),
         Ok(_) => {}

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::power;
 use crate::fence::{fencing, storage_fence};
 use crate::guests::ledger;
@@ -24,7 +26,8 @@ const READ_AHEAD_SECONDS: u64 = 2;
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let verdict = turn.finding.verdict;
     // An approval concerns the boot in which the host failed.
-    if incident.approval.take_if(|_| turn.has_new_boot()).is_some() {
+    if incident.approval.is_some() && turn.has_new_boot() {
+        incident.approval = None;
         turn.log(
             EventKind::Held,
             "the approval is void, since the host has rebooted",
@@ -73,21 +76,24 @@ impl Turn<'_> {
         incident.boot_id.clone_from(&self.case.host.boot_id);
         incident
             .instances
-            .retain(|_, one| one.is_cold && one.is_in_flight());
+            .retain(|_, instance| instance.is_cold && instance.is_in_flight());
+        // A guest that is still owed a start keeps that goal, but its earlier starts no longer count.
         incident.ledger.retain(|_, entry| entry.goal == Goal::Start);
-        incident
-            .ledger
-            .values_mut()
-            .for_each(|it| *it = Entry::new(Goal::Start, it.since));
+        for entry in incident.ledger.values_mut() {
+            *entry = Entry::new(Goal::Start, entry.since);
+        }
         incident.failed_at = self.failed_at();
         incident.drill = None;
         if !incident.resumes_drain() {
             incident.drain = None;
         }
-        incident.reserves.retain(|it| !it.is_released);
-        (incident.approval, incident.fenced_at) = (None, None);
-        (incident.kdump_at, incident.migration_floor) = (None, None);
-        (incident.tried_return_at, incident.returns) = (None, 0);
+        incident.reserves.retain(|reserve| !reserve.is_released);
+        incident.approval = None;
+        incident.fenced_at = None;
+        incident.kdump_at = None;
+        incident.migration_floor = None;
+        incident.tried_return_at = None;
+        incident.returns = 0;
         incident.is_boot_safe = false;
         incident.must_stay_off = false;
         self.memory.survey = None;
@@ -96,21 +102,21 @@ impl Turn<'_> {
     }
 }
 
+/// Enters `fencing` if the grace period has ended, all gates are open, and Nova and the BMC have been read again.
 fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     let assessment = turn.case.assess();
     if assessment.mode == Mode::Observe {
-        return observe(turn, incident, &assessment);
+        observe(turn, incident, &assessment);
+        return;
     }
     if !assessment.is_due() {
-        if assessment
-            .grace
-            .as_ref()
-            .is_some_and(|it| it.remaining_seconds <= READ_AHEAD_SECONDS)
-        {
-            storage_fence::read_ahead(turn);
-        }
-        if let Some(grace) = assessment.grace.filter(|it| !it.detail.is_empty()) {
-            turn.wait(format!("the grace period has not ended ({})", grace.detail));
+        if let Some(grace) = &assessment.grace {
+            if grace.remaining_seconds <= READ_AHEAD_SECONDS {
+                storage_fence::read_ahead(turn);
+            }
+            if !grace.detail.is_empty() {
+                turn.wait(format!("the grace period has not ended ({})", grace.detail));
+            }
         }
         return;
     }
@@ -121,31 +127,38 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if !is_evidence_fresh(turn, incident) {
-        return turn.wait("Nova or the fence device has not answered the last check");
+        turn.wait("Nova or the fence device has not answered the last check");
+        return;
     }
-    let duplication = turn.case.duplication();
-    let why = duplication.unwrap_or(match turn.case.ceph_clients {
-        CephClients::Gone => "its Ceph sessions have ended and all gates are open",
-        _ => "the grace period has ended and all gates are open",
-    });
-    if turn.may_act() {
-        turn.enter(incident, Phase::Fencing, why);
-        turn.memory.round.deferred = fencing::unresponsive_level(turn);
+    if !turn.may_act() {
+        return;
     }
+    let why = if let Some(duplication) = turn.case.duplication() {
+        duplication
+    } else if turn.case.ceph_clients == CephClients::Gone {
+        "its Ceph sessions have ended and all gates are open"
+    } else {
+        "the grace period has ended and all gates are open"
+    };
+    turn.enter(incident, Phase::Fencing, why);
+    turn.memory.round.deferred = fencing::unresponsive_level(turn);
 }
 
 /// Refreshes the stale evidence behind the verdict and the gates. Returns whether all of it is recent.
 fn is_evidence_fresh(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     turn.poll_services(Pace::URGENT);
     ledger::survey(turn, Some(incident), Pace::URGENT);
-    let level = turn.case.levels().next().cloned();
-    let level = level.filter(|_| turn.finding.verdict == Verdict::FailedPoweredOff);
-    if let Some(level) = &level {
-        turn.poll_power(level, Pace::URGENT);
+    // A host that is off skips the grace period and several gates, so its "off" must be recent too.
+    let first_level = turn.case.levels().next().cloned();
+    if turn.finding.verdict == Verdict::FailedPoweredOff
+        && let Some(level) = first_level
+    {
+        turn.poll_power(&level, Pace::URGENT);
+        if turn.fresh_power(&level) != Some(Power::Off) {
+            return false;
+        }
     }
-    turn.fresh_service().is_some()
-        && turn.fresh_host_instances().is_some()
-        && level.is_none_or(|level| turn.fresh_power(&level) == Some(Power::Off))
+    turn.fresh_service().is_some() && turn.fresh_host_instances().is_some()
 }
 
 /// In `observe` mode, records that `auto` mode would have fenced the host now. A gate that is closed only because of
@@ -172,39 +185,49 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
     if turn.timer.age(incident.opened_at) < HOLD_AFTER {
         return false;
     }
-    let closed = Vec::from_iter(assessment.closed_gates().map(|gate| gate.gate));
+    let closed: Vec<Gate> = assessment
+        .closed_gates()
+        .map(|report| report.gate)
+        .collect();
     if closed != turn.memory.held_by {
         turn.memory.held_by = closed;
-        let describe = |gate: &GateReport| format!("{} ({})", gate.gate, gate.detail);
-        let reasons = Vec::from_iter(assessment.closed_gates().map(describe)).join(", ");
-        let message = format!("not fencing; closed gates: {reasons}");
+        let reasons: Vec<String> = assessment
+            .closed_gates()
+            .map(|report| format!("{} ({})", report.gate, report.detail))
+            .collect();
+        let message = format!("not fencing; closed gates: {}", reasons.join(", "));
         turn.log(EventKind::Held, message);
     }
     true
 }
 
+/// Raises a need for each closed gate that an operator can open.
 fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
     if turn.case.impact.is_some_and(|impact| impact.instances == 0) {
         // Do not escalate for an empty host: fencing it has no benefit, and monitoring already reports its failure.
         return;
     }
-    let (id, host) = (incident.id, &incident.host);
+    let id = incident.id;
+    let host = &incident.host;
     let is_openstack_down =
         turn.case.nova.error.is_some() && turn.timer.age(incident.opened_at) >= OPENSTACK_WAIT;
     let mut approvable = Vec::new();
     for gate in assessment.closed_gates() {
         let Some(cause) = gate.cause else { continue };
+        // One approval opens all of these gates, so they share one need.
+        if gate.opened_by == Some(Opener::Approval) {
+            approvable.push(format!("{}: {}", gate.gate, cause.summary()));
+            continue;
+        }
+        if gate.gate == Gate::Identity && gate.opened_by != Some(Opener::Waiting) {
+            let message = format!(
+                "the host cannot be fenced without {}; or power it off and run `compute-ha confirm-off {id} --reason 'powered off by hand'`",
+                gate.remedy
+            );
+            turn.need_for(NeedCode::Identity, Some(cause), message);
+            continue;
+        }
         match cause {
-            _ if gate.opened_by == Some(Opener::Approval) => {
-                approvable.push(format!("{}: {}", gate.gate, cause.summary()));
-            }
-            _ if gate.gate == Gate::Identity && gate.opened_by != Some(Opener::Waiting) => {
-                let message = format!(
-                    "the host cannot be fenced without {}; or power it off and run `compute-ha confirm-off {id} --reason 'powered off by hand'`",
-                    gate.remedy
-                );
-                turn.need_for(NeedCode::Identity, Some(cause), message);
-            }
             Cause::OpenStackUnavailable if is_openstack_down => {
                 let message = format!(
                     "the host is not fenced while OpenStack is unavailable; `compute-ha explain {host}` has the error"
@@ -226,36 +249,49 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
     }
 }
 
+/// Ends the failure of a host that has been healthy for `cancel_after`, or has rebooted.
 fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let is_healthy = turn.case.host.is_healthy();
-    let Some(healthy_since) = turn.memory.healthy_since.filter(|_| is_healthy) else {
+    if !turn.case.host.is_healthy() {
+        return;
+    }
+    let Some(healthy_since) = turn.memory.healthy_since else {
         return;
     };
     let returned_at = *incident.returned_at.get_or_insert(healthy_since);
-    let outage = between(incident.failed_at, returned_at).as_secs();
+    // The guests of a host that has rebooted are down, so they do not wait for it to prove stable.
     let has_rebooted = incident.owes_guests() || turn.has_rebooted(incident.boot_id.as_ref());
     if !has_rebooted && turn.timer.held(healthy_since) < turn.case.policy.cancel_after {
         return;
     }
-    let is_observing = turn.case.mode() == Mode::Observe;
-    let survey = turn.memory.survey.as_ref().filter(|it| it.result.is_ok());
-    let is_surveyed =
-        survey.is_some_and(|it| turn.timer.age(it.sent_at) <= turn.timer.age(healthy_since));
-    if turn.case.decider.has_nova && !(is_surveyed || turn.is_unknown_to_nova() || is_observing) {
-        return turn.wait("Nova has not shown whether someone has evacuated the host's guests");
+    if awaits_survey(turn, healthy_since) {
+        turn.wait("Nova has not shown whether someone has evacuated the host's guests");
+        return;
     }
     if turn.has_new_boot() {
-        return turn.wait("the agent has not listed its guests since the reboot");
+        turn.wait("the agent has not listed its guests since the reboot");
+        return;
     }
+    let outage = between(incident.failed_at, returned_at).as_secs();
     let how = if has_rebooted { "rebooted and " } else { "" };
     let why = format!("the host {how}came back by itself after {outage} s");
     ledger::take_return(turn, incident, has_rebooted);
-    let has_changed =
+    let has_changes_to_undo =
         incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
     let has_guests = incident.owes_guests() || !incident.instances.is_empty();
-    if has_changed || has_guests || incident.resumes_drain() {
+    if has_changes_to_undo || has_guests || incident.resumes_drain() {
         turn.enter(incident, Phase::Releasing, &why);
     } else {
         turn.close(incident, Ending::Cancelled, why);
     }
+}
+
+/// Whether a survey from after the host's return is needed, and has not arrived.
+fn awaits_survey(turn: &Turn<'_>, healthy_since: UtcTime) -> bool {
+    let needs_survey = turn.case.decider.has_nova
+        && !turn.is_unknown_to_nova()
+        && turn.case.mode() != Mode::Observe;
+    let is_surveyed = turn.memory.survey.as_ref().is_some_and(|survey| {
+        survey.result.is_ok() && turn.timer.age(survey.sent_at) <= turn.timer.age(healthy_since)
+    });
+    needs_survey && !is_surveyed
 }

@@ -11,8 +11,8 @@ use crate::guests::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Cause, Guest, Incident, Instance, InstanceState, NeedCode, Opener, Phase, Service,
-    Verdict, seconds,
+    Action, Cause, Guest, Incident, InstanceState, NeedCode, Opener, Phase, Service, Verdict,
+    seconds,
 };
 
 /// Delay before an operator is notified if Nova does not show whether a running host still has evacuated guests.
@@ -20,14 +20,22 @@ const NOVA_WAIT: Duration = seconds(30);
 
 /// Whether the fence may proceed. If it is no longer justified, the incident changes its phase.
 pub(crate) fn holds(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    let mut attempts = turn.memory.attempts.keys();
-    if attempts.any(|it| matches!(it, Action::PowerOff { .. } | Action::Blocklist { .. })) {
+    // A request that has been sent cannot be taken back, so it is followed to its end.
+    let is_under_way = turn
+        .memory
+        .attempts
+        .keys()
+        .any(|action| matches!(action, Action::PowerOff { .. } | Action::Blocklist { .. }));
+    if is_under_way {
         return true;
     }
+    // Between two rounds no level is left, so nothing is sent even if the fence proceeds.
     let is_paused =
         fencing::next_level(turn).is_none() && storage_fence::due_level(turn, incident).is_none();
 
-    if incident.fenced_at.is_none() && incident.blocklist.is_none() {
+    let was_never_fenced = incident.fenced_at.is_none() && incident.blocklist.is_none();
+    if was_never_fenced {
+        // A drill fences a healthy host, so no verdict applies.
         incident.drill.is_some() || is_still_due(turn, incident, is_paused)
     } else {
         is_paused || turn.is_fence_recent() || protects_a_disk(turn, incident)
@@ -41,7 +49,8 @@ fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -
     let assessment = turn.case.assess();
     if !assessment.is_due() {
         // The host may have been powered off, perhaps by an operator who is about to run `confirm-off`.
-        let (host, verdict) = (&turn.case.host, assessment.verdict);
+        let host = &turn.case.host;
+        let verdict = assessment.verdict;
         let is_undecided = verdict == Verdict::Unknown || verdict.is_failure();
         if is_undecided && host.is_silent() && !host.answers_pings() {
             turn.wait("the host has fallen silent, and does not count as dead yet");
@@ -51,18 +60,22 @@ fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -
         turn.enter(incident, Phase::Failed, &why);
         return false;
     }
-    let mut is_open = true;
-    for gate in assessment.closed_gates().filter(|_| !is_paused) {
+    if is_paused {
+        return true;
+    }
+    let mut are_gates_open = true;
+    for gate in assessment.closed_gates() {
         let Some(cause) = gate.cause else { continue };
-        if gate.opened_by != Some(Opener::Waiting) && cause != Cause::StopFile {
+        let only_delays = gate.opened_by == Some(Opener::Waiting) || cause == Cause::StopFile;
+        if !only_delays {
             let why = format!("no fence was confirmed, and {}", cause.summary());
             turn.enter(incident, Phase::Failed, &why);
             return false;
         }
         turn.wait(cause.summary());
-        is_open = false;
+        are_gates_open = false;
     }
-    is_open
+    are_gates_open
 }
 
 /// Whether a previously fenced host must be fenced again to protect a disk. This is the case only if the host may be
@@ -83,17 +96,27 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     if has_request && turn.memory.confirmed_at.is_some() {
         return true;
     }
-    let Some((host_instances, service)) = turn.fresh_host_instances().zip(turn.fresh_service())
-    else {
-        return without_nova(turn, incident);
-    };
+    match (turn.fresh_host_instances(), turn.fresh_service()) {
+        (Some(host_instances), Some(service)) => with_nova(turn, incident, host_instances, service),
+        _ => without_nova(turn, incident),
+    }
+}
+
+/// Decides from Nova's fresh data whether to repeat the fence. If the host may stay on, the incident changes its phase.
+fn with_nova(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+    service: &Service,
+) -> bool {
     // A new leader reads Nova only now, and a host that did not boot in time may have done so since.
     let is_starting = if incident.tried_return_at.is_some() || incident.blocklist.is_some() {
         turn.case.host.is_healthy()
     } else {
         fencing::evidence_of_running(turn, incident).is_some()
     };
-    if is_starting && !turn.memory.round.is_storage_first && power::leave_on(turn, incident) {
+    let is_restoring_entries = turn.memory.round.is_storage_first;
+    if is_starting && !is_restoring_entries && power::leave_on(turn, incident) {
         return false;
     }
     // This host has failed to return, and nobody has returned it to service.
@@ -104,19 +127,28 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         return true;
     }
     if service.is_forced_down && !incident.is_queue_harmless() {
+        let has_request = incident.queued_requests().is_some();
         if !has_request {
             turn.wait("Nova has not shown whether a request is queued for the host");
         }
         return has_request;
     }
-    let phase = match &incident.blocklist {
-        None => Phase::Releasing,
+
+    // Someone has returned the host, or the incident comes from a backup.
+    let phase = if let Some(blocklist) = &incident.blocklist {
+        // Until the incident has instances, its service may merely not have been forced down yet.
+        let was_returned = !service.is_forced_down && !incident.instances.is_empty();
         // A blocklisted host's guests have lost their disks, and only a reboot terminates them.
-        Some(it) if turn.has_rebooted(it.boot_id.as_ref()) => Phase::Recovering,
-        Some(_) if !service.is_forced_down && !incident.instances.is_empty() => Phase::Recovering,
-        Some(_) => return true,
+        if !turn.has_rebooted(blocklist.boot_id.as_ref()) && !was_returned {
+            return true;
+        }
+        // Only this phase removes the entries.
+        Phase::Recovering
+    } else {
+        Phase::Releasing
     };
-    (incident.fence, incident.levels_off) = (None, Vec::new());
+    incident.fence = None;
+    incident.levels_off.clear();
     let why = "the host is running again, and has none of the evacuated guests";
     turn.enter(incident, phase, why);
     false
@@ -129,34 +161,44 @@ fn may_run_evacuated_guest(
     host_instances: HostInstances<'_>,
     service: &Service,
 ) -> bool {
-    let may_arrive = |it: &Instance| it.is_in_flight() || it.state == InstanceState::Unanswered;
-    let mut left = host_instances
-        .own_guests()
-        .filter(|it| host_instances.resident(&it.instance).is_none());
-    let may_run = incident.any_instance(may_arrive) || left.any(|it| is_evacuated(incident, it));
-    !host_instances.is_cleaned_up() || service.is_forced_down && may_run
+    if !host_instances.is_cleaned_up() {
+        return true;
+    }
+    if !service.is_forced_down {
+        return false;
+    }
+    let has_open_evacuation = incident.any_instance(|instance| {
+        instance.is_in_flight() || instance.state == InstanceState::Unanswered
+    });
+    has_open_evacuation
+        || host_instances.own_guests().any(|guest| {
+            let has_left = host_instances.resident(&guest.instance).is_none();
+            has_left && is_evacuated(incident, guest)
+        })
 }
 
 /// Decides whether to repeat the fence when Nova's data is unavailable, and only the agent's list is left.
 fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     turn.wait("Nova has not shown whether the host has evacuated guests");
-    if turn.case.nova.error.is_none() && turn.service().is_some() {
+    let will_nova_answer = turn.case.nova.error.is_none() && turn.service().is_some();
+    if will_nova_answer {
         return false;
     }
     turn.poll_guests();
-    let list = turn.guests_since(incident.phase_since);
-    if let Some(list) = list.filter(|list| list.is_complete) {
-        let mut guests = list.guests.iter();
+    if let Some(list) = turn.guests_since(incident.phase_since)
+        && list.is_complete
+    {
         // A host that has received instances since the incident is back in service, and has emptied its queue.
-        let is_in_service = guests
+        let is_in_service = list
+            .guests
+            .iter()
             .any(|guest| guest.is_active() && !incident.instances.contains_key(&guest.instance));
-        let may_start_one = !incident.is_queue_harmless() && !is_in_service;
-        if may_start_one
-            || list
-                .guests
-                .iter()
-                .any(|guest| is_evacuated(incident, guest))
-        {
+        let may_have_queued_request = !incident.is_queue_harmless() && !is_in_service;
+        let runs_evacuated_guest = list
+            .guests
+            .iter()
+            .any(|guest| is_evacuated(incident, guest));
+        if may_have_queued_request || runs_evacuated_guest {
             return true;
         }
     }
@@ -172,5 +214,6 @@ fn is_evacuated(incident: &Incident, guest: &Guest) -> bool {
     let instance = incident.instances.get(&guest.instance);
     guest.is_current
         && guest.is_active()
-        && instance.is_some_and(|one| one.destination.is_some() || one.is_in_flight())
+        && instance
+            .is_some_and(|instance| instance.destination.is_some() || instance.is_in_flight())
 }

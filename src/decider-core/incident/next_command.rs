@@ -59,9 +59,11 @@ impl Incident {
         if self.closed.is_some() {
             return Vec::new();
         }
-        let needs = self.needs.iter();
-        let mut commands: Vec<NextCommand> =
-            needs.filter_map(|need| self.command_for(need)).collect();
+        let mut commands: Vec<NextCommand> = self
+            .needs
+            .iter()
+            .filter_map(|need| self.command_for(need))
+            .collect();
         // `confirm-identity` is refused for any other problem of identity, such as a missing device.
         let is_unverified = |need: &Need| need.cause == Some(Cause::IdentityUnverified);
         if self.needs.iter().any(is_unverified) {

@@ -20,22 +20,6 @@ pub(crate) fn hosts(
     stored: &Stored,
     now: UtcTime,
 ) -> Result<Vec<String>, String> {
-    let open = |id: &u64| {
-        let incident = stored.incidents.values().find(|it| it.id == *id);
-        incident.ok_or_else(|| {
-            if (1..=stored.fleet.last_incident).contains(id) {
-                format!("incident {id} is closed")
-            } else {
-                format!("there is no incident {id}")
-            }
-        })
-    };
-    let active = |id: &u64| match open(id)? {
-        incident if policy.mode_of(&incident.cluster) == Mode::Observe => {
-            Err(format!("incident {id} is in a cluster in observe mode"))
-        }
-        incident => Ok(incident),
-    };
     let host = match order {
         Order::RefreshCoverage | Order::CheckDevices { .. } => return Ok(Vec::new()),
         Order::Approve { incidents, .. } if incidents.is_empty() => {
@@ -45,25 +29,51 @@ pub(crate) fn hosts(
             return Err("the approval has already expired".to_owned());
         }
         Order::Approve { incidents, .. } => {
-            let hosts = incidents.iter().map(|id| approvable(active(id)?, now));
-            return hosts.collect();
+            return incidents
+                .iter()
+                .map(|id| approvable(active_incident(stored, policy, *id)?, now))
+                .collect();
         }
         Order::Explain { host } | Order::ConfirmIdentity { host } | Order::EndDrain { host } => {
             compute_host(facts, host)?
         }
         Order::Drain(drain) => compute_host(facts, &drain.host)?,
         Order::ConfirmOff { incident } | Order::Recover { incident, .. } => {
-            active(incident)?.host.clone()
+            active_incident(stored, policy, *incident)?.host.clone()
         }
         Order::Drill(drill) => compute_host(facts, &drill.host)?,
-        Order::Abandon { incident } => open(incident)?.host.clone(),
+        Order::Abandon { incident } => open_incident(stored, *incident)?.host.clone(),
     };
     Ok(vec![host])
 }
 
+fn open_incident(stored: &Stored, id: u64) -> Result<&Incident, String> {
+    if let Some(incident) = stored.incidents.values().find(|incident| incident.id == id) {
+        Ok(incident)
+    } else if (1..=stored.fleet.last_incident).contains(&id) {
+        Err(format!("incident {id} is closed"))
+    } else {
+        Err(format!("there is no incident {id}"))
+    }
+}
+
+/// Returns an open incident on which the decider may act.
+fn active_incident<'a>(
+    stored: &'a Stored,
+    policy: &Policy,
+    id: u64,
+) -> Result<&'a Incident, String> {
+    let incident = open_incident(stored, id)?;
+    if policy.mode_of(&incident.cluster) == Mode::Observe {
+        return Err(format!("incident {id} is in a cluster in observe mode"));
+    }
+    Ok(incident)
+}
+
 fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
-    match HostNames::from_iter(facts.hosts.keys().map(String::as_str)).resolve(name) {
-        Resolved::Host(host) if facts.hosts.get(host).is_some_and(|one| one.is_compute) => {
+    let names: HostNames<'_> = facts.hosts.keys().map(String::as_str).collect();
+    match names.resolve(name) {
+        Resolved::Host(host) if facts.hosts.get(host).is_some_and(|found| found.is_compute) => {
             Ok(host.to_owned())
         }
         Resolved::Host(host) => Err(format!(
@@ -74,15 +84,16 @@ fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
     }
 }
 
+/// Returns the incident's host, if the incident has something to approve.
 fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
-    let can_retry = incident.any_instance(|one| one.is_retryable(now))
-        && (incident.is_evacuating() || incident.is_returning_by_itself());
-    let (id, phase) = (incident.id, incident.phase);
+    let may_evacuate = incident.is_evacuating() || incident.is_returning_by_itself();
+    let can_retry = may_evacuate && incident.any_instance(|instance| instance.is_retryable(now));
     if incident.awaits_consent() || can_retry || incident.has_need(NeedCode::NotRunning) {
         Ok(incident.host.clone())
     } else {
         Err(format!(
-            "incident {id} is {phase} and has nothing to approve"
+            "incident {} is {} and has nothing to approve",
+            incident.id, incident.phase
         ))
     }
 }
@@ -100,7 +111,10 @@ pub(crate) fn apply(
         (Order::Recover { .. }, Some(incident)) if incident.is_draining() => {
             drain_order::end(turn, Some(incident), &command.by)
         }
-        (Order::Approve { until, .. }, Some(incident)) => approve(turn, incident, command, *until),
+        (Order::Approve { until, .. }, Some(incident)) if incident.awaits_consent() => {
+            Ok(approve_fence_or_drain(turn, incident, command, *until))
+        }
+        (Order::Approve { .. }, Some(incident)) => approve_retries(turn, incident),
         (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, &command.by),
         (
             &Order::Recover {
@@ -110,13 +124,16 @@ pub(crate) fn apply(
             },
             Some(incident),
         ) => {
+            // The assurances apply to a copy, because a refused command must change nothing.
             let mut assured = incident.clone();
             queued::track(turn, &mut assured);
             if is_queue_purged {
                 assured.clear_queue();
             }
             for instance in assured.instances.values_mut() {
-                instance.are_disks_accepted |= accepts_disks && instance.may_have_left_a_disk();
+                if accepts_disks && instance.may_have_left_a_disk() {
+                    instance.are_disks_accepted = true;
+                }
             }
             recover(turn, incident, assured, &command.by)
         }
@@ -125,51 +142,59 @@ pub(crate) fn apply(
     }
 }
 
-fn approve(
-    turn: &mut Turn<'_>,
+fn approve_fence_or_drain(
+    turn: &Turn<'_>,
     incident: &mut Incident,
     command: &Command,
     until: UtcTime,
-) -> Result<String, String> {
-    let (id, host, now) = (incident.id, &incident.host, turn.timer.now);
-    if incident.awaits_consent() {
-        let verb = if incident.is_draining() {
-            "draining"
-        } else {
-            "fencing"
-        };
-        let (by, reason) = (command.by.clone(), command.reason.clone());
-        incident.approval = Some(Approval {
-            by,
-            reason,
-            at: now,
-            until,
-        });
-        let until = until.to_second_text();
-        return Ok(format!(
-            "incident {id}: {verb} {host} is approved until {until} UTC"
-        ));
-    }
+) -> String {
+    incident.approval = Some(Approval {
+        by: command.by.clone(),
+        reason: command.reason.clone(),
+        at: turn.timer.now,
+        until,
+    });
+    let verb = if incident.is_draining() {
+        "draining"
+    } else {
+        "fencing"
+    };
+    format!(
+        "incident {}: {verb} {} is approved until {} UTC",
+        incident.id,
+        incident.host,
+        until.to_second_text()
+    )
+}
+
+/// Allows the evacuations and starts that wait for an operator to be tried again.
+fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<String, String> {
+    let now = turn.timer.now;
     let host_instances = turn
         .host_instances()
         .ok_or("Nova has not listed the host's instances; check it, and try again")?;
     let can_start = incident.has_need(NeedCode::NotRunning);
-    let is_returning = incident.is_returning_by_itself();
-
-    let is_evacuating = incident.is_evacuating() || is_returning && !turn.case.host.is_alive();
-    let mut instances = Vec::from_iter(incident.instances.iter_mut());
-    instances.retain(|(_, one)| is_evacuating && one.is_retryable(now));
-    if instances.is_empty() && !can_start {
+    // A host that is still booting is fenced again for an approved evacuation.
+    let is_booting = incident.is_returning_by_itself() && !turn.case.host.is_alive();
+    let can_evacuate = incident.is_evacuating() || is_booting;
+    let retryable: Vec<(&String, &mut Instance)> = incident
+        .instances
+        .iter_mut()
+        .filter(|(_, instance)| can_evacuate && instance.is_retryable(now))
+        .collect();
+    if retryable.is_empty() && !can_start {
         return Err(format!(
-            "{host} is back, and its instances will be started there"
+            "{} is back, and its instances will be started there",
+            incident.host
         ));
     }
-    let what = if instances.is_empty() {
+    let what = if retryable.is_empty() {
         "starts of the guests"
     } else {
         "evacuations"
     };
-    for (id, instance) in &instances {
+    // All instances are checked before any is changed, because a refused command must change nothing.
+    for (id, instance) in &retryable {
         if let Some(copy) = host_instances.copies(id).next() {
             return Err(format!(
                 "{} last reported {} as {}; destroy that copy first",
@@ -177,8 +202,10 @@ fn approve(
             ));
         }
     }
-    for (id, instance) in instances {
-        (instance.refusals, instance.errors, instance.failures) = (0, 0, 0);
+    for (id, instance) in retryable {
+        instance.refusals = 0;
+        instance.errors = 0;
+        instance.failures = 0;
         instance.is_approved = true;
         let change = instance.retry(id, host_instances);
         // The operator vouches that no earlier request is left.
@@ -187,15 +214,19 @@ fn approve(
         instances::apply(turn, id, instance, change);
     }
     for entry in incident.ledger.values_mut() {
-        entry.is_approved |= can_start && entry.goal == Goal::Start;
+        if can_start && entry.goal == Goal::Start {
+            entry.is_approved = true;
+        }
     }
     Ok(format!(
-        "incident {id}: the {what} from {host} will be retried"
+        "incident {}: the {what} from {} will be retried",
+        incident.id, incident.host
     ))
 }
 
 fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
-    let (id, host) = (incident.id, incident.host.clone());
+    let id = incident.id;
+    let host = incident.host.clone();
     if !incident.accepts_confirmation() {
         let why = format!(
             "incident {id} is {} and needs no confirmation",
@@ -219,9 +250,10 @@ fn recover(
     assured: Incident,
     by: &str,
 ) -> Result<String, String> {
-    let (id, host) = (incident.id, incident.host.clone());
-    let is_held = incident.phase == Phase::Recovering && !incident.is_queue_harmless();
-    if is_held && assured.is_queue_harmless() {
+    let id = incident.id;
+    let host = incident.host.clone();
+    let is_held_by_queue = incident.phase == Phase::Recovering && !incident.is_queue_harmless();
+    if is_held_by_queue && assured.is_queue_harmless() {
         *incident = assured;
         return Ok(format!("incident {id}: the recovery of {host} continues"));
     }
@@ -239,9 +271,8 @@ fn recover(
         return Err(format!("{host} must stay off: {requests}; {remedy}"));
     }
     // The next phase checks again with a fresh survey.
-    if let Some(blocker) = turn
-        .host_instances()
-        .and_then(|surveyed| power::power_on_blocker(turn, &assured, surveyed))
+    if let Some(host_instances) = turn.host_instances()
+        && let Some(blocker) = power::power_on_blocker(turn, &assured, host_instances)
     {
         return Err(format!("{host} must stay off: {blocker}"));
     }
@@ -263,7 +294,8 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
     turn.case.record.is_abandoned = !incident.is_draining() || turn.case.record.has_maintenance;
     drain_order::decline(turn, incident);
     turn.close(incident, Ending::Abandoned, format!("ordered by {by}"));
-    let (id, host) = (incident.id, &incident.host);
+    let id = incident.id;
+    let host = &incident.host;
     let mut text = format!(
         "incident {id} is abandoned; the power and the Nova service of {host} stay as they are"
     );
@@ -276,9 +308,11 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
     }
     let is_evacuating =
         incident.fenced_at.is_some() && incident.any_instance(Instance::is_in_flight);
-    let doubt = (is_evacuating || incident.is_queue_unknown())
-        .then(|| "its queue may hold a request for an evacuated instance".to_owned());
-    if let Some(problem) = incident.queued_requests().or(doubt) {
+    let mut problem = incident.queued_requests();
+    if problem.is_none() && (is_evacuating || incident.is_queue_unknown()) {
+        problem = Some("its queue may hold a request for an evacuated instance".to_owned());
+    }
+    if let Some(problem) = problem {
         let deletion = queued::deletion(turn);
         text += &format!(". Before the host starts, {deletion}: {problem}");
     }
@@ -286,7 +320,8 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
 }
 
 fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
-    let (name, case) = (turn.case.name.clone(), &mut turn.case);
+    let name = turn.case.name.clone();
+    let case = &mut turn.case;
     for (level, problem) in &case.record.device_problems {
         if problem.is_wrong_device && case.devices.levels.contains(level) {
             let problem = &problem.message;
@@ -305,6 +340,7 @@ fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
         Some(remark) => format!("{level} ({remark})"),
         None => level.clone(),
     };
-    let levels = Vec::from_iter(case.devices.all_levels().map(describe)).join(" and ");
+    let levels: Vec<String> = case.devices.all_levels().map(describe).collect();
+    let levels = levels.join(" and ");
     Ok(format!("{name} is confirmed to be controlled by {levels}"))
 }

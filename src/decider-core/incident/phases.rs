@@ -48,18 +48,24 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
         || case.host.is_silent()
         || turn.memory.service_down_at.is_some();
     let is_due = is_observed && !case.record.is_abandoned && turn.needs_incident();
+    // Not even `abandon` protects a host that runs a duplicate.
     if !is_due && case.misplaced == 0 {
         return None;
     }
-    let verdict = Some(turn.finding.verdict).filter(|it| it.is_failure());
-    let incident = turn.new_incident(id, verdict.unwrap_or(Verdict::Unknown));
+    let verdict = if turn.finding.verdict.is_failure() {
+        turn.finding.verdict
+    } else {
+        Verdict::Unknown
+    };
+    let incident = turn.new_incident(id, verdict);
     let mut message = format!("{}: {}", incident.verdict, turn.finding.evidence);
     if let Some(duplication) = case.duplication() {
         message += &format!("; {duplication}");
     }
-    let grace = grace::grace(case, turn.finding.verdict).map(|grace| grace.remaining_seconds);
-    if let Some(seconds @ 1..) = grace {
-        message += &format!("; the grace period ends in {seconds} s");
+    if let Some(grace) = grace::grace(case, turn.finding.verdict)
+        && grace.remaining_seconds > 0
+    {
+        message += &format!("; the grace period ends in {} s", grace.remaining_seconds);
     }
     turn.log(EventKind::Opened, message);
     Some(incident)
@@ -95,8 +101,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     queued::track(turn, incident);
     power::track(turn, incident);
     turn.refresh(Some(incident));
+    // The bound ensures that the step ends even if two phases keep entering each other.
     for _ in Phase::ALL {
         let phase = incident.phase;
+        // Only the phase in which the incident stays has needs and waits to report.
         turn.needs.clear();
         turn.waits.clear();
         run_phase(turn, incident);
@@ -113,8 +121,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         connections::watch(turn, incident);
         shared_directory::report(turn, incident);
     }
-    use Phase::{Degraded, Drained, Evacuated, Failed};
-    if !matches!(incident.phase, Failed | Evacuated | Degraded | Drained) {
+    let needs_effects = !matches!(
+        incident.phase,
+        Phase::Failed | Phase::Evacuated | Phase::Degraded | Phase::Drained
+    );
+    if needs_effects {
         turn.report_suspension();
         if let Some(cause) = turn.case.inability() {
             turn.waits = BTreeSet::from([cause.summary().to_owned()]);
@@ -124,86 +135,36 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
+    // A fence turns a drain into a failover for good.
+    if incident.fenced_at.is_some() {
+        incident.drain = None;
+    }
+    // Before a phase sends any request, check that the host is still as the phase assumes.
     let phase = incident.phase;
-    incident.drain.take_if(|_| incident.fenced_at.is_some());
-    let is_fenced = matches!(phase, Phase::Fenced | Phase::Evacuating | Phase::Evacuated);
-    if is_fenced
-        && power::is_starting(turn, incident)
-        && !turn.is_powering_off()
-        && power::leave_on(turn, incident)
-    {
+    match phase {
+        Phase::Fenced | Phase::Evacuating | Phase::Evacuated => watch_fenced_host(turn, incident),
+        Phase::Recovering => watch_recovering_host(turn, incident),
+        Phase::Releasing => watch_released_host(turn, incident),
+        _ => {}
+    }
+    if incident.phase != phase {
         return;
     }
-    if is_fenced && incident.is_storage_fenced() {
-        if storage_fence::maintain(turn, incident) && justification::holds(turn, incident) {
-            fencing::try_power(turn, incident);
-        }
-        if incident.phase != phase {
-            return;
-        }
-    } else if is_fenced && let Some(sign) = fencing::evidence_of_running(turn, incident) {
-        let why = format!("the fenced host is running: {sign}");
-        return fencing::repeat(turn, incident, &why);
-    }
-    if phase == Phase::Releasing && (turn.finding.verdict.is_failure() || turn.is_missing()) {
-        return turn.fail_again(incident, "the host has failed again");
-    }
-    // A blocklist keeps the copies of a recovering host from writing.
-    if let Some(why) = turn.case.duplication().filter(|_| turn.case.misplaced > 0) {
-        match phase {
-            Phase::Releasing => return turn.fail_again(incident, why),
-            Phase::Recovering if incident.blocklist.is_none() => {
-                return fencing::repeat(turn, incident, why);
-            }
-            _ => {}
-        }
-    }
-    if phase == Phase::Recovering && power::runs_stray_guest(turn, incident) {
-        return fencing::repeat(turn, incident, "the host runs a guest of another host");
-    }
+
     let is_as_wanted = wanted::reconcile(turn, incident);
     match incident.phase {
-        Phase::Failed => match incident.drill.clone() {
-            Some(drill) if !turn.finding.verdict.is_failure() && turn.case.misplaced == 0 => {
-                drill::prepare(turn, incident, &drill);
-            }
-            _ => {
-                // A real failure supersedes a drill.
-                incident.drill = None;
-                turn.refresh(Some(incident));
-                failed::advance(turn, incident);
-            }
-        },
-        Phase::Fencing => {
-            evacuating::take_answers(turn, incident);
-            turn.refresh_rights();
-            fence(turn, incident);
-            if incident.tried_return_at.is_some() && turn.needs.is_empty() {
-                // The guests for which the host was powered on are still down.
-                turn.needs.clone_from(&incident.needs);
-            }
-        }
+        Phase::Failed => advance_failed(turn, incident),
+        Phase::Fencing => advance_fencing(turn, incident),
         Phase::Fenced if is_as_wanted => {
             let why = "the Nova service is forced down";
             turn.enter(incident, Phase::Evacuating, why);
         }
-        Phase::Fenced => {
-            // Meanwhile, read what the first evacuation request needs.
-            let pace = Pace::Urgent(backoff(turn.timer.age(incident.phase_since)));
-            ledger::survey(turn, Some(incident), pace);
-            connections::read_ahead(turn);
-            if let Some(level) = fencing::watched_level(turn, incident) {
-                turn.poll_power(&level, pace);
-            }
-        }
+        Phase::Fenced => read_for_evacuation(turn, incident),
         Phase::Evacuated if incident.drill.is_some() => {
             // A blocklisted host must reboot, so it is powered off first if that is possible.
             if !incident.is_storage_fenced() || turn.memory.round.has_failed {
-                turn.enter(
-                    incident,
-                    Phase::Recovering,
-                    "the drill brings the host back",
-                );
+                let why = "the drill brings the host back";
+                turn.enter(incident, Phase::Recovering, why);
             }
         }
         Phase::Evacuating | Phase::Evacuated => {
@@ -216,10 +177,88 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
+/// Keeps a fence in force. At a sign of the host, the incident goes to `fencing` if the host must be off, and otherwise
+/// to `recovering`.
+fn watch_fenced_host(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if power::is_starting(turn, incident) && !turn.is_powering_off() {
+        let is_left_on = power::leave_on(turn, incident);
+        if is_left_on {
+            return;
+        }
+    }
+    if incident.is_storage_fenced() {
+        // A blocklist holds even if the host runs, so the evacuations go on during the power-off.
+        let needs_power_off = storage_fence::maintain(turn, incident);
+        if needs_power_off && justification::holds(turn, incident) {
+            fencing::try_power(turn, incident);
+        }
+    } else if let Some(sign) = fencing::evidence_of_running(turn, incident) {
+        let why = format!("the fenced host is running: {sign}");
+        fencing::repeat(turn, incident, &why);
+    }
+}
+
+/// Fences a recovering host again if it runs a guest of another host.
+fn watch_recovering_host(turn: &mut Turn<'_>, incident: &mut Incident) {
+    // A blocklist keeps the copies of a recovering host from writing.
+    if turn.case.misplaced > 0
+        && incident.blocklist.is_none()
+        && let Some(why) = turn.case.duplication()
+    {
+        fencing::repeat(turn, incident, why);
+    } else if power::runs_stray_guest(turn, incident) {
+        fencing::repeat(turn, incident, "the host runs a guest of another host");
+    }
+}
+
+/// Returns the incident to `failed` after a new failure, a long time without a sign of the host, or a duplicate.
+fn watch_released_host(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if turn.finding.verdict.is_failure() || turn.is_missing() {
+        turn.fail_again(incident, "the host has failed again");
+    } else if turn.case.misplaced > 0
+        && let Some(why) = turn.case.duplication()
+    {
+        turn.fail_again(incident, why);
+    }
+}
+
+fn advance_failed(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let is_real_failure = turn.finding.verdict.is_failure() || turn.case.misplaced > 0;
+    if !is_real_failure && let Some(drill) = incident.drill.clone() {
+        drill::prepare(turn, incident, &drill);
+        return;
+    }
+    // A real failure supersedes a drill.
+    incident.drill = None;
+    turn.refresh(Some(incident));
+    failed::advance(turn, incident);
+}
+
+fn advance_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
+    evacuating::take_answers(turn, incident);
+    turn.refresh_rights();
+    fence(turn, incident);
+    if incident.tried_return_at.is_some() && turn.needs.is_empty() {
+        // The guests for which the host was powered on are still down.
+        turn.needs.clone_from(&incident.needs);
+    }
+}
+
+/// Reads what the first evacuation request needs, while the Nova service is being forced down.
+fn read_for_evacuation(turn: &mut Turn<'_>, incident: &Incident) {
+    let pace = Pace::Urgent(backoff(turn.timer.age(incident.phase_since)));
+    ledger::survey(turn, Some(incident), pace);
+    connections::read_ahead(turn);
+    if let Some(level) = fencing::watched_level(turn, incident) {
+        turn.poll_power(&level, pace);
+    }
+}
+
 /// Tries the verified power levels in order, the storage level, and last a deferred level, until a level confirms the fence.
 fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.case.is_own_host() {
-        return turn.refer_own_host();
+        turn.refer_own_host();
+        return;
     }
     if justification::holds(turn, incident) {
         match storage_fence::due_level(turn, incident) {
@@ -232,7 +271,8 @@ fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 impl Turn<'_> {
     pub(crate) fn new_incident(&self, id: u64, verdict: Verdict) -> Incident {
-        let (case, now) = (&self.case, self.timer.now);
+        let case = &self.case;
+        let now = self.timer.now;
         Incident {
             id,
             host: case.name.clone(),
@@ -253,14 +293,11 @@ impl Turn<'_> {
     /// Whether the host responds again after what may have been a reboot, but its agent has stayed silent. Only the
     /// agent can tell which guests to start.
     pub(crate) fn has_lost_its_agent(&self) -> bool {
-        let is_agent_down = |(verdict, since)| {
-            verdict == Verdict::AgentDown && self.timer.has_passed(since, UNFENCED_MAX)
+        let Some((Verdict::AgentDown, since)) = self.memory.verdict else {
+            return false;
         };
-        self.memory.may_have_rebooted
-            && self.memory.verdict.is_some_and(is_agent_down)
-            && self.case.host.answers_pings()
-            && !self.memory.is_empty
-            && self.case.mode() != Mode::Observe
+        let is_back = self.memory.may_have_rebooted && self.case.host.answers_pings();
+        is_back && self.timer.has_passed(since, UNFENCED_MAX) && self.is_worth_escalating()
     }
 
     pub(crate) fn failed_at(&self) -> UtcTime {
@@ -271,25 +308,36 @@ impl Turn<'_> {
     /// Whether the host has long been unreachable or hung, but the evidence is insufficient for a verdict.
     pub(crate) fn is_missing(&self) -> bool {
         let case = &self.case;
-        let may_be_hung = case.service_still_for() >= Some(2 * case.policy.hung_after)
-            && self.has_waited(2 * case.policy.hung_after);
-        self.finding.verdict == Verdict::Unknown
-            && case.host.is_silent()
-            && (may_be_hung || !case.host.answers_pings() && self.has_waited(UNFENCED_MAX))
+        if self.finding.verdict != Verdict::Unknown || !case.host.is_silent() {
+            return false;
+        }
+        // A hung host gets no verdict while no other compute service reports either.
+        let hung_wait = 2 * case.policy.hung_after;
+        let may_be_hung = case
+            .service_still_for()
+            .is_some_and(|still| still >= hung_wait)
+            && self.has_waited(hung_wait);
+        let is_long_unreachable = !case.host.answers_pings() && self.has_waited(UNFENCED_MAX);
+        may_be_hung || is_long_unreachable
     }
 
     /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
     pub(crate) fn has_waited(&self, period: Duration) -> bool {
         let since = self.memory.down_since;
-        since.is_some_and(|at| self.timer.has_passed(at, period))
-            && !self.memory.is_empty
-            && self.case.mode() != Mode::Observe
+        since.is_some_and(|at| self.timer.has_passed(at, period)) && self.is_worth_escalating()
     }
 
+    /// Whether the host may have instances, and is not in `observe` mode.
+    fn is_worth_escalating(&self) -> bool {
+        !self.memory.is_empty && self.case.mode() != Mode::Observe
+    }
+
+    /// Whether the host's boot ID is known to differ from `boot_id`.
     pub(crate) fn has_rebooted(&self, boot_id: Option<&String>) -> bool {
-        boot_id
-            .zip(self.case.host.boot_id.as_ref())
-            .is_some_and(|(then, now)| then != now)
+        match (boot_id, &self.case.host.boot_id) {
+            (Some(earlier), Some(current)) => earlier != current,
+            _ => false,
+        }
     }
 
     /// Whether this is the decider's own host and another decider can take over.
@@ -308,14 +356,12 @@ impl Turn<'_> {
     }
 
     pub(crate) fn report_suspension(&mut self) {
-        let message = match self.case.mode() {
-            _ if self.case.decider.is_stopped => {
-                "the stop file suspends all changes; remove it to continue"
-            }
-            Mode::Observe => {
-                "observe mode suspends all changes; change the mode, or abandon the incident"
-            }
-            Mode::Approve | Mode::Auto => return,
+        let message = if self.case.decider.is_stopped {
+            "the stop file suspends all changes; remove it to continue"
+        } else if self.case.mode() == Mode::Observe {
+            "observe mode suspends all changes; change the mode, or abandon the incident"
+        } else {
+            return;
         };
         self.need(NeedCode::Suspended, message);
     }

@@ -17,8 +17,8 @@ use crate::guests::connections;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
-    Entry, Goal, Guest, Hold, Incident, Instance, InstanceState, Migration, Phase, Power, between,
-    seconds,
+    Entry, Fence, Goal, Guest, Hold, Incident, Instance, InstanceState, Migration, Phase, Power,
+    between, seconds,
 };
 
 /// How long a power-on waits for a guest that may be about to leave: for a reserved host to make room, or for a
@@ -35,7 +35,7 @@ impl Incident {
     pub(crate) fn has_waiting_guests(&self) -> bool {
         self.ledger
             .iter()
-            .any(|(id, it)| it.goal == Goal::Start && !self.has_moved(id))
+            .any(|(id, entry)| entry.goal == Goal::Start && !self.has_moved(id))
     }
 }
 
@@ -70,8 +70,9 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     // A new leader has not seen the BMC fail, but that is why the host was blocklisted.
     let is_new_leader = turn.memory.since == turn.timer.now;
-    turn.memory.was_unpowered |=
-        is_new_leader && incident.is_storage_fenced() && !turn.case.host.responds();
+    if is_new_leader && incident.is_storage_fenced() && !turn.case.host.responds() {
+        turn.memory.was_unpowered = true;
+    }
     match turn.case.power {
         Some(Power::Off) if incident.phase != Phase::Recovering => {
             incident.found_off_at.get_or_insert(turn.timer.now);
@@ -79,10 +80,15 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: &mut Incident) {
         Some(Power::On) => {
             incident.found_off_at = None;
             // Someone may have switched the host on just before the `off` arrived.
-            incident.is_switched_off |= turn.is_powering_off();
+            if turn.is_powering_off() {
+                incident.is_switched_off = true;
+            }
         }
-        _ if turn.case.host.is_alive() => incident.found_off_at = None,
-        _ => {}
+        _ => {
+            if turn.case.host.is_alive() {
+                incident.found_off_at = None;
+            }
+        }
     }
 }
 
@@ -92,7 +98,9 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
         return fencing::evidence_of_running(turn, incident).is_some();
     }
     // A blocklisted host may have been running all along, so instances that can leave do not wait for its boot.
-    let can_leave = |it: &Instance| it.is_held_by(None) || it.is_held_by(Some(Hold::Withheld));
+    let can_leave = |instance: &Instance| {
+        instance.is_held_by(None) || instance.is_held_by(Some(Hold::Withheld))
+    };
     turn.memory.powered_at.is_some()
         && !incident.instances.is_empty()
         && !incident.any_instance(can_leave)
@@ -100,30 +108,31 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Lets a fenced host that is starting recover, unless it must be off. Returns whether it does.
 pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    assess_boot(turn, incident);
     // A host that someone has returned to service has nothing to recover from.
     let is_out_of_service = incident.phase == Phase::Fenced
         || turn.service().is_none()
         || turn.services.is_forced_down(&turn.case.name);
-    assess_boot(turn, incident);
-    let may_stay_on = incident.drill.is_none()
-        && is_out_of_service
-        && incident.is_boot_safe
-        && !runs_old_boot(turn, incident)
-        && !runs_stray_guest(turn, incident)
-        && turn.case.misplaced == 0;
-    if may_stay_on {
-        (incident.fence, incident.is_switched_off) = (None, false);
-        // The host may be running on only some of its outlets.
-        incident
-            .levels_off
-            .retain(|it| turn.case.devices.external.contains(it));
-        begin_return(
-            turn,
-            incident,
-            "the host is starting, and nothing requires it to be off",
-        );
+    if incident.drill.is_some() || !is_out_of_service {
+        return false;
     }
-    may_stay_on
+    if !incident.is_boot_safe || may_run_copies(turn, incident) {
+        return false;
+    }
+    incident.fence = None;
+    incident.is_switched_off = false;
+    // The host may be running on only some of its outlets.
+    incident
+        .levels_off
+        .retain(|level| turn.case.devices.external.contains(level));
+    let why = "the host is starting, and nothing requires it to be off";
+    begin_return(turn, incident, why);
+    true
+}
+
+/// Whether the host has not rebooted, runs a guest whose instance has left, or runs a duplicate.
+fn may_run_copies(turn: &Turn<'_>, incident: &Incident) -> bool {
+    runs_old_boot(turn, incident) || runs_stray_guest(turn, incident) || turn.case.misplaced > 0
 }
 
 /// Whether the host reports from the boot in which it was fenced, and so may still have its old guests.
@@ -133,7 +142,7 @@ pub(crate) fn runs_old_boot(turn: &Turn<'_>, incident: &Incident) -> bool {
         && incident
             .blocklist
             .as_ref()
-            .is_some_and(|it| turn.has_rebooted(it.boot_id.as_ref()));
+            .is_some_and(|blocklist| turn.has_rebooted(blocklist.boot_id.as_ref()));
     turn.case.host.is_alive() && !turn.has_booted_since_fence(incident) && !is_repaired
 }
 
@@ -144,10 +153,10 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     let is_scheduled = has_rested(turn, incident, turn.case.policy.auto_recover_after);
     let demand = demand(turn, incident);
-    let Some(host_instances) = turn
-        .host_instances()
-        .filter(|_| is_scheduled || demand.is_some())
-    else {
+    if !is_scheduled && demand.is_none() {
+        return;
+    }
+    let Some(host_instances) = turn.host_instances() else {
         return;
     };
     if starts_copies(incident, host_instances) {
@@ -155,9 +164,12 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
             "the host stays off, since libvirt may start guests of other hosts when it boots",
         );
     }
+    if !is_boot_safe(turn, incident, host_instances) {
+        return;
+    }
     match demand {
-        _ if !is_boot_safe(turn, incident, host_instances) => {}
         Some(why) => begin_return(turn, incident, why),
+        // `auto_recover_after` acts like the command `recover`, so `booting` does not watch this return.
         None => turn.enter(incident, Phase::Recovering, "automatic recovery is due"),
     }
 }
@@ -168,43 +180,61 @@ fn begin_return(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     turn.enter(incident, Phase::Recovering, why);
 }
 
+/// Whether the evacuation ended at least `period` ago. Without a period, that is never the case.
 fn has_rested(turn: &Turn<'_>, incident: &Incident, period: Option<Duration>) -> bool {
     incident.phase == Phase::Evacuated
-        && period.is_some_and(|it| turn.timer.held(incident.phase_since) >= it)
+        && period.is_some_and(|period| turn.timer.held(incident.phase_since) >= period)
 }
 
 /// Returns why a host that is off should be powered on now.
 fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
-    let (policy, fence) = (&turn.case.policy, incident.fence.as_ref()?);
+    let policy = &turn.case.policy;
+    let fence = incident.fence.as_ref()?;
     // An operator who has confirmed the fence may be working on the machine.
-    if incident.is_confirmed_by_operator()
-        || incident.is_storage_fenced()
-            && (turn.case.power != Some(Power::Off) || turn.is_powering_off())
-    {
+    if incident.is_confirmed_by_operator() {
         return None;
     }
-    // The wait counts from the fence, unless the host was found off after it, or a gate has delayed it.
-    let found_off_at = incident
-        .found_off_at
-        .filter(|at| *at > fence.at || between(*at, fence.at) > fencing::CONFIRM_TIMEOUT);
-    let off_for = turn.timer.held(found_off_at.unwrap_or(fence.at));
-    let is_available = policy
-        .return_stranded_after
-        .is_some_and(|wait| incident.is_switched_off || off_for >= wait)
-        && !is_still_placing(turn, incident);
-    let is_routine = incident.is_switched_off && policy.auto_recover_after.is_none();
-    // An instance whose volumes have left gains nothing from its host, and can only be evacuated.
-    let needs_its_host = |(id, instance): (&String, &Instance)| {
-        instance.is_stranded() && connections::can_start_at_home(turn, id)
-    };
-    if is_available && incident.waiting_instances().any(needs_its_host) {
-        Some("the remaining instances can run nowhere else")
-    } else if is_available && incident.phase == Phase::Evacuated && is_room_needed(turn, incident) {
-        Some("the guests of another host need room")
-    } else {
-        (is_routine && has_rested(turn, incident, policy.return_fenced_after))
-            .then_some("automatic recovery is due")
+    // A host that is only blocklisted may have power, or be about to lose it.
+    let is_seen_off = turn.case.power == Some(Power::Off) && !turn.is_powering_off();
+    if incident.is_storage_fenced() && !is_seen_off {
+        return None;
     }
+
+    if may_return_for_guests(turn, incident, fence) && !is_still_placing(turn, incident) {
+        // An instance whose volumes have left gains nothing from its host, and can only be evacuated.
+        let is_needed_by_own_guest = incident.waiting_instances().any(|(id, instance)| {
+            instance.is_stranded() && connections::can_start_at_home(turn, id)
+        });
+        if is_needed_by_own_guest {
+            return Some("the remaining instances can run nowhere else");
+        }
+        if incident.phase == Phase::Evacuated && is_room_needed(turn, incident) {
+            return Some("the guests of another host need room");
+        }
+    }
+    // If `auto_recover_after` is set, it replaces `return_fenced_after`.
+    let returns_routinely = incident.is_switched_off && policy.auto_recover_after.is_none();
+    if returns_routinely && has_rested(turn, incident, policy.return_fenced_after) {
+        return Some("automatic recovery is due");
+    }
+    None
+}
+
+/// Whether a guest that needs the host may have it powered on. A host that the decider has switched off is available at
+/// once. One that was found off waits for `return_stranded_after`, since someone may be working on it.
+fn may_return_for_guests(turn: &Turn<'_>, incident: &Incident, fence: &Fence) -> bool {
+    let Some(wait) = turn.case.policy.return_stranded_after else {
+        return false;
+    };
+    if incident.is_switched_off {
+        return true;
+    }
+    // The wait counts from the fence, unless the host was found off after it, or a gate has delayed it.
+    let off_since = incident
+        .found_off_at
+        .filter(|at| *at > fence.at || between(*at, fence.at) > fencing::CONFIRM_TIMEOUT)
+        .unwrap_or(fence.at);
+    turn.timer.held(off_since) >= wait
 }
 
 /// Whether a guest that should run may be about to leave.
@@ -215,14 +245,16 @@ fn is_still_placing(turn: &Turn<'_>, incident: &Incident) -> bool {
         .fence
         .as_ref()
         .is_some_and(|fence| turn.timer.age(fence.at) < PLACING_WAIT);
-    let is_outdated = incident.phase == Phase::Evacuating && turn.fresh_host_instances().is_none();
-    is_outdated
-        || incident.waiting_instances().any(|(_, instance)| {
-            instance.is_held_by(None)
-                || instance.will_be_retried()
-                || (awaits_reserve && instance.lacks_room())
-                || (is_just_fenced && instance.is_held_by(Some(Hold::Busy)))
-        })
+    // Without a fresh survey, the states of the instances may be outdated.
+    if incident.phase == Phase::Evacuating && turn.fresh_host_instances().is_none() {
+        return true;
+    }
+    incident.waiting_instances().any(|(_, instance)| {
+        let will_be_requested = instance.is_held_by(None) || instance.will_be_retried();
+        let may_get_room = awaits_reserve && instance.lacks_room();
+        let may_be_released = is_just_fenced && instance.is_held_by(Some(Hold::Busy));
+        will_be_requested || may_get_room || may_be_released
+    })
 }
 
 /// Whether another failed host of this cluster and cell has guests for which there is no room, and this host
@@ -231,34 +263,46 @@ pub(crate) fn is_room_needed(turn: &Turn<'_>, incident: &Incident) -> bool {
     let would_be_enabled = turn
         .service()
         .is_some_and(|service| service.is_enabled || service.is_disabled_for(incident.id));
-    if !would_be_enabled {
+    // A reserved host provides the room instead.
+    if !would_be_enabled || turn.case.nova.reserves > 0 {
         return false;
     }
     let own = &turn.case.host;
     turn.other_incidents.values().any(|other| {
         let host = turn.facts.hosts.get(&other.host);
-        let is_peer = host.is_some_and(|it| {
-            !it.is_healthy() && it.cluster == own.cluster && it.hosting.cell == own.hosting.cell
+        let is_failed_peer = host.is_some_and(|host| {
+            !host.is_healthy()
+                && host.cluster == own.cluster
+                && host.hosting.cell == own.hosting.cell
         });
+        if !is_failed_peer {
+            return false;
+        }
+        // Without a target, the gate `benefit` keeps that host unfenced, so only its ledger shows the guests.
         let has_no_target = other.phase == Phase::Failed
             && turn.case.nova.targets == 0
             && other.ledger.values().any(Entry::should_run);
-        is_peer
-            && turn.case.nova.reserves == 0
-            && (has_no_target || other.waiting_instances().any(|(_, it)| it.lacks_room()))
+        has_no_target
+            || other
+                .waiting_instances()
+                .any(|(_, instance)| instance.lacks_room())
     })
 }
 
 /// Whether the host can boot without an operator's judgement.
 fn is_boot_safe(turn: &Turn<'_>, incident: &Incident, host_instances: HostInstances<'_>) -> bool {
-    let may_arrive = |instance: &Instance| {
-        let was_repeated = instance.unanswered_target.is_some() && instance.destination.is_none();
-        instance.state == InstanceState::Unanswered || was_repeated
-    };
-    power_on_blocker(turn, incident, host_instances).is_none()
-        && incident.is_queue_harmless()
-        && !starts_copies(incident, host_instances)
-        && !incident.any_instance(may_arrive)
+    if power_on_blocker(turn, incident, host_instances).is_some() {
+        return false;
+    }
+    let has_copy_that_could_start =
+        !incident.is_queue_harmless() || starts_copies(incident, host_instances);
+    !has_copy_that_could_start && !incident.any_instance(has_unanswered_evacuation)
+}
+
+/// Whether a request that got no answer may still evacuate the instance. Repeating the request does not rule that out.
+fn has_unanswered_evacuation(instance: &Instance) -> bool {
+    let was_repeated = instance.unanswered_target.is_some() && instance.destination.is_none();
+    instance.state == InstanceState::Unanswered || was_repeated
 }
 
 /// Whether libvirt may start a guest on boot whose instance has left.
@@ -269,8 +313,10 @@ pub(crate) fn starts_copies(incident: &Incident, host_instances: HostInstances<'
 /// Whether the host has booted since its fence, is still out of service, and runs a guest whose instance has left. That
 /// guest need not run anywhere else yet: its next start would add the second writer.
 pub(crate) fn runs_stray_guest(turn: &Turn<'_>, incident: &Incident) -> bool {
-    let Some((host_instances, fenced_at)) = turn.fresh_host_instances().zip(incident.fenced_at)
-    else {
+    let Some(host_instances) = turn.fresh_host_instances() else {
+        return false;
+    };
+    let Some(fenced_at) = incident.fenced_at else {
         return false;
     };
     let has_started =
@@ -307,13 +353,15 @@ pub(crate) fn power_on_blocker(
 
 /// Returns a reason to keep the host off that an option of `recover` lifts.
 fn missing_assurance(incident: &Incident) -> Option<String> {
-    let mut instances = incident.instances.values();
-    match instances.find(|instance| instance.may_have_left_a_disk()) {
-        Some(Instance { name, .. }) => Some(format!(
-            "{name} is not known to have kept its disks, and the host would delete the originals; see --accept-disks"
-        )),
-        None => incident.queued_requests(),
+    for instance in incident.instances.values() {
+        if instance.may_have_left_a_disk() {
+            return Some(format!(
+                "{} is not known to have kept its disks, and the host would delete the originals; see --accept-disks",
+                instance.name
+            ));
+        }
     }
+    incident.queued_requests()
 }
 
 /// Returns a reason to keep the host off that no command lifts.
@@ -322,31 +370,51 @@ fn firm_blocker(
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
-    let instances = || incident.instances.values();
-    let describe = |row: &Migration| format!("migration {} of {}", row.id, row.instance);
-    if let Some(row) = host_instances.open_evacuation() {
-        return Some(format!("{} is {}", describe(row), row.status));
+    let describe =
+        |migration: &Migration| format!("migration {} of {}", migration.id, migration.instance);
+    if let Some(migration) = host_instances.open_evacuation() {
+        return Some(format!("{} is {}", describe(migration), migration.status));
     }
-    if let Some(Instance { name, .. }) = instances().find(|one| one.is_in_flight()) {
-        return Some(format!("the evacuation of {name} is in progress"));
+    // Nova may have no record yet of an evacuation that has just been requested.
+    if let Some(instance) = incident
+        .instances
+        .values()
+        .find(|instance| instance.is_in_flight())
+    {
+        return Some(format!(
+            "the evacuation of {} is in progress",
+            instance.name
+        ));
     }
     if let Some(hazard) = shared_directory::hazard(turn, incident, host_instances) {
         return Some(hazard.description);
     }
-    let floor = incident.migration_floor.unwrap_or(0);
-    let may_have_copy = |row: &&Migration| {
-        let id = &row.instance;
-        match incident.instances.get(id) {
-            _ if row.status != "failed" || row.id < host_instances.last_evacuation_of(id) => false,
-            Some(one) if one.state == InstanceState::Failed => {
-                !host_instances.has_no_copy(id, one.since)
-            }
-            Some(one) if one.state == InstanceState::Deleted => false,
-            // An evacuation is given up only without a copy. Nova may record its retry in an earlier migration.
-            Some(one) if row.id <= one.given_up => false,
-            _ => row.id > floor,
+    let failed = host_instances
+        .evacuations()
+        .find(|migration| may_have_left_a_copy(migration, incident, host_instances))?;
+    Some(format!("{} failed, and a copy may run", describe(failed)))
+}
+
+/// Whether this is the latest evacuation of its instance, has failed, and may have left a guest on its target.
+fn may_have_left_a_copy(
+    migration: &Migration,
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let id = &migration.instance;
+    if migration.status != "failed" || migration.id < host_instances.last_evacuation_of(id) {
+        return false;
+    }
+    if let Some(instance) = incident.instances.get(id) {
+        if instance.state == InstanceState::Failed {
+            return !host_instances.has_no_copy(id, instance.since);
         }
-    };
-    let row = host_instances.evacuations().find(may_have_copy)?;
-    Some(format!("{} failed, and a copy may run", describe(row)))
+        // An evacuation is given up only without a copy. Nova may record its retry in an earlier migration.
+        let was_given_up = migration.id <= instance.given_up;
+        if instance.state == InstanceState::Deleted || was_given_up {
+            return false;
+        }
+    }
+    // Migrations up to the floor predate this incident.
+    migration.id > incident.migration_floor.unwrap_or(0)
 }

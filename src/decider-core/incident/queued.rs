@@ -33,26 +33,33 @@ impl Incident {
         let mut requests = Vec::new();
         for (id, departure) in &self.departures {
             if let Queued::Request(action) = &departure.queued {
-                let name = self.instances.get(id).map_or(id, |it| &it.name);
+                let name = self.instances.get(id).map_or(id, |instance| &instance.name);
                 requests.push(format!("{action} of {name}"));
             }
         }
-        let list = name_list(&Vec::from_iter(requests.iter().map(String::as_str)));
-        (!requests.is_empty()).then(|| format!("its queue may still hold the {list}"))
+        if requests.is_empty() {
+            return None;
+        }
+        let requests: Vec<&str> = requests.iter().map(String::as_str).collect();
+        Some(format!(
+            "its queue may still hold the {}",
+            name_list(&requests)
+        ))
     }
 
     /// The instances that have left, and that the host will mark as stopped when it returns.
     fn queued_stops(&self) -> impl Iterator<Item = &String> {
-        let departures = self.departures.iter();
-        departures
+        self.departures
+            .iter()
             .filter(|(_, departure)| departure.queued == Queued::Stop)
             .map(|(id, _)| id)
     }
 
     /// Whether the history of an instance that has left remains to be read.
     pub(crate) fn is_queue_unknown(&self) -> bool {
-        let mut departures = self.departures.values();
-        departures.any(|it| it.queued == Queued::Unknown)
+        self.departures
+            .values()
+            .any(|departure| departure.queued == Queued::Unknown)
     }
 
     pub(crate) fn is_queue_harmless(&self) -> bool {
@@ -74,6 +81,7 @@ pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
     }
     let stops: Vec<String> = incident.queued_stops().cloned().collect();
     update_departures(turn, incident);
+    // A stop that is no longer queued may have been executed, and have stopped the guest on its new host.
     for id in stops {
         let departure = incident.departures.get(&id);
         if departure.is_some_and(|departure| departure.queued == Queued::Nothing) {
@@ -84,13 +92,17 @@ pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
 }
 
 fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
-    let search = turn.memory.queued.as_ref();
-    for (id, found) in search.iter().flat_map(|it| &it.result).flatten() {
-        if let Some(departure) = incident.departures.get_mut(id)
-            && departure.migration == found.migration
-            && departure.queued != Queued::Nothing
-        {
-            departure.queued.clone_from(&found.queued);
+    if let Some(search) = &turn.memory.queued
+        && let Ok(results) = &search.result
+    {
+        for (id, found) in results {
+            // A result applies only to the evacuation that was searched, and never revives a doubt that has ended.
+            if let Some(departure) = incident.departures.get_mut(id)
+                && departure.migration == found.migration
+                && departure.queued != Queued::Nothing
+            {
+                departure.queued.clone_from(&found.queued);
+            }
         }
     }
     let Some(host_instances) = turn.host_instances() else {
@@ -98,7 +110,7 @@ fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
     };
     note_departures(incident, host_instances);
     // A nova-compute that has restarted and is in service has emptied its queue. An incident from a backup ends here.
-    if host_instances.is_cleaned_up() && turn.fresh_service().is_some_and(|it| it.is_up) {
+    if host_instances.is_cleaned_up() && turn.fresh_service().is_some_and(|service| service.is_up) {
         // It may still be executing a stop, whose end only the next search shows.
         let is_idle = turn.has_passed_probation();
         for departure in incident.departures.values_mut() {
@@ -109,6 +121,7 @@ fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
     }
 }
 
+/// Records the instances that were evacuated during this incident, or that nova-compute has yet to clean up.
 fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
     let floor = incident.migration_floor.unwrap_or(u64::MAX);
     let rows = host_instances.evacuations();
@@ -116,7 +129,7 @@ fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
         let known = incident.departures.get(&row.instance);
         if host_instances.resident(&row.instance).is_some() {
             incident.departures.remove(&row.instance);
-        } else if known.is_none_or(|it| it.migration < row.id) {
+        } else if known.is_none_or(|known| known.migration < row.id) {
             let departure = Departure {
                 migration: row.id,
                 requested_at: row.created_at,
@@ -143,7 +156,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         .memory
         .queued
         .as_ref()
-        .is_some_and(|it| it.result.is_err());
+        .is_some_and(|search| search.result.is_err());
     let is_overdue = between(incident.changed_at(), turn.timer.now) >= UNKNOWN_MAX;
     let problem = if let Some(requests) = incident.queued_requests() {
         storage_fence::reinforce(turn, incident);
@@ -163,7 +176,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// Tells an operator how to delete the host's queue. Purging it would miss the messages that the broker has delivered
 /// to the dead host, and will deliver again.
 pub(crate) fn deletion(turn: &Turn<'_>) -> String {
-    let host = turn.service().map_or(&turn.case.name, |it| &it.host);
+    let host = turn
+        .service()
+        .map_or(&turn.case.name, |service| &service.host);
     format!(
         "run `rabbitmqctl delete_queue compute.{host}` in Nova's virtual host on its broker, and the same for `compute-alt.{host}` since Nova 2026.1"
     )
@@ -177,15 +192,20 @@ pub(crate) fn remedy(turn: &Turn<'_>, incident: &Incident) -> String {
     )
 }
 
+/// Reads the action histories of the instances that have left, for as long as a request may be queued for them.
 fn search(turn: &mut Turn<'_>, incident: &Incident) {
     // The evacuations come first, since they need the same API.
-    let is_busy = |it: &Instance| it.is_in_flight() || it.is_held_by(None);
+    let is_busy = |instance: &Instance| instance.is_in_flight() || instance.is_held_by(None);
     let is_evacuating = incident.phase == Phase::Evacuating
         && incident.any_instance(is_busy)
         && turn.timer.age(incident.changed_at()) < REVIEW_INTERVAL;
-    let Some(service) = turn.service().filter(|_| !is_evacuating) else {
+    if is_evacuating {
+        return;
+    }
+    let Some(service) = turn.service() else {
         return;
     };
+    // Histories that have never been read come before the review of known requests.
     let is_unknown = incident.is_queue_unknown();
     let is_wanted = |queued: &Queued| match queued {
         Queued::Unknown => true,
@@ -193,12 +213,13 @@ fn search(turn: &mut Turn<'_>, incident: &Incident) {
         Queued::Stop => !is_unknown && turn.case.host.responds(),
         Queued::Nothing => false,
     };
-    let wanted = incident
+    let departures: BTreeMap<String, Departure> = incident
         .departures
         .iter()
-        .filter(|(_, it)| is_wanted(&it.queued));
-    let wanted = wanted.map(|(id, it)| (id.clone(), it.clone()));
-    let departures = BTreeMap::from_iter(wanted.take(SEARCHED_MAX));
+        .filter(|(_, departure)| is_wanted(&departure.queued))
+        .take(SEARCHED_MAX)
+        .map(|(id, departure)| (id.clone(), departure.clone()))
+        .collect();
     let pace = if is_unknown || turn.case.host.responds() {
         Pace::Urgent(backoff(turn.timer.age(incident.changed_at())))
     } else {

@@ -18,42 +18,20 @@ pub(crate) const BOOT_TIMEOUT: Duration = seconds(30 * 60);
 /// Powers the host on and waits for its probation period to pass.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let waited = turn.timer.age(incident.phase_since);
-    let was_returned = incident.has_forced_down
-        && turn.has_rebooted(incident.boot_id.as_ref())
-        && turn
-            .fresh_service()
-            .is_some_and(|it| !it.is_forced_down && !it.is_disabled_for(incident.id));
-    if was_returned && (turn.case.host.is_silent() || turn.finding.verdict.is_failure()) {
+    let is_down = turn.case.host.is_silent() || turn.finding.verdict.is_failure();
+    if is_down && was_returned_to_service(turn, incident) {
         // The incident comes from a backup, or someone has returned the host by hand.
-        (incident.fence, incident.blocklist, incident.levels_off) = (None, None, Vec::new());
-        return turn.fail_again(
-            incident,
-            "the host was back in service, and has failed again",
-        );
+        incident.fence = None;
+        incident.blocklist = None;
+        incident.levels_off.clear();
+        let why = "the host was back in service, and has failed again";
+        turn.fail_again(incident, why);
+        return;
     }
     if incident.is_returning_by_itself() {
-        if incident.fence.is_some() && turn.case.host.excuse.is_some() {
-            return turn.enter(
-                incident,
-                Phase::Evacuating,
-                "not powering on: the host is in maintenance",
-            );
-        }
-        if let Some(why) = booting::interruption(turn, incident) {
-            return fencing::repeat(turn, incident, &why);
-        }
-        // Until nova-compute has cleaned up, only the entries may stand between an old guest and its disks.
-        let has_old_guests = turn.host_instances().is_some_and(|it| {
-            !it.is_cleaned_up()
-                && it
-                    .own_guests()
-                    .any(|guest| incident.has_moved(&guest.instance))
-        });
-        if let Some(blocklist) = incident.blocklist.as_ref().filter(|_| has_old_guests) {
-            turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(seconds(10)));
-            if storage_fence::restore_entries(turn, incident) {
-                return;
-            }
+        watch_unordered_return(turn, incident);
+        if incident.phase != Phase::Recovering {
+            return;
         }
         instance_needs::list(turn, incident);
     }
@@ -66,72 +44,142 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         ledger::enter_guests(turn, incident, host_instances);
     }
     reconciler::advance(turn, incident);
-    let blocker =
-        host_instances.map(|host_instances| power_on_blocker(turn, incident, host_instances));
-    let is_cleaned = host_instances.map(HostInstances::is_cleaned_up);
-    let is_safe = blocker == Some(None) && incident.is_queue_harmless();
+
+    // Without a fresh survey, the host is neither powered on nor removed from the blocklist.
+    let mut is_safe = false;
+    if let Some(host_instances) = host_instances {
+        if let Some(why) = reason_to_fence_again(turn, incident, host_instances) {
+            fencing::repeat(turn, incident, &why);
+            return;
+        }
+        let blocker = power_on_blocker(turn, incident, host_instances);
+        if let Some(blocker) = &blocker
+            && incident.fence.is_some()
+        {
+            let why = format!("not powering on: {blocker}");
+            turn.enter(incident, Phase::Evacuating, &why);
+            return;
+        }
+        is_safe = blocker.is_none() && incident.is_queue_harmless();
+    }
+    if turn.is_in_repair(incident) {
+        turn.wait("the host's maintenance has not ended");
+        return;
+    }
+    if is_safe && turn.may_act() {
+        wanted::power_on(turn, incident);
+    }
+    await_return(turn, incident, host_instances, waited, is_safe);
+}
+
+/// Whether the host has rebooted, and someone else has undone the decider's changes to its Nova service.
+fn was_returned_to_service(turn: &Turn<'_>, incident: &Incident) -> bool {
+    incident.has_forced_down
+        && turn.has_rebooted(incident.boot_id.as_ref())
+        && turn
+            .fresh_service()
+            .is_some_and(|service| !service.is_forced_down && !service.is_disabled_for(incident.id))
+}
+
+/// Ends a return that no operator has ordered, if the host is in maintenance or must be fenced again.
+fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if incident.fence.is_some() && turn.case.host.excuse.is_some() {
+        let why = "not powering on: the host is in maintenance";
+        turn.enter(incident, Phase::Evacuating, why);
+        return;
+    }
+    if let Some(why) = booting::interruption(turn, incident) {
+        fencing::repeat(turn, incident, &why);
+        return;
+    }
+    // Until nova-compute has cleaned up, only the entries may stand between an old guest and its disks.
+    let has_old_guests = turn.host_instances().is_some_and(|host_instances| {
+        !host_instances.is_cleaned_up()
+            && host_instances
+                .own_guests()
+                .any(|guest| incident.has_moved(&guest.instance))
+    });
+    if has_old_guests && let Some(blocklist) = &incident.blocklist {
+        turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(seconds(10)));
+        storage_fence::restore_entries(turn, incident);
+    }
+}
+
+/// Returns why a host that is already on must not finish its boot: a queued request, or a lost mount.
+fn reason_to_fence_again(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
+    if incident.fence.is_some() {
+        return None;
+    }
     // The host was powered on before the request was known, and its nova-compute has not started yet.
-    let is_exposed =
-        incident.fence.is_none() && incident.blocklist.is_none() && is_cleaned == Some(false);
-    if let Some(requests) = incident.queued_requests().filter(|_| is_exposed) {
-        return fencing::repeat(turn, incident, &requests);
+    if incident.blocklist.is_none()
+        && !host_instances.is_cleaned_up()
+        && let Some(requests) = incident.queued_requests()
+    {
+        return Some(requests);
     }
     // A blocklist does not protect a shared directory.
-    let hazard =
-        host_instances.and_then(|surveyed| shared_directory::hazard(turn, incident, surveyed));
-    if let Some(hazard) = hazard
-        && incident.fence.is_none()
-    {
-        return fencing::repeat(turn, incident, &hazard.description);
-    }
-    match &blocker {
-        Some(Some(blocker)) if incident.fence.is_some() => {
-            let why = format!("not powering on: {blocker}");
-            return turn.enter(incident, Phase::Evacuating, &why);
-        }
-        _ if turn.is_in_repair(incident) => {
-            return turn.wait("the host's maintenance has not ended");
-        }
-        _ if is_safe && turn.may_act() => wanted::power_on(turn, incident),
-        _ => {}
-    }
+    let hazard = shared_directory::hazard(turn, incident, host_instances)?;
+    Some(hazard.description)
+}
+
+/// Removes any blocklist entries, and enters `releasing` once the host is back. Otherwise reports what it lacks.
+///
+/// `waited` is the time in this phase, and `is_safe` is as for [`unblocking::lift`].
+fn await_return(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: Option<HostInstances<'_>>,
+    waited: Duration,
+    is_safe: bool,
+) {
     let is_stable = turn.has_passed_probation();
-    let is_new_boot = incident.boot_id.is_none() || turn.has_rebooted(incident.boot_id.as_ref());
     let extension = turn.probation() - turn.case.policy.recovery_probation;
     let is_overdue = waited >= BOOT_TIMEOUT + extension;
     if let Some(stall) = unblocking::lift(turn, incident, is_stable || is_overdue, is_safe) {
-        return turn.need(NeedCode::RecoveryStalled, stall);
+        turn.need(NeedCode::RecoveryStalled, stall);
+        return;
     }
-    let is_back = turn.case.host.is_healthy()
-        && is_new_boot
-        && incident.blocklist.is_none()
-        && incident.levels_off.is_empty();
+
+    let is_new_boot = incident.boot_id.is_none() || turn.has_rebooted(incident.boot_id.as_ref());
+    let is_fence_undone = incident.blocklist.is_none() && incident.levels_off.is_empty();
+    let is_back = turn.case.host.is_healthy() && is_new_boot && is_fence_undone;
+    let is_cleaned_up = host_instances.map(HostInstances::is_cleaned_up);
+    let has_recovered = is_stable && is_cleaned_up == Some(true);
+    // Guests that wait on the host start before its probation ends, and even if a migration stays `done`.
     let is_needed = incident.fence.is_none()
         && incident.has_waiting_guests()
         && host_instances.is_some_and(HostInstances::has_no_old_guest);
-    if is_back && (is_needed || is_stable && is_cleaned == Some(true)) {
-        (incident.fence, incident.is_on_probation) = (None, !is_stable);
+    if is_back && (has_recovered || is_needed) {
+        incident.fence = None;
+        incident.is_on_probation = !is_stable;
         let why = if is_stable {
             "the host has booted and its storage is stable"
         } else {
             "the host has booted, and its guests need not wait for its probation"
         };
-        return turn.enter(incident, Phase::Releasing, why);
+        turn.enter(incident, Phase::Releasing, why);
+        return;
     }
-    let stall = match (is_stable, is_new_boot, is_cleaned) {
-        (true, true, Some(true)) if incident.blocklist.is_some() => return,
 
-        (true, false, _) => {
-            "the host has not rebooted since it failed, so it may still run evacuated guests; reboot it"
-        }
-        (true, true, Some(false)) => {
-            "nova-compute has not cleaned up the evacuated guests; restart it"
-        }
-        _ if is_overdue => "the host is not back with stable storage; check its power and console",
-        _ if incident.has_need(NeedCode::RecoveryStalled) && is_stable => {
-            "Nova does not list the host's migrations; check Nova"
-        }
-        _ => return turn.wait("the host has to boot and pass its probation"),
+    // Only the removal of the entries is left, and `lift` reports its problems.
+    if has_recovered && is_new_boot && incident.blocklist.is_some() {
+        return;
+    }
+    let stall = if is_stable && !is_new_boot {
+        "the host has not rebooted since it failed, so it may still run evacuated guests; reboot it"
+    } else if is_stable && is_cleaned_up == Some(false) {
+        "nova-compute has not cleaned up the evacuated guests; restart it"
+    } else if is_overdue {
+        "the host is not back with stable storage; check its power and console"
+    } else if is_stable && incident.has_need(NeedCode::RecoveryStalled) {
+        "Nova does not list the host's migrations; check Nova"
+    } else {
+        turn.wait("the host has to boot and pass its probation");
+        return;
     };
     turn.need(NeedCode::RecoveryStalled, stall);
 }

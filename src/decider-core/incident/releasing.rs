@@ -18,11 +18,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     turn.poll_services(pace);
     if !is_restored {
         turn.wait("the host is not healthy yet, or Nova has not accepted it again");
-        if waited >= RELEASE_TIMEOUT
-            && turn.timer.is_due(turn.memory.restored_at, RELEASE_TIMEOUT)
-            && turn.may_act()
-            && incident.levels_off.is_empty()
-        {
+        let is_overdue = waited >= RELEASE_TIMEOUT
+            && turn.timer.is_due(turn.memory.restored_at, RELEASE_TIMEOUT);
+        // Nova is not at fault while effects are suspended, or a level has yet to power the host on.
+        if is_overdue && turn.may_act() && incident.levels_off.is_empty() {
             let message = "Nova does not accept the host again; restart its nova-compute, and check Nova and the decider's role";
             turn.need(NeedCode::NovaRefuses, message);
         }
@@ -55,37 +54,51 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
 
 fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.resumes_drain() {
-        return draining::resume(turn, incident);
+        draining::resume(turn, incident);
+        return;
     }
-    let drill = incident.drill.as_ref().map(|drill| &drill.failure);
-    let is_drained = incident.drain.as_ref().map(|it| it.drained_at.is_some());
-    let outage = incident
-        .returned_at
-        .map(|at| between(incident.failed_at, at).as_secs());
-    let is_fenced = incident.fenced_at.is_some();
-    let mut message = match (drill, outage) {
-        _ if is_drained == Some(true) => "the drained host is back in service".to_owned(),
-        _ if is_drained.is_some() => "the drain has ended before the host was empty".to_owned(),
-        (Some(Some(why)), _) if !is_fenced => format!("the drill failed: {why}"),
-        (Some(Some(why)), _) => format!("the host is healthy again, but the drill failed: {why}"),
-        (Some(None), _) => "the drill has ended, and the host is healthy again".to_owned(),
-        _ if !is_fenced && incident.verdict == Verdict::Rebooted => {
-            "the host has rebooted, and no guest is left to start".to_owned()
-        }
-        (_, Some(outage)) if !is_fenced => format!("the host came back by itself after {outage} s"),
-        _ => "the host is healthy again".to_owned(),
-    };
+    let mut message = describe_outcome(incident);
     message += &incident.unchecked_remark();
-    let ending = if is_drained.unwrap_or(is_fenced) {
+    if let Some(service) = turn.service()
+        && (!service.is_enabled || service.is_forced_down)
+    {
+        message += "; its Nova service stays disabled or forced down, as someone else left it";
+    }
+    let was_drained_or_fenced = match &incident.drain {
+        Some(drain) => drain.drained_at.is_some(),
+        None => incident.fenced_at.is_some(),
+    };
+    let ending = if was_drained_or_fenced {
         Ending::Recovered
     } else {
         Ending::Cancelled
     };
-    if turn
-        .service()
-        .is_some_and(|it| !it.is_enabled || it.is_forced_down)
-    {
-        message += "; its Nova service stays disabled or forced down, as someone else left it";
-    }
     turn.close(incident, ending, message);
+}
+
+fn describe_outcome(incident: &Incident) -> String {
+    if let Some(drain) = &incident.drain {
+        return match drain.drained_at {
+            Some(_) => "the drained host is back in service".to_owned(),
+            None => "the drain has ended before the host was empty".to_owned(),
+        };
+    }
+    let was_fenced = incident.fenced_at.is_some();
+    if let Some(drill) = &incident.drill {
+        return match &drill.failure {
+            Some(why) if was_fenced => {
+                format!("the host is healthy again, but the drill failed: {why}")
+            }
+            Some(why) => format!("the drill failed: {why}"),
+            None => "the drill has ended, and the host is healthy again".to_owned(),
+        };
+    }
+    if !was_fenced && incident.verdict == Verdict::Rebooted {
+        return "the host has rebooted, and no guest is left to start".to_owned();
+    }
+    if !was_fenced && let Some(returned_at) = incident.returned_at {
+        let outage = between(incident.failed_at, returned_at).as_secs();
+        return format!("the host came back by itself after {outage} s");
+    }
+    "the host is healthy again".to_owned()
 }

@@ -7,7 +7,7 @@
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Guest, Incident, InstanceState, NeedCode};
+use crate::{Guest, Host, Incident, InstanceState, NeedCode};
 
 /// A destination that could deny sharing an instance's directory.
 pub(crate) struct Hazard {
@@ -51,7 +51,7 @@ fn hazard_of(
     host_instances: HostInstances<'_>,
 ) -> Option<Hazard> {
     let id = &guest.instance;
-    // About RBD, it asks nothing.
+    // nova-compute makes no such check for disks on RBD.
     let directory = guest
         .shared_stores()
         .find(|store| !store.starts_with("rbd:"))?;
@@ -59,32 +59,24 @@ fn hazard_of(
         return None;
     }
     let instance = incident.instances.get(id);
-    let has_no_use_for_it = instance.is_some_and(|instance| {
+    let is_directory_obsolete = instance.is_some_and(|instance| {
         matches!(
             instance.state,
             InstanceState::Deleted | InstanceState::DiskReplaced
         )
     });
-    if has_no_use_for_it {
+    if is_directory_obsolete {
         return None;
     }
 
-    // It takes the newest record, and asks the instance's host if that names no destination.
-    let rows = host_instances.evacuations_of(id);
-    let due = rows.filter(|row| row.status == "done" || row.is_open());
-    let newest = due.max_by_key(|row| row.id)?;
+    // nova-compute takes the newest record, and asks the instance's host if that names no destination.
+    let newest = host_instances
+        .evacuations_of(id)
+        .filter(|migration| migration.status == "done" || migration.is_open())
+        .max_by_key(|migration| migration.id)?;
     let new_host = instance.and_then(|instance| instance.destination.as_ref());
     let destination = newest.destination.as_ref().or(new_host)?;
-    let mut services = turn.services.by_host.iter();
-    let (agent, history) =
-        services.find(|(_, history)| history.service.host.eq_ignore_ascii_case(destination))?;
-    let host = turn.facts.hosts.get(agent)?;
-    // A service that is forced down still answers.
-    let may_answer = history.service.is_up || (history.service.is_forced_down && host.responds());
-    let has_directory = host.hosting.nova_storage.contains(directory);
-    if !may_answer {
-        return None;
-    }
+    let host = answering_host(turn, destination)?;
     let name = instance.map_or(id, |instance| &instance.name);
     // The question names the old host's absolute path.
     if let Some(own_path) = &turn.case.host.instances_path
@@ -98,6 +90,7 @@ fn hazard_of(
             is_confirmed: true,
         });
     }
+    let has_directory = host.hosting.nova_storage.contains(directory);
     if has_directory && host.is_healthy() {
         return None;
     }
@@ -113,4 +106,17 @@ fn hazard_of(
         ),
         is_confirmed,
     })
+}
+
+/// Returns the host that has this name in Nova, if it has an agent and its nova-compute may answer the question.
+fn answering_host<'a>(turn: &Turn<'a>, nova_host: &str) -> Option<&'a Host> {
+    let (agent, history) = turn
+        .services
+        .by_host
+        .iter()
+        .find(|(_, history)| history.service.host.eq_ignore_ascii_case(nova_host))?;
+    let host = turn.facts.hosts.get(agent)?;
+    // A service that is forced down still answers.
+    let may_answer = history.service.is_up || (history.service.is_forced_down && host.responds());
+    may_answer.then_some(host)
 }

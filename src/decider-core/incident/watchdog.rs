@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::recovering;
 use crate::drain::migrating;
 use crate::turn::Turn;
-use crate::{Cause, Incident, Instance, Mode, Need, NeedCode, Phase, between, seconds};
+use crate::{Assessment, Cause, Incident, Instance, Mode, Need, NeedCode, Phase, between, seconds};
 
 /// An incident is escalated to an operator if its host has been down for this long without being fenced.
 pub(crate) const UNFENCED_MAX: Duration = seconds(300);
@@ -22,35 +22,23 @@ const RESUMED_WITHIN: Duration = seconds(120);
 
 pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     report_missing_fence(turn, incident);
-    let is_moving = incident.any_instance(Instance::is_in_flight);
-    let boot_time = recovering::BOOT_TIMEOUT + turn.probation();
-    let (code, limit) = match incident.phase {
-        _ if turn.case.mode() == Mode::Observe || incident.closed.is_some() => return,
-        Phase::Evacuated | Phase::Drained => return,
-        Phase::Degraded if turn.case.policy.drain_mode == Some(Mode::Observe) => return,
-        // Fencing an empty host has no benefit, and monitoring already reports its failure.
-        Phase::Failed if turn.memory.is_empty && !incident.owes_guests() => return,
-        Phase::Failed | Phase::Fencing => (NeedCode::NotFenced, STALLED_AFTER),
-        Phase::Fenced | Phase::Evacuating => (NeedCode::InstanceBlocked, STALLED_AFTER),
-        Phase::Recovering if turn.is_in_repair(incident) && !incident.has_waiting_guests() => {
-            return;
-        }
-        Phase::Recovering => (NeedCode::RecoveryStalled, boot_time),
-        Phase::Releasing if incident.is_on_probation => (NeedCode::RecoveryStalled, boot_time),
-        Phase::Releasing => (NeedCode::RecoveryStalled, STALLED_AFTER),
-        Phase::Draining if is_moving => (NeedCode::DrainStalled, migrating::MOVING_MAX),
-        Phase::Degraded | Phase::Draining => (NeedCode::DrainStalled, STALLED_AFTER),
+    let Some((code, limit)) = stall_limit(turn, incident) else {
+        return;
     };
-    let (id, host, timer) = (incident.id, &incident.host, turn.timer);
+    let timer = turn.timer;
     let message = format!(
-        "the incident makes no progress; see `compute-ha incidents {id}` and `compute-ha explain {host}`"
+        "the incident makes no progress; see `compute-ha incidents {}` and `compute-ha explain {}`",
+        incident.id, incident.host
     );
     let need = Need {
         code,
         message,
         cause: None,
     };
-    if !turn.needs.is_empty() || incident.needs.iter().any(|it| *it != need) {
+    // Another need explains the lack of progress, both while it lasts and shortly after.
+    let has_other_need =
+        !turn.needs.is_empty() || incident.needs.iter().any(|known| *known != need);
+    if has_other_need {
         turn.memory.needed_at = Some(timer.now);
     }
     let changed_at = incident
@@ -65,42 +53,81 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
+/// Returns the need that a stalled incident gets, and after how long; None if it may stay as it is.
+fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Duration)> {
+    if turn.case.mode() == Mode::Observe || incident.closed.is_some() {
+        return None;
+    }
+    let is_moving = incident.any_instance(Instance::is_in_flight);
+    let boot_time = recovering::BOOT_TIMEOUT + turn.probation();
+    match incident.phase {
+        Phase::Evacuated | Phase::Drained => None,
+        Phase::Degraded if turn.case.policy.drain_mode == Some(Mode::Observe) => None,
+        // Fencing an empty host has no benefit, and monitoring already reports its failure.
+        Phase::Failed if turn.memory.is_empty && !incident.owes_guests() => None,
+        Phase::Failed | Phase::Fencing => Some((NeedCode::NotFenced, STALLED_AFTER)),
+        Phase::Fenced | Phase::Evacuating => Some((NeedCode::InstanceBlocked, STALLED_AFTER)),
+        Phase::Recovering if turn.is_in_repair(incident) && !incident.has_waiting_guests() => None,
+        Phase::Recovering => Some((NeedCode::RecoveryStalled, boot_time)),
+        Phase::Releasing if incident.is_on_probation => {
+            Some((NeedCode::RecoveryStalled, boot_time))
+        }
+        Phase::Releasing => Some((NeedCode::RecoveryStalled, STALLED_AFTER)),
+        Phase::Draining if is_moving => Some((NeedCode::DrainStalled, migrating::MOVING_MAX)),
+        Phase::Degraded | Phase::Draining => Some((NeedCode::DrainStalled, STALLED_AFTER)),
+    }
+}
+
 /// Escalates to an operator if the host stays down without being fenced, unless the incident is already escalated.
 fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
-    if turn.has_lost_its_agent() && incident.phase == Phase::Failed && turn.needs.is_empty() {
+    let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
+    if !is_unfenced || !turn.needs.is_empty() {
+        return;
+    }
+    if incident.phase == Phase::Failed && turn.has_lost_its_agent() {
         let message =
             "the host is back, but its agent is not, so its guests may be down; start the agent";
-        return turn.need(NeedCode::NotFenced, message);
+        turn.need(NeedCode::NotFenced, message);
+        return;
     }
     // Missing evidence does not show that the host has recovered. The decider may even have powered it off.
     let is_down =
         turn.finding.verdict.is_failure() || !turn.case.host.responds() || turn.is_missing();
-    let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
-    if !is_down || !is_unfenced || !turn.needs.is_empty() || !turn.has_waited(UNFENCED_MAX) {
+    if !is_down || !turn.has_waited(UNFENCED_MAX) {
         return;
     }
     let assessment = turn.case.assess();
+    if is_fence_under_way(turn, incident, &assessment) {
+        return;
+    }
     let period = assessment
         .grace
-        .as_ref()
-        .map_or(Duration::ZERO, |it| seconds(it.seconds));
-    let is_under_way = match incident.phase {
-        Phase::Fencing => !turn.timer.has_passed(incident.phase_since, UNFENCED_MAX),
-        _ if assessment.grace.is_none() => false,
-        _ if !turn.timer.has_passed(incident.phase_since, GRACE_SLACK) => true,
-        _ => {
-            assessment.is_due()
-                && assessment
-                    .closed_gates()
-                    .all(|it| it.cause == Some(Cause::AwaitingCeph))
-        }
-    };
+        .map_or(Duration::ZERO, |grace| seconds(grace.seconds));
+    // A need that has been raised stays, even if the grace period has grown since.
     let was_reported = incident.has_need(NeedCode::NotFenced);
-    if !is_under_way && (was_reported || turn.has_waited(period + GRACE_SLACK)) {
+    if was_reported || turn.has_waited(period + GRACE_SLACK) {
         let message = format!(
             "the host is down, but has not been fenced; `compute-ha explain {}` shows why",
             incident.host
         );
         turn.need(NeedCode::NotFenced, message);
     }
+}
+
+/// Whether the fence may still come without an operator: the phase has just begun, or only Ceph's answer is missing.
+fn is_fence_under_way(turn: &Turn<'_>, incident: &Incident, assessment: &Assessment) -> bool {
+    if incident.phase == Phase::Fencing {
+        return !turn.timer.has_passed(incident.phase_since, UNFENCED_MAX);
+    }
+    // Only a host that must be fenced has a grace period.
+    if assessment.grace.is_none() {
+        return false;
+    }
+    if !turn.timer.has_passed(incident.phase_since, GRACE_SLACK) {
+        return true;
+    }
+    assessment.is_due()
+        && assessment
+            .closed_gates()
+            .all(|gate| gate.cause == Some(Cause::AwaitingCeph))
 }
