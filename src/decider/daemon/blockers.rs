@@ -29,28 +29,7 @@ impl Blockers {
         now: Instant,
         at: UtcTime,
     ) -> Vec<Event> {
-        let mut entries = Vec::new();
-        self.known.retain(|code, since| {
-            let persists = current.iter().any(|it| it.code == *code);
-            if !persists && since.is_none() {
-                entries.push((EventKind::Unblocked, format!("{code}: resolved")));
-            }
-            persists
-        });
-        for Blocker {
-            code,
-            message,
-            remedy,
-            ..
-        } in &current
-        {
-            let since = self.known.entry(code.clone()).or_insert(Some(now));
-            if since.take_if(|at| now >= *at + ANNOUNCE_AFTER).is_some() {
-                entries.push((EventKind::Blocked, format!("{code}: {message}; {remedy}")));
-            }
-        }
-        self.current = current;
-        let event = |(kind, message)| Event {
+        let event = |kind, message| Event {
             at,
             host: String::new(),
             incident: None,
@@ -58,7 +37,27 @@ impl Blockers {
             message,
             basis: None,
         };
-        entries.into_iter().map(event).collect()
+        let mut events = Vec::new();
+
+        self.known.retain(|code, since| {
+            let persists = current.iter().any(|blocker| blocker.code == *code);
+            let was_journalled = since.is_none();
+            if !persists && was_journalled {
+                events.push(event(EventKind::Unblocked, format!("{code}: resolved")));
+            }
+            persists
+        });
+
+        for blocker in &current {
+            let since = self.known.entry(blocker.code.clone()).or_insert(Some(now));
+            if since.is_some_and(|first_seen| now >= first_seen + ANNOUNCE_AFTER) {
+                *since = None;
+                let message = format!("{}: {}; {}", blocker.code, blocker.message, blocker.remedy);
+                events.push(event(EventKind::Blocked, message));
+            }
+        }
+        self.current = current;
+        events
     }
 }
 
@@ -109,15 +108,18 @@ mod tests {
 
     #[test]
     fn only_persistent_blockers_are_journalled_and_only_once() {
-        let (mut blockers, start) = (Blockers::default(), ha_support::clock::now());
+        let mut blockers = Blockers::default();
+        let start = ha_support::clock::now();
         let mut journalled = Vec::new();
         for second in 0..200 {
             let is_blocked = (5..20).contains(&second) || (50..150).contains(&second);
-            let current =
-                Vec::from_iter(is_blocked.then(|| openstack_unavailable(&second.to_string())));
+            let mut current = Vec::new();
+            if is_blocked {
+                current.push(openstack_unavailable(&second.to_string()));
+            }
             let now = start + Duration::from_secs(second);
             let events = blockers.update(current, now, UtcTime::from_unix_micros(0));
-            journalled.extend(events.into_iter().map(|it| (second, it.kind)));
+            journalled.extend(events.into_iter().map(|event| (second, event.kind)));
         }
         assert_eq!(
             journalled,

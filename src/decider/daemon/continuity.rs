@@ -16,8 +16,15 @@ const JUMP_SECONDS_MAX: f64 = 1.0;
 /// The start and end of one evidence read, measured both by the database's clock and by this host's uptime.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Read {
-    pub(super) database: (UtcTime, UtcTime),
-    pub(super) uptime: (Duration, Duration),
+    pub(super) database: Span<UtcTime>,
+    pub(super) uptime: Span<Duration>,
+}
+
+/// The start and end of a read on one clock.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Span<T> {
+    pub(super) start: T,
+    pub(super) end: T,
 }
 
 /// Why the evidence is no longer continuous.
@@ -47,9 +54,10 @@ impl Continuity {
     /// Records a successful read. Returns the start of the current period of uninterrupted reads. If this read started
     /// a new period, also returns the interruption that caused it.
     pub(super) fn record(&mut self, read: Read) -> (UtcTime, Option<Interruption>) {
-        let now = read.database.1;
+        let now = read.database.end;
         let interruption = self.latest.and_then(|(last, _)| interruption(last, read));
         let since = match (self.latest, interruption) {
+            // A small step back is tolerated, but must not leave the start of the period in the future.
             (Some((_, since)), None) => since.min(now),
             _ => now,
         };
@@ -63,21 +71,30 @@ impl Continuity {
 /// The database may have read its clock at any moment during a read, so the uptimes only give a range for the elapsed
 /// time. Only a database time outside that range indicates a jump.
 fn interruption(last: Read, read: Read) -> Option<Interruption> {
-    let between = |from: Duration, to: Duration| to.saturating_sub(from);
-    let jump = |(from, to): (UtcTime, UtcTime), min: Duration, max: Duration| {
-        let elapsed = to.seconds_since(from);
-        let excess = elapsed - elapsed.clamp(min.as_secs_f64(), max.max(min).as_secs_f64());
-        (excess.abs() > JUMP_SECONDS_MAX).then_some(Interruption::ClockJump(excess))
-    };
-    let (min, max) = (
-        between(last.uptime.1, read.uptime.0),
-        between(last.uptime.0, read.uptime.1),
+    let jump_between_reads = clock_jump(
+        read.database.start.seconds_since(last.database.end),
+        read.uptime.start.saturating_sub(last.uptime.end),
+        read.uptime.end.saturating_sub(last.uptime.start),
     );
-    let took = between(read.uptime.0, read.uptime.1);
-    let gap = between(last.uptime.1, read.uptime.1);
-    jump((last.database.1, read.database.0), min, max)
-        .or(jump(read.database, Duration::ZERO, took))
-        .or((gap > GAP_MAX).then_some(Interruption::Gap(gap)))
+    let jump_during_read = clock_jump(
+        read.database.end.seconds_since(read.database.start),
+        Duration::ZERO,
+        read.uptime.end.saturating_sub(read.uptime.start),
+    );
+    if let Some(seconds) = jump_between_reads.or(jump_during_read) {
+        return Some(Interruption::ClockJump(seconds));
+    }
+
+    let gap = read.uptime.end.saturating_sub(last.uptime.end);
+    (gap > GAP_MAX).then_some(Interruption::Gap(gap))
+}
+
+/// Returns by how many seconds the database's clock has jumped, if it advanced by `elapsed_seconds` in a real time of
+/// between `min` and `max`.
+fn clock_jump(elapsed_seconds: f64, min: Duration, max: Duration) -> Option<f64> {
+    let plausible = elapsed_seconds.clamp(min.as_secs_f64(), max.max(min).as_secs_f64());
+    let excess = elapsed_seconds - plausible;
+    (excess.abs() > JUMP_SECONDS_MAX).then_some(excess)
 }
 
 #[cfg(test)]
@@ -93,8 +110,14 @@ mod tests {
     /// result.
     fn second_read(database: (i64, i64), uptime: (u64, u64)) -> (UtcTime, Option<Interruption>) {
         let read = |database: (i64, i64), uptime: (u64, u64)| Read {
-            database: (at(database.0), at(database.1)),
-            uptime: (Duration::from_secs(uptime.0), Duration::from_secs(uptime.1)),
+            database: Span {
+                start: at(database.0),
+                end: at(database.1),
+            },
+            uptime: Span {
+                start: Duration::from_secs(uptime.0),
+                end: Duration::from_secs(uptime.1),
+            },
         };
         let mut continuity = Continuity::default();
         let first = continuity.record(read((1000, 1000), (10, 10)));
@@ -132,11 +155,14 @@ mod tests {
     #[test]
     fn the_period_never_starts_in_the_future() {
         let read = |micros, millis| Read {
-            database: (
-                UtcTime::from_unix_micros(micros),
-                UtcTime::from_unix_micros(micros),
-            ),
-            uptime: (Duration::from_millis(millis), Duration::from_millis(millis)),
+            database: Span {
+                start: UtcTime::from_unix_micros(micros),
+                end: UtcTime::from_unix_micros(micros),
+            },
+            uptime: Span {
+                start: Duration::from_millis(millis),
+                end: Duration::from_millis(millis),
+            },
         };
         let mut continuity = Continuity::default();
         continuity.record(read(1_000_000, 0));

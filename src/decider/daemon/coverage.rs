@@ -77,14 +77,22 @@ pub(super) struct Schedule {
     is_requested: bool,
     /// Whether a fence device has changed since the running report began.
     is_outdated: bool,
-    /// The report thread, and a sender that cancels the report when the sender is dropped.
-    running: Option<(JoinHandle<Finished>, oneshot::Sender<()>)>,
+    running: Option<Running>,
     digests: Option<Digests>,
     /// The blockers that the latest successful report found. If the latest attempt failed, `error` holds the reason.
     pub(super) blockers: Vec<Blocker>,
     pub(super) error: Option<String>,
-    /// The number of open incidents after the previous step, and whether Nova could be used.
-    before: (usize, bool),
+    /// The number of open incidents after the previous step.
+    open_incidents: usize,
+    /// Whether Nova could be used after the previous step.
+    was_nova_usable: bool,
+}
+
+/// A report that is being computed.
+struct Running {
+    thread: JoinHandle<Finished>,
+    /// Dropping this sender cancels the report.
+    _cancel: oneshot::Sender<()>,
 }
 
 /// The result of a report thread.
@@ -148,36 +156,24 @@ impl Schedule {
         state: &State,
         facts: &Facts,
     ) {
-        if let Some((thread, _)) = self.running.take_if(|(thread, _)| thread.is_finished()) {
-            let finished = thread.join().unwrap_or_default();
-            let pause = (finished.took * PAUSE_SHARE).clamp(PAUSE_MIN, PERIOD);
-            (self.digests, self.due) = (finished.digests, Some(clock::now() + pause));
-            if self.is_outdated {
-                self.note_device_change();
-            }
-            update_metrics(finished.figures.as_ref(), facts.decider.has_nova);
-            self.error = finished.error;
-            if let Some(figures) = finished.figures {
-                self.blockers = figures.blockers;
-            }
+        self.collect_finished_report(facts.decider.has_nova);
+        self.note_recovery(state);
+
+        let mut commands = facts.commands.iter();
+        if commands.any(|command| command.order == Order::RefreshCoverage) {
+            self.is_requested = true;
         }
-        // Schedule a new report at once if an incident has ended, or if the last report failed and Nova is available
-        // again.
-        let now = (state.stored().incidents.len(), state.nova_error().is_none());
-        let (incidents, was_usable) = std::mem::replace(&mut self.before, now);
-        if now.0 < incidents || now.1 && !was_usable && self.error.is_some() {
-            self.due = Some(clock::now());
-        }
-        let mut orders = facts.commands.iter().map(|command| &command.order);
-        self.is_requested |= orders.any(|order| *order == Order::RefreshCoverage);
         // Delay the first report until the startup period has ended, because the first device checks run during that
         // period.
         let due = *self.due.get_or_insert(clock::now() + setup.policy.startup);
         let is_due = clock::now() >= due && !state.stored().incidents.values().any(needs_nova);
-        if self.running.is_some() || !(self.is_requested || is_due) {
+        let is_wanted = self.is_requested || is_due;
+        if self.running.is_some() || !is_wanted {
             return;
         }
-        (self.is_requested, self.due) = (false, Some(clock::now() + PERIOD));
+
+        self.is_requested = false;
+        self.due = Some(clock::now() + PERIOD);
         let mut start = || -> Result<_, Error> {
             let job = Job {
                 policy: setup.policy.clone(),
@@ -199,6 +195,42 @@ impl Schedule {
                 update_metrics(None, facts.decider.has_nova);
             }
         }
+    }
+
+    /// If the report thread has finished, takes its result and schedules the next report.
+    fn collect_finished_report(&mut self, has_nova: bool) {
+        let Some(running) = self.running.take_if(|running| running.thread.is_finished()) else {
+            return;
+        };
+        let finished = running.thread.join().unwrap_or_default();
+
+        let pause = (finished.took * PAUSE_SHARE).clamp(PAUSE_MIN, PERIOD);
+        self.digests = finished.digests;
+        self.due = Some(clock::now() + pause);
+        if self.is_outdated {
+            self.note_device_change();
+        }
+
+        update_metrics(finished.figures.as_ref(), has_nova);
+        self.error = finished.error;
+        if let Some(figures) = finished.figures {
+            self.blockers = figures.blockers;
+        }
+    }
+
+    /// Makes a report due at once if an incident has ended, or if the last report failed and Nova is available again.
+    fn note_recovery(&mut self, state: &State) {
+        let open_incidents = state.stored().incidents.len();
+        let is_nova_usable = state.nova_error().is_none();
+
+        let incident_ended = open_incidents < self.open_incidents;
+        let nova_returned = is_nova_usable && !self.was_nova_usable;
+        if incident_ended || (nova_returned && self.error.is_some()) {
+            self.due = Some(clock::now());
+        }
+
+        self.open_incidents = open_incidents;
+        self.was_nova_usable = is_nova_usable;
     }
 }
 
@@ -224,8 +256,10 @@ impl Job {
                 (Some(coverage.summary.clone()), None)
             }
             Err(error) => {
-                let earlier = self.journal.published_one(LATEST_KIND, LATEST_NAME).await?;
-                let summary = earlier.and_then(|(_, it): (_, Latest)| it.summary);
+                // Keep the summary of the last successful report, and publish the error with it.
+                let earlier: Option<(_, Latest)> =
+                    self.journal.published_one(LATEST_KIND, LATEST_NAME).await?;
+                let summary = earlier.and_then(|(_, latest)| latest.summary);
                 (summary, Some(Chain(&**error).to_string()))
             }
         };
@@ -250,12 +284,10 @@ impl Job {
         let nova = self.nova.as_ref();
         let nova = nova.ok_or("no OpenStack credentials are configured")?;
         let cloud = nova.cloud().await.map_err(|failure| failure.message)?;
-        let names = Vec::from_iter(self.facts.hosts.keys().cloned());
-        let observers = evidence::storage_observers(&self.database, &names, &self.topology);
-        let (storage_observers, guests) = (
-            observers.await?,
-            evidence::all_guests(&self.database).await?,
-        );
+        let names: Vec<String> = self.facts.hosts.keys().cloned().collect();
+        let storage_observers =
+            evidence::storage_observers(&self.database, &names, &self.topology).await?;
+        let guests = evidence::all_guests(&self.database).await?;
         let samples = coverage::samples(&cloud, &guests, &self.policy);
         Ok(Input {
             preflight: nova.detached().preflight(&samples).await,
@@ -269,20 +301,26 @@ impl Job {
         })
     }
 
+    /// Writes the rows that differ from `old`, deletes those of hosts that are gone, and returns the new digests.
     async fn publish(
         &self,
         rows: &[HostRow],
         old: Option<Digests>,
     ) -> Result<Digests, JournalError> {
-        let (journal, token) = (&self.journal, self.token);
+        let journal = &self.journal;
+        let token = self.token;
         let mut old = match old {
             Some(old) => old,
             None => {
+                // The contents of the published rows are unknown, so every row is written again. Their names are still
+                // needed to delete the rows of hosts that are gone.
                 let found = journal.published::<IgnoredAny>(HOST_KIND).await?;
                 found.into_iter().map(|(name, ..)| (name, None)).collect()
             }
         };
-        let (mut new, mut batch, mut items) = (Digests::new(), Vec::new(), 0);
+        let mut new = Digests::new();
+        let mut batch = Vec::new();
+        let mut items = 0;
         for row in rows {
             let digest = Some(digest(row));
             new.insert(row.host.clone(), digest);
@@ -292,11 +330,12 @@ impl Job {
             }
             if items >= BATCH_ITEMS_MAX {
                 journal.publish(token, HOST_KIND, &batch, &[]).await?;
-                (batch, items) = (Vec::new(), 0);
+                batch.clear();
+                items = 0;
                 tokio::time::sleep(BATCH_PAUSE).await;
             }
         }
-        let removed = Vec::from_iter(old.into_keys());
+        let removed: Vec<String> = old.into_keys().collect();
         if !batch.is_empty() || !removed.is_empty() {
             journal.publish(token, HOST_KIND, &batch, &removed).await?;
         }
@@ -314,8 +353,11 @@ impl Figures {
             let counts = row.counts();
             for protection in Protection::ALL {
                 let labels = (row.mode, protection);
-                *figures.hosts.entry(labels).or_default() +=
-                    usize::from(row.protection == protection);
+                // The entry is also created for a count of 0, so that its metric is exported.
+                let hosts = figures.hosts.entry(labels).or_default();
+                if row.protection == protection {
+                    *hosts += 1;
+                }
                 *figures.instances.entry(labels).or_default() += counts.get(protection);
             }
             for (reason, instances) in row.reasons() {
@@ -335,48 +377,66 @@ fn needs_nova(incident: &Incident) -> bool {
     phases.contains(&incident.phase) && incident.needs.is_empty()
 }
 
-fn spawn(
+/// Starts a report on a new thread.
+fn spawn(job: Job, digests: Option<Digests>) -> Result<Running, Error> {
+    let (cancel, cancelled) = oneshot::channel();
+    let thread = thread::Builder::new()
+        .name("coverage".to_owned())
+        .spawn(move || report_thread(job, digests, cancelled))?;
+    Ok(Running {
+        thread,
+        _cancel: cancel,
+    })
+}
+
+fn report_thread(
     job: Job,
     mut digests: Option<Digests>,
-) -> Result<(JoinHandle<Finished>, oneshot::Sender<()>), Error> {
-    let (cancel, cancelled) = oneshot::channel();
+    cancelled: oneshot::Receiver<()>,
+) -> Finished {
     let has_nova = job.nova.is_some();
-    let work = move || {
-        let began = clock::now();
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().build().map_err(Error::from);
-        let result = runtime.and_then(|runtime| {
-            runtime.block_on(async {
-                tokio::select! {
-                    result = job.run(&mut digests) => result.map(Some),
-                    _ = cancelled => Ok(None),
-                }
-            })
-        });
-        let error = result
-            .as_ref()
-            .err()
-            .filter(|_| has_nova)
-            .map(|it| Chain(&**it).to_string());
-        if let Some(error) = &error {
-            tracing::warn!("the coverage report failed: {error}");
-        }
-        let figures = result.ok().flatten().as_ref().map(Figures::of);
-        Finished {
-            digests,
-            figures,
-            error,
-            took: clock::now() - began,
-        }
+    let began = clock::now();
+    let result = run_until_cancelled(job, &mut digests, cancelled);
+
+    // Without credentials every report fails, which is expected.
+    let error = match &result {
+        Err(error) if has_nova => Some(Chain(&**error).to_string()),
+        _ => None,
     };
-    let builder = thread::Builder::new().name("coverage".to_owned());
-    Ok((builder.spawn(work)?, cancel))
+    if let Some(error) = &error {
+        tracing::warn!("the coverage report failed: {error}");
+    }
+    let figures = result.ok().flatten().as_ref().map(Figures::of);
+    Finished {
+        digests,
+        figures,
+        error,
+        took: clock::now() - began,
+    }
+}
+
+/// Runs the job on a runtime of its own. Returns None if it was cancelled.
+fn run_until_cancelled(
+    job: Job,
+    digests: &mut Option<Digests>,
+    cancelled: oneshot::Receiver<()>,
+) -> Result<Option<Coverage>, Error> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        tokio::select! {
+            result = job.run(digests) => result.map(Some),
+            _ = cancelled => Ok(None),
+        }
+    })
 }
 
 /// Updates the coverage metrics. After a failure, they keep the values of the last successful report.
 fn update_metrics(figures: Option<&Figures>, has_nova: bool) {
     if !has_nova {
-        return clear();
+        clear();
+        return;
     }
     metrics::change(|| {
         FAILING.set(&[], figures.is_none());

@@ -16,7 +16,7 @@ use ha_support::log::{Chain, now_and_then};
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
-use super::continuity::{Continuity, Interruption, Read};
+use super::continuity::{Continuity, Interruption, Read, Span};
 use super::executor::Executor;
 use super::health::DeciderHealth;
 use super::leadership::Leadership;
@@ -68,12 +68,15 @@ impl Driver {
         setups: Shared<Setup>,
         health: Arc<DeciderHealth>,
     ) -> Result<Self, StoreError> {
-        let (connection, setup) = (&settings.database.connection, setups.get());
+        let connection = &settings.database.connection;
+        let setup = setups.get();
         let survey_database = Arc::new(Database::new(connection, true)?);
         let never = UtcTime::from_unix_micros(0);
         telemetry::show_modes(&setup.policy);
-        let (mode, missing) = (setup.policy.mode.as_str(), setup.missing().join(", "));
-        let missing = Some(missing.as_str()).filter(|it| !it.is_empty());
+        let mode = setup.policy.mode.as_str();
+        let missing = setup.missing().join(", ");
+        // The log line omits a field that is None.
+        let missing = (!missing.is_empty()).then_some(missing.as_str());
         tracing::info!(mode, missing, "decider started");
         Ok(Driver {
             connection: connection.clone(),
@@ -150,7 +153,10 @@ impl Driver {
     async fn pause(&mut self, until: Instant) {
         tokio::time::sleep(self.shortest_pause()).await;
         match &mut self.leadership.term {
-            Some(term) => drop(tokio::time::timeout_at(until.into(), term.await_reply()).await),
+            Some(term) => {
+                // The pause ends at the first reply or at the timeout, which is not an error.
+                let _ = tokio::time::timeout_at(until.into(), term.await_reply()).await;
+            }
             None => sleep_until(until.into()).await,
         }
     }
@@ -161,12 +167,10 @@ impl Driver {
             if was_failing {
                 tracing::info!("the decider can use the database again");
             }
-            let mut blockers = self.leadership.blockers().iter();
-            self.health.pass_ended(
-                blockers
-                    .find(|it| it.is_of_cloud)
-                    .map(|it| it.message.clone()),
-            );
+            let blockers = self.leadership.blockers();
+            let cloud_blocker = blockers.iter().find(|blocker| blocker.is_of_cloud);
+            let problem = cloud_blocker.map(|blocker| blocker.message.clone());
+            self.health.pass_ended(problem);
             return false;
         };
         if matches!(error, JournalError::Deposed) {
@@ -189,6 +193,7 @@ impl Driver {
         self.notifier.follow(&self.leadership, &setup).await;
         let now = self.read().await?;
         prepared?;
+        // The lease may have expired during a slow read.
         self.leadership.check_expiry();
         self.decide(&setup, now).await?;
         self.leadership.prune(&setup).await;
@@ -246,14 +251,23 @@ impl Driver {
     /// Reads the latest evidence. Returns the current time for the decision step, or None if the step must wait for the
     /// next pass.
     async fn read(&mut self) -> Result<Option<UtcTime>, StoreError> {
+        // `can_read` stays false if the read fails.
         let could_read = std::mem::take(&mut self.can_read);
-        let (wanted, began, before) = (self.wanted(), clock::now(), clock::uptime());
+        let wanted = self.wanted();
+        let began = clock::now();
+        let uptime_before = clock::uptime();
         let hosts = &mut self.facts.hosts;
         self.evidence.is_standby = self.leadership.term.is_none();
         let pass = self.evidence.read(&self.database, hosts, wanted).await?;
         let (since, interruption) = self.continuity.record(Read {
-            database: (pass.began_at, pass.ended_at),
-            uptime: (before, clock::uptime()),
+            database: Span {
+                start: pass.began_at,
+                end: pass.ended_at,
+            },
+            uptime: Span {
+                start: uptime_before,
+                end: clock::uptime(),
+            },
         });
         self.can_read = true;
         self.facts.decider.read_at = pass.began_at;
@@ -273,20 +287,27 @@ impl Driver {
             self.evidence.reset();
             self.leadership.renew_soon();
         }
-        Ok((could_read && !has_jumped).then_some(pass.ended_at))
+        // If the previous read failed, this pass has not maintained the lease.
+        let may_decide = could_read && !has_jumped;
+        Ok(may_decide.then_some(pass.ended_at))
     }
 
     /// Returns the hosts whose evidence must be reread for the next step.
     fn wanted(&self) -> BTreeSet<String> {
         let mut wanted = BTreeSet::new();
         if let Some(term) = &self.leadership.term {
-            let incidents = term.state.as_ref().map(|it| &it.stored().incidents);
+            let incidents = term.state.as_ref().map(|state| &state.stored().incidents);
             // The reader covers these hosts in rotation.
             let can_wait = |name: &String| {
                 self.facts.hosts.get(name).is_some_and(lacks_readings)
-                    && incidents.is_some_and(|it| !it.contains_key(name))
+                    && incidents.is_some_and(|incidents| !incidents.contains_key(name))
             };
-            wanted.extend(term.relied_on.iter().filter(|it| !can_wait(it)).cloned());
+            wanted.extend(
+                term.relied_on
+                    .iter()
+                    .filter(|name| !can_wait(name))
+                    .cloned(),
+            );
         }
         for command in &self.facts.commands {
             if let Order::Explain { host } | Order::ConfirmIdentity { host } = &command.order {
@@ -303,7 +324,10 @@ impl Driver {
     /// commit.
     async fn decide(&mut self, setup: &Setup, now: Option<UtcTime>) -> Result<(), JournalError> {
         let leadership = &mut self.leadership;
-        let Some((term, now)) = leadership.term.as_mut().zip(now) else {
+        let Some(term) = &mut leadership.term else {
+            return Ok(());
+        };
+        let Some(now) = now else {
             return Ok(());
         };
         let uptime = clock::uptime();
@@ -320,7 +344,9 @@ impl Driver {
         };
         self.powered_off
             .extend(powered_off.into_iter().map(|host| (host, uptime)));
-        let hands_over = requests.iter().any(|it| it.action == Action::HandOver);
+        let hands_over = requests
+            .iter()
+            .any(|request| request.action == Action::HandOver);
         for request in requests {
             term.spawn(request, &self.executor, &mut leadership.effects);
         }

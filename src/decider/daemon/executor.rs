@@ -32,10 +32,8 @@ pub(super) struct Executor {
 
 impl Executor {
     pub(super) fn new(setup: Arc<Setup>, agents: Vec<String>, database: Arc<Database>) -> Self {
-        let (names, timeout) = (
-            agents.iter().map(String::as_str),
-            setup.policy.fence_timeout,
-        );
+        let names = agents.iter().map(String::as_str);
+        let timeout = setup.policy.fence_timeout;
         let file = setup.files.devices.as_ref();
         Executor {
             fencer: file.map(|file| Fencer::new(file, names, timeout)),
@@ -50,7 +48,8 @@ impl Executor {
         if request.action.is_effect() {
             permit.check(&self.setup.stop_file).await?;
         }
-        let (host, done) = (request.host.as_str(), |()| Outcome::Done);
+        let host = request.host.as_str();
+        let done = |()| Outcome::Done;
         match &request.action {
             Action::ListServices => {
                 let agents = self.agents.iter().map(String::as_str);
@@ -182,7 +181,7 @@ impl Executor {
     /// Checks a host's fence levels. A Ceph cluster's clients are kept only if the host must be among them.
     async fn check_devices(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
         let mut checks = self.fencer()?.check(host).await?;
-        for cluster in checks.iter_mut().filter_map(|it| it.ceph.as_mut()) {
+        for cluster in checks.iter_mut().filter_map(|check| check.ceph.as_mut()) {
             if !self.has_ceph_client(host, cluster.identity()).await? {
                 cluster.clients = None;
             }
@@ -215,12 +214,11 @@ impl Executor {
         let list = self
             .query(evidence::guest_list(&self.database, host))
             .await?;
-        // A list of clients may be cached, and so lack a guest that has just started.
         let is_client = |guest: &Guest| {
-            guest.is_current
-                && guest.state == GuestState::Running
-                && now.seconds_since(guest.since) > 2.0 * CHECK_REUSE.as_secs_f64()
-                && guest.uses_ceph(identity)
+            let is_running = guest.is_current && guest.state == GuestState::Running;
+            // A list of clients may be cached, and so lack a guest that has just started.
+            let must_be_listed = now.seconds_since(guest.since) > 2.0 * CHECK_REUSE.as_secs_f64();
+            is_running && must_be_listed && guest.uses_ceph(identity)
         };
         Ok(list.guests.iter().any(is_client))
     }
@@ -237,22 +235,24 @@ impl Executor {
             None => None,
         };
         let servers = nova.iter().flat_map(|inventory| &inventory.servers);
-        let ids = Vec::from_iter(servers.map(|server| server.id.clone()));
+        let ids: Vec<String> = servers.map(|server| server.id.clone()).collect();
+
         // Read the poll times before the guests, so that the guest lists are at least as recent as the poll times.
-        let rows = nova.iter().flat_map(|inventory| &inventory.migrations);
-        let rows = rows.filter(|row| !row.has_succeeded() && ids.contains(&row.instance));
-        let mut polled_at = self
-            .polled_at(rows.flat_map(|row| &row.destination).collect())
-            .await?;
+        let destinations = nova
+            .iter()
+            .flat_map(|inventory| &inventory.migrations)
+            .filter(|migration| !migration.has_succeeded() && ids.contains(&migration.instance))
+            .flat_map(|migration| &migration.destination)
+            .collect();
+        let mut polled_at = self.polled_at(destinations).await?;
         let mut guests = self
             .query(evidence::guests(&self.database, host, &ids))
             .await?;
         let duplicates = find_duplicates(&guests);
         if !duplicates.is_empty() {
-            polled_at.extend(
-                self.polled_at(duplicates.values().flatten().collect())
-                    .await?,
-            );
+            let duplicate_hosts = duplicates.values().flatten().collect();
+            polled_at.extend(self.polled_at(duplicate_hosts).await?);
+            // Read the guests again, so that they are also at least as recent as these poll times.
             guests = self
                 .query(evidence::guests(&self.database, host, &ids))
                 .await?;
@@ -288,19 +288,27 @@ impl Executor {
         if hosts.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let agents = HostNames::from_iter(self.agents.iter().map(String::as_str));
+        let agents: HostNames<'_> = self.agents.iter().map(String::as_str).collect();
         let agent_of = |host: &String| match agents.resolve(host) {
             Resolved::Host(agent) => Some(agent.to_owned()),
             Resolved::Ambiguous(_) | Resolved::Unknown => None,
         };
-        let names = Vec::from_iter(hosts.iter().filter_map(|host| agent_of(host)));
+        let names: Vec<String> = hosts.iter().filter_map(|host| agent_of(host)).collect();
         let polls = self
             .query(evidence::complete_polls(&self.database, &names))
             .await?;
-        let entry = |host: &String| Some((host.clone(), *polls.get(&agent_of(host)?)?));
-        Ok(hosts.into_iter().filter_map(entry).collect())
+        let mut polled_at = BTreeMap::new();
+        for host in hosts {
+            if let Some(agent) = agent_of(host)
+                && let Some(time) = polls.get(&agent)
+            {
+                polled_at.insert(host.clone(), *time);
+            }
+        }
+        Ok(polled_at)
     }
 
+    /// Runs a database query within `api_timeout`, and converts its error to an action's failure.
     async fn query<T>(
         &self,
         query: impl Future<Output = Result<T, StoreError>>,

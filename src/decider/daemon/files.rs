@@ -1,7 +1,7 @@
 //! Loads the decider's OpenStack credentials, fence devices and notification channels.
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use ha_app::DaemonError;
@@ -19,6 +19,14 @@ use crate::nova::Nova;
 
 /// Maximum number of warnings about individual devices. `doctor` lists them all.
 const WARNINGS_MAX: usize = 20;
+
+/// How a reload's report names each file.
+const FILE_LABELS: [&str; 4] = [
+    "OpenStack credentials",
+    "fence devices",
+    "SMTP password",
+    "webhook URL",
+];
 
 /// The clients and settings loaded from `clouds_file` and `fence_devices_file`. A field is None if its file is not
 /// configured.
@@ -39,73 +47,59 @@ impl DeciderFiles {
         warnings: &mut Vec<Problem>,
     ) -> Result<Arc<dyn ComponentFiles>, DaemonError> {
         let settings = &all.decider;
-        let (clouds_option, devices_option) = (
-            &DeciderSettings::clouds_file,
-            &DeciderSettings::fence_devices_file,
+        let clouds_option = &DeciderSettings::clouds_file;
+        let devices_option = &DeciderSettings::fence_devices_file;
+        let clouds_path = path_to_load(
+            clouds_option,
+            settings.clouds_file.as_deref(),
+            draft,
+            warnings,
         );
-        let mut find = |option: &OptionSpec, path: &Option<PathBuf>| {
-            let path = path.clone()?;
-            (draft.is_set(option) || exists(option, &path, warnings)).then_some(path)
-        };
-        let clouds = find(clouds_option, &settings.clouds_file);
-        let devices = find(devices_option, &settings.fence_devices_file);
+        let devices_path = path_to_load(
+            devices_option,
+            settings.fence_devices_file.as_deref(),
+            draft,
+            warnings,
+        );
+
+        let mut files = DeciderFiles::default();
         let mut errors = Vec::new();
-        let mut fail = |option: &OptionSpec, message: String| {
-            errors.push(Problem::new(Severity::Error, message).about(option.title()));
-        };
-        if let (None, Some(path), true) = (&clouds, &settings.clouds_file, settings.may_act()) {
+        if let Some(path) = clouds_path {
+            match Nova::from_clouds_yaml(path, settings.cloud.as_deref(), settings.api_timeout) {
+                Ok(nova) => files.nova = Some(Arc::new(nova)),
+                Err(error) => errors.push(error_about(clouds_option, Chain(&error).to_string())),
+            }
+        } else if let Some(path) = &settings.clouds_file
+            && settings.may_act()
+        {
             let path = path.display();
             let message = format!("approve and auto modes require OpenStack credentials in {path}");
-            fail(clouds_option, message);
+            errors.push(error_about(clouds_option, message));
         }
-        let (cloud, timeout) = (settings.cloud.as_deref(), settings.api_timeout);
-        let nova = clouds.as_deref().and_then(|path| {
-            let nova = Nova::from_clouds_yaml(path, cloud, timeout).map(Arc::new);
-            nova.map_err(|it| fail(clouds_option, Chain(&it).to_string()))
-                .ok()
-        });
-        let file = devices.as_deref().and_then(|path| {
-            let file = DevicesFile::load(path);
-            file.map_err(|it| fail(devices_option, Chain(&it).to_string()))
-                .ok()
-        });
-        let notifications = all.notify.clone();
-        let channels = Channel::load_all(&notifications, &all.host);
-        let channels = channels.map_err(|it| errors.extend(it)).unwrap_or_default();
-        let (password, url) = (
-            notifications.smtp_password_file,
-            notifications.webhook_url_file,
-        );
+        if let Some(path) = devices_path {
+            match DevicesFile::load(path) {
+                Ok(devices) => files.devices = Some(devices),
+                Err(error) => errors.push(error_about(devices_option, Chain(&error).to_string())),
+            }
+        }
+        match Channel::load_all(&all.notify, &all.host) {
+            Ok(channels) => files.channels = channels,
+            Err(problems) => errors.extend(problems),
+        }
         if !errors.is_empty() {
             return Err(DaemonError::Config(Problems::new(errors)));
         }
-        let mut warn = |option: &OptionSpec, message: String| {
-            warnings.push(Problem::new(Severity::Warning, message).about(option.title()));
-        };
-        for message in nova.iter().flat_map(|it| it.warnings()) {
-            warn(clouds_option, message.clone());
-        }
-        if let Some(file) = &file {
-            let defects = file
-                .defects(settings.fence_timeout)
-                .into_iter()
-                .take(WARNINGS_MAX);
-            let messages = defects
-                .map(|it| it.to_string())
-                .chain(file.unknown_agents());
-            messages.for_each(|it| warn(devices_option, it));
-        }
-        if file.is_none() && settings.may_act() {
-            let message =
-                "no fence devices are configured, so an operator has to confirm every fence";
-            warn(devices_option, message.to_owned());
-        }
-        Ok(Arc::new(DeciderFiles {
-            nova,
-            devices: file,
-            channels,
-            digests: [clouds, devices, password, url].map(|path| digest(&path?)),
-        }))
+
+        files.add_warnings(settings, warnings);
+        // The order is that of `FILE_LABELS`.
+        let paths = [
+            clouds_path,
+            devices_path,
+            all.notify.smtp_password_file.as_deref(),
+            all.notify.webhook_url_file.as_deref(),
+        ];
+        files.digests = paths.map(|path| path.and_then(digest));
+        Ok(Arc::new(files))
     }
 
     /// Returns the files that were loaded with a configuration. The result is empty unless the configuration was read
@@ -113,21 +107,61 @@ impl DeciderFiles {
     pub(super) fn of(configuration: &Configuration) -> Self {
         configuration.files().cloned().unwrap_or_default()
     }
+
+    fn add_warnings(&self, settings: &DeciderSettings, warnings: &mut Vec<Problem>) {
+        if let Some(nova) = &self.nova {
+            for message in nova.warnings() {
+                warnings.push(warning_about(
+                    &DeciderSettings::clouds_file,
+                    message.clone(),
+                ));
+            }
+        }
+
+        let devices_option = &DeciderSettings::fence_devices_file;
+        if let Some(devices) = &self.devices {
+            let defects = devices.defects(settings.fence_timeout);
+            for defect in defects.into_iter().take(WARNINGS_MAX) {
+                warnings.push(warning_about(devices_option, defect.to_string()));
+            }
+            for message in devices.unknown_agents() {
+                warnings.push(warning_about(devices_option, message));
+            }
+        } else if settings.may_act() {
+            let message =
+                "no fence devices are configured, so an operator has to confirm every fence";
+            warnings.push(warning_about(devices_option, message.to_owned()));
+        }
+    }
 }
 
 impl ComponentFiles for DeciderFiles {
     fn changes_since(&self, previous: &Configuration) -> Vec<String> {
         let old = DeciderFiles::of(previous);
-        let names = [
-            "OpenStack credentials",
-            "fence devices",
-            "SMTP password",
-            "webhook URL",
-        ]
-        .into_iter();
-        let files = names.zip(self.digests.iter().zip(&old.digests));
-        let changed = files.filter(|(_, (new, old))| new != old);
-        changed.map(|(name, _)| name.to_owned()).collect()
+        let digests = self.digests.iter().zip(&old.digests);
+        let mut changed = Vec::new();
+        for (label, (new, old)) in FILE_LABELS.into_iter().zip(digests) {
+            if new != old {
+                changed.push(label.to_owned());
+            }
+        }
+        changed
+    }
+}
+
+/// Returns an option's path if its file must be loaded. A path that the operator has set is always loaded, so that a
+/// missing file is an error. The default path is loaded only if the file exists.
+fn path_to_load<'a>(
+    option: &OptionSpec,
+    path: Option<&'a Path>,
+    draft: &Draft,
+    warnings: &mut Vec<Problem>,
+) -> Option<&'a Path> {
+    let path = path?;
+    if draft.is_set(option) || exists(option, path, warnings) {
+        Some(path)
+    } else {
+        None
     }
 }
 
@@ -139,9 +173,17 @@ fn exists(option: &OptionSpec, path: &Path, warnings: &mut Vec<Problem>) -> bool
     };
     if error.kind() != ErrorKind::NotFound {
         let message = format!("ignoring {}: {error}", path.display());
-        warnings.push(Problem::new(Severity::Warning, message).about(option.title()));
+        warnings.push(warning_about(option, message));
     }
     false
+}
+
+fn error_about(option: &OptionSpec, message: String) -> Problem {
+    Problem::new(Severity::Error, message).about(option.title())
+}
+
+fn warning_about(option: &OptionSpec, message: String) -> Problem {
+    Problem::new(Severity::Warning, message).about(option.title())
 }
 
 fn digest(path: &Path) -> Option<[u8; 32]> {

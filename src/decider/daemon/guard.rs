@@ -54,14 +54,17 @@ pub(super) async fn stop_reason(path: PathBuf) -> Option<String> {
     let check = async {
         let slot = CHECKS.acquire().await;
         let stat = move || {
+            // The blocking thread owns the slot, because it keeps running after a timeout.
             let _slot = slot;
             path.symlink_metadata()
         };
         tokio::task::spawn_blocking(stat).await?
     };
-    let timed_out = |_| Err(ErrorKind::TimedOut.into());
-    let found = tokio::time::timeout(STOP_FILE_LIMIT, check).await;
-    match found.unwrap_or_else(timed_out) {
+    let metadata = match tokio::time::timeout(STOP_FILE_LIMIT, check).await {
+        Ok(result) => result,
+        Err(_) => Err(ErrorKind::TimedOut.into()),
+    };
+    match metadata {
         Ok(_) => Some(format!("the stop file {shown} exists")),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => Some(format!("failed to check the stop file {shown}: {error}")),
@@ -81,7 +84,8 @@ mod tests {
     #[tokio::test]
     async fn an_effect_needs_a_valid_lease_and_a_certainly_absent_stop_file() {
         let directory = tempfile::tempdir().unwrap();
-        let (permit, path) = (Permit::default(), directory.path().join("stop"));
+        let permit = Permit::default();
+        let path = directory.path().join("stop");
         assert_eq!(refusal(&permit, &path).await, "the lease has expired");
         permit.extend_to(clock::uptime() + Duration::from_secs(3600));
         assert_eq!(permit.check(&path).await, Ok(()));

@@ -17,8 +17,13 @@ const READY_LIMIT: Duration = Duration::from_secs(10);
 
 pub(super) struct DeciderHealth {
     metrics: &'static [Metrics],
-    /// The end time of the latest pass, and the problem that prevented the decider from acting, if any.
-    latest: Mutex<(Instant, Option<String>)>,
+    latest: Mutex<LatestPass>,
+}
+
+struct LatestPass {
+    ended_at: Instant,
+    /// The problem that prevented the decider from acting, if any.
+    problem: Option<String>,
 }
 
 impl DeciderHealth {
@@ -26,30 +31,46 @@ impl DeciderHealth {
         let problem = "the decider has not read the evidence yet".to_owned();
         DeciderHealth {
             metrics,
-            latest: Mutex::new((clock::now(), Some(problem))),
+            latest: Mutex::new(LatestPass {
+                ended_at: clock::now(),
+                problem: Some(problem),
+            }),
         }
     }
 
     pub(super) fn pass_ended(&self, problem: Option<String>) {
-        *self.latest.lock() = (clock::now(), problem);
+        *self.latest.lock() = LatestPass {
+            ended_at: clock::now(),
+            problem,
+        };
     }
 
     fn idle_time(&self) -> Duration {
-        clock::now().saturating_duration_since(self.latest.lock().0)
+        clock::now().saturating_duration_since(self.latest.lock().ended_at)
     }
 }
 
 impl Health for DeciderHealth {
     fn stuck(&self) -> Vec<String> {
         let idle = self.idle_time();
-        Vec::from_iter((idle > PASS_LIMIT).then(|| no_pass(idle)))
+        if idle > PASS_LIMIT {
+            vec![no_pass(idle)]
+        } else {
+            Vec::new()
+        }
     }
 
     fn not_ready(&self) -> Vec<String> {
         let idle = self.idle_time();
-        let slow = (idle > READY_LIMIT && idle <= PASS_LIMIT).then(|| no_pass(idle));
-        let failure = self.latest.lock().1.clone();
-        failure.into_iter().chain(slow).collect()
+        let mut reasons = Vec::new();
+        if let Some(problem) = &self.latest.lock().problem {
+            reasons.push(problem.clone());
+        }
+        // Beyond `PASS_LIMIT`, `stuck` reports the idle time.
+        if idle > READY_LIMIT && idle <= PASS_LIMIT {
+            reasons.push(no_pass(idle));
+        }
+        reasons
     }
 
     fn metrics(&self, is_ready: bool) -> String {

@@ -84,6 +84,7 @@ impl Leadership {
             None => self.journal.acquire(&decider.host, longest_effect).await?,
         };
         let Some(Tenure { lease, valid_until }) = tenure else {
+            // Another decider holds the lease.
             self.lease_due = clock::now() + ACQUIRE_PERIOD;
             return Ok(());
         };
@@ -91,7 +92,8 @@ impl Leadership {
             Some(term) => term,
             None => self.begin_term(lease.token).await?,
         };
-        self.term.insert(term).permit.extend_to(valid_until);
+        term.permit.extend_to(valid_until);
+        self.term = Some(term);
         self.lease_due = clock::now() + RENEW_PERIOD;
         decider.lease = Some(lease);
         decider.standbys = self.journal.standbys().await?;
@@ -100,7 +102,9 @@ impl Leadership {
 
     /// Returns the conditions that would block a failover; empty on a standby.
     pub(super) fn blockers(&self) -> &[Blocker] {
-        self.term.as_ref().map_or(&[], |it| &it.blockers.current)
+        self.term
+            .as_ref()
+            .map_or(&[], |term| &term.blockers.current)
     }
 
     /// Schedules an immediate lease renewal, which also corrects `settled_at` after a clock jump.
@@ -112,8 +116,13 @@ impl Leadership {
 
     /// Ends the term if its lease could not be renewed in time.
     pub(super) fn check_expiry(&mut self) {
+        // Remove the finished tasks, so that the set holds only the effects in flight.
         while self.effects.try_join_next().is_some() {}
-        if self.term.as_ref().is_some_and(|it| !it.permit.is_valid()) {
+        if self
+            .term
+            .as_ref()
+            .is_some_and(|term| !term.permit.is_valid())
+        {
             self.end_term("the lease expired before it could be renewed");
         }
     }
@@ -152,22 +161,26 @@ impl Leadership {
 
     /// Deletes one batch of expired journal entries if pruning is due.
     pub(super) async fn prune(&mut self, setup: &Setup) {
-        let due = self
-            .term
-            .as_ref()
-            .filter(|_| clock::now() >= self.prune_due);
-        let Some(term) = due else { return };
+        let Some(term) = &self.term else { return };
+        if clock::now() < self.prune_due {
+            return;
+        }
         // Answered commands and stopped deciders are pruned even if journal entries never expire.
         let age = setup.journal_time_to_live.unwrap_or(Duration::MAX);
         match self.journal.prune(term.token, age).await {
             Ok(0) => {}
-            Ok(rows) => return tracing::debug!(rows, "deleted expired journal entries"),
+            Ok(rows) => {
+                tracing::debug!(rows, "deleted expired journal entries");
+                // More rows may have expired, so pruning stays due for the next pass.
+                return;
+            }
             Err(error) => tracing::warn!("failed to prune the journal: {}", Chain(&error)),
         }
         self.prune_due = clock::now() + PRUNE_PERIOD;
     }
 
     async fn begin_term(&mut self, token: u64) -> Result<Term, JournalError> {
+        // If loading fails, the token must still be released.
         self.unreleased = Some(token);
         let stored = self.journal.load(token).await?;
         self.unreleased = None;
@@ -183,11 +196,17 @@ impl Leadership {
             cluster_modes: setup.policy.cluster_modes.clone(),
             is_stopped: decider.is_stopped,
             missing: setup.missing(),
-            hosts_in_shared_outage: self.term.as_ref().map_or(0, |it| it.hosts_in_shared_outage),
+            hosts_in_shared_outage: self
+                .term
+                .as_ref()
+                .map_or(0, |term| term.hosts_in_shared_outage),
             blockers: self.blockers().to_vec(),
         };
-        let is_current = |(old, due): &(_, Instant)| *old == status && clock::now() < *due;
-        if !self.announced.as_ref().is_some_and(is_current) {
+        let is_due = match &self.announced {
+            Some((announced, due)) => *announced != status || clock::now() >= *due,
+            None => true,
+        };
+        if is_due {
             self.journal.announce(&decider.host, &status).await?;
             self.announced = Some((status, clock::now() + RENEW_PERIOD));
         }
@@ -196,7 +215,9 @@ impl Leadership {
 
     async fn release(&mut self) -> Result<(), JournalError> {
         if let Some(token) = self.unreleased {
-            match self.journal.release(token, self.effects.is_empty()).await {
+            let is_idle = self.effects.is_empty();
+            match self.journal.release(token, is_idle).await {
+                // A lease that has expired or passed to another decider needs no release.
                 Ok(()) | Err(JournalError::Deposed) => self.unreleased = None,
                 Err(error) => return Err(error),
             }

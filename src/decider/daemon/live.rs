@@ -50,19 +50,28 @@ impl PreviewPublisher {
     /// Publishes the previews of a decision step if a write is due. A failure is only logged, because it must not
     /// interrupt a failover.
     pub async fn publish(&mut self, journal: &Journal, token: u64, previews: Vec<Preview>) {
-        let (now, outline) = (clock::now(), outline(&previews));
+        let now = clock::now();
+        let outline = outline(&previews);
         if !self.is_due(&previews, outline, now) {
             return;
         }
-        let written = if previews.is_empty() {
-            (Vec::new(), vec![NAME.to_owned()])
+        let mut changed = Vec::new();
+        let mut removed = Vec::new();
+        if previews.is_empty() {
+            removed.push(NAME.to_owned());
         } else {
-            (vec![(NAME.to_owned(), bounded(previews))], Vec::new())
-        };
-        let result = journal.publish(token, KIND, &written.0, &written.1).await;
+            changed.push((NAME.to_owned(), bounded(previews)));
+        }
+        let result = journal.publish(token, KIND, &changed, &removed).await;
+
         let since = self.unchanged_since(outline).unwrap_or(now);
-        (self.attempted_at, self.published) =
-            (Some(now), result.is_ok().then_some((outline, since)));
+        self.attempted_at = Some(now);
+        // After a failure, it is unknown what the database holds.
+        self.published = if result.is_ok() {
+            Some((outline, since))
+        } else {
+            None
+        };
         if let Err(error) = result
             && let Some(suppressed) = now_and_then("decider previews", "", now)
         {
@@ -78,6 +87,7 @@ impl PreviewPublisher {
 
     fn is_due(&self, previews: &[Preview], outline: u64, now: Instant) -> bool {
         let period = match self.unchanged_since(outline) {
+            // The document has already been deleted.
             Some(_) if previews.is_empty() => return false,
             Some(since) => (now.duration_since(since) / 10).clamp(PERIOD_MIN, PERIOD_MAX),
             None => PERIOD_MIN,
@@ -98,7 +108,7 @@ pub fn outline<'p>(previews: impl IntoIterator<Item = &'p Preview>) -> u64 {
     for preview in previews {
         let assessment = &preview.assessment;
         let grace = assessment.grace.as_ref().map(|grace| &grace.detail);
-        let gates = Vec::from_iter(assessment.gates.iter().map(|gate| gate.opened_by));
+        let gates: Vec<_> = assessment.gates.iter().map(|gate| gate.opened_by).collect();
         (preview.incident, assessment.mode, assessment.verdict).hash(&mut hasher);
         (grace, assessment.is_due(), gates).hash(&mut hasher);
         for instance in &preview.instances {
@@ -112,7 +122,10 @@ fn bounded(previews: Vec<Preview>) -> Vec<LivePreview> {
     let share = INSTANCES_MAX / previews.len().max(1);
     let bound = |mut preview: Preview| {
         let omitted = preview.instances.len().saturating_sub(share);
-        preview.instances.sort_by_key(|it| it.exclusion.is_none());
+        // Excluded instances sort first, so that they are the last to be cut off.
+        preview
+            .instances
+            .sort_by_key(|instance| instance.exclusion.is_none());
         preview.instances.truncate(share);
         LivePreview { preview, omitted }
     };
@@ -166,7 +179,8 @@ mod tests {
             };
             (0..1000).find(|seconds| publisher.is_due(new, outline(new), at(*seconds)))
         };
-        let (counting, held) = ([preview(9, 1)], [preview(0, 1)]);
+        let counting = [preview(9, 1)];
+        let held = [preview(0, 1)];
         assert_eq!(first_due(0, &counting, &[preview(8, 1)]), Some(1));
         assert_eq!(first_due(90, &counting, &[preview(8, 1)]), Some(10));
         assert_eq!(first_due(90, &counting, &held), Some(1));
@@ -180,7 +194,7 @@ mod tests {
     #[test]
     fn a_mass_outage_lists_excluded_instances_first_and_counts_the_rest() {
         let published = bounded(vec![preview(0, 100); PREVIEWS_MAX]);
-        let listed = published.iter().map(|it| it.preview.instances.len());
+        let listed = published.iter().map(|live| live.preview.instances.len());
         assert_eq!(listed.sum::<usize>(), INSTANCES_MAX);
         assert_eq!(published[0].preview.instances[0].id, "100");
         assert_eq!(published[0].omitted, 60);

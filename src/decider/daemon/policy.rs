@@ -6,7 +6,7 @@ use ha_config::{ClusterMode, DeciderMode, DeciderSettings, DrainMode};
 use ha_decider_core::{Mode, Policy};
 
 pub(super) fn policy(settings: &DeciderSettings) -> Policy {
-    let of_cluster = |it: &ClusterMode| (it.cluster.clone(), mode(it.mode));
+    let of_cluster = |setting: &ClusterMode| (setting.cluster.clone(), mode(setting.mode));
     Policy {
         mode: mode(settings.mode),
         cluster_modes: settings.cluster_modes.iter().map(of_cluster).collect(),

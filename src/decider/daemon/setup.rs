@@ -37,12 +37,14 @@ impl Setup {
 
     /// Lists which of the OpenStack credentials and the fence devices are not configured.
     pub(super) fn missing(&self) -> Vec<String> {
-        let sources = [
-            ("OpenStack credentials", self.files.nova.is_none()),
-            ("fence devices", self.files.devices.is_none()),
-        ];
-        let missing = sources.into_iter().filter(|(_, is_missing)| *is_missing);
-        missing.map(|(name, _)| name.to_owned()).collect()
+        let mut missing = Vec::new();
+        if self.files.nova.is_none() {
+            missing.push("OpenStack credentials".to_owned());
+        }
+        if self.files.devices.is_none() {
+            missing.push("fence devices".to_owned());
+        }
+        missing
     }
 }
 
@@ -54,24 +56,21 @@ pub fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
     for entry in &settings.cluster_modes {
         output::print_line!("  cluster {:?} in {} mode", entry.cluster, entry.mode)?;
     }
-    match settings
-        .clouds_file
-        .as_ref()
-        .filter(|_| files.nova.is_some())
+    if files.nova.is_some()
+        && let Some(path) = &settings.clouds_file
     {
-        Some(path) => output::print_line!("  OpenStack credentials from {}", path.display())?,
-        None => output::print_line!("  no OpenStack credentials")?,
+        output::print_line!("  OpenStack credentials from {}", path.display())?;
+    } else {
+        output::print_line!("  no OpenStack credentials")?;
     }
-    match files
-        .devices
-        .as_ref()
-        .zip(settings.fence_devices_file.as_ref())
+    if let Some(devices) = &files.devices
+        && let Some(path) = &settings.fence_devices_file
     {
-        Some((file, path)) => {
-            let (path, hosts) = (path.display(), file.host_names().count());
-            output::print_line!("  fence devices from {path}; hosts: {hosts}")?;
-        }
-        None => output::print_line!("  no fence devices")?,
+        let path = path.display();
+        let hosts = devices.host_names().count();
+        output::print_line!("  fence devices from {path}; hosts: {hosts}")?;
+    } else {
+        output::print_line!("  no fence devices")?;
     }
     for channel in &files.channels {
         output::print_line!("  notifications to {}", channel.name())?;

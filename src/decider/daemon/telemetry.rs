@@ -94,36 +94,38 @@ pub(super) fn show_leader(policy: &Policy, facts: &Facts, report: &Report, store
         DOWNTIMES.observe(&[], *downtime);
     }
     let computes = facts.hosts.values().filter(|host| host.is_compute).count();
+    // Compute hosts that the report does not list count as healthy.
     let unlisted = computes.saturating_sub(report.verdicts.len());
     let incidents = || stored.incidents.values();
     metrics::change(|| {
         for verdict in Verdict::ALL {
-            let listed = report.verdicts.iter().filter(|it| it.1 == verdict).count();
-            let more = if verdict == Verdict::Healthy {
-                unlisted
-            } else {
-                0
-            };
-            HOSTS.set(&[verdict.as_str()], listed + more);
+            let mut hosts = report
+                .verdicts
+                .iter()
+                .filter(|(_, listed)| *listed == verdict)
+                .count();
+            if verdict == Verdict::Healthy {
+                hosts += unlisted;
+            }
+            HOSTS.set(&[verdict.as_str()], hosts);
         }
         for state in incident_states() {
-            INCIDENTS.set(
-                &[state],
-                incidents().filter(|it| it.state() == state).count(),
-            );
+            let in_state = incidents().filter(|incident| incident.state() == state);
+            INCIDENTS.set(&[state], in_state.count());
         }
         HOST_INCIDENT.clear();
-        for incident in incidents().filter(|it| !it.is_draining()) {
+        for incident in incidents().filter(|incident| !incident.is_draining()) {
             HOST_INCIDENT.set(
                 &[&incident.host, policy.mode_of(&incident.cluster).as_str()],
                 incident.id,
             );
         }
         for code in NeedCode::ALL {
-            let needy = incidents().filter(|it| it.needs.iter().any(|need| need.code == code));
+            let needy =
+                incidents().filter(|incident| incident.needs.iter().any(|need| need.code == code));
             NEEDS.set(&[code.as_str()], needy.count());
         }
-        let problems = stored.hosts.values().map(|it| it.device_problems.len());
+        let problems = stored.hosts.values().map(|host| host.device_problems.len());
         DUPLICATES.set(&[], report.duplicates.len());
         DEVICE_PROBLEMS.set(&[], problems.sum::<usize>());
     });
@@ -158,23 +160,26 @@ pub(super) fn show_standby() {
 /// Counts an action's result in the metrics. A failed read action is also logged here, because the journal records only
 /// the failures of effects.
 pub(super) fn action_ended(request: &Request, result: &Result<Outcome, Failure>) {
-    let (action, host) = (request.action.name(), request.host.as_str());
+    let action = request.action.name();
     let Err(failure) = result else {
-        return RESULTS.inc(&[action, SUCCEEDED]);
+        RESULTS.inc(&[action, SUCCEEDED]);
+        return;
     };
     RESULTS.inc(&[action, failure.kind.as_str()]);
     if !request.action.is_effect()
         && let Some(suppressed) = now_and_then("decider read", action, clock::now())
     {
-        let host = Some(host).filter(|host| !host.is_empty());
+        let host = host_field(&request.host);
         tracing::warn!(host, suppressed, "{action} failed: {failure}");
     }
 }
 
 /// Logs a committed journal entry as one line.
 pub(super) fn log_event(event: &Event) {
-    let (kind, incident, message) = (event.kind.as_str(), event.incident, &event.message);
-    let host = Some(event.host.as_str()).filter(|host| !host.is_empty());
+    let kind = event.kind.as_str();
+    let incident = event.incident;
+    let message = &event.message;
+    let host = host_field(&event.host);
     EVENTS.inc(&[kind]);
     match event.kind {
         EventKind::Opened
@@ -185,6 +190,11 @@ pub(super) fn log_event(event: &Event) {
         | EventKind::NeedsOperator => tracing::warn!(host, incident, kind, "{message}"),
         _ => tracing::info!(host, incident, kind, "{message}"),
     }
+}
+
+/// The `host` field of a log line. It is omitted for requests and events that concern no particular host.
+fn host_field(host: &str) -> Option<&str> {
+    if host.is_empty() { None } else { Some(host) }
 }
 
 fn incident_states() -> Vec<&'static str> {

@@ -84,6 +84,7 @@ impl Term {
         while let Ok(reply) = self.receiver.try_recv() {
             self.replies.push(reply);
         }
+        // Remove the finished tasks, so that the set does not grow.
         while self.reads.try_join_next().is_some() {}
     }
 
@@ -99,7 +100,12 @@ impl Term {
         facts.replies = std::mem::take(&mut self.replies);
         loop {
             let old = self.state.take().ok_or(JournalError::Deposed)?;
-            let backup = (!facts.commands.is_empty()).then(|| old.clone());
+            // If a command is withdrawn before the commit, the step is repeated from the old state.
+            let backup = if facts.commands.is_empty() {
+                None
+            } else {
+                Some(old.clone())
+            };
             let Decision {
                 state,
                 actions,
@@ -109,13 +115,20 @@ impl Term {
                 Ok(()) => {
                     report.events.iter().for_each(telemetry::log_event);
                     telemetry::show_leader(policy, facts, &report, state.stored());
-                    let verdicts = report.verdicts.iter();
-                    let shared = verdicts.filter(|(_, it)| *it == Verdict::SharedStorageOutage);
-                    self.hosts_in_shared_outage = shared.count();
-                    (self.state, self.relied_on) = (Some(state), report.relied_on);
+                    self.hosts_in_shared_outage = report
+                        .verdicts
+                        .iter()
+                        .filter(|(_, verdict)| *verdict == Verdict::SharedStorageOutage)
+                        .count();
+                    self.state = Some(state);
+                    self.relied_on = report.relied_on;
                     self.previews = report.previews;
                     self.is_time_critical = report.is_time_critical;
-                    if report.events.iter().any(|it| it.kind == EventKind::Device) {
+                    if report
+                        .events
+                        .iter()
+                        .any(|event| event.kind == EventKind::Device)
+                    {
                         self.coverage.note_device_change();
                     }
                     return Ok((actions, report.powered_off));
@@ -144,7 +157,8 @@ impl Term {
         } else {
             &mut self.reads
         };
-        let (executor, permit) = (Arc::clone(executor), self.permit.clone());
+        let executor = Arc::clone(executor);
+        let permit = self.permit.clone();
         let sender = self.sender.clone();
         tasks.spawn(async move {
             let result = executor.run(&request, &permit).await;
@@ -171,13 +185,15 @@ impl Term {
     ) -> Result<(), JournalError> {
         let mut current = Vec::new();
         if policy.may_act() {
-            let error = self.state.as_ref().and_then(State::nova_error);
-            let unavailable = error.map(blockers::openstack_unavailable);
-            current.extend(
-                unavailable
-                    .or_else(|| self.coverage.error.as_deref().map(blockers::cloud_unlisted)),
-            );
-            current.extend(facts.decider.is_stopped.then(blockers::stop_file));
+            // While Nova is unavailable, a failed coverage report is not a separate blocker.
+            if let Some(error) = self.state.as_ref().and_then(State::nova_error) {
+                current.push(blockers::openstack_unavailable(error));
+            } else if let Some(error) = &self.coverage.error {
+                current.push(blockers::cloud_unlisted(error));
+            }
+            if facts.decider.is_stopped {
+                current.push(blockers::stop_file());
+            }
             current.extend(self.coverage.blockers.iter().cloned());
         }
         telemetry::show_blockers(&current);

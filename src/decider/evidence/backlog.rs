@@ -23,9 +23,10 @@ impl Backlog {
     }
 
     pub(super) fn take(&mut self) -> Vec<String> {
-        let later = self.hosts.iter().filter(|it| **it > self.last_taken);
-        let earlier = self.hosts.iter().filter(|it| **it <= self.last_taken);
-        let taken = Vec::from_iter(later.chain(earlier).take(HOSTS_PER_PASS).cloned());
+        // Continue after the last host taken, so that hosts that are added again cannot starve the others.
+        let later = self.hosts.iter().filter(|host| **host > self.last_taken);
+        let earlier = self.hosts.iter().filter(|host| **host <= self.last_taken);
+        let taken: Vec<String> = later.chain(earlier).take(HOSTS_PER_PASS).cloned().collect();
         for host in &taken {
             self.hosts.remove(host);
         }
@@ -40,9 +41,12 @@ mod tests {
 
     #[test]
     fn hosts_that_are_added_again_do_not_starve_the_others() {
-        let (mut backlog, mut taken) = (Backlog::default(), BTreeSet::new());
+        let mut backlog = Backlog::default();
+        let mut taken = BTreeSet::new();
         for _ in 0..3 {
-            (0..3 * HOSTS_PER_PASS).for_each(|number| backlog.add(number.to_string()));
+            for number in 0..3 * HOSTS_PER_PASS {
+                backlog.add(number.to_string());
+            }
             taken.extend(backlog.take());
         }
         assert_eq!(taken.len(), 3 * HOSTS_PER_PASS);

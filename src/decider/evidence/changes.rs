@@ -26,8 +26,12 @@ const CHANGES: &str = "SELECT changed.id, CASE WHEN changed.meter = 'host.connec
      'storage_connectivity', 'storage_gateway.status', 'host.connectivity', 'instance.round', 'pollster.failed') \
      LIMIT ?";
 
-/// A host whose evidence may have changed, and whether it must be read at once.
-pub(super) type Hint = (String, bool);
+/// A host whose evidence may have changed.
+pub(super) struct Hint {
+    pub(super) host: String,
+    /// Whether the host must be read at once.
+    pub(super) is_urgent: bool,
+}
 
 /// A position in `ha_change`.
 #[derive(Debug)]
@@ -51,10 +55,17 @@ impl Cursor {
 
     /// Returns the hosts named by the rows that have not been seen before, and advances the cursor.
     fn advance(&mut self, rows: Vec<(i64, String, i64)>, newest: i64, now: UtcTime) -> Vec<Hint> {
-        let unseen = rows.into_iter().filter(|(id, ..)| self.seen.insert(*id));
-        let hosts = unseen
-            .map(|(_, host, is_urgent)| (host, is_urgent != 0))
-            .collect();
+        let mut hints = Vec::new();
+        for (id, host, is_urgent) in rows {
+            if self.seen.insert(id) {
+                hints.push(Hint {
+                    host,
+                    is_urgent: is_urgent != 0,
+                });
+            }
+        }
+
+        // Raise the floor past the IDs that are too old for a row to still appear among them.
         self.recent.push_back((now, newest));
         while let Some(&(at, id)) = self.recent.front()
             && now.seconds_since(at).abs() > REORDER_SECONDS
@@ -63,7 +74,7 @@ impl Cursor {
             self.recent.pop_front();
         }
         self.seen = self.seen.split_off(&self.floor.saturating_add(1));
-        hosts
+        hints
     }
 }
 
@@ -85,8 +96,8 @@ pub(super) async fn read(
     if i64::try_from(rows.len()) == Ok(CHANGES_MAX) {
         return Ok((Cursor::at(newest), None));
     }
-    let hosts = cursor.advance(rows, newest, now);
-    Ok((cursor, Some(hosts)))
+    let hints = cursor.advance(rows, newest, now);
+    Ok((cursor, Some(hints)))
 }
 
 /// Lists the hosts whose readings are overdue or dated in the future, and the hosts that have an identity conflict or
@@ -120,15 +131,15 @@ pub(super) async fn overdue_or_excused(
     };
     let text = "SELECT observer, 1 FROM ha_maintenance WHERE expires_at > ?";
     let operation = "failed to list hosts in maintenance";
-    rows.extend(
-        session
-            .fetch_all::<(String, i64)>(operation, text, values![now])
-            .await?,
-    );
-    Ok(Vec::from_iter(
-        rows.into_iter()
-            .map(|(host, is_urgent)| (host, is_urgent != 0)),
-    ))
+    let in_maintenance: Vec<(String, i64)> =
+        session.fetch_all(operation, text, values![now]).await?;
+    rows.extend(in_maintenance);
+
+    let hints = rows.into_iter().map(|(host, is_urgent)| Hint {
+        host,
+        is_urgent: is_urgent != 0,
+    });
+    Ok(hints.collect())
 }
 
 #[cfg(test)]
@@ -140,7 +151,8 @@ mod tests {
         let rows = rows.map(|id| (*id, format!("host-{id}"), 0)).collect();
         let now = UtcTime::from_unix_micros(second * 1_000_000);
         let newest = visible.iter().copied().max().unwrap_or(0);
-        Vec::from_iter(cursor.advance(rows, newest, now).into_iter().map(|it| it.0))
+        let hints = cursor.advance(rows, newest, now);
+        hints.into_iter().map(|hint| hint.host).collect()
     }
 
     #[test]
@@ -150,6 +162,7 @@ mod tests {
         assert_eq!(advance(&mut cursor, 2, &[1, 2, 3]), ["host-2"]);
         assert_eq!(advance(&mut cursor, 4, &[1, 2, 3]), [""; 0]);
         assert_eq!(advance(&mut cursor, 6, &[1, 2, 3, 4]), ["host-4"]);
-        assert_eq!((cursor.floor, Vec::from_iter(cursor.seen)), (3, vec![4]));
+        assert_eq!(cursor.floor, 3);
+        assert_eq!(cursor.seen, BTreeSet::from([4]));
     }
 }

@@ -41,6 +41,7 @@ pub async fn storage_observers(
 }
 
 fn down_on_storage(mut rows: HostRows, topology: &Topology) -> BTreeSet<String> {
+    // Simulate the host's failure: no network probe is answered.
     for network in &mut rows.networks {
         network.value = 0.0;
     }

@@ -35,23 +35,25 @@ async fn read(session: &mut DbSession) -> Result<Vec<Crash>, StoreError> {
     let now = UtcTime::from_unix_micros(session.now().await?);
     let oldest = now.before(CRASH_AGE_MAX.as_secs_f64()).unix_micros();
     let stops: Vec<(String, String)> = session.fetch_all(operation, STOPS, values![oldest]).await?;
-    let stops = BTreeSet::from_iter(stops);
-    let mut hosts = Vec::from_iter(stops.iter().map(|(host, _)| host.clone()));
+    let stops: BTreeSet<(String, String)> = stops.into_iter().collect();
+    // The set is ordered by host, so equal names are adjacent.
+    let mut hosts: Vec<String> = stops.iter().map(|(host, _)| host.clone()).collect();
     hosts.dedup();
     let rows: Vec<(String, String, i64, String)> =
         fetch_for_names(session, operation, GUESTS, &hosts).await?;
-    let crashes = rows
-        .into_iter()
-        .filter_map(|(instance, host, since, metadata)| {
-            let Metadata { reason } = serde_json::from_str(&metadata).ok()?;
-            let has_stopped = stops.contains(&(host.clone(), instance.clone()));
-            (has_stopped && since >= oldest && CRASH_REASONS.contains(&reason.as_str())).then(
-                || Crash {
-                    instance: instance.to_ascii_lowercase(),
-                    host,
-                    at: UtcTime::from_unix_micros(since),
-                },
-            )
-        });
-    Ok(crashes.collect())
+    let mut crashes = Vec::new();
+    for (instance, host, since, metadata) in rows {
+        let Ok(Metadata { reason }) = serde_json::from_str(&metadata) else {
+            continue;
+        };
+        let has_just_stopped = stops.contains(&(host.clone(), instance.clone())) && since >= oldest;
+        if has_just_stopped && CRASH_REASONS.contains(&reason.as_str()) {
+            crashes.push(Crash {
+                instance: instance.to_ascii_lowercase(),
+                host,
+                at: UtcTime::from_unix_micros(since),
+            });
+        }
+    }
+    Ok(crashes)
 }

@@ -122,8 +122,8 @@ async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, Sto
     let mut stopped: Vec<String> = session
         .fetch_all(operation, INTERRUPTED, values![host, slack])
         .await?;
-    let oldest =
-        UtcTime::from_unix_micros(session.now().await?).before(INTERRUPTION_AGE_MAX.as_secs_f64());
+    let now = UtcTime::from_unix_micros(session.now().await?);
+    let oldest = now.before(INTERRUPTION_AGE_MAX.as_secs_f64());
     let earlier: Vec<String> = session
         .fetch_all(
             operation,
@@ -163,12 +163,13 @@ async fn read(
     session.begin_read(operation).await?;
     let text = format!("{GUESTS} AND observer IN (*)");
     let mut guests = fetch_guests(session, operation, &text, &[host.to_owned()]).await?;
-    let instances = Vec::from_iter(instances.iter().map(|id| id.to_ascii_lowercase()));
+    let instances: Vec<String> = instances.iter().map(|id| id.to_ascii_lowercase()).collect();
     let text = format!("{GUESTS} AND resource IN (*)");
     let reports = fetch_guests(session, operation, &text, &instances).await?;
     guests.extend(reports);
     add_runs(session, operation, &mut guests).await?;
     session.commit(operation).await?;
+    // Both queries return a listed instance that is on `host`.
     guests.sort_by(|a, b| (&a.instance, &a.host).cmp(&(&b.instance, &b.host)));
     guests.dedup_by(|a, b| a.instance == b.instance && a.host == b.host);
     Ok(guests)
@@ -192,9 +193,10 @@ async fn add_runs(
     guests: &mut [Guest],
 ) -> Result<(), StoreError> {
     let stopped = guests.iter().filter(|guest| !guest.is_active());
-    let hosts = BTreeSet::from_iter(stopped.map(|guest| guest.host.clone()));
+    let hosts: BTreeSet<String> = stopped.map(|guest| guest.host.clone()).collect();
+    let hosts: Vec<String> = hosts.into_iter().collect();
     let rows: Vec<(String, String, i64)> =
-        fetch_for_names(session, operation, RUNS, &Vec::from_iter(hosts)).await?;
+        fetch_for_names(session, operation, RUNS, &hosts).await?;
     let mut runs = BTreeMap::new();
     for (host, instance, until) in rows {
         let until = UtcTime::from_unix_micros(until);
@@ -212,10 +214,13 @@ pub(super) struct GuestRow(pub(super) Guest);
 
 impl FromRow for GuestRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let (instance, host, value): (String, String, f64) =
-            (row.read()?, row.read()?, row.read()?);
+        let instance: String = row.read()?;
+        let host: String = row.read()?;
+        let value: f64 = row.read()?;
         let since = UtcTime::from_unix_micros(row.read()?);
-        let is_current = row.read::<Option<String>>()?.is_none();
+        // The view gives a reason only for a reading that is not valid.
+        let reason: Option<String> = row.read()?;
+        let is_current = reason.is_none();
         let metadata: Metadata = serde_json::from_str(&row.read::<String>()?).unwrap_or_default();
         let state = state(value, &metadata);
         Ok(GuestRow(Guest {

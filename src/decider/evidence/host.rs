@@ -62,16 +62,17 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
     let heartbeat_reading = rows.own(&meters::HEARTBEAT);
     let tag = |key: &String| heartbeat_reading?.metadata.user_metadata.get(key);
     let domain = |key| Some(format!("{key}={}", tag(key)?));
-    let is_denial = |value: &str| DENIALS.iter().any(|it| value.eq_ignore_ascii_case(it));
     let has_role = |key: &&String| tag(key).is_some_and(|value| !is_denial(value));
-    let is_observer =
-        heartbeat_reading.is_some_and(|it| it.metadata.role.as_deref() == Some("observer"));
-    let poll = rows.own(&meters::INSTANCE_ROUND).map(|it| &it.metadata);
+    let cluster = heartbeat_reading.and_then(|reading| reading.cluster.clone());
+    let is_observer = heartbeat_reading
+        .is_some_and(|reading| reading.metadata.role.as_deref() == Some("observer"));
+    let machine = rows.machine();
+    let poll = rows
+        .own(&meters::INSTANCE_ROUND)
+        .map(|reading| &reading.metadata);
     Host {
         read_at: rows.read_at,
-        cluster: heartbeat_reading
-            .and_then(|it| it.cluster.clone())
-            .unwrap_or_default(),
+        cluster: cluster.unwrap_or_default(),
         is_compute: !is_observer || rows.current(&meters::STORAGE_CONNECTIVITY).is_some(),
         domains: topology.domain_tags.iter().filter_map(domain).collect(),
         roles: topology
@@ -85,14 +86,10 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         excuse: rows.excuse(),
         is_agent_stopped: rows.announced(STOP).is_some(),
         boot_id: rows.boot_id().cloned(),
-        system_uuid: rows.machine().and_then(|it| it.system_uuid.clone()),
-        addresses: rows.machine().map_or(Vec::new(), |it| it.addresses.clone()),
-        ceph_monitors: rows
-            .machine()
-            .map_or(Vec::new(), |it| it.ceph_monitors.clone()),
-        ceph_sources: rows
-            .machine()
-            .map_or(Vec::new(), |it| it.ceph_sources.clone()),
+        system_uuid: machine.and_then(|machine| machine.system_uuid.clone()),
+        addresses: machine.map_or(Vec::new(), |machine| machine.addresses.clone()),
+        ceph_monitors: machine.map_or(Vec::new(), |machine| machine.ceph_monitors.clone()),
+        ceph_sources: machine.map_or(Vec::new(), |machine| machine.ceph_sources.clone()),
         storage: rows.storage(),
         lost_storage: rows.lost_storage(),
         gateways: rows.gateways().filter_map(gateway).collect(),
@@ -100,15 +97,22 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         hosting: Hosting {
             cell: tag(&CELL_TAG.to_owned()).cloned(),
             nova_storage: rows.nova_storage(),
-            ceph_fsid: poll.and_then(|it| it.ceph_fsid.clone()),
+            ceph_fsid: poll.and_then(|metadata| metadata.ceph_fsid.clone()),
         },
-        libvirt_host: poll.and_then(|it| it.libvirt_host.clone()),
+        libvirt_host: poll.and_then(|metadata| metadata.libvirt_host.clone()),
         instances_path: poll.and_then(|metadata| metadata.instances_path.clone()),
         nfs_mounts: poll.map_or(Vec::new(), |metadata| metadata.nfs_mounts.clone()),
     }
 }
 
+fn is_denial(tag_value: &str) -> bool {
+    DENIALS
+        .iter()
+        .any(|denial| tag_value.eq_ignore_ascii_case(denial))
+}
+
 impl HostRows {
+    /// The meter's reading from the host's own agent, in any of its runs.
     fn own(&self, meter: &Meter) -> Option<&Reading> {
         self.own.iter().find(|reading| reading.meter == meter.name)
     }
@@ -116,21 +120,23 @@ impl HostRows {
     /// If the host's readings are late, the latest arrival of one, or of a report that the host answers pings.
     pub(super) fn late_since(&self) -> Option<UtcTime> {
         let age = self.read_at.unix_micros() - self.agent.received_at.unix_micros();
-        let replies = self.probes.iter().filter(|it| it.value == 1.0);
-        let last_sign = replies
-            .map(|it| self.read_at.before(it.age_seconds))
+        let replies = self.probes.iter().filter(|probe| probe.value == 1.0);
+        let last_seen = replies
+            .map(|probe| self.read_at.before(probe.age_seconds))
             .fold(self.agent.received_at, Ord::max);
-        LATE_MICROS.contains(&age).then_some(last_sign)
+        LATE_MICROS.contains(&age).then_some(last_seen)
     }
 
     /// The meter's reading from the agent's current run, regardless of its age.
     fn current(&self, meter: &Meter) -> Option<&Reading> {
-        self.own(meter).filter(|it| it.epoch == self.agent.epoch)
+        self.own(meter)
+            .filter(|reading| reading.epoch == self.agent.epoch)
     }
 
+    /// The `compute.shutdown` reading of the agent's current run, if it is of this kind.
     fn announced(&self, kind: f64) -> Option<&Reading> {
         self.current(&meters::SHUTDOWN)
-            .filter(|it| it.value == kind)
+            .filter(|reading| reading.value == kind)
     }
 
     fn heartbeat(&self) -> Heartbeat {
@@ -140,8 +146,10 @@ impl HostRows {
         let Some(heartbeat_reading) = self.own(&meters::HEARTBEAT) else {
             return unusable("no_heartbeat");
         };
+        if !heartbeat_reading.is_fit_for_fencing {
+            return unusable("legacy_agent");
+        }
         match heartbeat_reading.reason.as_deref() {
-            _ if !heartbeat_reading.is_fit_for_fencing => unusable("legacy_agent"),
             None => Heartbeat::Alive,
             Some("silent") => match self.silent_since() {
                 Some(since) => Heartbeat::Silent { since },
@@ -155,17 +163,30 @@ impl HostRows {
     /// does not count. Collectors of release 0.2 store no such confirmation.
     fn silent_since(&self) -> Option<UtcTime> {
         let agent = &self.agent;
-        agent.silent_until.filter(|until| *until >= self.read_at)?;
-        let since = agent.silent_since.filter(|at| *at >= agent.received_at)?;
-        let excuses = [agent.maintenance_until, self.reboot_until()].into_iter();
-        let ended = excuses.flatten().filter(|end| *end <= self.read_at);
-        ended.chain([since]).max()
+        let silent_until = agent.silent_until?;
+        let silent_since = agent.silent_since?;
+        let has_expired = silent_until < self.read_at;
+        let has_reported_since = silent_since < agent.received_at;
+        if has_expired || has_reported_since {
+            return None;
+        }
+
+        let mut since = silent_since;
+        for excused_until in [agent.maintenance_until, self.reboot_until()] {
+            if let Some(end) = excused_until
+                && end <= self.read_at
+            {
+                since = since.max(end);
+            }
+        }
+        Some(since)
     }
 
     fn reboot_until(&self) -> Option<UtcTime> {
+        self.announced(REBOOT)?;
         let announced_at = self.agent.received_at.unix_micros();
-        let until = UtcTime::from_unix_micros(announced_at.saturating_add(REBOOT_MICROS_MAX));
-        self.announced(REBOOT).map(|_| until)
+        let until = announced_at.saturating_add(REBOOT_MICROS_MAX);
+        Some(UtcTime::from_unix_micros(until))
     }
 
     fn excuse(&self) -> Option<Excuse> {
@@ -175,15 +196,16 @@ impl HostRows {
             Some(Excuse::Maintenance)
         } else if lasts(self.reboot_until()) {
             Some(Excuse::Reboot)
+        } else if self.announced(POWEROFF).is_some_and(was_empty) {
+            Some(Excuse::Poweroff)
         } else {
-            let is_off = self.announced(POWEROFF).is_some_and(was_empty);
-            is_off.then_some(Excuse::Poweroff)
+            None
         }
     }
 
     fn boot_id(&self) -> Option<&String> {
-        let of = |meter: &Meter| self.current(meter)?.metadata.boot_id.as_ref();
-        of(&meters::HEARTBEAT).or_else(|| of(&meters::HOST))
+        let boot_id_in = |meter: &Meter| self.current(meter)?.metadata.boot_id.as_ref();
+        boot_id_in(&meters::HEARTBEAT).or_else(|| boot_id_in(&meters::HOST))
     }
 
     /// Returns the metadata of the `compute.host` reading. A reading from an earlier agent run is used only if the boot
@@ -246,19 +268,24 @@ impl HostRows {
 
     fn probes(&self, topology: &Topology) -> Vec<Probe> {
         let ignores_pings = self.ignores_pings();
-        let mut probes = Vec::from_iter(self.probes.iter().map(|probe| Probe {
-            observer: probe.observer.clone(),
-            answers_on_storage: matches!(self.storage(), Storage::Lost { .. })
-                && self.finds_on_storage(&probe.observer, true, topology),
-            result: match answers(probe) {
+        let mut probes = Vec::with_capacity(self.probes.len());
+        for probe in &self.probes {
+            let answers_on_storage = matches!(self.storage(), Storage::Lost { .. })
+                && self.finds_on_storage(&probe.observer, true, topology);
+            let result = match answers(probe) {
                 Some(true) => ProbeResult::Answers,
                 Some(false) if !ignores_pings => ProbeResult::Down {
                     since: probe.since,
                     on_storage: self.is_down_on_storage(&probe.observer, topology),
                 },
                 _ => ProbeResult::Unknown,
-            },
-        }));
+            };
+            probes.push(Probe {
+                observer: probe.observer.clone(),
+                answers_on_storage,
+                result,
+            });
+        }
         // An observer may probe the host under several spellings of its name. Keep one result per observer, and prefer
         // a successful probe.
         let rank = |probe: &Probe| match probe.result {
@@ -273,11 +300,16 @@ impl HostRows {
 
     /// Whether the host appears to ignore pings, because its agent kept reporting while all external probes failed.
     fn ignores_pings(&self) -> bool {
-        let outlived = |at| self.agent.received_at.seconds_since(at) > IGNORING_MICROS as f64 / 1e6;
-        let valid = || self.probes.iter().filter(|probe| answers(probe).is_some());
-        let fails_all = valid().all(|probe| answers(probe) == Some(false));
-        let failing_since = valid().map(|probe| probe.since).max().filter(|_| fails_all);
-        self.agent.ping_failed_at.is_some_and(outlived) || failing_since.is_some_and(outlived)
+        let kept_reporting_after =
+            |at| self.agent.received_at.seconds_since(at) > IGNORING_MICROS as f64 / 1e6;
+        if self.agent.ping_failed_at.is_some_and(kept_reporting_after) {
+            return true;
+        }
+
+        let valid_probes = || self.probes.iter().filter(|probe| answers(probe).is_some());
+        let all_fail = valid_probes().all(|probe| answers(probe) == Some(false));
+        let latest_change = valid_probes().map(|probe| probe.since).max();
+        all_fail && latest_change.is_some_and(kept_reporting_after)
     }
 
     pub(super) fn is_down_on_storage(&self, observer: &str, topology: &Topology) -> bool {
@@ -286,17 +318,22 @@ impl HostRows {
 
     /// Whether the observer has probed one of the host's storage network addresses with the result `is_answered`.
     fn finds_on_storage(&self, observer: &str, is_answered: bool, topology: &Topology) -> bool {
-        let fits = |it: &&Reading| it.observer == observer && answers(it) == Some(is_answered);
-        let probes = self.networks.iter().filter(fits);
-        let mut addresses = probes.filter_map(|probe| ip(probe.metadata.address.as_ref()));
-        addresses.any(|address| {
-            let configured = topology.storage_networks.iter().copied();
-            let mut subnets = self.gateway_subnets().chain(configured);
-            subnets.any(|subnet| subnet.contains(address))
-                || self
-                    .machine()
-                    .is_some_and(|it| it.ceph_sources.contains(&address))
-        })
+        self.networks
+            .iter()
+            .filter(|probe| probe.observer == observer && answers(probe) == Some(is_answered))
+            .filter_map(|probe| ip(probe.metadata.address.as_ref()))
+            .any(|address| self.is_storage_address(address, topology))
+    }
+
+    /// Whether one of the host's addresses is on a storage network, or is one from which the host reaches Ceph.
+    fn is_storage_address(&self, address: IpAddr, topology: &Topology) -> bool {
+        let configured = topology.storage_networks.iter().copied();
+        let mut subnets = self.gateway_subnets().chain(configured);
+        if subnets.any(|subnet| subnet.contains(address)) {
+            return true;
+        }
+        self.machine()
+            .is_some_and(|machine| machine.ceph_sources.contains(&address))
     }
 
     /// The host's subnets that contain one of its gateways or storage services.
@@ -318,12 +355,16 @@ impl HostRows {
 fn gateway(status: &Reading) -> Option<Gateway> {
     let is_up = status.reason.is_none() && status.value == 0.0;
     let address = status.metadata.gateway.clone()?;
-    let is_ping = storage_probe::is_ping(&address);
+    let source = if storage_probe::is_ping(&address) {
+        None
+    } else {
+        status.metadata.stored_on.clone()
+    };
     Some(Gateway {
         address,
         up_since: is_up.then_some(status.since),
         is_lost: status.reason.is_none() && !is_up,
-        source: status.metadata.stored_on.clone().filter(|_| !is_ping),
+        source,
     })
 }
 
@@ -334,8 +375,15 @@ fn answers(probe: &Reading) -> Option<bool> {
         Some("probe_failed") => probe.age_seconds < FAILED_PROBE_SECONDS as f64,
         Some(_) => false,
     };
-    let is_down = probe.value == 0.0 && probe.is_fit_for_fencing;
-    (is_valid && (probe.value == 1.0 || is_down)).then_some(!is_down)
+    if !is_valid {
+        None
+    } else if probe.value == 1.0 {
+        Some(true)
+    } else if probe.value == 0.0 && probe.is_fit_for_fencing {
+        Some(false)
+    } else {
+        None
+    }
 }
 
 fn ip(text: Option<&String>) -> Option<IpAddr> {

@@ -43,12 +43,17 @@ impl LateHosts {
 
     /// Drops the hosts that are no longer late, once they have been read.
     pub(super) fn review(&mut self, hosts: &BTreeMap<String, Host>, now: UtcTime) {
-        let mut read = self.names.iter().filter_map(|it| hosts.get(it));
-        if read.any(|it| it.late_since.is_none() && it.heartbeat == Heartbeat::Alive) {
+        let is_false_alarm =
+            |host: &Host| host.late_since.is_none() && host.heartbeat == Heartbeat::Alive;
+        let mut tracked = self.names.iter().filter_map(|name| hosts.get(name));
+        if tracked.any(is_false_alarm) {
             self.pause = Some((now, PAUSE_SECONDS));
         }
-        self.names
-            .retain(|name| hosts.get(name).is_some_and(|it| it.late_since.is_some()));
+        self.names.retain(|name| {
+            hosts
+                .get(name)
+                .is_some_and(|host| host.late_since.is_some())
+        });
     }
 }
 
@@ -58,21 +63,30 @@ mod tests {
 
     /// The seconds in which a host counts as late, given those in which a search and its rows show it so.
     fn late_seconds(is_found: fn(i64) -> bool, is_late: fn(i64) -> bool) -> Vec<i64> {
-        let (name, mut late) = ("n1".to_owned(), LateHosts::default());
-        let seconds = (0..30).filter(|second| {
+        let name = "n1".to_owned();
+        let mut late = LateHosts::default();
+        let mut seconds = Vec::new();
+        for second in 0..30 {
             let now = UtcTime::from_unix_micros(second * 1_000_000);
             if late.is_search_due(now) {
-                late.add(Vec::from_iter(is_found(*second).then(|| name.clone())), now);
+                let found = if is_found(second) {
+                    vec![name.clone()]
+                } else {
+                    Vec::new()
+                };
+                late.add(found, now);
             }
             let host = Host {
                 heartbeat: Heartbeat::Alive,
-                late_since: is_late(*second).then_some(now),
+                late_since: is_late(second).then_some(now),
                 ..Host::default()
             };
             late.review(&BTreeMap::from([(name.clone(), host)]), now);
-            late.names.contains(&name)
-        });
-        seconds.collect()
+            if late.names.contains(&name) {
+                seconds.push(second);
+            }
+        }
+        seconds
     }
 
     #[test]
@@ -83,14 +97,17 @@ mod tests {
 
     #[test]
     fn a_host_stays_late_although_a_search_misses_it() {
-        assert_eq!(late_seconds(|it| it == 0, |it| it < 4), [0, 1, 2, 3]);
+        assert_eq!(
+            late_seconds(|second| second == 0, |second| second < 4),
+            [0, 1, 2, 3]
+        );
     }
 
     #[test]
     fn many_late_hosts_cause_no_read() {
         let mut late = LateHosts::default();
         late.add(
-            Vec::from_iter((0..=LATE_MAX).map(|it| it.to_string())),
+            (0..=LATE_MAX).map(|number| number.to_string()).collect(),
             UtcTime::default(),
         );
         assert_eq!(late.names, BTreeSet::new());

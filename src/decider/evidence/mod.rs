@@ -38,7 +38,7 @@ use ha_model::storage_probe::UNAVAILABLE_STORE;
 use ha_model::{HostNames, UtcTime};
 
 use self::backlog::Backlog;
-use self::changes::Cursor;
+use self::changes::{Cursor, Hint};
 pub use self::coverage::{all_guests, storage_observers};
 pub use self::crashes::crashes;
 pub use self::duplicates::duplicates;
@@ -76,13 +76,27 @@ pub struct Evidence {
     late: LateHosts,
     /// Whether no decision depends on the hosts yet, so that the rolling refresh may be slow.
     pub(crate) is_standby: bool,
-    /// When the latest slow pass ended, and for how many seconds only urgent hosts are read after it.
-    rest: Option<(UtcTime, f64)>,
+    /// The pause after the latest slow pass.
+    rest: Option<Rest>,
     /// The hosts that the rolling refresh has yet to read.
     unrefreshed: Vec<String>,
     refreshed_at: UtcTime,
     /// Pairs of agents whose names are so similar that they may refer to the same host.
     similar_names: Vec<(String, String)>,
+}
+
+/// A period in which only urgent hosts are read.
+#[derive(Debug, Clone, Copy)]
+struct Rest {
+    since: UtcTime,
+    seconds: f64,
+}
+
+impl Rest {
+    /// Whether the period includes `now`. It does not if the clock has jumped back to before its start.
+    fn includes(self, now: UtcTime) -> bool {
+        (0.0..self.seconds).contains(&now.seconds_since(self.since))
+    }
 }
 
 /// Statistics of one read pass, with times by the database's clock.
@@ -144,43 +158,32 @@ impl Evidence {
         hosts: &mut BTreeMap<String, Host>,
         mut wanted: BTreeSet<String>,
     ) -> Result<Pass, StoreError> {
+        // The cursor is put back only at the end, so that a failed or cancelled pass is followed by a full read.
         let cursor = self.cursor.take();
         let began_at = UtcTime::from_unix_micros(session.now().await?);
         let (cursor, changed) = changes::read(session, cursor, began_at).await?;
         let is_full = changed.is_none();
-        self.rest
-            .take_if(|(since, seconds)| !(0.0..*seconds).contains(&began_at.seconds_since(*since)));
+        if self.rest.is_some_and(|rest| !rest.includes(began_at)) {
+            self.rest = None;
+        }
         let is_resting = self.rest.is_some();
-        if let Some(mut hints) = changed {
-            let search = &mut self.overdue;
-            hints.extend(changes::overdue_or_excused(session, search, began_at, is_resting).await?);
-            let unhealthy = hosts.iter().filter(|(_, host)| !is_unremarkable(host));
-            hints.extend(unhealthy.map(|(name, host)| (name.clone(), !lacks_readings(host))));
-            // A poll that succeeds again leaves no row in `ha_change`.
-            let unavailable = hosts.iter().filter(|(_, host)| lacks_its_store(host));
-            hints.extend(unavailable.map(|(name, _)| (name.clone(), false)));
-            for (name, is_urgent) in hints {
-                if is_urgent {
-                    wanted.insert(name);
-                } else {
-                    self.backlog.add(name);
-                }
-            }
-            if !is_resting {
-                wanted.extend(self.backlog.take());
-                wanted.extend(self.due(session, hosts, began_at).await?);
-            }
+
+        if let Some(hints) = changed {
+            let selected = self.select_hosts(session, hosts, hints, began_at).await?;
+            wanted.extend(selected);
         } else {
             self.backlog = Backlog::default();
             wanted = every_name(session, hosts).await?;
             self.refreshed_at = began_at;
         }
-        if !(is_full || is_resting || self.is_standby) && self.late.is_search_due(began_at) {
+        let may_search = !is_full && !is_resting && !self.is_standby;
+        if may_search && self.late.is_search_due(began_at) {
             let found = self.overdue.late(session, began_at.unix_micros()).await?;
             self.late.add(found, began_at);
         }
         wanted.extend(self.late.names.iter().cloned());
-        let names = Vec::from_iter(wanted);
+
+        let names: Vec<String> = wanted.into_iter().collect();
         // A full read always counts as a change, because the previous pass may have changed the host list and then
         // failed.
         let is_list_changed = self.update(session, hosts, &names).await? || is_full;
@@ -193,7 +196,10 @@ impl Evidence {
         self.cursor = Some(cursor);
         let took = ended_at.seconds_since(began_at);
         if took > SLOW_SECONDS && !is_resting && !is_full {
-            self.rest = Some((ended_at, REST_SECONDS_MAX.min(took * REST_FACTOR)));
+            self.rest = Some(Rest {
+                since: ended_at,
+                seconds: REST_SECONDS_MAX.min(took * REST_FACTOR),
+            });
         }
         Ok(Pass {
             began_at,
@@ -201,6 +207,50 @@ impl Evidence {
             hosts_read: names.len(),
             is_list_changed,
         })
+    }
+
+    /// Returns the hosts that an incremental pass reads, given the `hints` from `ha_change`. Hosts that are not urgent
+    /// go through the backlog.
+    async fn select_hosts(
+        &mut self,
+        session: &mut DbSession,
+        hosts: &BTreeMap<String, Host>,
+        mut hints: Vec<Hint>,
+        now: UtcTime,
+    ) -> Result<Vec<String>, StoreError> {
+        let is_resting = self.rest.is_some();
+        hints.extend(
+            changes::overdue_or_excused(session, &mut self.overdue, now, is_resting).await?,
+        );
+        for (name, host) in hosts {
+            if !is_healthy(host) {
+                hints.push(Hint {
+                    host: name.clone(),
+                    is_urgent: !lacks_readings(host),
+                });
+            }
+            // A poll that succeeds again leaves no row in `ha_change`.
+            if lacks_its_store(host) {
+                hints.push(Hint {
+                    host: name.clone(),
+                    is_urgent: false,
+                });
+            }
+        }
+
+        let mut selected = Vec::new();
+        for hint in hints {
+            if hint.is_urgent {
+                selected.push(hint.host);
+            } else {
+                self.backlog.add(hint.host);
+            }
+        }
+        if !is_resting {
+            selected.extend(self.backlog.take());
+            selected.extend(self.due(session, hosts, now).await?);
+        }
+        Ok(selected)
     }
 
     /// Returns the next hosts for the rolling refresh. Their number is proportional to the time since the previous
@@ -214,12 +264,13 @@ impl Evidence {
         let slowdown = if self.is_standby { STANDBY_FACTOR } else { 1.0 };
         let elapsed = now.seconds_since(self.refreshed_at).abs() / slowdown;
         let share = hosts.len().max(1) as f64 * elapsed / REFRESH_SECONDS;
-        if share < 1.0 || (share < REFRESH_HOSTS && elapsed < REFRESH_PAUSE_SECONDS) {
+        let is_worth_a_query = share >= REFRESH_HOSTS || elapsed >= REFRESH_PAUSE_SECONDS;
+        if share < 1.0 || !is_worth_a_query {
             return Ok(Vec::new());
         }
         self.refreshed_at = now;
         if self.unrefreshed.is_empty() {
-            self.unrefreshed = Vec::from_iter(every_name(session, hosts).await?);
+            self.unrefreshed = every_name(session, hosts).await?.into_iter().collect();
         }
         let mut due = Vec::new();
         while (due.len() as f64) < share.round()
@@ -245,8 +296,9 @@ impl Evidence {
                 is_list_changed |= match found.remove(name) {
                     Some(rows) => {
                         let mut host = host::build(&rows, &self.topology);
-                        host.late_since =
-                            rows.late_since().filter(|_| self.late.names.contains(name));
+                        if self.late.names.contains(name) {
+                            host.late_since = rows.late_since();
+                        }
                         hosts.insert(name.clone(), host).is_none()
                     }
                     None => hosts.remove(name).is_some(),
@@ -261,8 +313,11 @@ impl Evidence {
     fn mark_conflicts(&self, hosts: &mut BTreeMap<String, Host>) {
         for (name, other) in &self.similar_names {
             let uuid = |name: &str| hosts.get(name)?.system_uuid.as_ref();
-            let are_distinct = uuid(name).zip(uuid(other)).is_some_and(|(a, b)| a != b);
-            if let Some(host) = hosts.get_mut(name).filter(|_| !are_distinct) {
+            let are_distinct = match (uuid(name), uuid(other)) {
+                (Some(own_uuid), Some(other_uuid)) => own_uuid != other_uuid,
+                _ => false,
+            };
+            if !are_distinct && let Some(host) = hosts.get_mut(name) {
                 let reason = "identity_conflict".to_owned();
                 host.heartbeat = Heartbeat::Unusable { reason };
             }
@@ -271,12 +326,10 @@ impl Evidence {
 }
 
 /// Whether the host is healthy, so that it does not have to be reread until something changes.
-fn is_unremarkable(host: &Host) -> bool {
+fn is_healthy(host: &Host) -> bool {
     let has_storage = !host.is_compute || matches!(host.storage, Storage::Reachable { .. });
-    host.heartbeat == Heartbeat::Alive
-        && has_storage
-        && host.excuse.is_none()
-        && !host.is_agent_stopped
+    let is_reporting = host.heartbeat == Heartbeat::Alive && !host.is_agent_stopped;
+    is_reporting && has_storage && host.excuse.is_none()
 }
 
 fn lacks_its_store(host: &Host) -> bool {
@@ -308,10 +361,13 @@ async fn every_name(
 
 fn similar_names(hosts: &BTreeMap<String, Host>) -> Vec<(String, String)> {
     let names: HostNames<'_> = hosts.keys().map(String::as_str).collect();
-    let pairs = hosts.keys().flat_map(|name| {
-        let others = names.similar(name).into_iter();
-        let others = others.filter(move |other| other != name);
-        others.map(|other| (name.clone(), other.to_owned()))
-    });
-    pairs.collect()
+    let mut pairs = Vec::new();
+    for name in hosts.keys() {
+        for other in names.similar(name) {
+            if other != name {
+                pairs.push((name.clone(), other.to_owned()));
+            }
+        }
+    }
+    pairs
 }

@@ -137,7 +137,8 @@ pub(super) async fn read_with(
     session.begin_read(operation).await?;
     let read_at = UtcTime::from_unix_micros(session.now().await?);
     let agents: Vec<Agent> = fetch_for_names(session, operation, AGENTS, names).await?;
-    let mut hosts = BTreeMap::from_iter(agents.into_iter().map(|agent| {
+    let mut hosts = BTreeMap::new();
+    for agent in agents {
         let rows = HostRows {
             read_at,
             agent,
@@ -145,8 +146,8 @@ pub(super) async fn read_with(
             probes: Vec::new(),
             networks: Vec::new(),
         };
-        (rows.agent.name.clone(), rows)
-    }));
+        hosts.insert(rows.agent.name.clone(), rows);
+    }
     for reading in readings(session, OWN, names).await? {
         if let Some(rows) = hosts.get_mut(&reading.observer) {
             rows.own.push(reading);
@@ -166,32 +167,39 @@ async fn add_probes(
     let operation = "failed to read host name aliases";
     let aliases: Vec<(String, String)> =
         fetch_for_names(session, operation, ALIASES, names).await?;
-    let mut agent_of = BTreeMap::from_iter(aliases);
+    // An observer may probe a host under the agent's name or under an alias.
+    let mut agent_of: BTreeMap<String, String> = aliases.into_iter().collect();
     agent_of.extend(names.iter().map(|name| (name.clone(), name.clone())));
-    let subject = |probe: &Reading| {
+    // A host's probe of itself is not external, so it is ignored.
+    let probed_agent = |probe: &Reading| {
         agent_of
             .get(&probe.host)
-            .filter(|it| **it != probe.observer)
+            .filter(|agent| **agent != probe.observer)
     };
-    let spellings = Vec::from_iter(agent_of.keys().cloned());
-    let mut down = Vec::new();
+
+    let spellings: Vec<String> = agent_of.keys().cloned().collect();
+    let mut network_hosts = Vec::new();
     for probe in readings(session, PROBES, &spellings).await? {
-        if let Some(rows) = subject(&probe).and_then(|name| hosts.get_mut(name)) {
-            let is_lost =
-                |it: &Reading| it.meter == meters::STORAGE_CONNECTIVITY.name && it.value == 0.0;
-            let is_needed = needs_networks(&probe) || rows.own.iter().any(is_lost);
-            down.extend(is_needed.then(|| probe.host.clone()));
+        if let Some(rows) = probed_agent(&probe).and_then(|name| hosts.get_mut(name)) {
+            if needs_networks(&probe) || rows.own.iter().any(is_storage_loss) {
+                network_hosts.push(probe.host.clone());
+            }
             rows.probes.push(probe);
         }
     }
-    down.sort_unstable();
-    down.dedup();
-    for probe in readings(session, NETWORKS, &down).await? {
-        if let Some(rows) = subject(&probe).and_then(|name| hosts.get_mut(name)) {
+
+    network_hosts.sort_unstable();
+    network_hosts.dedup();
+    for probe in readings(session, NETWORKS, &network_hosts).await? {
+        if let Some(rows) = probed_agent(&probe).and_then(|name| hosts.get_mut(name)) {
             rows.networks.push(probe);
         }
     }
     Ok(())
+}
+
+fn is_storage_loss(reading: &Reading) -> bool {
+    reading.meter == meters::STORAGE_CONNECTIVITY.name && reading.value == 0.0
 }
 
 async fn readings(
@@ -282,7 +290,7 @@ mod tests {
             let text = format!("EXPLAIN QUERY PLAN {}", text.replace("(*)", "('a', 'b')"));
             let rows = sqlx::query(AssertSqlSafe(text)).fetch_all(&mut connection);
             let rows = rows.await.unwrap();
-            let mut plan = Vec::from_iter(rows.iter().map(|row| row.get::<String, _>(3)));
+            let mut plan: Vec<String> = rows.iter().map(|row| row.get(3)).collect();
             plan.retain(|line| !line.contains("clock") && !line.contains("CONSTANT"));
             let is_cheap = |line: &String| line.starts_with("SEARCH") || line.contains("SUBQUERY");
             assert!(

@@ -88,10 +88,12 @@ impl Committed {
                 let key = (incident.id, guest);
                 changes.guest_amendments.insert(key, amendment);
             }
+            // If nothing but guests has changed, the amendments suffice.
             if known == incident {
                 return;
             }
         }
+        // The whole record replaces its amendments, including those that this commit has just made.
         changes.incidents.push(incident);
         changes
             .guest_amendments
@@ -101,6 +103,7 @@ impl Committed {
             return;
         }
         let has_left_the_phase = self.incidents.remove(&incident.id).is_some();
+        // No amendments of the fleet record may remain after the last evacuation.
         if has_left_the_phase && self.incidents.is_empty() {
             self.write_whole_fleet(changes);
         }

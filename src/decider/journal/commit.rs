@@ -11,7 +11,7 @@ use super::amendments::Committed;
 use super::columns::{encode, name, number};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
-use super::queue::answer;
+use super::queue::store_answer;
 use super::records::{self, INCIDENTS, fetch_incidents};
 
 const ENTRIES: SqlTable = table(
@@ -49,9 +49,8 @@ impl Journal {
 
     /// Returns the most recently committed host records. Unlike [`Journal::load`], this method is read-only.
     pub async fn host_records(&self) -> Result<BTreeMap<String, HostRecord>, JournalError> {
-        query!(self.reader, |session| Ok(records::load(session)
-            .await?
-            .hosts))
+        let stored = query!(self.reader, |session| records::load(session).await)?;
+        Ok(stored.hosts)
     }
 
     /// Commits a step's events, writes and answers in one transaction, if this decider still holds the lease.
@@ -66,8 +65,8 @@ impl Journal {
         let changes = committed.apply(&report.writes);
         transaction!(self, |session| {
             let now = self.hold(session, token).await?.renewed_at;
-            for each in &report.answers {
-                answer(session, each, now).await?;
+            for answer in &report.answers {
+                store_answer(session, answer, now).await?;
             }
             records::store(session, &changes).await?;
             store_events(session, token, &report.events).await
@@ -94,7 +93,9 @@ async fn store_events(
          coalesce((SELECT max(id) FROM ha_assessment), 0)";
     let (last_entry, mut last_assessment): (i64, i64) =
         session.fetch_one(ENTRIES.operation, text, vec![]).await?;
-    let (mut entries, mut assessments) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut assessments = Vec::new();
+    // Events share a basis through an `Arc`, so its address identifies it.
     let mut ids_by_address = HashMap::new();
     for (id, event) in (last_entry + 1..).zip(events) {
         let basis = match event.kind {

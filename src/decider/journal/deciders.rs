@@ -89,7 +89,8 @@ impl Journal {
              WHERE abs(clock.now - seen_at) < ? ORDER BY is_leader DESC, decider.host, decider.holder";
         type Row = (String, String, String, i64, String, i64);
         let rows: Vec<Row> = query!(self.reader, |session| {
-            let (operation, values) = ("failed to list deciders", values![micros(LEASE_DURATION)]);
+            let operation = "failed to list deciders";
+            let values = values![micros(LEASE_DURATION)];
             Ok(session.fetch_all(operation, text, values).await?)
         })?;
         let decider = |(holder, host, version, seen_at, status, is_leader): Row| RunningDecider {

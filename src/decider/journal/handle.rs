@@ -34,7 +34,7 @@ macro_rules! query {
 /// conflict.
 macro_rules! transaction {
     ($journal:ident, |$session:ident| $body:expr) => {{
-        let mut attempts = 1..$crate::journal::handle::ATTEMPTS_MAX;
+        let mut attempt = 1;
         loop {
             let result = $crate::journal::handle::query!($journal.writer, |$session| {
                 let operation = "failed to start a journal transaction";
@@ -44,9 +44,11 @@ macro_rules! transaction {
                 $session.commit("failed to commit to the journal").await?;
                 Ok(value)
             });
-            if !$crate::journal::handle::has_conflicted(&result) || attempts.next().is_none() {
+            let has_conflicted = $crate::journal::handle::has_conflicted(&result);
+            if !has_conflicted || attempt == $crate::journal::handle::ATTEMPTS_MAX {
                 break result;
             }
+            attempt += 1;
         }
     }};
 }
@@ -136,6 +138,7 @@ pub(super) async fn put_back<T>(
             Ok(connection.put_back(session, Err(error)).await?)
         }
         Err(JournalError::Store(error)) => {
+            // The cause may be that the database has not been migrated yet.
             let value = unless_outdated(&mut session, Err(error)).await;
             session.close().await;
             value?.ok_or(JournalError::NotMigrated)

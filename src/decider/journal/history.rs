@@ -1,5 +1,7 @@
 //! Reads incidents, journal entries and assessments for operators.
 
+use std::cmp::Reverse;
+
 use ha_db::error::StoreError;
 use ha_db::session::{FromRow, SqlRow, SqlValue, values};
 use ha_decider_core::{Basis, Incident};
@@ -67,7 +69,7 @@ impl Journal {
         ];
         let operation = "failed to list incidents";
         let mut incidents = self.read_incidents(operation, text, values).await?;
-        incidents.sort_by_key(|it| (it.closed.is_some(), std::cmp::Reverse(it.id)));
+        incidents.sort_by_key(|incident| (incident.closed.is_some(), Reverse(incident.id)));
         Ok(incidents)
     }
 
@@ -126,12 +128,13 @@ impl Journal {
         let text = "SELECT id, basis FROM ha_assessment WHERE host = ? AND recorded_at <= ? \
              ORDER BY recorded_at DESC, id DESC LIMIT 1";
         let rows: Vec<(i64, String)> = query!(self.reader, |session| {
-            let (operation, values) = (READ_OPERATION, values![host, at.unix_micros()]);
-            Ok(session.fetch_all(operation, text, values).await?)
+            let values = values![host, at.unix_micros()];
+            Ok(session.fetch_all(READ_OPERATION, text, values).await?)
         })?;
-        let read =
-            |(id, json): &(i64, String)| decode("ha_assessment", format!("assessment {id}"), json);
-        rows.first().map(read).transpose()
+        let Some((id, json)) = rows.first() else {
+            return Ok(None);
+        };
+        decode("ha_assessment", format!("assessment {id}"), json).map(Some)
     }
 
     /// The hosts that have an agent or appear in the journal.

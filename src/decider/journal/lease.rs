@@ -44,6 +44,7 @@ impl Journal {
         };
         let token = row.token.saturating_add(1);
         let settled_at = now.database.saturating_add(micros(wait));
+        // The update matches only if the row is unchanged since it was read, so at most one decider takes over.
         let is_taken = transaction!(self, |session| {
             let text = "UPDATE ha_lease SET token = ?, revision = revision + 1, holder = ?, host = ?, \
                  renewed_at = ?, expires_at = ?, settled_at = ?, longest_effect = ? \
@@ -94,6 +95,7 @@ impl Journal {
     pub async fn release(&self, token: u64, is_idle: bool) -> Result<(), JournalError> {
         transaction!(self, |session| {
             self.hold(session, token).await?;
+            // The factor is 0 for an idle leader, which clears `longest_effect`, and otherwise 1.
             let text = "UPDATE ha_lease SET holder = NULL, host = NULL, expires_at = renewed_at, \
                  longest_effect = longest_effect * ? WHERE id = 1";
             let operation = "failed to release the lease";
@@ -171,12 +173,9 @@ async fn read(session: &mut DbSession) -> Result<(LeaseRow, Clocks), StoreError>
         settled_at,
         longest_effect,
     };
-    let monotonic = clock::now();
-    Ok((
-        row,
-        Clocks {
-            database,
-            monotonic,
-        },
-    ))
+    let now = Clocks {
+        database,
+        monotonic: clock::now(),
+    };
+    Ok((row, now))
 }

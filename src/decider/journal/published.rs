@@ -39,7 +39,10 @@ impl Journal {
                     .run(DATA.operation, text, values![kind, name])
                     .await?;
             }
-            let rows = Vec::from_iter(bodies.iter().map(|(name, body)| row(kind, name, now, body)));
+            let rows: Vec<_> = bodies
+                .iter()
+                .map(|(name, body)| row(kind, name, now, body))
+                .collect();
             Ok(session.put(&DATA, rows).await?)
         })
     }
@@ -75,8 +78,10 @@ impl Journal {
                 .fetch_all(READ_OPERATION, text, values![kind, name])
                 .await?)
         })?;
-        let read = |(at, body): &(i64, String)| document(kind, name, *at, body);
-        rows.first().map(read).transpose()
+        let Some((at, body)) = rows.first() else {
+            return Ok(None);
+        };
+        document(kind, name, *at, body).map(Some)
     }
 }
 

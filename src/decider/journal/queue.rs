@@ -40,11 +40,10 @@ impl Journal {
         reason: &str,
         order: Order,
     ) -> Result<(), JournalError> {
-        let (by, reason) = (by.to_owned(), reason.to_owned());
         let command = encode(&Command {
             id,
-            by,
-            reason,
+            by: by.to_owned(),
+            reason: reason.to_owned(),
             order,
         })?;
         transaction!(self, |session| {
@@ -73,7 +72,8 @@ impl Journal {
                 "INSERT INTO ha_command (id, expires_at, command) VALUES (?, 0, '') \
                  ON DUPLICATE KEY UPDATE expires_at = IF(response IS NULL, 0, expires_at)",
             );
-            let (operation, values) = ("failed to withdraw the command", values![number(ticket.0)]);
+            let operation = "failed to withdraw the command";
+            let values = values![number(ticket.0)];
             session.run(operation, text, values).await?;
             response(session, ticket).await
         })
@@ -116,13 +116,13 @@ impl Journal {
         let refusal = Answer { id, response };
         transaction!(self, |session| {
             let now = session.now().await?;
-            answer(session, &refusal, now).await
+            store_answer(session, &refusal, now).await
         })
     }
 }
 
 /// Stores an answer. Fails if the answer implies an effect but the command is no longer pending.
-pub(super) async fn answer(
+pub(super) async fn store_answer(
     session: &mut DbSession,
     answer: &Answer,
     now: i64,
@@ -131,10 +131,11 @@ pub(super) async fn answer(
         "UPDATE ha_command SET response = ? WHERE id = ? AND response IS NULL AND expires_at > ?";
     let values = values![encode(&answer.response)?, number(answer.id), now];
     let done = session.run("failed to answer a command", text, values);
-    match (done.await?.changed, &answer.response) {
-        (0, response) if response.has_effect() => Err(JournalError::CommandWithdrawn(answer.id)),
-        _ => Ok(()),
+    let was_pending = done.await?.changed > 0;
+    if !was_pending && answer.response.has_effect() {
+        return Err(JournalError::CommandWithdrawn(answer.id));
     }
+    Ok(())
 }
 
 async fn response(
@@ -144,6 +145,8 @@ async fn response(
     let text = "SELECT response FROM ha_command WHERE id = ? AND response IS NOT NULL";
     let fetch = session.fetch_all("failed to read the answer", text, values![number(id)]);
     let found: Vec<String> = fetch.await?;
-    let read = |json: &String| decode("ha_command", "the leader's answer", json);
-    found.first().map(read).transpose()
+    let Some(json) = found.first() else {
+        return Ok(None);
+    };
+    decode("ha_command", "the leader's answer", json).map(Some)
 }

@@ -43,6 +43,7 @@ pub(super) async fn load(session: &mut DbSession) -> Result<Stored, JournalError
             _ => return Err(StoreError::Damaged { table, subject }.into()),
         }
     }
+    // The rows are not ordered, so the amendments wait until the fleet record has been read.
     for (guest, amendment) in amendments {
         amendment.apply(&mut stored.fleet, &guest);
     }
@@ -94,6 +95,7 @@ pub(super) async fn store(
         let kind = guest_amendment_kind(*incident);
         records.push(record_row(&kind, guest, amendment)?);
     }
+    // A whole record replaces its earlier amendments. Delete them first, because this commit may store new ones.
     let text = "DELETE FROM ha_decider_record WHERE kind IN (*)";
     let kinds: Vec<&str> = replaced_kinds.iter().map(String::as_str).collect();
     session.run_for(RECORDS.operation, text, &kinds).await?;

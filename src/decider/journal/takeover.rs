@@ -53,11 +53,15 @@ impl Timers {
     pub(super) fn wait_if_free(&mut self, row: &LeaseRow, now: Clocks) -> Option<Duration> {
         let age = self.age(row, now);
         let after_renewal = |time: i64| duration(time.saturating_sub(row.renewed_at));
+        if age < after_renewal(row.expires_at) {
+            return None;
+        }
+
         let last_effect = row.expires_at.saturating_add(row.longest_effect);
         // Include `settled_at`, because the last holder may still have been waiting for the requests of the holder
         // before it.
         let settled = after_renewal(last_effect.max(row.settled_at));
-        (age >= after_renewal(row.expires_at)).then(|| settled.saturating_sub(age))
+        Some(settled.saturating_sub(age))
     }
 
     /// Records a takeover and the time that the new holder must wait.
@@ -86,15 +90,16 @@ impl Timers {
 
     /// Returns a lower bound on the time since this revision of the lease row was written.
     fn age(&mut self, row: &LeaseRow, now: Clocks) -> Duration {
-        let new = |age| Sighting {
+        let new_sighting = |age| Sighting {
             revision: row.revision,
             at: now.monotonic,
             age,
         };
         let sighting = match self.sighting {
             Some(known) if known.revision == row.revision => known,
-            Some(_) => new(Duration::ZERO),
-            None => new(duration(now.database.saturating_sub(row.renewed_at))),
+            Some(_) => new_sighting(Duration::ZERO),
+            // Only the first revision that this decider sees is dated by the database's clock.
+            None => new_sighting(duration(now.database.saturating_sub(row.renewed_at))),
         };
         self.sighting = Some(sighting);
         let elapsed = now.monotonic.saturating_duration_since(sighting.at);
@@ -129,7 +134,8 @@ mod tests {
 
     /// Returns the wait in seconds that each poll yields. A poll is given as (row, database time, monotonic time).
     fn waits(polls: &[(LeaseRow, i64, u64)]) -> Vec<Option<u64>> {
-        let (start, mut timers) = (ha_support::clock::now(), Timers::default());
+        let start = ha_support::clock::now();
+        let mut timers = Timers::default();
         let poll = |(row, database, elapsed): &(LeaseRow, i64, u64)| {
             let wait = timers.wait_if_free(row, clocks(start, *database, *elapsed));
             wait.map(|wait| wait.as_secs())
@@ -154,7 +160,8 @@ mod tests {
 
     #[test]
     fn forward_clock_jump_does_not_shorten_the_lease_or_the_takeover_wait() {
-        let (old, new) = (renewed(5000), renewed(5002));
+        let old = renewed(5000);
+        let new = renewed(5002);
         let polls = [
             (old, 5000, 0),
             (old, 9001, 1),
@@ -167,7 +174,8 @@ mod tests {
 
     #[test]
     fn settled_at_is_adjusted_when_the_database_clock_jumps() {
-        let (start, mut timers) = (ha_support::clock::now(), Timers::default());
+        let start = ha_support::clock::now();
+        let mut timers = Timers::default();
         timers.took_over(clocks(start, 5000, 0), Duration::from_secs(60));
         for (database, elapsed, expected) in [(5021, 20, 5060), (120, 20, 160), (9020, 20, 9060)] {
             let settled_at = timers.settled_at(clocks(start, database, elapsed));

@@ -43,21 +43,23 @@ impl Channel {
         settings: &NotifySettings,
         host: &str,
     ) -> Result<Vec<Channel>, Vec<Problem>> {
-        let (mut targets, mut problems) = (Vec::new(), Vec::new());
+        let mut targets = Vec::new();
+        let mut problems = Vec::new();
         for loaded in [load_mail(settings, host), load_webhook(settings)] {
             match loaded {
                 Ok(more) => targets.extend(more),
                 Err(problem) => problems.push(problem),
             }
         }
-        let timeout = settings.notification_timeout;
-        let channels = targets.into_iter();
-        let channels = channels.map(|target| Channel { target, timeout });
-        if problems.is_empty() {
-            Ok(channels.collect())
-        } else {
-            Err(problems)
+        if !problems.is_empty() {
+            return Err(problems);
         }
+
+        let timeout = settings.notification_timeout;
+        Ok(targets
+            .into_iter()
+            .map(|target| Channel { target, timeout })
+            .collect())
     }
 
     /// Returns the channel's name for logs and the database. It contains no secret.

@@ -159,7 +159,7 @@ impl Relay {
             Security::Implicit(tls) => Some(tls.parameters()),
             Security::StartTls(_) | Security::None => None,
         };
-        let silence = match implicit {
+        let timeout_message = match implicit {
             Some(_) => "timed out waiting for the server's greeting",
             None => {
                 "timed out waiting for the server's greeting; if this port expects TLS at once, as 465 does, set smtp_tls = implicit"
@@ -170,7 +170,7 @@ impl Relay {
         let opening = AsyncSmtpConnection::connect_tokio1(server, None, &hello, implicit, None);
         let opened = tokio::time::timeout(self.greeting_limit, opening).await;
         let mut connection = opened
-            .map_err(|_| refused(silence.to_owned()))?
+            .map_err(|_| refused(timeout_message.to_owned()))?
             .map_err(failed)?;
         if let Security::StartTls(tls) = &self.security {
             if !connection.can_starttls() {
@@ -180,6 +180,7 @@ impl Relay {
             let upgrade = connection.starttls(tls.parameters(), &hello);
             upgrade.await.map_err(failed)?;
         }
+        // The handshake has not checked the certificate, so this must precede the login.
         if let Security::StartTls(tls) | Security::Implicit(tls) = &self.security {
             tls.verify(&connection).map_err(refused)?;
         }
@@ -202,10 +203,13 @@ fn login_failure(error: &smtp::Error) -> SendError {
 }
 
 fn address(option: &OptionSpec, text: &str) -> Result<Address, Problem> {
-    let is_plain = text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|it| it.is_ascii_graphic());
-    let address = text.parse().ok().filter(|_| is_plain);
+    let is_plain =
+        text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_plain && let Ok(address) = text.parse() {
+        return Ok(address);
+    }
     let expected = "a plain ASCII address such as ops@example.org";
-    address.ok_or_else(|| invalid(option, format!("{text:?} is not {expected}")))
+    Err(invalid(option, format!("{text:?} is not {expected}")))
 }
 
 fn login(settings: &Options, password: Option<&Secret>) -> Result<Option<Credentials>, Problem> {
@@ -219,11 +223,15 @@ fn login(settings: &Options, password: Option<&Secret>) -> Result<Option<Credent
             &Options::smtp_password_file,
             "required with smtp_user",
         )),
-        _ if settings.smtp_tls == SmtpTls::None => Err(invalid(
-            &Options::smtp_tls,
-            "a login requires starttls or implicit",
-        )),
-        (Some(user), Some(password)) => Ok(Some((user, password.expose()).into())),
+        (Some(user), Some(password)) => {
+            if settings.smtp_tls == SmtpTls::None {
+                return Err(invalid(
+                    &Options::smtp_tls,
+                    "a login requires starttls or implicit",
+                ));
+            }
+            Ok(Some((user, password.expose()).into()))
+        }
     }
 }
 

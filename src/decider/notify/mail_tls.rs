@@ -34,10 +34,13 @@ impl MailTls {
             .dangerous_accept_invalid_hostnames(true)
             .dangerous_accept_invalid_certs(true);
         Ok(MailTls {
-            parameters: parameters.build_rustls().map_err(|it| unusable(&it))?,
-            trust: tls::trust(settings.smtp_ca_file.as_deref()).map_err(|it| unusable(&it))?,
+            parameters: parameters
+                .build_rustls()
+                .map_err(|error| unusable(&error))?,
+            trust: tls::trust(settings.smtp_ca_file.as_deref())
+                .map_err(|error| unusable(&error))?,
             name: ServerName::try_from(host.to_owned())
-                .map_err(|it| invalid(&Options::smtp_host, it))?,
+                .map_err(|error| invalid(&Options::smtp_host, error))?,
         })
     }
 
@@ -49,16 +52,16 @@ impl MailTls {
     pub(super) fn verify(&self, connection: &AsyncSmtpConnection) -> Result<(), String> {
         let chain = connection
             .certificate_chain()
-            .map_err(|it| it.to_string())?;
-        let chain = Vec::from_iter(chain.into_iter().map(CertificateDer::from));
-        let (own, others) = chain
+            .map_err(|error| error.to_string())?;
+        let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
+        let (leaf, intermediates) = chain
             .split_first()
             .ok_or("the server sent no certificate")?;
         let micros = u64::try_from(clock::utc().unix_micros()).unwrap_or_default();
         let now = UnixTime::since_unix_epoch(Duration::from_micros(micros));
         let verified = self
             .trust
-            .verify_server_cert(own, others, &self.name, &[], now);
+            .verify_server_cert(leaf, intermediates, &self.name, &[], now);
         verified
             .map(drop)
             .map_err(|error| format!("{error}; check smtp_host and smtp_ca_file"))
@@ -67,7 +70,8 @@ impl MailTls {
 
 /// Whether the server answered a handshake with something other than TLS.
 pub(super) fn is_plain_text(error: &(dyn Error + 'static)) -> bool {
-    let causes = std::iter::successors(Some(error), |&it| it.source());
-    let mut wrapped = causes.filter_map(|it| it.downcast_ref::<io::Error>()?.get_ref());
-    wrapped.any(|it| matches!(it.downcast_ref(), Some(rustls::Error::InvalidMessage(_))))
+    let causes = std::iter::successors(Some(error), |&cause| cause.source());
+    // `source` skips the error that an `io::Error` wraps, so it is unwrapped here.
+    let mut wrapped = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
+    wrapped.any(|inner| matches!(inner.downcast_ref(), Some(rustls::Error::InvalidMessage(_))))
 }

@@ -75,7 +75,8 @@ pub(crate) struct Notification {
 impl Notification {
     /// Creates a notification, or returns None if there are no events.
     pub(crate) fn new(decider: &str, events: Vec<Event>) -> Option<Self> {
-        let (first, last) = events.first().zip(events.last())?;
+        let first = events.first()?;
+        let last = events.last()?;
         // The timestamp keeps IDs unique across clouds, and after a database is restored.
         let id = format!("{}-{}-{}", first.at.unix_micros(), first.id, last.id);
         let decider = decider.to_owned();
@@ -95,36 +96,42 @@ impl Notification {
     }
 
     pub(super) fn subject(&self) -> String {
-        let incidents = |is_counted: &dyn Fn(&Event) -> bool| {
-            let events = self
-                .events
-                .iter()
-                .filter(|event| event.has_incident() && is_counted(event));
-            BTreeSet::from_iter(events.map(|event| event.incident)).len()
+        format!("[compute-ha] {}", self.summary())
+    }
+
+    /// Returns the headline of the most important event, or statistics if there are several incidents.
+    fn summary(&self) -> String {
+        // A duplicate guest is the most important, followed by incidents and then by blockers.
+        let importance = |event: &&Event| {
+            (
+                event.kind == Kind::Duplicate,
+                event.has_incident(),
+                event.kind == Kind::Blocked,
+            )
         };
-        let rank = |event: &&Event| {
-            let is = |kind| event.kind == kind;
-            (is(Kind::Duplicate), event.has_incident(), is(Kind::Blocked))
+        let Some(main_event) = self.events.iter().max_by_key(importance) else {
+            return "Test notification".to_owned();
         };
-        let summary = match (self.events.iter().max_by_key(rank), incidents(&|_| true)) {
-            (None, _) => "Test notification".to_owned(),
-            (Some(event), total) if total < 2 || event.kind == Kind::Duplicate => event.headline(),
-            (Some(_), total) => {
-                let counts = [
-                    (Kind::NeedsOperator, "for an operator"),
-                    (Kind::Opened, "opened"),
-                    (Kind::Evacuated, "evacuated"),
-                    (Kind::Drained, "drained"),
-                    (Kind::Closed, "closed"),
-                ];
-                let counts = counts.into_iter().filter_map(|(kind, label)| {
-                    let count = incidents(&|event| event.kind == kind);
-                    (count > 0).then(|| format!("{count} {label}"))
-                });
-                format!("{total} incidents: {}", Vec::from_iter(counts).join(", "))
+        let total = count_incidents(self.events.iter());
+        if total < 2 || main_event.kind == Kind::Duplicate {
+            return main_event.headline();
+        }
+
+        let labels = [
+            (Kind::NeedsOperator, "for an operator"),
+            (Kind::Opened, "opened"),
+            (Kind::Evacuated, "evacuated"),
+            (Kind::Drained, "drained"),
+            (Kind::Closed, "closed"),
+        ];
+        let mut counts = Vec::new();
+        for (kind, label) in labels {
+            let count = count_incidents(self.events.iter().filter(|event| event.kind == kind));
+            if count > 0 {
+                counts.push(format!("{count} {label}"));
             }
-        };
-        format!("[compute-ha] {summary}")
+        }
+        format!("{total} incidents: {}", counts.join(", "))
     }
 
     /// Returns one paragraph per event. Events that require operator action come first.
@@ -132,14 +139,15 @@ impl Notification {
         if self.events.is_empty() {
             return vec!["This is a test. No host has failed.".to_owned()];
         }
-        let mut events = Vec::from_iter(&self.events);
+        let mut events: Vec<&Event> = self.events.iter().collect();
         let urgent = [Kind::Duplicate, Kind::NeedsOperator, Kind::Blocked];
         events.sort_by_key(|event| !urgent.contains(&event.kind));
         events.into_iter().map(Event::paragraph).collect()
     }
 
     pub(super) fn body(&self) -> String {
-        let (text, decider) = (self.paragraphs().join("\n\n"), name(&self.decider));
+        let text = self.paragraphs().join("\n\n");
+        let decider = name(&self.decider);
         format!("{text}\n\nSent by compute-ha on {decider}.\n")
     }
 }
@@ -150,13 +158,17 @@ impl Event {
     }
 
     fn headline(&self) -> String {
-        let (id, host, mode) = (self.incident, name(&self.host), self.mode);
+        let id = self.incident;
+        let host = name(&self.host);
+        let mode = self.mode;
         let what = match self.kind {
-            Kind::Opened if self.verdict == Some(Verdict::Drill) => "is in a drill",
-            Kind::Opened if self.verdict == Some(Verdict::Rebooted) => "has rebooted",
-            Kind::Opened if self.verdict == Some(Verdict::Drain) => "is being drained",
-            Kind::Opened if self.verdict == Some(Verdict::Degraded) => "has lost a storage path",
-            Kind::Opened => "has failed",
+            Kind::Opened => match self.verdict {
+                Some(Verdict::Drill) => "is in a drill",
+                Some(Verdict::Rebooted) => "has rebooted",
+                Some(Verdict::Drain) => "is being drained",
+                Some(Verdict::Degraded) => "has lost a storage path",
+                _ => "has failed",
+            },
             Kind::NeedsOperator => "needs an operator",
             Kind::Evacuated => "has been evacuated",
             Kind::Drained => "has been drained",
@@ -174,10 +186,17 @@ impl Event {
 
     fn paragraph(&self) -> String {
         let mut facts = vec![format!("{} UTC", self.at.to_second_text())];
-        let cluster = self.cluster.as_deref().filter(|it| !it.is_empty());
-        facts.extend(cluster.map(|cluster| format!("cluster {}", name(cluster))));
-        facts.extend(self.verdict.map(|verdict| format!("verdict {verdict}")));
-        facts.extend(self.state.map(|state| format!("now {state}")));
+        if let Some(cluster) = &self.cluster
+            && !cluster.is_empty()
+        {
+            facts.push(format!("cluster {}", name(cluster)));
+        }
+        if let Some(verdict) = self.verdict {
+            facts.push(format!("verdict {verdict}"));
+        }
+        if let Some(state) = self.state {
+            facts.push(format!("now {state}"));
+        }
         let message = one_line(&self.message, MESSAGE_CHARS_MAX);
         let mut lines = vec![self.headline(), facts.join(", "), message];
         if self.mode == Mode::Observe && self.kind == Kind::Opened {
@@ -186,14 +205,30 @@ impl Event {
         if let Some(Remedy { condition, command }) = &self.remedy {
             lines.push(format!("Run {condition}: {command}"));
         }
-        lines.push(match self.kind {
-            _ if self.has_incident() => format!("Details: compute-ha incidents {}", self.incident),
+        lines.push(self.details_line());
+        lines.join("\n  ")
+    }
+
+    /// The line that names the command that shows more about this event.
+    fn details_line(&self) -> String {
+        if self.has_incident() {
+            return format!("Details: compute-ha incidents {}", self.incident);
+        }
+        match self.kind {
             Kind::Crash => "Details: compute-ha events".to_owned(),
             Kind::Duplicate => "Details: compute-ha status".to_owned(),
             _ => "Details: compute-ha doctor".to_owned(),
-        });
-        lines.join("\n  ")
+        }
     }
+}
+
+/// The number of distinct incidents that the events concern.
+fn count_incidents<'a>(events: impl Iterator<Item = &'a Event>) -> usize {
+    let ids: BTreeSet<u64> = events
+        .filter(|event| event.has_incident())
+        .map(|event| event.incident)
+        .collect();
+    ids.len()
 }
 
 fn name(text: &str) -> String {

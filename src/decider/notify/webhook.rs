@@ -43,7 +43,8 @@ impl Webhook {
             ca: ca.map(Path::to_owned),
             identity: None,
         });
-        let unusable = |it: &dyn std::error::Error| invalid(&Options::webhook_ca_file, Chain(it));
+        let unusable =
+            |error: &dyn std::error::Error| invalid(&Options::webhook_ca_file, Chain(error));
         // Unlike the OpenStack client, the webhook client honours the proxy environment variables, because chat
         // services are often on the internet.
         let config = tls::config(files.as_ref()).map_err(|error| unusable(&error))?;
@@ -79,20 +80,35 @@ impl Webhook {
     fn reason(&self, body: &[u8]) -> Option<String> {
         let json: Value = serde_json::from_slice(body).unwrap_or_default();
         let places = ["/error/message", "/message", "/error", "/errmsg", "/msg"];
-        let message = places.iter().find_map(|it| json.pointer(it)?.as_str());
+        let message = places
+            .iter()
+            .find_map(|place| json.pointer(place)?.as_str());
         let text = message.map_or(String::from_utf8_lossy(body), Into::into);
-        let mut text = Vec::from_iter(text.split_whitespace()).join(" ");
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let text = self.redact(words.join(" "));
+        if text.is_empty() || text.starts_with('<') {
+            return None;
+        }
+        Some(format!("{text:.QUOTED_CHARS_MAX$}"))
+    }
+
+    /// Replaces the parts of the URL that may be secret, whether or not they are percent-encoded.
+    fn redact(&self, mut text: String) -> String {
         let url = self.url.as_str();
         let decoded = percent_encoding::percent_decode_str(url).decode_utf8_lossy();
         let is_separator = |c: char| "/?&=:@#.".contains(c);
-        let parts = url.split(is_separator).chain(decoded.split(is_separator));
-        let parts = parts.filter(|it| it.len() >= SECRET_CHARS_MIN);
-        let mut parts = Vec::from_iter(parts.chain(self.url.password()));
-        parts.sort_by_key(|it| std::cmp::Reverse(it.len()));
+        let mut parts: Vec<&str> = url
+            .split(is_separator)
+            .chain(decoded.split(is_separator))
+            .filter(|part| part.len() >= SECRET_CHARS_MIN)
+            .collect();
+        parts.extend(self.url.password());
+        // Replace the longest parts first, because a part may contain a shorter one.
+        parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
         for part in parts {
             text = text.replace(part, "***");
         }
-        (!text.is_empty() && !text.starts_with('<')).then(|| format!("{text:.QUOTED_CHARS_MAX$}"))
+        text
     }
 
     fn failure(&self, error: reqwest::Error) -> SendError {

@@ -18,12 +18,11 @@ pub(super) fn body(url: &Url, notification: &Notification) -> Value {
         return json!({"text": paragraphs(notification, escape_for_google).join("\n\n")});
     }
     let text = paragraphs(notification, escape).join("\n\n");
-    let mut body = Map::from_iter([
-        ("id".to_owned(), json!(notification.id)),
-        ("decider".to_owned(), json!(notification.decider)),
-        ("text".to_owned(), json!(text)),
-        ("events".to_owned(), json!(notification.events)),
-    ]);
+    let mut body = Map::new();
+    body.insert("id".to_owned(), json!(notification.id));
+    body.insert("decider".to_owned(), json!(notification.decider));
+    body.insert("text".to_owned(), json!(text));
+    body.insert("events".to_owned(), json!(notification.events));
     // A Teams workflow accepts any JSON, but shows only cards.
     if path.contains("/workflows/") && path.contains("/triggers/") {
         body.insert("type".to_owned(), json!("message"));
@@ -58,7 +57,8 @@ fn paragraphs(notification: &Notification, escape: fn(&str) -> String) -> Vec<St
     let paragraphs = notification.paragraphs();
     for (index, paragraph) in paragraphs.iter().enumerate() {
         let paragraph = escape(paragraph);
-        let bytes: usize = shown.iter().map(|it| it.len() + 2).sum();
+        let bytes: usize = shown.iter().map(|text| text.len() + "\n\n".len()).sum();
+        // The first event is shown even if it is too long.
         if index > 0 && bytes + paragraph.len() > TEXT_BYTES_MAX {
             let more = paragraphs.len() - index;
             shown.push(format!("And {more} more; run compute-ha incidents"));

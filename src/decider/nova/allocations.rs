@@ -69,6 +69,7 @@ impl Nova {
                 consumer.allocations.remove(uuid);
             }
         }
+        // If the instance's own node was not among them, the update would remove its allocations on every node.
         if has_own_node {
             let body = json!(consumer);
             let call = Call::with_body(Method::PUT, &path, &body);

@@ -1,6 +1,5 @@
 //! Performs the decider's actions on Nova, and classifies each failure by whether the request may have taken effect.
 
-use super::failure::{is_not_found, request_failure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -20,6 +19,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
+use super::failure::{is_not_found, request_failure};
 use super::marks::MarkCache;
 use super::peer::Peer;
 use super::placement;
@@ -127,7 +127,11 @@ impl Nova {
     }
 
     fn cell_wait(&self) -> Duration {
-        CELL_WAIT * u32::from(self.is_slow.load(Ordering::Relaxed))
+        if self.is_slow.load(Ordering::Relaxed) {
+            CELL_WAIT
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Checks that Keystone responds, and lists the `nova-compute` services.
@@ -143,11 +147,13 @@ impl Nova {
             .await
             .map_err(request_failure)?
             .contains("baremetal");
-        let (path, query) = (["os-services"], [("binary", "nova-compute")]);
+        let path = ["os-services"];
+        let query = [("binary", "nova-compute")];
         let extended = deadline + self.cell_wait();
         let listed = self
             .list(&path, &query, "services", records::service, extended)
             .await;
+        // Record this before returning an error, so that the listing after a timeout gets more time.
         self.is_slow
             .store(clock::now() >= deadline, Ordering::Relaxed);
         let mut services = listed?;
@@ -156,7 +162,9 @@ impl Nova {
         }
         if services.iter().any(Service::is_reserved) {
             let marks = self.marks.recent(&self.client).await;
-            services.iter_mut().for_each(|it| marks.add_aggregates(it));
+            for service in &mut services {
+                marks.add_aggregates(service);
+            }
         }
         Ok(services)
     }
@@ -178,34 +186,43 @@ impl Nova {
             self.servers_on(host, deadline),
             self.marks.recent(&self.client)
         );
-        let mut servers = BTreeMap::from_iter(listed?.into_iter().map(|it| (it.id.clone(), it)));
+        let mut servers: BTreeMap<String, Server> = listed?
+            .into_iter()
+            .map(|server| (server.id.clone(), server))
+            .collect();
 
-        let mut further = BTreeSet::from_iter(instances.iter().chain(traced));
-        further.retain(|id| is_uuid(id) && !servers.contains_key(*id));
-        servers.extend(self.servers(further, deadline).await?);
+        let unlisted = instances
+            .iter()
+            .chain(traced)
+            .filter(|id| is_uuid(id) && !servers.contains_key(*id))
+            .collect();
+        servers.extend(self.servers(unlisted, deadline).await?);
 
-        let mut migrations = self.migrations_until(("host", host), deadline).await?;
-        let departed = servers.values().filter(|it| it.is_down_elsewhere(host));
-        let histories = Vec::from_iter(
-            departed.map(|it| self.migrations_until(("instance_uuid", &it.id), deadline)),
-        );
-        for row in concurrently(histories).await?.into_iter().flatten() {
-            if !migrations
-                .iter()
-                .any(|it| it.id == row.id && it.instance == row.instance)
-            {
-                migrations.push(row);
-            }
-        }
-        let open = migrations.iter().filter(|row| row.is_open());
-        let mut idle = BTreeSet::from_iter(open.map(|row| &row.instance));
-        idle.retain(|id| servers.get(*id).is_some_and(|it| it.task_state.is_none()));
+        let migrations = self.migrations_around(host, &servers, deadline).await?;
+
+        // Reread these instances, so that their records are at least as recent as those of their migrations.
+        let idle = migrations
+            .iter()
+            .filter(|migration| migration.is_open())
+            .map(|migration| &migration.instance)
+            .filter(|id| {
+                servers
+                    .get(*id)
+                    .is_some_and(|server| server.task_state.is_none())
+            })
+            .collect();
         servers.extend(self.servers(idle, deadline).await?);
 
-        let to_trace = servers.values_mut().filter(|it| traced.contains(&it.id));
-        concurrently(Vec::from_iter(to_trace.map(|it| self.trace(it, deadline)))).await?;
+        let traces = servers
+            .values_mut()
+            .filter(|server| traced.contains(&server.id))
+            .map(|server| self.trace(server, deadline))
+            .collect();
+        concurrently(traces).await?;
 
-        servers.values_mut().for_each(|it| marks.apply(it));
+        for server in servers.values_mut() {
+            marks.apply(server);
+        }
         Ok(Inventory {
             servers: servers.into_values().collect(),
             migrations,
@@ -255,7 +272,9 @@ impl Nova {
                 .server(checked(instance)?, self.client.deadline())
                 .await;
             let server = server.map_err(|failure| Failure { kind, ..failure })?;
-            if !server.is_some_and(|it| it.vm_state == "stopped" && it.task_state.is_none()) {
+            let is_stopped = server
+                .is_some_and(|server| server.vm_state == "stopped" && server.task_state.is_none());
+            if !is_stopped {
                 let message = "the instance is no longer stopped".to_owned();
                 return Err(Failure { kind, message });
             }
@@ -330,6 +349,30 @@ impl Nova {
         self.migrations_until(filter, self.listing_deadline()).await
     }
 
+    /// Lists the host's migrations, and all migrations of those `servers` that are down on another host.
+    async fn migrations_around(
+        &self,
+        host: &str,
+        servers: &BTreeMap<String, Server>,
+        deadline: Instant,
+    ) -> Result<Vec<Migration>, Failure> {
+        let mut migrations = self.migrations_until(("host", host), deadline).await?;
+        let histories = servers
+            .values()
+            .filter(|server| server.is_down_elsewhere(host))
+            .map(|server| self.migrations_until(("instance_uuid", &server.id), deadline))
+            .collect();
+        for migration in concurrently(histories).await?.into_iter().flatten() {
+            let is_listed = migrations
+                .iter()
+                .any(|listed| listed.id == migration.id && listed.instance == migration.instance);
+            if !is_listed {
+                migrations.push(migration);
+            }
+        }
+        Ok(migrations)
+    }
+
     async fn migrations_until(
         &self,
         filter: (&str, &str),
@@ -346,7 +389,10 @@ impl Nova {
         ids: BTreeSet<&String>,
         deadline: Instant,
     ) -> Result<Vec<(String, Server)>, Failure> {
-        let reads = Vec::from_iter(ids.into_iter().map(|id| self.server(id, deadline)));
+        let reads = ids
+            .into_iter()
+            .map(|id| self.server(id, deadline))
+            .collect();
         let found = concurrently(reads).await?.into_iter().flatten();
         Ok(found.map(|server| (server.id.clone(), server)).collect())
     }
@@ -365,6 +411,7 @@ impl Nova {
         }
     }
 
+    /// Fills in the fields of `server` that come from its action history.
     async fn trace(&self, server: &mut Server, deadline: Instant) -> Result<(), Failure> {
         let actions = match self.actions(&server.id, deadline).await {
             // If the user lacks permission to read instance actions, continue without them instead of failing the whole
@@ -373,18 +420,23 @@ impl Nova {
             actions => actions?,
         };
         let newest = |name: &str| {
-            let named = actions.iter().filter(|it| it.name == name);
-            named.max_by_key(|it| it.started_at)
+            let named = actions.iter().filter(|action| action.name == name);
+            named.max_by_key(|action| action.started_at)
         };
-        let orders = ["stop", "start", "reboot"].into_iter().filter_map(newest);
-        let order = orders.max_by_key(|it| it.started_at);
-        server.is_stopped_by_user = Some(order.is_some_and(|it| it.name == "stop" && it.has_user));
+
+        let power_actions = ["stop", "start", "reboot"].into_iter().filter_map(newest);
+        let last_power_action = power_actions.max_by_key(|action| action.started_at);
+        server.is_stopped_by_user =
+            Some(last_power_action.is_some_and(|action| action.name == "stop" && action.has_user));
         if server.vm_state == "error" {
             server.open_rebuilds = self.open_rebuilds(&server.id, &actions, deadline).await;
         }
-        let newest = newest("evacuate");
-        server.evacuation_started_at = newest.map(|it| it.started_at);
-        if let Some(InstanceAction { request, .. }) = newest.filter(|it| it.has_failed) {
+        let evacuation = newest("evacuate");
+        server.evacuation_started_at = evacuation.map(|action| action.started_at);
+        if let Some(evacuation) = evacuation
+            && evacuation.has_failed
+        {
+            let request = &evacuation.request;
             // Ignore a failure, which can come from an older Nova or a stricter policy. Only the evacuation's error
             // message is then missing.
             let details = self.action_details(&server.id, request, deadline);
@@ -426,10 +478,13 @@ impl Nova {
         convert: impl Fn(&Value) -> Result<T, RecordError>,
         deadline: Instant,
     ) -> Result<Vec<T>, Failure> {
-        let (mut all, mut marker) = (Vec::new(), None::<String>);
+        let mut all = Vec::new();
+        let mut marker: Option<String> = None;
         for _ in 0..PAGES_MAX {
             let mut query = query.to_vec();
-            query.extend(marker.as_deref().map(|marker| ("marker", marker)));
+            if let Some(marker) = &marker {
+                query.push(("marker", marker));
+            }
             let page = self
                 .client
                 .call(&Call::get(path, &query), deadline)
@@ -447,6 +502,7 @@ impl Nova {
     }
 }
 
+/// Runs the requests, at most [`CONCURRENT_REQUESTS_MAX`] at a time. The results are in order of completion.
 pub(super) async fn concurrently<T>(
     requests: Vec<impl Future<Output = Result<T, Failure>>>,
 ) -> Result<Vec<T>, Failure> {
@@ -459,8 +515,12 @@ fn is_uuid(id: &str) -> bool {
     !id.is_empty() && id.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
 }
 
+/// Returns the ID if it is safe to put in a request's path.
 pub(super) fn checked(id: &str) -> Result<&str, Failure> {
-    is_uuid(id).then_some(id).ok_or_else(|| Failure {
+    if is_uuid(id) {
+        return Ok(id);
+    }
+    Err(Failure {
         kind: FailureKind::NotSent,
         message: format!("{:?} is not a UUID", format!("{id:.64}")),
     })

@@ -16,9 +16,11 @@ use super::failure::request_failure;
 use super::placement;
 use super::records::{self, RecordError, ServerFields};
 
-/// The page sizes for listing instances. The first is Nova's default maximum. The second is the fallback after a page
-/// was too large or too slow.
-const PAGE_SIZES: [&str; 2] = ["1000", "100"];
+/// The page size for listing instances, which is Nova's default maximum.
+const PAGE_SIZE: &str = "1000";
+
+/// The page size after a page was too large or too slow.
+const FALLBACK_PAGE_SIZE: &str = "100";
 
 /// Maximum number of pages of instances. A longer listing fails.
 const PAGES_MAX: usize = 2000;
@@ -62,38 +64,46 @@ impl Nova {
         let services = nova.services().await?;
         let marks = nova.marks.read(&nova.client, nova.client.deadline()).await;
         let mut workloads = nova.workloads().await?;
-        workloads
-            .iter_mut()
-            .for_each(|it| marks.apply(&mut it.server));
+        for workload in &mut workloads {
+            marks.apply(&mut workload.server);
+        }
+        let unread_marks = marks
+            .failures
+            .iter()
+            .map(|(source, failure)| (*source, failure.message.clone()))
+            .collect();
+
+        let catalog = nova
+            .client
+            .service_types(nova.client.deadline())
+            .await
+            .map_err(request_failure)?;
+        let migrations = nova.open_migrations().await?;
+        let free = placement::free(&self.client).await;
         Ok(Cloud {
             services,
-            unread_marks: marks
-                .failures
-                .iter()
-                .map(|(source, it)| (*source, it.message.clone()))
-                .collect(),
-            catalog: nova
-                .client
-                .service_types(nova.client.deadline())
-                .await
-                .map_err(request_failure)?,
+            unread_marks,
+            catalog,
             workloads,
-            migrations: nova.open_migrations().await?,
-            free: placement::free(&self.client).await.map_err(|it| it.message),
+            migrations,
+            free: free.map_err(|failure| failure.message),
         })
     }
 
     async fn workloads(&self) -> Result<Vec<Workload>, Failure> {
-        let [mut limit, smaller] = PAGE_SIZES;
-        let (mut all, mut marker) = (Vec::new(), None::<String>);
+        let mut limit = PAGE_SIZE;
+        let mut all = Vec::new();
+        let mut marker: Option<String> = None;
         for _ in 0..PAGES_MAX {
             let mut query = vec![("all_tenants", "1"), ("limit", limit)];
-            query.extend(marker.as_deref().map(|marker| ("marker", marker)));
+            if let Some(marker) = &marker {
+                query.push(("marker", marker));
+            }
             let call = Call::get(&["servers", "detail"], &query);
             let page: Page = match self.client.call_raw(&call, self.listing_deadline()).await {
                 Ok(body) => parse("page", &body)?,
-                Err(error) if limit != smaller && may_be_too_large(&error) => {
-                    limit = smaller;
+                Err(error) if limit != FALLBACK_PAGE_SIZE && may_be_too_large(&error) => {
+                    limit = FALLBACK_PAGE_SIZE;
                     continue;
                 }
                 Err(error) => return Err(request_failure(error)),
@@ -115,7 +125,7 @@ impl Nova {
         for status in OPEN_STATUSES {
             all.extend(self.migrations(("status", status)).await?);
         }
-        let instances = BTreeSet::from_iter(all.iter().map(|row| row.instance.clone()));
+        let instances: BTreeSet<String> = all.iter().map(|row| row.instance.clone()).collect();
         for instance in instances.iter().take(HISTORIES_MAX) {
             let rows = self.migrations(("instance_uuid", instance)).await?;
             all.retain(|row| row.instance != *instance);
@@ -128,7 +138,9 @@ impl Nova {
 /// Whether a smaller page might succeed. A load balancer reports its own timeout as a 5xx.
 fn may_be_too_large(error: &Error) -> bool {
     matches!(error, Error::NoResponse { .. })
-        || error.status().is_some_and(|it| it.is_server_error())
+        || error
+            .status()
+            .is_some_and(|status| status.is_server_error())
 }
 
 fn parse<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, RecordError> {

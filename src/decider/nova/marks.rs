@@ -55,7 +55,7 @@ impl Marks {
     }
 
     pub(super) fn apply(&self, server: &mut Server) {
-        let host = server.host.as_ref().map(|it| it.to_ascii_lowercase());
+        let host = server.host.as_ref().map(|host| host.to_ascii_lowercase());
         for (source, key) in [
             (MarkSource::Aggregate, host),
             (MarkSource::Image, server.image.clone()),
@@ -64,15 +64,18 @@ impl Marks {
             match self.values.get(&source) {
                 Some(values) => {
                     let values = values.get(&key).into_iter().flatten();
-                    server.marks.extend(values.map(|it| (source, it.clone())));
+                    server
+                        .marks
+                        .extend(values.map(|value| (source, value.clone())));
                 }
                 // A refused read does not set `has_unread_marks`, because a credential that lacks the permission can
                 // never read the marks. The coverage report shows that problem instead.
                 None => {
-                    server.has_unread_marks |= self
-                        .failures
-                        .get(&source)
-                        .is_some_and(|it| it.kind != FailureKind::Refused);
+                    if let Some(failure) = self.failures.get(&source)
+                        && failure.kind != FailureKind::Refused
+                    {
+                        server.has_unread_marks = true;
+                    }
                 }
             }
         }
@@ -82,13 +85,13 @@ impl Marks {
 impl MarkCache {
     pub(super) async fn recent(&self, client: &Client) -> Arc<Marks> {
         let cached = self.0.lock().clone();
-        match cached.filter(|(_, until)| clock::now() < *until) {
-            Some((marks, _)) => marks,
-            None => {
-                self.read(client, client.deadline().min(clock::now() + WAIT_MAX))
-                    .await
-            }
+        if let Some((marks, valid_until)) = cached
+            && clock::now() < valid_until
+        {
+            return marks;
         }
+        let deadline = client.deadline().min(clock::now() + WAIT_MAX);
+        self.read(client, deadline).await
     }
 
     /// Reads the marks and updates the cache. A source that cannot be read keeps its earlier values.
@@ -96,30 +99,38 @@ impl MarkCache {
         let (aggregates, images) =
             tokio::join!(of_aggregates(client, deadline), of_images(client, deadline));
         let mut cache = self.0.lock();
-        let mut marks = cache
-            .take()
-            .map(|it| Marks::clone(&it.0))
-            .unwrap_or_default();
+        let mut marks = match cache.take() {
+            Some((earlier, _)) => Marks::clone(&earlier),
+            None => Marks::default(),
+        };
         marks.failures.clear();
-        let aggregates = aggregates.map(|(values, memberships)| {
-            marks.aggregates = memberships;
-            values
-        });
-        for (source, result) in [
-            (MarkSource::Aggregate, aggregates),
-            (MarkSource::Image, images),
-        ] {
-            match result {
-                Ok(values) => drop(marks.values.insert(source, values)),
-                Err(failure) => drop(marks.failures.insert(source, failure)),
+        match aggregates {
+            Ok((values, memberships)) => {
+                marks.aggregates = memberships;
+                marks.values.insert(MarkSource::Aggregate, values);
+            }
+            Err(failure) => {
+                marks.failures.insert(MarkSource::Aggregate, failure);
             }
         }
-        let is_settled = marks
+        match images {
+            Ok(values) => {
+                marks.values.insert(MarkSource::Image, values);
+            }
+            Err(failure) => {
+                marks.failures.insert(MarkSource::Image, failure);
+            }
+        }
+
+        // A refusal is not an outage, so an early retry would only be refused again.
+        let has_outage = marks
             .failures
             .values()
-            .all(|it| it.kind == FailureKind::Refused);
-        let until = clock::now() + if is_settled { AGE_MAX } else { RETRY_AFTER };
-        Arc::clone(&cache.insert((Arc::new(marks), until)).0)
+            .any(|failure| failure.kind != FailureKind::Refused);
+        let lifetime = if has_outage { RETRY_AFTER } else { AGE_MAX };
+        let marks = Arc::new(marks);
+        *cache = Some((Arc::clone(&marks), clock::now() + lifetime));
+        marks
     }
 }
 
@@ -131,7 +142,8 @@ async fn of_aggregates(
         .call(&Call::get(&["os-aggregates"], &[]), deadline)
         .await
         .map_err(request_failure)?;
-    let (mut values, mut memberships) = (Values::new(), Memberships::new());
+    let mut values = Values::new();
+    let mut memberships = Memberships::new();
     for aggregate in records::items(&page, "aggregates")? {
         let marks = aggregate
             .get("metadata")
@@ -155,34 +167,34 @@ async fn of_aggregates(
 /// Reads the marks of images, from both the image tag that InstanceHA uses and the image property of the same name.
 async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure> {
     let mut values = Values::new();
-    if !client
+    let service_types = client
         .service_types(deadline)
         .await
-        .map_err(request_failure)?
-        .contains("image")
-    {
+        .map_err(request_failure)?;
+    if !service_types.contains("image") {
         return Ok(values);
     }
     let glance = client.for_service("image", "v2");
-    // Glance lists either the hidden images or the others.
-    let filters = [("tag", MARK_KEY), (MARK_KEY, "true"), (MARK_KEY, "false")];
-    let queries = filters.map(|filter| {
-        ["false", "true"].map(|hidden| {
-            [
+    let mut queries = Vec::new();
+    for filter in [("tag", MARK_KEY), (MARK_KEY, "true"), (MARK_KEY, "false")] {
+        // Glance lists either the hidden images or the others.
+        for hidden in ["false", "true"] {
+            queries.push([
                 filter,
                 ("os_hidden", hidden),
                 ("visibility", "all"),
                 ("limit", IMAGES_MAX),
-            ]
-        })
-    });
-    let calls = Vec::from_iter(
-        queries
-            .iter()
-            .flatten()
-            .map(|it| Call::get(&["images"], it)),
-    );
-    let pages = Vec::from_iter(calls.iter().map(|it| glance.call(it, deadline)));
+            ]);
+        }
+    }
+    let calls: Vec<_> = queries
+        .iter()
+        .map(|query| Call::get(&["images"], query))
+        .collect();
+    let pages: Vec<_> = calls
+        .iter()
+        .map(|call| glance.call(call, deadline))
+        .collect();
     for page in try_join_all(pages).await.map_err(request_failure)? {
         if page.get("next").is_some() {
             let message = format!("more than {IMAGES_MAX} images have the mark");
@@ -192,20 +204,20 @@ async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure
             });
         }
         for image in records::items(&page, "images")? {
-            let tagged = texts(image, "tags").any(|it| it.eq_ignore_ascii_case(MARK_KEY));
+            let Some(id) = records::text(image, "id") else {
+                continue;
+            };
             let mut marks = records::marks(image);
-            marks.extend(tagged.then(|| "true".to_owned()));
-            values.extend(
-                image
-                    .get("id")
-                    .and_then(Value::as_str)
-                    .map(|id| (id.to_owned(), marks)),
-            );
+            if texts(image, "tags").any(|tag| tag.eq_ignore_ascii_case(MARK_KEY)) {
+                marks.push("true".to_owned());
+            }
+            values.insert(id.to_owned(), marks);
         }
     }
     Ok(values)
 }
 
+/// The strings in the array under `key`.
 fn texts<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a str> {
     let items = object
         .get(key)

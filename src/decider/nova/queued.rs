@@ -74,7 +74,7 @@ impl Nova {
                 Ok((id.clone(), queued))
             });
         }
-        Ok(BTreeMap::from_iter(concurrently(searches).await?))
+        Ok(concurrently(searches).await?.into_iter().collect())
     }
 
     async fn queued_for(
@@ -86,11 +86,13 @@ impl Nova {
     ) -> Result<Queued, Failure> {
         let mut actions = match self.actions(checked(instance)?, deadline).await {
             Ok(actions) => actions,
-            // A deleted instance has no disks left to harm.
-            Err(_) if self.server(instance, deadline).await?.is_none() => {
-                return Ok(Queued::Nothing);
+            Err(failure) => {
+                return match self.server(instance, deadline).await? {
+                    // A deleted instance has no disks left to harm.
+                    None => Ok(Queued::Nothing),
+                    Some(_) => Err(failure),
+                };
             }
-            Err(failure) => return Err(failure),
         };
         let left_at = departure.requested_at;
         actions.retain(|action| !is_after(action.started_at, left_at));
@@ -130,7 +132,7 @@ impl History<'_> {
     fn candidates(&self, names: &[&str]) -> impl Iterator<Item = (usize, &InstanceAction)> {
         // A failed action was either executed or never queued.
         let actions = self.actions.iter().enumerate();
-        actions.filter(|(_, action)| names.contains(&&*action.name) && !action.has_failed)
+        actions.filter(|(_, action)| names.contains(&action.name.as_str()) && !action.has_failed)
     }
 
     /// Returns the name of the newest action with one of these names, if its request may still be queued or executing.
@@ -140,7 +142,7 @@ impl History<'_> {
         };
         let events = self.events(action).await?;
         let is_pending = self.is_pending(position, &events).await?;
-        Ok(is_pending.then_some(&*action.name))
+        Ok(is_pending.then_some(action.name.as_str()))
     }
 
     /// Returns the name of a resize or cold migration that its source has handed over to the host, if the request to
@@ -163,7 +165,7 @@ impl History<'_> {
             }
             let finishing = events_named(&details, "compute_finish_resize")?;
             let is_pending = self.is_pending(position, &finishing).await?;
-            return Ok(is_pending.then_some(&*action.name));
+            return Ok(is_pending.then_some(action.name.as_str()));
         }
         Ok(None)
     }
@@ -177,10 +179,11 @@ impl History<'_> {
             };
             return Ok(events.iter().any(is_executing));
         }
-        // The request may have been lost long ago.
-        let later = self.actions.iter().take(position);
-        for later in later.take(LATER_ACTIONS_MAX) {
-            let events = self.events(later).await?;
+        // The request may have been lost long ago. The host takes requests in order, so this one is no longer queued if
+        // the host has begun a later action.
+        let later_actions = self.actions.iter().take(position);
+        for action in later_actions.take(LATER_ACTIONS_MAX) {
+            let events = self.events(action).await?;
             if events.iter().any(|event| self.is_here(event)) {
                 return Ok(false);
             }
@@ -198,13 +201,14 @@ impl History<'_> {
             return Ok(records::compute_events(&details)?);
         }
         // The list shows a step that has ended in a later second.
-        let updated_at = action.updated_at.filter(|at| *at > action.started_at);
-        let event = updated_at.map(|started_at| ComputeEvent {
-            host: None,
-            started_at,
-            is_finished: false,
-        });
-        Ok(event.into_iter().collect())
+        match action.updated_at {
+            Some(updated_at) if updated_at > action.started_at => Ok(vec![ComputeEvent {
+                host: None,
+                started_at: updated_at,
+                is_finished: false,
+            }]),
+            _ => Ok(Vec::new()),
+        }
     }
 
     /// Returns an action's details, or None if the policy allows only the list, as that of release 0.3 does.

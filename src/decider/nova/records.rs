@@ -111,7 +111,7 @@ impl Flavor {
         let memory = self
             .extra_specs
             .as_ref()
-            .and_then(|it| it.get("resources:MEMORY_MB"));
+            .and_then(|specs| specs.get("resources:MEMORY_MB"));
         memory.is_some_and(|amount| amount == "0")
     }
 }
@@ -122,31 +122,37 @@ impl ServerFields {
             "hides the hosts of instances",
             "os-extended-server-attributes",
         ))?;
-        let (metadata, specs) = (self.metadata.into_iter(), self.flavor.extra_specs.as_ref());
+        let metadata = self
+            .metadata
+            .into_iter()
+            .map(|(key, value)| (key, value.unwrap_or_default()))
+            .collect();
+        let fault = self.fault.and_then(|fault| fault.message);
+        let specs = self.flavor.extra_specs.as_ref();
+        let flavor_marks = specs.map(marks).unwrap_or_default();
         Ok(Server {
             id: self.id,
             name: self.name.unwrap_or_default(),
             host,
             vm_state: self.vm_state.unwrap_or_default(),
             task_state: self.task_state,
-            metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
+            metadata,
             evacuation_started_at: None,
             evacuation_error: None,
             open_rebuilds: None,
             is_stopped_by_user: None,
-            fault: self.fault.and_then(|it| it.message).map(|it| one_line(&it)),
+            fault: fault.map(|message| one_line(&message)),
             project: self.tenant_id,
             image: match self.image {
                 Some(Image::Given(image)) => Some(image.id),
                 Some(Image::None(_)) | None => None,
             },
-            volumes: self.volumes.into_iter().map(|it| it.id).collect(),
+            volumes: self.volumes.into_iter().map(|volume| volume.id).collect(),
             has_ports: !self.addresses.is_empty(),
-            has_vtpm: specs.map(|it| it.get("hw:tpm_version").is_some()),
-            marks: specs
+            has_vtpm: specs.map(|specs| specs.get("hw:tpm_version").is_some()),
+            marks: flavor_marks
                 .into_iter()
-                .flat_map(marks)
-                .map(|it| (MarkSource::Flavor, it))
+                .map(|mark| (MarkSource::Flavor, mark))
                 .collect(),
             has_unread_marks: false,
             size: Resources {
@@ -164,14 +170,15 @@ pub(super) fn marks(object: &Value) -> Vec<String> {
     let is_mark = |key: &str| {
         key.rsplit(':')
             .next()
-            .is_some_and(|it| it.eq_ignore_ascii_case(MARK_KEY))
+            .is_some_and(|name| name.eq_ignore_ascii_case(MARK_KEY))
     };
     let values = entries
         .filter(|(key, _)| is_mark(key))
-        .filter_map(|(_, it)| it.as_str());
+        .filter_map(|(_, value)| value.as_str());
     values.map(str::to_owned).collect()
 }
 
+/// Deserializes a field that is present, so that null can be told from a missing field.
 fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
@@ -286,9 +293,9 @@ pub(super) fn compute_events(details: &Value) -> Result<Vec<ComputeEvent>, Recor
             is_finished: fields.finish_time.is_some(),
         })
     };
-    let events = events.into_iter();
     events
-        .filter(|it| it.event.starts_with("compute_"))
+        .into_iter()
+        .filter(|fields| fields.event.starts_with("compute_"))
         .map(convert)
         .collect()
 }
@@ -298,9 +305,10 @@ pub(super) fn compute_events(details: &Value) -> Result<Vec<ComputeEvent>, Recor
 pub(super) fn action_error(details: &Value, request: &str, fault: Option<&str>) -> String {
     let events = details.pointer("/instanceAction/events");
     let events = events.and_then(Value::as_array).into_iter().flatten();
-    let failed = events.filter(|event| event.get("result").is_some_and(|it| it == "Error"));
-    let event = failed.min_by_key(|event| event.get("finish_time").and_then(Value::as_str));
-    let field = |key: &str| event?.get(key)?.as_str().filter(|it| !it.is_empty());
+    let first_failure = events
+        .filter(|event| text(event, "result") == Some("Error"))
+        .min_by_key(|event| text(event, "finish_time"));
+    let field = |key: &str| text(first_failure?, key).filter(|value| !value.is_empty());
     let service = match field("event") {
         Some(name) if name.starts_with("compute_") => "nova-compute",
         Some(_) => "nova-conductor",
@@ -327,12 +335,12 @@ pub(super) fn memberships(value: &Value) -> Result<Vec<(String, Group)>, RecordE
     let fields: Fields = parse("server group", value)?;
     let group = Group {
         id: fields.id,
-        is_affine: fields.policies.iter().any(|it| it == "affinity"),
+        is_affine: fields.policies.iter().any(|policy| policy == "affinity"),
     };
     Ok(fields
         .members
         .into_iter()
-        .map(|it| (it, group.clone()))
+        .map(|member| (member, group.clone()))
         .collect())
 }
 
@@ -350,13 +358,19 @@ pub(super) fn next_marker(page: &Value, key: &str) -> Result<Option<String>, Rec
     let Some(next) = links.find(|link| link.get("rel").is_some_and(|rel| rel == "next")) else {
         return Ok(None);
     };
-    let marker = || {
-        let url = Url::parse(next.get("href")?.as_str()?).ok()?;
-        let (_, marker) = url.query_pairs().find(|(name, _)| name == "marker")?;
-        Some(marker.into_owned())
-    };
-    let missing = || RecordError::Malformed("link", "it has no marker".to_owned());
-    marker().map(Some).ok_or_else(missing)
+    match marker_in(next) {
+        Some(marker) => Ok(Some(marker)),
+        None => Err(RecordError::Malformed(
+            "link",
+            "it has no marker".to_owned(),
+        )),
+    }
+}
+
+fn marker_in(link: &Value) -> Option<String> {
+    let url = Url::parse(text(link, "href")?).ok()?;
+    let (_, marker) = url.query_pairs().find(|(name, _)| name == "marker")?;
+    Some(marker.into_owned())
 }
 
 pub(super) fn text<'a>(record: &'a Value, key: &str) -> Option<&'a str> {
@@ -391,12 +405,11 @@ mod tests {
             let flavor = json!({"extra_specs": {key: "true"}});
             let fields =
                 json!({"id": "1", "OS-EXT-SRV-ATTR:host": "a", "metadata": {}, "flavor": flavor});
-            let expected = is_mark.then(|| (MarkSource::Flavor, "true".to_owned()));
-            assert_eq!(
-                server(&fields).unwrap().marks,
-                Vec::from_iter(expected),
-                "{key}"
-            );
+            let mut expected = Vec::new();
+            if is_mark {
+                expected.push((MarkSource::Flavor, "true".to_owned()));
+            }
+            assert_eq!(server(&fields).unwrap().marks, expected, "{key}");
         }
     }
 }

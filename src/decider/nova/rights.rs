@@ -39,10 +39,11 @@ impl Nova {
         let on_instances = samples
             .iter()
             .filter(|(right, _)| **right != Right::Services);
-        let tests = on_instances
-            .map(async |(right, samples)| (*right, self.test_all(*right, samples, deadline).await));
+        let tests: Vec<_> = on_instances
+            .map(async |(right, samples)| (*right, self.test_all(*right, samples, deadline).await))
+            .collect();
         let others = join(self.test_services(deadline), self.groups(deadline));
-        let (rights, (services, groups)) = join(join_all(Vec::from_iter(tests)), others).await;
+        let (rights, (services, groups)) = join(join_all(tests), others).await;
         Preflight {
             rights: rights
                 .into_iter()
@@ -60,15 +61,23 @@ impl Nova {
         // Prefer samples from other projects. A permission in the decider's own project implies nothing about other
         // projects.
         let own = self.client.project(deadline).await.ok().flatten();
-        let is_foreign = |it: &&Sample| own.as_ref().is_none_or(|own| own.id != it.project);
-        let has_foreign = samples.iter().any(|it| is_foreign(&it));
+        let is_foreign = |sample: &Sample| own.as_ref().is_none_or(|own| own.id != sample.project);
+        let has_foreign = samples.iter().any(is_foreign);
+
         let mut results = Vec::new();
-        for sample in samples.iter().filter(|it| is_foreign(it) || !has_foreign) {
-            match (self.test(right, sample, deadline).await, right) {
-                (denied @ Access::Denied(_), Right::Keys) => return denied,
-                (Access::Granted, right) if right != Right::Keys => return Access::Granted,
-                (access, _) => results.push(access),
+        for sample in samples {
+            if has_foreign && !is_foreign(sample) {
+                continue;
             }
+            let access = self.test(right, sample, deadline).await;
+            let is_decisive = match right {
+                Right::Keys => matches!(access, Access::Denied(_)),
+                _ => access == Access::Granted,
+            };
+            if is_decisive {
+                return access;
+            }
+            results.push(access);
         }
         let rank = |access: &Access| match access {
             Access::Granted => 0,
@@ -80,42 +89,26 @@ impl Nova {
     }
 
     async fn test(&self, right: Right, sample: &Sample, deadline: Instant) -> Access {
-        let action = ["servers", &sample.instance, "action"];
         match right {
             Right::Services => self.test_services(deadline).await,
             Right::CleanUp => self
                 .test_cleanup(&sample.instance, deadline)
                 .await
                 .unwrap_or_else(refusal),
-            Right::Evacuate | Right::Migrate => {
-                // These requests are harmless. Nova always rejects a forced move without a target host, whatever the
-                // instance's state.
-                let body = match right {
-                    Right::Evacuate => json!({"evacuate": {"force": true}}),
-                    _ => {
-                        json!({"os-migrateLive": {"host": null, "block_migration": "auto", "force": true}})
-                    }
-                };
-                let call = Call::with_body(Method::POST, &action, &body);
-                rejection(
-                    self.client.call(&call, deadline).await,
-                    StatusCode::BAD_REQUEST,
-                )
+            // These two requests are harmless. Nova always rejects a forced move without a target host, whatever the
+            // instance's state.
+            Right::Evacuate => {
+                let body = json!({"evacuate": {"force": true}});
+                self.test_action(&sample.instance, &body, StatusCode::BAD_REQUEST, deadline)
+                    .await
             }
-            // Reread the instance, because the sample may be minutes old. A start request is certain to be rejected
-            // only if the instance is active.
-            Right::Start => match self.server(&sample.instance, deadline).await {
-                Ok(Some(it)) if it.vm_state == "active" && it.task_state.is_none() => {
-                    let body = json!({"os-start": null});
-                    let call = Call::with_body(Method::POST, &action, &body);
-                    rejection(
-                        self.client.call(&call, deadline).await,
-                        StatusCode::CONFLICT,
-                    )
-                }
-                Ok(_) => Access::Unverified("the instance is no longer active".to_owned()),
-                Err(failure) => Access::Unverified(failure.message),
-            },
+            Right::Migrate => {
+                let options = json!({"host": null, "block_migration": "auto", "force": true});
+                let body = json!({"os-migrateLive": options});
+                self.test_action(&sample.instance, &body, StatusCode::BAD_REQUEST, deadline)
+                    .await
+            }
+            Right::Start => self.test_start(&sample.instance, deadline).await,
             Right::Actions => {
                 let path = ["servers", &sample.instance, "os-instance-actions"];
                 let result = self.client.call(&Call::get(&path, &[]), deadline).await;
@@ -139,8 +132,36 @@ impl Nova {
         }
     }
 
+    /// Sends an instance action that Nova rejects with the status `expected` if the user is authorized.
+    async fn test_action(
+        &self,
+        instance: &str,
+        body: &Value,
+        expected: StatusCode,
+        deadline: Instant,
+    ) -> Access {
+        let path = ["servers", instance, "action"];
+        let call = Call::with_body(Method::POST, &path, body);
+        rejection(self.client.call(&call, deadline).await, expected)
+    }
+
+    async fn test_start(&self, instance: &str, deadline: Instant) -> Access {
+        // Reread the instance, because the sample may be minutes old. A start request is certain to be rejected only if
+        // the instance is active.
+        match self.server(instance, deadline).await {
+            Ok(Some(server)) if server.vm_state == "active" && server.task_state.is_none() => {
+                let body = json!({"os-start": null});
+                self.test_action(instance, &body, StatusCode::CONFLICT, deadline)
+                    .await
+            }
+            Ok(_) => Access::Unverified("the instance is no longer active".to_owned()),
+            Err(failure) => Access::Unverified(failure.message),
+        }
+    }
+
     async fn test_services(&self, deadline: Instant) -> Access {
-        let (path, body) = (["os-services", NO_SERVICE], json!({"forced_down": false}));
+        let path = ["os-services", NO_SERVICE];
+        let body = json!({"forced_down": false});
         let call = Call::with_body(Method::PUT, &path, &body);
         rejection(
             self.client.call(&call, deadline).await,
@@ -186,7 +207,8 @@ impl Nova {
     }
 
     async fn groups(&self, deadline: Instant) -> Result<BTreeMap<String, Group>, Failure> {
-        let (mut groups, mut count) = (BTreeMap::new(), 0);
+        let mut groups = BTreeMap::new();
+        let mut count = 0;
         // Nova paginates this listing by offset and does not indicate the last page, so read until a page is empty.
         loop {
             let offset = count.to_string();
@@ -212,7 +234,8 @@ impl Nova {
 /// Tests access to one key by requesting its payload as JSON. Barbican authorizes the request and then rejects the
 /// format, so the key is never transferred.
 async fn test_key(barbican: &Client, key: &str, deadline: Instant) -> Access {
-    let (metadata, payload) = (["secrets", key], ["secrets", key, "payload"]);
+    let metadata = ["secrets", key];
+    let payload = ["secrets", key, "payload"];
     let result = match barbican.call(&Call::get(&metadata, &[]), deadline).await {
         Ok(_) => barbican.call(&Call::get(&payload, &[]), deadline).await,
         // The key's owner may have deleted it.

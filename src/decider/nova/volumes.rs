@@ -184,7 +184,10 @@ impl VolumeAttachments {
         }
         let mut removable = Vec::new();
         for (id, status) in &self.statuses {
-            if *id != self.used && (!is_running || status == "reserved") {
+            let is_unused = *id != self.used;
+            // Under a running guest, only a reservation is certain not to carry its I/O.
+            let is_safe_to_remove = !is_running || status == "reserved";
+            if is_unused && is_safe_to_remove {
                 removable.push(id.as_str());
             }
         }
@@ -221,7 +224,14 @@ mod tests {
 
     /// The attachments of the volume `data` to `web`, of which Nova uses the one named `used`.
     fn attachments(listed: &[(&str, &str, &str)]) -> VolumeAttachments {
-        let record = |(instance, id, status): &(&str, &str, &str)| json!({"volume_id": "data", "instance": instance, "id": id, "status": status});
+        let record = |&(instance, id, status): &(&str, &str, &str)| {
+            json!({
+                "volume_id": "data",
+                "instance": instance,
+                "id": id,
+                "status": status,
+            })
+        };
         let listed: Vec<Value> = listed.iter().map(record).collect();
         let used = json!({"volumeId": "data", "attachment_id": "used"});
         VolumeAttachments::of(&used, &listed, "web").unwrap()

@@ -32,25 +32,30 @@ impl Cursor {
     /// that the grace period has ended.
     pub(super) fn advance(&mut self, entry: &Entry, mode: Mode) -> Option<Kind> {
         self.after = entry.id;
-        match kind_of(entry)? {
+        let kind = kind_of(entry)?;
+        // These two kinds are sent with or without an incident.
+        match kind {
             EventKind::Crash => return Some(Kind::Crash),
             EventKind::Duplicate => return Some(Kind::Duplicate),
             _ => {}
         }
         let Some(incident) = entry.incident else {
-            return match kind_of(entry)? {
+            return match kind {
                 EventKind::Blocked => Some(Kind::Blocked),
                 EventKind::Unblocked => Some(Kind::Unblocked),
                 _ => None,
             };
         };
-        match kind_of(entry)? {
+        match kind {
             EventKind::Opened if mode == Mode::Observe => {
                 self.unannounced.insert(incident);
                 None
             }
             EventKind::Opened => Some(Kind::Opened),
-            EventKind::Closed => (!self.unannounced.remove(&incident)).then_some(Kind::Closed),
+            EventKind::Closed => {
+                let was_announced = !self.unannounced.remove(&incident);
+                was_announced.then_some(Kind::Closed)
+            }
             EventKind::NeedsOperator => {
                 self.unannounced.remove(&incident);
                 Some(Kind::NeedsOperator)
@@ -65,7 +70,10 @@ impl Cursor {
             | EventKind::WouldDrain
             | EventKind::Held
             | EventKind::Action
-            | EventKind::Phase => self.unannounced.remove(&incident).then_some(Kind::Opened),
+            | EventKind::Phase => {
+                let was_unannounced = self.unannounced.remove(&incident);
+                was_unannounced.then_some(Kind::Opened)
+            }
             _ => None,
         }
     }

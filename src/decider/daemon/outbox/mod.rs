@@ -64,15 +64,24 @@ impl Notifier {
     /// Call this before each step, so that a new channel misses none of that step's entries.
     pub(super) async fn follow(&mut self, leadership: &Leadership, setup: &Arc<Setup>) {
         let token = leadership.term.as_ref().map(|term| term.token);
-        let is_current = |(old, with): &(u64, _)| Some(*old) == token && Arc::ptr_eq(with, setup);
-        if self.started.as_ref().is_some_and(is_current) {
+        if let Some((started_token, started_setup)) = &self.started
+            && token == Some(*started_token)
+            && Arc::ptr_eq(started_setup, setup)
+        {
             return;
         }
-        (self.started, self.tasks) = (None, JoinSet::new());
+
+        self.started = None;
+        // Dropping the old set cancels its tasks.
+        self.tasks = JoinSet::new();
         let Some(token) = token else { return };
         let newest = match leadership.journal.last_entry_id().await {
             Ok(newest) => newest,
-            Err(error) => return log_start_failure(&error),
+            Err(error) => {
+                log_start_failure(&error);
+                // `started` is None, so the next pass tries again.
+                return;
+            }
         };
         let queue = Queue {
             reader: Arc::clone(&self.reader),

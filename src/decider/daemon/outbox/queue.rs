@@ -38,23 +38,27 @@ impl Queue {
         let stored = self.reader.published(CURSORS).await?.into_iter();
         let mut stored: BTreeMap<String, serde_json::Value> =
             stored.map(|(name, _, json)| (name, json)).collect();
-        let (mut cursors, mut added) = (Vec::new(), Vec::new());
+        let mut cursors = Vec::new();
+        let mut added = Vec::new();
         for channel in &self.setup.files.channels {
             let json = stored.remove(&channel.name());
-            let cursor = json.and_then(|json| serde_json::from_value::<Cursor>(json).ok());
-            // A cursor is ahead of the journal only if the journal was emptied manually.
-            let cursor = cursor.filter(|it| it.sending_through.unwrap_or(it.after) <= newest);
-            let cursor = cursor.unwrap_or_else(|| {
-                let cursor = Cursor {
-                    after: newest,
-                    ..Cursor::default()
-                };
-                added.push((channel.name(), cursor.clone()));
-                cursor
-            });
+            let saved = json.and_then(|json| serde_json::from_value::<Cursor>(json).ok());
+            let cursor = match saved {
+                // A cursor is ahead of the journal only if the journal was emptied manually.
+                Some(cursor) if cursor.sending_through.unwrap_or(cursor.after) <= newest => cursor,
+                _ => {
+                    let cursor = Cursor {
+                        after: newest,
+                        ..Cursor::default()
+                    };
+                    added.push((channel.name(), cursor.clone()));
+                    cursor
+                }
+            };
             cursors.push((channel.clone(), cursor));
         }
-        let removed = Vec::from_iter(stored.into_keys());
+
+        let removed: Vec<String> = stored.into_keys().collect();
         if !added.is_empty() || !removed.is_empty() {
             let published = self.writer.publish(self.token, CURSORS, &added, &removed);
             published.await?;
@@ -71,7 +75,9 @@ impl Queue {
 
     /// Returns the events for the next notification, and the cursor position after those events.
     pub(super) async fn read(&self, cursor: &Cursor) -> Result<(Vec<Event>, Cursor), JournalError> {
-        let (mut events, mut next) = (Vec::new(), cursor.clone());
+        let mut events = Vec::new();
+        let mut next = cursor.clone();
+        // A retry stops at the same entry as the first attempt.
         let through = next.sending_through.take().unwrap_or(u64::MAX);
         loop {
             let page = self.reader.entries_after(next.after, PAGE_ENTRIES).await?;
@@ -80,7 +86,9 @@ impl Queue {
                 if entry.id > through || events.len() == EVENTS_MAX {
                     return Ok((events, next));
                 }
-                events.extend(self.take(&mut next, entry).await?);
+                if let Some(event) = self.advance(&mut next, entry).await? {
+                    events.push(event);
+                }
             }
             if is_last {
                 return Ok((events, next));
@@ -88,8 +96,15 @@ impl Queue {
         }
     }
 
-    async fn take(&self, cursor: &mut Cursor, entry: Entry) -> Result<Option<Event>, JournalError> {
+    /// Moves the cursor past an entry, and returns the entry's event if it must be sent.
+    async fn advance(
+        &self,
+        cursor: &mut Cursor,
+        entry: Entry,
+    ) -> Result<Option<Event>, JournalError> {
         let policy = &self.setup.policy;
+        // The cursor needs the incident's mode only for an opening entry. Otherwise, the incident is loaded only if the
+        // entry is sent.
         let mut incident = None;
         if kind_of(&entry) == Some(EventKind::Opened) {
             incident = self.incident(&entry).await?;

@@ -106,6 +106,8 @@ impl Worker {
         let (events, next) = self.queue.read(&self.cursor).await?;
         let mut pause = POLL_PERIOD;
         if let Some(notification) = Notification::new(&self.host, events) {
+            // Store the notification's extent before sending, so that a retry has the same ID and events, even under
+            // another leader.
             self.cursor.sending_through = Some(next.after);
             self.save().await?;
             self.send(&notification).await?;
@@ -119,8 +121,10 @@ impl Worker {
     /// Sends the notification. Returns `Ok` if it was delivered or permanently dropped, and an error if it must be
     /// retried.
     async fn send(&self, notification: &Notification) -> Result<(), Failure> {
-        let (name, medium) = (self.channel.name(), self.channel.medium().as_str());
-        let (id, events) = (&notification.id, notification.events.len());
+        let name = self.channel.name();
+        let medium = self.channel.medium().as_str();
+        let id = &notification.id;
+        let events = notification.events.len();
         match self.channel.send(notification).await {
             Ok(()) => {
                 ATTEMPTS.inc(&[medium, DELIVERED]);
@@ -141,9 +145,11 @@ impl Worker {
     /// Whether the notification's newest event is older than the retry period, by the database's clock.
     async fn has_expired(&self, notification: &Notification) -> bool {
         let period = self.queue.setup.notifications.notification_retry_period;
-        let now = self.queue.reader.now().await.ok();
-        now.zip(notification.events.last())
-            .is_some_and(|(now, event)| now.seconds_since(event.at) > period.as_secs_f64())
+        let Ok(now) = self.queue.reader.now().await else {
+            return false;
+        };
+        let newest = notification.events.last();
+        newest.is_some_and(|event| now.seconds_since(event.at) > period.as_secs_f64())
     }
 
     async fn save(&mut self) -> Result<(), JournalError> {
@@ -155,7 +161,12 @@ impl Worker {
     }
 
     fn set_backoff(&mut self, backoff: Option<Duration>) {
-        let change = f64::from(backoff.is_some()) - f64::from(self.backoff.is_some());
+        // The gauge counts the failing channels of a medium, so each worker only adds or removes itself.
+        let change = match (self.backoff, backoff) {
+            (None, Some(_)) => 1.0,
+            (Some(_), None) => -1.0,
+            _ => 0.0,
+        };
         FAILING.one(&[self.channel.medium().as_str()]).add(change);
         self.backoff = backoff;
     }
