@@ -63,10 +63,12 @@ pub(super) async fn switch(
 ) -> Vec<Result<(), Failure>> {
     let mut results = Vec::new();
     for call in calls(device, power.as_str()) {
-        results.push(match run(call, deadline).await {
-            Ok(output) if output.code != Some(0) => Err(unexpected(call, &output)),
-            result => result.map(drop),
-        });
+        let result = match run(call, deadline).await {
+            Ok(output) if output.code == Some(0) => Ok(()),
+            Ok(output) => Err(unexpected(call, &output)),
+            Err(failure) => Err(failure),
+        };
+        results.push(result);
     }
     results
 }
@@ -92,37 +94,45 @@ pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> V
         input: "action=metadata\n".to_owned(),
         ..Invocation::default()
     };
-    let declared = match process::run(&invocation, Deadline::after(METADATA_TIMEOUT)).await {
-        Ok(output)
-            if effect_of(program_name(agent)) == Effect::Unknown && is_fabric(&output.stdout) =>
-        {
-            return vec![format!(
-                "{agent}: cuts a connection and not the power, by its own metadata; remove its level"
-            )];
-        }
-        Ok(output) if output.code == Some(0) => parameters(&output.stdout),
-        Ok(output) => return vec![format!("{agent}: metadata: {}", exit(&output))],
+    let output = match process::run(&invocation, Deadline::after(METADATA_TIMEOUT)).await {
+        Ok(output) => output,
         Err(error) => return vec![format!("{agent}: {error}")],
     };
-    let names: BTreeSet<_> = devices
-        .iter()
-        .flat_map(|device| device.options.keys())
-        .collect();
-    let unknown = names
-        .into_iter()
-        .filter(|name| !declared.is_empty() && !declared.contains(*name));
+    if effect_of(program_name(agent)) == Effect::Unknown && is_fabric(&output.stdout) {
+        return vec![format!(
+            "{agent}: cuts a connection and not the power, by its own metadata; remove its level"
+        )];
+    }
+    if output.code != Some(0) {
+        return vec![format!("{agent}: metadata: {}", exit(&output))];
+    }
+
+    let mut problems = Vec::new();
+    let declared = parameters(&output.stdout);
+    // Metadata without any parameter does not show which options the agent accepts.
+    if !declared.is_empty() {
+        let used: BTreeSet<_> = devices
+            .iter()
+            .flat_map(|device| device.options.keys())
+            .collect();
+        for name in used {
+            if !declared.contains(name) {
+                problems.push(format!("{agent}: has no option {name}"));
+            }
+        }
+    }
+
     let tools: BTreeSet<_> = devices
         .iter()
         .filter(|device| device.is_ipmi())
         .map(|device| ipmitool(device))
         .collect();
-    let missing = tools
-        .into_iter()
-        .filter(|tool| process::locate(tool).is_none());
-    unknown
-        .map(|name| format!("{agent}: has no option {name}"))
-        .chain(missing.map(|tool| format!("{tool}: not installed")))
-        .collect()
+    for tool in tools {
+        if process::locate(tool).is_none() {
+            problems.push(format!("{tool}: not installed"));
+        }
+    }
+    problems
 }
 
 /// Whether the metadata describes a fabric fence agent, which disconnects the host but leaves it running. Such an agent
@@ -156,13 +166,12 @@ async fn run(call: Call<'_>, deadline: Deadline) -> Result<Output, Failure> {
     })
 }
 
-fn invocation(
-    Call {
+fn invocation(call: Call<'_>) -> Invocation<'_> {
+    let Call {
         device,
         plug,
         action,
-    }: Call<'_>,
-) -> Invocation<'_> {
+    } = call;
     // The action is written first, so that truncated input cannot trigger the agent's default action, which is reboot.
     let mut input = format!("action={action}\n");
     // By default the agent pauses for 2 s before it polls the result. The decider reads the state twice itself.
@@ -174,8 +183,13 @@ fn invocation(
     }
     let mut environment = Vec::new();
     for (name, value) in &device.options {
-        let value = plug.filter(|_| name == "plug").unwrap_or(value.expose());
+        // The option may list several outlets, but this call is for one of them.
+        let value = match plug {
+            Some(plug) if name == "plug" => plug,
+            _ => value.expose(),
+        };
         match (name.as_str(), value) {
+            // Only the first outlet waits, because the outlets are switched one after another.
             ("delay", _) if device.plugs().first() != Some(&plug) => {}
             ("password", password) if device.is_ipmi() => {
                 environment.push((IPMI_PASSWORD_VARIABLE, password));
@@ -204,14 +218,12 @@ fn invocation(
     }
 }
 
-fn unexpected(
-    Call {
+fn unexpected(call: Call<'_>, output: &Output) -> Failure {
+    let Call {
         device,
         plug,
         action,
-    }: Call<'_>,
-    output: &Output,
-) -> Failure {
+    } = call;
     let reason = last_message(&output.stderr).or_else(|| last_message(&output.stdout));
     let reason = device.redact(reason.unwrap_or("no output"));
     Failure {

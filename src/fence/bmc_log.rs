@@ -20,12 +20,12 @@ pub(super) async fn read(level: &Level, from: u16, deadline: Deadline) -> Result
     match &level.devices[..] {
         [device] if device.is_ipmi() => events(device, from, deadline)
             .await
-            .map_err(|it| it.to_string()),
+            .map_err(|error| error.to_string()),
         [device] if device.is_redfish() => {
             let system = redfish::system(device, deadline).await?;
             let state = system
                 .pointer("/BootProgress/LastState")
-                .and_then(|it| it.as_str());
+                .and_then(|state| state.as_str());
             let state = state.ok_or("the system reports no boot progress")?;
             Ok(BmcLog::BootProgress(format!("{state:.64}")))
         }
@@ -35,17 +35,13 @@ pub(super) async fn read(level: &Level, from: u16, deadline: Deadline) -> Result
 
 async fn events(device: &Device, from: u16, deadline: Deadline) -> Result<BmcLog, IpmiError> {
     let malformed = || IpmiError::Other("the BMC sent a malformed event log".to_owned());
-    let (mut entries, mut id) = (Vec::new(), from);
+    let mut entries = Vec::new();
+    let mut id = from;
     while entries.len() < ENTRIES_MAX {
         // A whole entry, from offset 0, can be read without a reservation.
         let [low, high] = id.to_le_bytes();
-        let response = match ipmi::raw(
-            device,
-            &[STORAGE, GET_ENTRY, 0, 0, low, high, 0, 0xff],
-            deadline,
-        )
-        .await
-        {
+        let request = [STORAGE, GET_ENTRY, 0, 0, low, high, 0, 0xff];
+        let response = match ipmi::raw(device, &request, deadline).await {
             Err(IpmiError::NotPresent) => break,
             response => response?,
         };

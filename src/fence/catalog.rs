@@ -61,18 +61,25 @@ pub(super) fn is_external(agent: &str) -> bool {
     is_among(agent, EXTERNAL)
 }
 
+/// Whether the agent is one of `names`, which are separated by spaces and lack the prefix `fence_`.
 fn is_among(agent: &str, names: &str) -> bool {
     let mut names = names.split(' ');
     names.any(|name| agent.strip_prefix("fence_") == Some(name))
 }
 
 pub(super) fn effect_of(agent: &str) -> Effect {
-    let is_in = |names: &str| is_among(agent, names);
-    let reason = |table: &[(&str, &'static str)]| Some(table.iter().find(|it| is_in(it.0))?.1);
-    match (reason(&REFUSED), reason(&WITHOUT_POWER)) {
-        (Some(reason), _) => Effect::Refused(reason),
-        (_, Some(reason)) => Effect::LeavesRunning(reason),
-        _ if is_in(WITH_POWER) => Effect::CutsPower,
-        _ => Effect::Unknown,
+    if let Some(reason) = reason_in(&REFUSED, agent) {
+        Effect::Refused(reason)
+    } else if let Some(reason) = reason_in(&WITHOUT_POWER, agent) {
+        Effect::LeavesRunning(reason)
+    } else if is_among(agent, WITH_POWER) {
+        Effect::CutsPower
+    } else {
+        Effect::Unknown
     }
+}
+
+fn reason_in(table: &[(&str, &'static str)], agent: &str) -> Option<&'static str> {
+    let (_, reason) = table.iter().find(|(names, _)| is_among(agent, names))?;
+    Some(reason)
 }

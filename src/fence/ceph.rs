@@ -92,6 +92,7 @@ impl Cluster {
         clients: impl Future<Output = Option<BTreeSet<IpAddr>>>,
         deadline: Deadline,
     ) -> Result<CephCluster, Failure> {
+        // The lock is held throughout, so that concurrent checks share this result instead of repeating the commands.
         let mut last = self.last_check.lock().await;
         if let Some((at, result)) = &*last
             && clock::now() < *at + CHECK_REUSE
@@ -152,6 +153,7 @@ impl Cluster {
             self.run(&command, deadline).await
         };
         let result = try_join_all(addresses.iter().map(change)).await;
+        // A cached check shows the old blocklist. A running check is not waited for, so that it cannot delay a fence.
         if let Ok(mut last) = self.last_check.try_lock() {
             *last = None;
         }
@@ -208,8 +210,10 @@ impl Cluster {
 
     fn failure(&self, command: &[&str], kind: FailureKind, reason: &str) -> Failure {
         let reason = reason.replace(self.key.expose(), "***");
-        let reason = printable(&String::from_iter(reason.chars().take(MESSAGE_CHARS_MAX)));
-        let command = Vec::from_iter(command.iter().copied().take(3)).join(" ");
+        let reason: String = reason.chars().take(MESSAGE_CHARS_MAX).collect();
+        let reason = printable(&reason);
+        let words: Vec<&str> = command.iter().copied().take(3).collect();
+        let command = words.join(" ");
         Failure {
             kind,
             message: format!("ceph {}: {command}: {reason}", self.name),

@@ -48,12 +48,16 @@ impl CephClient {
             text: String,
         }
         let sessions: Vec<Session> = serde_json::from_str(output).ok()?;
-        let clients = sessions
-            .into_iter()
-            .filter(|it| it.con_type == "client" && it.entity_name.starts_with("client."));
+        let clients = sessions.into_iter().filter(|session| {
+            session.con_type == "client" && session.entity_name.starts_with("client.")
+        });
         let clients = clients.filter_map(|session| {
             // An entry with the nonce 0 would block the whole address.
-            let own = session.addrs.addrvec.first().filter(|it| it.nonce != 0)?;
+            let own = session
+                .addrs
+                .addrvec
+                .first()
+                .filter(|address| address.nonce != 0)?;
             Some(CephClient {
                 address: own.addr.parse().ok()?,
                 nonce: own.nonce,
@@ -67,8 +71,10 @@ impl CephClient {
     /// Whether the client may blocklist another, which librbd does before it breaks that client's lock.
     pub fn may_break_locks(&self) -> bool {
         self.monitor_caps.split([',', ';']).any(|grant| {
-            let words = grant.split([' ', '\t', '=', '"', '\'']);
-            let words = Vec::from_iter(words.filter(|it| !it.is_empty() && *it != "allow"));
+            let words: Vec<&str> = grant
+                .split([' ', '\t', '=', '"', '\''])
+                .filter(|word| !word.is_empty() && *word != "allow")
+                .collect();
             match words[..] {
                 ["profile", "rbd" | "rbd-mirror", ..] | ["command", "osd", "blocklist", ..] => true,
                 ["service", "osd", access, ..] | [access] | [access, "network", ..] => {
@@ -117,10 +123,8 @@ pub(super) async fn evict(
     addresses: &BTreeSet<IpAddr>,
     timeout: Duration,
 ) -> Vec<Result<(), Failure>> {
-    let (listing, deadline) = (
-        Deadline::after(LISTING_TIMEOUT.min(timeout)),
-        Deadline::after(timeout),
-    );
+    let listing = Deadline::after(LISTING_TIMEOUT.min(timeout));
+    let deadline = Deadline::after(timeout);
     let mut monitors = match cluster.query(&["mon", "dump"], maps::quorum, listing).await {
         Ok(monitors) => monitors,
         Err(failure) => return vec![Err(failure)],
@@ -132,18 +136,21 @@ pub(super) async fn evict(
             .await
             .map(drop)
     };
-    let of_monitor = |name: String| async move {
+    let evict_from_monitor = |name: String| async move {
         let mut clients = sessions(cluster, &name, listing).await?;
-        clients.retain(|it| addresses.contains(&it.address.ip()));
-        let results = stream::iter(clients)
+        clients.retain(|client| addresses.contains(&client.address.ip()));
+        // Wait for all commands, so that one failure does not cancel the others.
+        let results: Vec<_> = stream::iter(clients)
             .map(block)
-            .buffer_unordered(PARALLEL_MAX);
-        results.collect::<Vec<_>>().await.into_iter().collect()
+            .buffer_unordered(PARALLEL_MAX)
+            .collect()
+            .await;
+        results.into_iter().collect()
     };
     // A monitor on the host itself is off too, although it may still be listed in the quorum.
     monitors.retain(|(_, own)| own.is_disjoint(addresses));
-    let names = Vec::from_iter(monitors.into_iter().map(|(name, _)| name));
-    join_all(names.into_iter().map(of_monitor)).await
+    let names: Vec<String> = monitors.into_iter().map(|(name, _)| name).collect();
+    join_all(names.into_iter().map(evict_from_monitor)).await
 }
 
 async fn sessions(

@@ -67,9 +67,10 @@ impl CephAdmin {
         let output = run(config, &["mon", "dump", "--format=json"]).await;
         let output = output.map_err(LoginError::AdminLogin)?;
         let monitors = maps::monitors(&output).ok_or(LoginError::MonitorMap)?;
+        let addresses: Vec<String> = monitors.iter().map(ToString::to_string).collect();
         Ok(CephAdmin {
             config: config.to_owned(),
-            mon_host: Vec::from_iter(monitors.iter().map(ToString::to_string)).join(","),
+            mon_host: addresses.join(","),
         })
     }
 
@@ -77,7 +78,7 @@ impl CephAdmin {
     /// file.
     pub async fn create_login(&self) -> Result<Secret, LoginError> {
         let caps = COMMANDS
-            .map(|it| format!("allow command \"{it}\""))
+            .map(|command| format!("allow command \"{command}\""))
             .join(", ");
         let key = run(&self.config, &["auth", "get-or-create-key", USER]).await?;
         run(&self.config, &["auth", "caps", USER, "mon", &caps]).await?;
@@ -120,6 +121,7 @@ async fn run(config: &Path, command: &[&str]) -> Result<String, CommandError> {
         Ok(output) => printable(output.stderr.trim().lines().last().unwrap_or("no output")),
         Err(error) => error.to_string(),
     };
-    let name = Vec::from_iter(command.iter().copied().take(2)).join(" ");
+    let words: Vec<&str> = command.iter().copied().take(2).collect();
+    let name = words.join(" ");
     Err(CommandError { name, why })
 }

@@ -66,15 +66,16 @@ pub(super) fn quorum(output: &str) -> Option<Vec<(String, BTreeSet<IpAddr>)>> {
         daemon: Daemon,
     }
     let map: MonitorMap = serde_json::from_str(output).ok()?;
-    let members = map
-        .mons
-        .into_iter()
-        .filter(|it| map.quorum.contains(&it.rank));
-    Some(
-        members
-            .map(|it| (it.name, addresses(&[it.daemon]).map(|it| it.ip()).collect()))
-            .collect(),
-    )
+    let mut members = Vec::new();
+    for monitor in map.mons {
+        if map.quorum.contains(&monitor.rank) {
+            let ips = addresses(&[monitor.daemon])
+                .map(|address| address.ip())
+                .collect();
+            members.push((monitor.name, ips));
+        }
+    }
+    Some(members)
 }
 
 /// Reads the addresses of the OSDs that are up, and the blocklist, from `osd dump`.
@@ -95,8 +96,12 @@ pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
     }
     let mut map: OsdMap = serde_json::from_str(&with_finite_numbers(output)).ok()?;
     map.blocklist.extend(map.range_blocklist);
-    let up = map.osds.into_iter().filter(|it| it.up != 0);
-    let up = Vec::from_iter(up.map(|it| it.daemon));
+    let up: Vec<Daemon> = map
+        .osds
+        .into_iter()
+        .filter(|osd| osd.up != 0)
+        .map(|osd| osd.daemon)
+        .collect();
     let osds = addresses(&up).map(|address| address.ip()).collect();
     Some((osds, map.blocklist))
 }
@@ -111,7 +116,9 @@ pub(super) fn daemons(output: &str) -> Option<Vec<IpAddr>> {
         addrs: String,
     }
     let daemons: Vec<Metadata> = serde_json::from_str(output).ok()?;
-    let lists = daemons.iter().flat_map(|one| [&one.addr, &one.addrs]);
+    let lists = daemons
+        .iter()
+        .flat_map(|daemon| [&daemon.addr, &daemon.addrs]);
     Some(
         lists
             .flat_map(|list| list.split(','))
@@ -126,12 +133,13 @@ pub(super) fn daemons(output: &str) -> Option<Vec<IpAddr>> {
 pub(super) fn lasting(blocklist: &Blocklist, now: UtcTime) -> BTreeSet<IpAddr> {
     let year = |time: &str| time.split_once('-')?.0.parse::<u32>().ok();
     let this_year = year(&now.to_second_text()).unwrap_or(u32::MAX);
-    let whole = |(entry, until): (&String, &String)| {
+    let lasting_address = |(entry, until): (&String, &String)| {
         let address: SocketAddr = entry.strip_suffix("/0")?.parse().ok()?;
+        // A difference of one year may be only minutes, around New Year.
         let is_lasting = year(until)?.saturating_sub(this_year) >= 2;
         (address.port() == 0 && is_lasting).then_some(address.ip())
     };
-    blocklist.iter().filter_map(whole).collect()
+    blocklist.iter().filter_map(lasting_address).collect()
 }
 
 /// Returns the addresses and ranges at which all clients are blocklisted, as `ADDRESS/PREFIX`.
@@ -139,11 +147,15 @@ pub(super) fn listed(blocklist: &Blocklist) -> BTreeSet<String> {
     let range = |entry: &String| {
         let (address, number) = entry.trim_start_matches("cidr:").rsplit_once('/')?;
         let address: SocketAddr = address.parse().ok()?;
-        let prefix = match (address.port(), number) {
-            _ if entry.starts_with("cidr:") => number,
-            (0, "0") if address.is_ipv4() => "32",
-            (0, "0") => "128",
-            _ => return None,
+        let prefix = if entry.starts_with("cidr:") {
+            number
+        } else if address.port() != 0 || number != "0" {
+            // An entry with a port or a nonce blocks only one client.
+            return None;
+        } else if address.is_ipv4() {
+            "32"
+        } else {
+            "128"
         };
         Some(format!("{}/{prefix}", address.ip()))
     };
@@ -152,16 +164,17 @@ pub(super) fn listed(blocklist: &Blocklist) -> BTreeSet<String> {
 
 /// Replaces the bare `inf` and `nan` that some releases of Ceph 18 and 19 print as a large cluster's read balance.
 fn with_finite_numbers(output: &str) -> String {
-    let values = ["\":inf", "\":-inf", "\":nan", "\":-nan"].into_iter();
-    values.fold(output.to_owned(), |text, value| {
-        text.replace(value, "\":null")
-    })
+    let mut text = output.to_owned();
+    for value in ["\":inf", "\":-inf", "\":nan", "\":-nan"] {
+        text = text.replace(value, "\":null");
+    }
+    text
 }
 
 fn addresses(daemons: &[Daemon]) -> impl Iterator<Item = SocketAddr> {
     let vectors = daemons
         .iter()
-        .flat_map(|one| [&one.public_addrs, &one.cluster_addrs]);
+        .flat_map(|daemon| [&daemon.public_addrs, &daemon.cluster_addrs]);
     let addresses = vectors.flat_map(|vector| &vector.addrvec);
     addresses.filter_map(|address| address.addr.parse().ok())
 }
@@ -171,10 +184,12 @@ fn ip(text: &str) -> Option<IpAddr> {
     let text = text.split('/').next()?;
     let mut prefixes = ["[v2:", "[v1:", "v2:", "v1:"].into_iter();
     let text = prefixes
-        .find_map(|it| text.strip_prefix(it))
+        .find_map(|prefix| text.strip_prefix(prefix))
         .unwrap_or(text);
-    let with_port = || text.parse().ok().map(|address: SocketAddr| address.ip());
-    with_port().or_else(|| text.trim_matches(['[', ']']).parse().ok())
+    match text.parse::<SocketAddr>() {
+        Ok(address) => Some(address.ip()),
+        Err(_) => text.trim_matches(['[', ']']).parse().ok(),
+    }
 }
 
 #[cfg(test)]
@@ -201,8 +216,10 @@ mod tests {
     fn ranges_and_short_lived_entries_are_listed_but_single_clients_are_not() {
         let output = r#"{"osds":[],"range_blocklist":{"cidr:10.0.1.0:0/24":"","cidr:[fd00::]:0/64":""},
             "blocklist":{"10.0.0.1:0/0":"","[fd01::1]:0/0":"","10.0.0.3:0/24":"","10.0.0.4:6800/0":""}}"#;
+        let (_, blocklist) = osd_map(output).unwrap();
+        let ranges: Vec<String> = listed(&blocklist).into_iter().collect();
         assert_eq!(
-            Vec::from_iter(listed(&osd_map(output).unwrap().1)),
+            ranges,
             ["10.0.0.1/32", "10.0.1.0/24", "fd00::/64", "fd01::1/128"]
         );
     }

@@ -22,11 +22,10 @@ pub(super) fn find(hosts: &[HostEntry]) -> Vec<Problem> {
 }
 
 fn repeated_addresses(hosts: &[HostEntry]) -> Vec<Problem> {
-    let (mut owners, mut problems) = (BTreeMap::new(), Vec::new());
-    for (host, entry) in hosts
-        .iter()
-        .filter_map(|it| Some((it, it.storage.as_ref()?)))
-    {
+    let mut owners = BTreeMap::new();
+    let mut problems = Vec::new();
+    for host in hosts {
+        let Some(entry) = &host.storage else { continue };
         for address in &entry.level.addresses {
             if let Some((name, line)) = owners.insert(address, (&host.name, entry.line)) {
                 let message = format!("{address} is already used by {name} on line {line}");
@@ -44,10 +43,13 @@ fn repeated_hosts(hosts: &[HostEntry]) -> Vec<Problem> {
     let mut problems = Vec::new();
     for host in hosts {
         let name = host.name.trim_end_matches('.').to_ascii_lowercase();
+        // For `a.b.c`, these are `a` and `a.b`.
         let shorter = || name.match_indices('.').map(|(end, _)| name.split_at(end).0);
-        let similar = shorter().chain([&*name]).filter_map(|it| named.get(it));
-        let mut similar = similar.chain(extending.get(&name));
-        if let Some(other) = similar.find(|it| is_same_host(&it.name, &host.name)) {
+        let mut similar = shorter()
+            .chain([name.as_str()])
+            .filter_map(|candidate| named.get(candidate))
+            .chain(extending.get(&name));
+        if let Some(other) = similar.find(|other| is_same_host(&other.name, &host.name)) {
             let message = format!("already listed as {} on line {}", other.name, other.line);
             problems.push(problem(host, host.line, message));
         }
@@ -73,6 +75,7 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
     for host in hosts {
         for device in host.levels.iter().flat_map(|level| &level.devices) {
             let mut selectors = device.address();
+            // Devices without an address are grouped by their agent.
             let ip = selectors.remove("ip").ok_or(device.agent_name());
             let port = selectors.remove("ipport");
             let port = port.filter(|port| !STANDARD_PORTS.contains(&port.as_str()));
@@ -84,7 +87,8 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
             let earlier = endpoints.entry((ip, port)).or_default();
             match earlier.conflict(&this) {
                 Some(other) => {
-                    let (name, line) = (&other.host.name, other.device.line);
+                    let name = &other.host.name;
+                    let line = other.device.line;
                     let device_name = device.describe();
                     let message = format!("{device_name} is already used by {name} on line {line}");
                     problems.push(problem(host, device.line, message));
@@ -101,28 +105,30 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
 struct Endpoint<'a> {
     uses: Vec<Use<'a>>,
     /// The positions in `uses`, by the names of their selectors.
-    kinds: BTreeMap<Vec<&'a str>, Kind<'a>>,
+    indexes: BTreeMap<Vec<&'a str>, Index<'a>>,
 }
 
+/// The positions of the uses that have the same selector names.
 #[derive(Default)]
-struct Kind<'a> {
+struct Index<'a> {
     all: Vec<usize>,
+    /// The positions by a selector's name and one of its comma-separated values.
     by_value: BTreeMap<(&'a str, String), Vec<usize>>,
 }
 
 impl<'a> Endpoint<'a> {
     fn push(&mut self, this: Use<'a>) {
-        let kind = self
-            .kinds
-            .entry(this.selectors.keys().copied().collect())
-            .or_default();
-        kind.all.push(self.uses.len());
+        let position = self.uses.len();
+        let names = this.selectors.keys().copied().collect();
+        let index = self.indexes.entry(names).or_default();
+        index.all.push(position);
         for (name, value) in &this.selectors {
             for part in value.split(',') {
-                kind.by_value
+                index
+                    .by_value
                     .entry((name, part.to_owned()))
                     .or_default()
-                    .push(self.uses.len());
+                    .push(position);
             }
         }
         self.uses.push(this);
@@ -130,25 +136,42 @@ impl<'a> Endpoint<'a> {
 
     /// The first use that conflicts with `this`. Only those that share its rarest selector value are compared.
     fn conflict(&self, this: &Use<'a>) -> Option<&Use<'a>> {
-        let first = self.kinds.iter().filter_map(|(names, kind)| {
-            let sharing = |name: &&'a str| {
-                let parts = this.selectors.get(name)?.split(',');
-                let lists = parts.filter_map(|part| kind.by_value.get(&(*name, part.to_owned())));
-                Some(Vec::from_iter(lists))
-            };
-            let size = |lists: &Vec<&Vec<usize>>| lists.iter().map(|it| it.len()).sum::<usize>();
-            let rarest = names.iter().filter_map(sharing).min_by_key(size);
-            let conflicts = |index: &usize| {
-                self.uses
-                    .get(*index)
-                    .is_some_and(|it| this.conflicts_with(it))
-            };
-            let lists = rarest.unwrap_or_else(|| vec![&kind.all]).into_iter();
-            lists
-                .filter_map(|list| list.iter().copied().find(conflicts))
-                .min()
-        });
-        self.uses.get(first.min()?)
+        let conflicts = |position: &usize| {
+            self.uses
+                .get(*position)
+                .is_some_and(|other| this.conflicts_with(other))
+        };
+        // Each list is in ascending order, so only its first conflict matters.
+        let first = self
+            .indexes
+            .iter()
+            .flat_map(|(names, index)| index.candidates(names, this))
+            .filter_map(|positions| positions.iter().copied().find(conflicts))
+            .min()?;
+        self.uses.get(first)
+    }
+}
+
+impl<'a> Index<'a> {
+    /// Returns lists of positions that include every use that conflicts with `this`. `names` are the selectors of the
+    /// indexed uses.
+    fn candidates(&self, names: &[&'a str], this: &Use<'a>) -> Vec<&Vec<usize>> {
+        let mut by_selector = Vec::new();
+        for &name in names {
+            if let Some(value) = this.selectors.get(name) {
+                let lists: Vec<&Vec<usize>> = value
+                    .split(',')
+                    .filter_map(|part| self.by_value.get(&(name, part.to_owned())))
+                    .collect();
+                by_selector.push(lists);
+            }
+        }
+        // A conflict must match on every common selector, so the rarest one suffices. Without a common selector, any
+        // use may conflict.
+        by_selector
+            .into_iter()
+            .min_by_key(|lists| lists.iter().map(|list| list.len()).sum::<usize>())
+            .unwrap_or_else(|| vec![&self.all])
     }
 }
 
@@ -162,18 +185,21 @@ impl Use<'_> {
         {
             return false;
         }
-        self.selectors.iter().all(|(name, value)| {
-            other
-                .selectors
-                .get(name)
-                .is_none_or(|other_value| match *name {
-                    "plug" => value
-                        .split(',')
-                        .any(|plug| other_value.split(',').any(|other_plug| other_plug == plug)),
-                    _ => value == other_value,
-                })
-        })
+        self.selectors
+            .iter()
+            .all(|(name, value)| match other.selectors.get(name) {
+                None => true,
+                Some(other_value) if *name == "plug" => share_a_plug(value, other_value),
+                Some(other_value) => value == other_value,
+            })
     }
+}
+
+/// Whether two comma-separated lists of outlets overlap.
+fn share_a_plug(plugs: &str, other_plugs: &str) -> bool {
+    plugs
+        .split(',')
+        .any(|plug| other_plugs.split(',').any(|other| other == plug))
 }
 
 fn problem(host: &HostEntry, line: usize, message: String) -> Problem {

@@ -76,6 +76,7 @@ impl Level {
     pub(super) fn new(devices: Vec<Device>) -> Self {
         let mut addresses: Vec<_> = devices.iter().map(Device::fingerprint).collect();
         let mut names: Vec<_> = devices.iter().map(Device::describe).collect();
+        // The ID must not depend on the order of the devices in the file.
         addresses.sort();
         names.sort();
         let digest = Sha256::digest(addresses.join("\n\n"));
@@ -88,7 +89,9 @@ impl Level {
 
     /// Whether all devices keep working when the host loses all power.
     pub(super) fn is_external(&self) -> bool {
-        self.devices.iter().all(|it| is_external(it.agent_name()))
+        self.devices
+            .iter()
+            .all(|device| is_external(device.agent_name()))
     }
 
     /// Returns the reason why this level cannot cut the power, or None if no such defect is known.
@@ -125,9 +128,12 @@ impl Device {
     pub(super) fn late_start(&self, timeout: Duration) -> Option<String> {
         let delay: f64 = self.option("delay")?.trim().parse().ok()?;
         let timeout = timeout.as_secs_f64();
-        (delay >= timeout).then(|| {
-            format!("delay is {delay} s, so the agent would reach fence_timeout ({timeout} s) before it sends off; remove delay")
-        })
+        if delay >= timeout {
+            return Some(format!(
+                "delay is {delay} s, so the agent would reach fence_timeout ({timeout} s) before it sends off; remove delay"
+            ));
+        }
+        None
     }
 
     /// Returns each outlet that the device controls. A device without outlets yields a single None.
@@ -154,8 +160,9 @@ impl Device {
     /// Returns the options that identify the device, with normalized values.
     pub(super) fn address(&self) -> BTreeMap<&str, String> {
         let options = self.options.iter().filter(|(name, _)| is_address(name));
-        let normal = options.map(|(name, value)| (name.as_str(), normal(name, value.expose())));
-        normal.collect()
+        options
+            .map(|(name, value)| (name.as_str(), normalize(name, value.expose())))
+            .collect()
     }
 
     /// Describes the device for messages, such as `fence_apc 10.0.1.1 plug 3`.
@@ -166,10 +173,15 @@ impl Device {
     /// Describes one of the device's outlets for messages.
     pub(super) fn describe_plug(&self, plug: Option<&str>) -> String {
         let mut address = self.address();
-        address.extend(plug.map(|plug| ("plug", normal("plug", plug))));
+        if let Some(plug) = plug {
+            address.insert("plug", normalize("plug", plug));
+        }
         let mut text = self.agent_name().to_owned();
         for (name, prefix) in [("ip", " "), ("ipport", " port "), ("plug", " plug ")] {
-            text.extend(address.get(name).map(|value| format!("{prefix}{value}")));
+            if let Some(value) = address.get(name) {
+                text += prefix;
+                text += value;
+            }
         }
         text
     }
@@ -193,9 +205,11 @@ impl Device {
             if self.option("ip").is_none() {
                 problems.push(format!("{agent} needs ip"));
             }
-            let unused = ["plug", "use_sudo", "sudo_path"].into_iter();
-            let unused = unused.filter(|name| self.options.contains_key(*name));
-            problems.extend(unused.map(|name| format!("{name} is not allowed with {agent}")));
+            for name in ["plug", "use_sudo", "sudo_path"] {
+                if self.options.contains_key(name) {
+                    problems.push(format!("{name} is not allowed with {agent}"));
+                }
+            }
         }
         if self.is_ipmi() {
             // The agent inserts the values of these options into ipmitool's command line without quoting them.
@@ -206,14 +220,11 @@ impl Device {
                 "ipmitool_timeout",
                 "target",
             ];
-            let is_word = |value: &str| {
-                !value.is_empty()
-                    && !value.contains(|c: char| c.is_whitespace() || "'\"\\".contains(c))
-            };
-            let split = pasted
-                .into_iter()
-                .filter(|name| !self.option(name).is_none_or(is_word));
-            problems.extend(split.map(|name| format!("{name} must be one word without quotes")));
+            for name in pasted {
+                if self.option(name).is_some_and(|value| !is_shell_word(value)) {
+                    problems.push(format!("{name} must be one word without quotes"));
+                }
+            }
         }
         problems
     }
@@ -230,10 +241,12 @@ impl Device {
             hidden.extend(words.filter(|word| word.len() >= 3));
         }
         hidden.retain(|text| !text.is_empty());
+        // Replace the longest texts first, because a secret contains its own parts.
         hidden.sort_by_key(|text| std::cmp::Reverse(text.len()));
-        let redacted = hidden
-            .iter()
-            .fold(line.to_owned(), |line, text| line.replace(text, "\0"));
+        let mut redacted = line.to_owned();
+        for text in hidden {
+            redacted = redacted.replace(text, "\0");
+        }
         let shown = redacted.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
         ha_support::text::printable(&shown.replace('\0', "***"))
     }
@@ -244,7 +257,13 @@ pub(super) fn program_name(program: &str) -> &str {
     program.rsplit('/').next().unwrap_or_default()
 }
 
-fn normal(name: &str, value: &str) -> String {
+/// Whether the value remains one word if it is put in a command line without quoting.
+fn is_shell_word(value: &str) -> bool {
+    !value.is_empty() && !value.contains(|c: char| c.is_whitespace() || "'\"\\".contains(c))
+}
+
+/// Returns the canonical spelling of an option's value, so that two spellings identify the same device.
+fn normalize(name: &str, value: &str) -> String {
     let number = |text: &str| {
         text.parse::<u32>()
             .map_or_else(|_| text.to_owned(), |n| n.to_string())

@@ -42,19 +42,19 @@ impl Fencer {
     ) -> Self {
         let names: HostNames<'_> = hosts.into_iter().collect();
         let inexact = names.resolve_all(file.host_names());
-        let entries = file.host_names().enumerate().filter_map(|(index, name)| {
-            match inexact
+        let mut entries = BTreeMap::new();
+        for (index, name) in file.host_names().enumerate() {
+            let resolved = inexact
                 .get(name)
                 .cloned()
-                .unwrap_or_else(|| names.resolve(name))
-            {
-                Resolved::Host(host) => Some((host.to_owned(), index)),
-                Resolved::Ambiguous(_) | Resolved::Unknown => None,
+                .unwrap_or_else(|| names.resolve(name));
+            if let Resolved::Host(host) = resolved {
+                entries.insert(host.to_owned(), index);
             }
-        });
+        }
         Fencer {
             file: file.clone(),
-            entries: Arc::new(entries.collect()),
+            entries: Arc::new(entries),
             timeout,
         }
     }
@@ -89,11 +89,8 @@ impl Fencer {
     /// Reads the power state of a fence level. The state is off only if all devices and outlets of the level report
     /// off.
     pub async fn power_status(&self, host: &str, level: &str) -> Result<Power, Failure> {
-        let outlets = status(
-            self.power_level(host, level)?,
-            Deadline::after(self.timeout),
-        )
-        .await?;
+        let level = self.power_level(host, level)?;
+        let outlets = status(level, Deadline::after(self.timeout)).await?;
         let is_off = outlets.iter().all(|(_, state)| *state == Power::Off);
         Ok(if is_off { Power::Off } else { Power::On })
     }
@@ -120,7 +117,7 @@ impl Fencer {
         let storage = entry
             .storage
             .iter()
-            .map(|it| self.check_storage(&it.level, deadline));
+            .map(|storage| self.check_storage(&storage.level, deadline));
         let (power, storage) = tokio::join!(join_all(power), join_all(storage));
         Ok([power, storage].concat())
     }
@@ -138,8 +135,10 @@ impl Fencer {
     /// Blocklists the individual clients that are connected from these addresses, on every Ceph cluster.
     pub async fn evict_clients(&self, addresses: &BTreeSet<IpAddr>) -> Result<(), Failure> {
         let clusters = self.file.clusters.iter();
-        let results = join_all(clusters.map(|it| ceph_clients::evict(it, addresses, self.timeout)));
-        combine(results.await.concat()).map(drop)
+        let evictions =
+            clusters.map(|cluster| ceph_clients::evict(cluster, addresses, self.timeout));
+        let results = join_all(evictions).await.concat();
+        combine(results).map(drop)
     }
 
     /// Reads the daemons and the blocklist of a Ceph cluster.
@@ -159,7 +158,11 @@ impl Fencer {
             )));
         }
         Ok(Sessions {
-            clients: lists.values().flatten().map(|it| it.address.ip()).collect(),
+            clients: lists
+                .values()
+                .flatten()
+                .map(|client| client.address.ip())
+                .collect(),
             quorum: lists.into_keys().collect(),
             expected: BTreeSet::new(),
         })
@@ -215,7 +218,7 @@ impl Fencer {
             // `doctor` reports a login that may not list the clients.
             let clients = async {
                 let clients = ceph_clients::list(cluster, deadline).await.ok()?;
-                Some(clients.iter().map(|it| it.address.ip()).collect())
+                Some(clients.iter().map(|client| client.address.ip()).collect())
             };
             cluster.check(clients, deadline).await
         };
@@ -234,7 +237,11 @@ impl Fencer {
     }
 
     fn cluster(&self, name: &str) -> Result<&Cluster, Failure> {
-        let cluster = self.file.clusters.iter().find(|one| one.name == name);
+        let cluster = self
+            .file
+            .clusters
+            .iter()
+            .find(|cluster| cluster.name == name);
         let missing = || not_sent(format!("the devices file has no Ceph cluster {name}"));
         cluster.map(Arc::as_ref).ok_or_else(missing)
     }
@@ -251,7 +258,10 @@ impl Fencer {
     /// because an earlier release may have powered it off.
     fn power_level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
         let level = self.level(host, id)?;
-        level.defect().map_or(Ok(level), |why| Err(not_sent(why)))
+        match level.defect() {
+            Some(why) => Err(not_sent(why)),
+            None => Ok(level),
+        }
     }
 
     fn level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
@@ -269,44 +279,66 @@ async fn status(level: &Level, deadline: Deadline) -> Result<Vec<(String, Power)
 /// Checks one fence level of a running host. The result is off if any outlet is off, because that outlet may belong to
 /// another machine.
 async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelCheck {
-    let check_device = async |device: &Device| {
-        if let Some(why) = device.late_start(timeout) {
-            return Err(not_sent(why));
-        }
-        match agent::status(device, deadline).await {
-            Err(failure) => Err(redfish::refusal(device, deadline)
-                .await
-                .map_or(failure, not_sent)),
-            outlets => outlets,
-        }
-    };
-    let checks = Vec::from_iter(level.devices.iter().map(check_device));
-    let outlets = combine(join_all(checks).await).map(|it| it.concat());
-    let off = outlets.iter().flatten().filter(|it| it.1 == Power::Off);
-    let mut outlets_off = Vec::from_iter(off.map(|(name, _)| name.clone()));
-    let state = if outlets_off.is_empty() {
-        Power::On
-    } else {
-        Power::Off
-    };
-    // List the outlets only if there are several. For a single outlet, the level's ID already names the device.
-    outlets_off.retain(|_| outlets.as_ref().is_ok_and(|it| it.len() > 1));
-    let power = outlets.map(|_| state).map_err(|failure| failure.message);
-    let (mut uuids, mut log) = (Vec::new(), None);
-    if power.is_ok() {
-        let devices = level.devices.iter();
-        uuids = join_all(devices.map(|device| system_uuid::read(device, deadline))).await;
-        uuids.dedup();
-        log = bmc_log::read(level, LogEntry::LAST, deadline).await.ok();
-    }
-    LevelCheck {
+    let mut check = LevelCheck {
         level: level.id.clone(),
-        power,
-        system_uuid: uuids.pop().flatten().filter(|_| uuids.is_empty()),
-        outlets_off,
+        power: Ok(Power::On),
+        system_uuid: None,
+        outlets_off: Vec::new(),
         ceph: None,
-        log,
+        log: None,
+    };
+
+    let device_checks: Vec<_> = level
+        .devices
+        .iter()
+        .map(|device| check_device(device, deadline, timeout))
+        .collect();
+    let outlets = match combine(join_all(device_checks).await) {
+        Ok(outlets_by_device) => outlets_by_device.concat(),
+        Err(failure) => {
+            check.power = Err(failure.message);
+            return check;
+        }
+    };
+    for (name, state) in &outlets {
+        if *state == Power::Off {
+            check.power = Ok(Power::Off);
+            // List the outlets only if there are several. For a single outlet, the level's ID already names the device.
+            if outlets.len() > 1 {
+                check.outlets_off.push(name.clone());
+            }
+        }
     }
+
+    let devices = level.devices.iter();
+    let mut uuids = join_all(devices.map(|device| system_uuid::read(device, deadline))).await;
+    // The level has a system UUID only if all its devices report the same one.
+    uuids.dedup();
+    if uuids.len() == 1 {
+        check.system_uuid = uuids.pop().flatten();
+    }
+
+    check.log = bmc_log::read(level, LogEntry::LAST, deadline).await.ok();
+    check
+}
+
+/// Reads the state of a device's outlets. Also fails if the device could not be powered off within `timeout`.
+async fn check_device(
+    device: &Device,
+    deadline: Deadline,
+    timeout: Duration,
+) -> Result<Vec<(String, Power)>, Failure> {
+    if let Some(why) = device.late_start(timeout) {
+        return Err(not_sent(why));
+    }
+    let result = agent::status(device, deadline).await;
+    // `fence_redfish` prints only a traceback for a refused login, so ask the BMC for a better message.
+    if result.is_err()
+        && let Some(why) = redfish::refusal(device, deadline).await
+    {
+        return Err(not_sent(why));
+    }
+    result
 }
 
 /// Fails if any device failed. The request counts as not sent only if no device received it.

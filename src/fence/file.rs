@@ -33,19 +33,13 @@ impl DevicesFile {
             path: path.to_owned(),
             source,
         })?;
-        let mut problems = Vec::from_iter(contents.exposure.map(Problem::of_file));
+        let mut problems = Vec::new();
+        if let Some(exposure) = contents.exposure {
+            problems.push(Problem::of_file(exposure));
+        }
         match yaml::read(&contents.text) {
             Ok(root) => {
-                let mut passwords = BTreeMap::new();
-                let login = path.with_file_name(ceph_login::FILE_NAME);
-                let login = login.exists().then(|| read_secret("the file", &login));
-                let parsed = parse::parse(&root, login, &mut |key, name| {
-                    let file = path.parent().unwrap_or(path).join(name);
-                    passwords
-                        .entry(file)
-                        .or_insert_with_key(|file| read_secret(key, file))
-                        .clone()
-                });
+                let parsed = parse_with_secrets(&root, path);
                 problems.extend(parsed.problems);
                 problems.extend(conflicts::find(&parsed.hosts));
                 if problems.is_empty() {
@@ -96,9 +90,10 @@ impl DevicesFile {
     /// One warning for each agent that is not known to cut the power.
     pub fn unknown_agents(&self) -> BTreeSet<String> {
         let agents = self.devices().map(|(_, device)| device.agent_name());
-        let unknown = BTreeSet::from_iter(agents).into_iter();
-        let unknown = unknown.filter(|agent| effect_of(agent) == Effect::Unknown);
-        unknown
+        let agents: BTreeSet<&str> = agents.collect();
+        agents
+            .into_iter()
+            .filter(|agent| effect_of(agent) == Effect::Unknown)
             .map(|agent| {
                 format!("{agent} is not known to cut the power; verify its level only if it does")
             })
@@ -137,6 +132,22 @@ impl DevicesFile {
         }
         problems.into_iter().collect()
     }
+}
+
+/// Parses the devices file at `path`, and reads the secret files that it refers to.
+fn parse_with_secrets(root: &yaml::Node, path: &Path) -> parse::Parsed {
+    let login = path.with_file_name(ceph_login::FILE_NAME);
+    let login = login.exists().then(|| read_secret("the file", &login));
+
+    // Many devices may share a password file, so each file is read only once.
+    let mut secrets = BTreeMap::new();
+    let directory = path.parent().unwrap_or(path);
+    parse::parse(root, login, &mut |key, name| {
+        secrets
+            .entry(directory.join(name))
+            .or_insert_with_key(|file| read_secret(key, file))
+            .clone()
+    })
 }
 
 fn read_secret(key: &str, path: &Path) -> Result<Secret, String> {

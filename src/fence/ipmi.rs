@@ -38,14 +38,11 @@ pub(super) async fn raw(
         ("-t", "target"),
         ("-y", "hexadecimal_kg"),
     ] {
-        arguments.extend(
-            device
-                .option(name)
-                .into_iter()
-                .flat_map(|value| [flag, value]),
-        );
+        if let Some(value) = device.option(name) {
+            arguments.extend([flag, value]);
+        }
     }
-    let request = Vec::from_iter(request.iter().map(|byte| format!("{byte:#04x}")));
+    let request: Vec<String> = request.iter().map(|byte| format!("{byte:#04x}")).collect();
     arguments.push("raw");
     arguments.extend(request.iter().map(String::as_str));
     let invocation = Invocation {
@@ -60,15 +57,19 @@ pub(super) async fn raw(
     let output = process::run(&invocation, deadline)
         .await
         .map_err(|error| IpmiError::Other(format!("ipmitool: {error}")))?;
-    let bytes = output
+    let bytes: Result<Vec<u8>, _> = output
         .stdout
         .split_whitespace()
-        .map(|it| u8::from_str_radix(it, 16));
-    match (output.code, bytes.collect()) {
-        (Some(0), Ok(bytes)) => Ok(bytes),
-        _ if output.stderr.contains(NOT_PRESENT) => Err(IpmiError::NotPresent),
-        _ => Err(IpmiError::Other(
-            device.redact(&format!("ipmitool failed: {}", output.stderr.trim())),
-        )),
+        .map(|hex| u8::from_str_radix(hex, 16))
+        .collect();
+    if output.code == Some(0)
+        && let Ok(bytes) = bytes
+    {
+        return Ok(bytes);
     }
+    if output.stderr.contains(NOT_PRESENT) {
+        return Err(IpmiError::NotPresent);
+    }
+    let message = format!("ipmitool failed: {}", output.stderr.trim());
+    Err(IpmiError::Other(device.redact(&message)))
 }

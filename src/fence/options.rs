@@ -89,12 +89,11 @@ pub(super) fn is_secret(name: &str) -> bool {
 
 /// Whether the option may be part of a device's identity. Unknown options are assumed to be part of it.
 pub(super) fn is_address(name: &str) -> bool {
-    let is_tuning = TUNING.contains(&name)
-        || TUNING_PREFIXES
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
-        || name.ends_with("_timeout")
-        || name.ends_with("_path");
+    let has_tuning_prefix = TUNING_PREFIXES
+        .iter()
+        .any(|prefix| name.starts_with(prefix));
+    let has_tuning_suffix = name.ends_with("_timeout") || name.ends_with("_path");
+    let is_tuning = TUNING.contains(&name) || has_tuning_prefix || has_tuning_suffix;
     !is_tuning && !is_secret(name)
 }
 
@@ -112,27 +111,38 @@ pub(super) fn validate(name: &str, value: &str) -> Result<(), String> {
     if let Some((_, reason)) = REFUSED.iter().find(|(refused, _)| *refused == name) {
         return Err(format!("{name} is not allowed: {reason}"));
     }
+    match unmet_requirement(name, value) {
+        Some(requirement) => Err(format!("{name} must be {requirement}")),
+        None => Ok(()),
+    }
+}
+
+/// Returns what the option's value must be, if it is not.
+fn unmet_requirement(name: &str, value: &str) -> Option<&'static str> {
+    // Agents read one option per line, so a line break would inject another option.
     let is_break = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');
+    if value.contains(is_break) {
+        return Some("one line without control characters");
+    }
+    if value.len() > VALUE_BYTES_MAX {
+        return Some("at most 4096 bytes long");
+    }
+
+    let is_plug = |plug: &str| !plug.is_empty() && plug.trim() == plug;
     let requirement = match name {
-        _ if value.contains(is_break) => "one line without control characters",
-        _ if value.len() > VALUE_BYTES_MAX => "at most 4096 bytes long",
         "method" if !value.eq_ignore_ascii_case("onoff") => {
             "onoff: a power cycle does not keep the host off"
         }
         "ip" if !is_network_address(value) => "an IP address or a DNS name; a port goes in ipport",
         "ipport" if !value.parse::<u16>().is_ok_and(|port| port > 0) => "a port from 1 to 65535",
-        "plug"
-            if value
-                .split(',')
-                .any(|plug| plug.is_empty() || plug.trim() != plug) =>
-        {
+        "plug" if !value.split(',').all(is_plug) => {
             "one name, or several separated by commas without spaces"
         }
         "lanplus" | "ssl_insecure" if boolean(value).is_none() => "true or false",
         "systems_uri" | "redfish_uri" if !value.starts_with('/') => "a path that starts with /",
-        _ => return Ok(()),
+        _ => return None,
     };
-    Err(format!("{name} must be {requirement}"))
+    Some(requirement)
 }
 
 /// Whether the text is an IP address or a DNS name.

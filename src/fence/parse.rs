@@ -7,7 +7,7 @@
 
 mod ceph;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -103,6 +103,7 @@ impl Parser<'_> {
         });
     }
 
+    /// Reports a problem, and returns None in place of the invalid value.
     fn refuse<T>(&mut self, line: usize, message: impl Into<String>) -> Option<T> {
         self.report(line, message);
         None
@@ -126,11 +127,8 @@ impl Parser<'_> {
     ) -> [Option<&'n Node>; N] {
         let mut found = [None; N];
         for entry in self.mapping(node, what) {
-            match keys
-                .iter()
-                .zip(&mut found)
-                .find(|(key, _)| **key == &*entry.key)
-            {
+            let mut slots = keys.iter().zip(&mut found);
+            match slots.find(|(key, _)| **key == &*entry.key) {
                 Some((key, Some(_))) => self.report(entry.line, format!("{key} is given twice")),
                 Some((_, slot)) => *slot = Some(&entry.node),
                 None => self.report(
@@ -157,11 +155,8 @@ impl Parser<'_> {
             {
                 options = self.refuse(entry.line, "a template cannot use another template");
             }
-            if self
-                .templates
-                .insert(entry.key.to_string(), options)
-                .is_some()
-            {
+            let earlier = self.templates.insert(entry.key.to_string(), options);
+            if earlier.is_some() {
                 self.report(entry.line, "this template is defined twice");
             }
         }
@@ -185,7 +180,8 @@ impl Parser<'_> {
                 if let [rest @ .., last] = power
                     && is_storage_level(last)
                 {
-                    (power, storage) = (rest, self.storage_level(last));
+                    storage = self.storage_level(last);
+                    power = rest;
                 }
                 power.iter().filter_map(|level| self.level(level)).collect()
             }
@@ -209,16 +205,24 @@ impl Parser<'_> {
     }
 
     fn kdump(&mut self, node: &Node, host: &str) -> Option<Vec<String>> {
-        let addresses = match text(node).and_then(boolean) {
+        // A node that is not text becomes None, and is refused below.
+        let candidates = match text(node).and_then(boolean) {
             Some(true) => vec![Some(host)],
             Some(false) => Vec::new(),
             None => one_or_many(node).iter().map(text).collect(),
         };
-        let valid =
-            |address: Option<&str>| address.filter(|a| is_network_address(a)).map(str::to_owned);
-        let addresses: Option<Vec<_>> = addresses.into_iter().map(valid).collect();
-        let message = "kdump must be true, false, or the host's IP addresses or DNS names";
-        addresses.or_else(|| self.refuse(node.line, message))
+        let mut addresses = Vec::new();
+        for candidate in candidates {
+            match candidate {
+                Some(address) if is_network_address(address) => addresses.push(address.to_owned()),
+                _ => {
+                    let message =
+                        "kdump must be true, false, or the host's IP addresses or DNS names";
+                    return self.refuse(node.line, message);
+                }
+            }
+        }
+        Some(addresses)
     }
 
     fn level(&mut self, node: &Node) -> Option<Level> {
@@ -240,16 +244,15 @@ impl Parser<'_> {
             return self.refuse(node.line, message);
         }
         let mut own = self.options(node, "a device")?;
-        let mut options = match own
-            .remove("template")
-            .map(|name| self.templates.get(name.expose()))
-        {
-            Some(Some(template)) => template.clone()?,
-            Some(None) => {
+        let mut options = Options::new();
+        if let Some(name) = own.remove("template") {
+            let Some(template) = self.templates.get(name.expose()) else {
                 return self.refuse(node.line, "the template is not defined under templates");
-            }
-            None => Options::new(),
-        };
+            };
+            // An invalid template is None, and has already been reported.
+            options = template.clone()?;
+        }
+        // The device's own options override those of its template.
         options.append(&mut own);
         let Some(agent) = options.remove("agent") else {
             return self.refuse(node.line, "a device needs agent, such as fence_ipmilan");
@@ -268,13 +271,15 @@ impl Parser<'_> {
     /// Parses the options of a device or template. Returns None if any option is invalid.
     fn options(&mut self, node: &Node, what: &str) -> Option<Options> {
         let known_problems = self.problems.len();
-        let (mut options, mut names) = (Options::new(), BTreeSet::new());
+        let mut options = Options::new();
         for entry in self.mapping(node, what) {
             match self.option(entry) {
-                Ok((name, _)) if !names.insert(name.clone()) => {
+                Ok((name, _)) if options.contains_key(&name) => {
                     self.report(entry.line, format!("{name} is given twice"));
                 }
-                Ok((name, value)) => drop(options.insert(name, value)),
+                Ok((name, value)) => {
+                    options.insert(name, value);
+                }
                 Err(message) => self.report(entry.line, message),
             }
         }

@@ -108,6 +108,7 @@ pub(super) async fn run(
     let mut child = spawn(&program, invocation, deadline).map_err(RunError::NotStarted)?;
     let group = Group::guard(&child).map_err(RunError::NotStarted)?;
     match timeout_at(deadline.at, exchange(&mut child, group, invocation)).await {
+        // A program that a signal has killed after the deadline counts as timed out, because `timeout` kills it then.
         Ok(Ok(output)) if output.code.is_some() || !deadline.remaining().is_zero() => Ok(output),
         Ok(Err(error)) => Err(RunError::Failed(error)),
         _ => Err(RunError::TimedOut(deadline.timeout)),
@@ -152,7 +153,9 @@ async fn exchange(
     group: Group,
     invocation: &Invocation<'_>,
 ) -> io::Result<Output> {
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let status = async {
         if let Some(mut stdin) = stdin {
             // Ignore write errors: a program that exits without reading reports the cause in its output.
@@ -179,6 +182,7 @@ async fn exchange(
 async fn read(stream: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
     if let Some(stream) = stream {
+        // Allow one byte more, to tell output that just fits from output that is too long.
         let mut limited = stream.take(bytes_max + 1);
         limited.read_to_end(&mut bytes).await?;
         if limited.limit() == 0 {

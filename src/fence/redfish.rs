@@ -73,12 +73,8 @@ async fn default_system(client: &Client, device: &Device) -> Result<String, Redf
         path.map(str::to_owned)
             .ok_or_else(|| "the service lists no system".to_owned())
     };
-    let root = get(
-        client,
-        device,
-        device.option("redfish_uri").unwrap_or("/redfish/v1"),
-    )
-    .await?;
+    let root_path = device.option("redfish_uri").unwrap_or("/redfish/v1");
+    let root = get(client, device, root_path).await?;
     let systems = get(client, device, &link(root.get("Systems"))?).await?;
     let members = systems.get("Members").and_then(Value::as_array);
     Ok(link(members.and_then(|members| members.last()))?)
@@ -112,10 +108,8 @@ async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, Redf
             .to_owned()
             .into());
     }
-    let (ip, port) = (
-        device.option("ip").unwrap_or_default(),
-        device.option("ipport").unwrap_or("443"),
-    );
+    let ip = device.option("ip").unwrap_or_default();
+    let port = device.option("ipport").unwrap_or("443");
     let url = if ip.contains(':') {
         format!("https://[{ip}]:{port}{path}")
     } else {
@@ -143,8 +137,10 @@ async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, Redf
         status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
             let document = document.unwrap_or_default();
             let places = ["/error/@Message.ExtendedInfo/0/Message", "/error/message"];
-            let reason = places.iter().find_map(|it| document.pointer(it)?.as_str());
-            let reason = reason.map_or(String::new(), |it| format!(" ({it:.100})"));
+            let reason = places
+                .iter()
+                .find_map(|place| document.pointer(place)?.as_str());
+            let reason = reason.map_or(String::new(), |text| format!(" ({text:.100})"));
             Err(RedfishError::Refused(status, reason))
         }
         status if !status.is_success() => Err(format!("HTTP status {status}").into()),

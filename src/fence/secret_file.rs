@@ -56,9 +56,9 @@ pub fn read_bytes(path: &Path) -> io::Result<(Vec<u8>, Metadata)> {
 /// Checks that [`write`] could create the file and any missing directory.
 pub fn check_writable(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
-    let existing = path.ancestors().skip(1).find(|it| it.exists());
+    let existing = path.ancestors().skip(1).find(|ancestor| ancestor.exists());
     let directory = existing
-        .filter(|it| it.is_dir())
+        .filter(|ancestor| ancestor.is_dir())
         .ok_or(io::ErrorKind::NotADirectory)?;
     Ok(access(directory, AccessFlags::W_OK)?)
 }
@@ -67,25 +67,32 @@ pub fn check_writable(path: &Path) -> io::Result<()> {
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     let group = Group::from_name(DECIDER).ok().flatten();
-    match group.filter(|_| Uid::effective().is_root()) {
-        Some(group) => key_files::replace(path, text, 0o640, Some((0, group.gid.as_raw()))),
-        None => key_files::replace(path, text, 0o600, None),
+    match group {
+        Some(group) if Uid::effective().is_root() => {
+            key_files::replace(path, text, 0o640, Some((0, group.gid.as_raw())))
+        }
+        _ => key_files::replace(path, text, 0o600, None),
     }
 }
 
 fn exposure(metadata: &Metadata) -> Option<String> {
     let mode = metadata.mode() & 0o777;
-    if mode & 0o026 != 0 || (mode & 0o040 != 0 && !is_trusted_group(metadata.gid())) {
+    let others_have_access = mode & 0o006 != 0;
+    let group_can_write = mode & 0o020 != 0;
+    let group_can_read = mode & 0o040 != 0;
+    let is_too_permissive = others_have_access || group_can_write;
+    if is_too_permissive || (group_can_read && !is_trusted_group(metadata.gid())) {
         return Some(format!(
             "other users can read or write it (mode {mode:04o}); use mode 0600, or 0640 with the group {DECIDER}"
         ));
     }
     let owner = Uid::from_raw(metadata.uid());
-    (!is_trusted_user(owner)).then(|| {
-        format!(
+    if !is_trusted_user(owner) {
+        return Some(format!(
             "it belongs to another user (UID {owner}); give it to root or to the decider's user"
-        )
-    })
+        ));
+    }
+    None
 }
 
 fn is_trusted_group(gid: u32) -> bool {

@@ -17,16 +17,18 @@ pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> 
     if !device.is_ipmi() && !device.is_redfish() {
         return None;
     }
-    let bits = query(device, deadline).await.inspect_err(|error| {
-        tracing::info!(
-            device = device.describe(),
-            error,
-            "failed to read the system UUID"
-        );
-    });
-    bits.ok()
-        .filter(|bits| !is_placeholder(*bits))
-        .map(hyphenated)
+    match query(device, deadline).await {
+        Ok(bits) if is_placeholder(bits) => None,
+        Ok(bits) => Some(hyphenated(bits)),
+        Err(error) => {
+            tracing::info!(
+                device = device.describe(),
+                error,
+                "failed to read the system UUID"
+            );
+            None
+        }
+    }
 }
 
 /// Like [`read`] for an IPMI or Redfish device, but returns the reason why there is no UUID.
@@ -54,7 +56,10 @@ async fn query(device: &Device, deadline: Deadline) -> Result<u128, String> {
 fn parse(text: &str) -> Option<u128> {
     let digits = text.replace(|c: char| c.is_whitespace() || c == '-', "");
     let is_uuid = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    u128::from_str_radix(&digits, 16).ok().filter(|_| is_uuid)
+    if !is_uuid {
+        return None;
+    }
+    u128::from_str_radix(&digits, 16).ok()
 }
 
 #[cfg(test)]

@@ -58,14 +58,17 @@ pub(super) struct Entry {
 /// Reads a single document, expanding aliases and merge keys.
 pub(super) fn read(text: &str) -> Result<Node, Problem> {
     let mut documents = documents(text, false)?.into_iter();
-    let empty = Node {
+    let root = documents.next();
+    if let Some(second) = documents.next() {
+        return Err(Problem::at(
+            second.line,
+            "only one YAML document is allowed",
+        ));
+    }
+    Ok(root.unwrap_or(Node {
         line: 1,
         value: Value::Empty,
-    };
-    match (documents.next(), documents.next()) {
-        (_, Some(next)) => Err(Problem::at(next.line, "only one YAML document is allowed")),
-        (root, None) => Ok(root.unwrap_or(empty)),
-    }
+    }))
 }
 
 /// Reads the documents of another program's file. It may have tagged values, as Ansible's files do.
@@ -122,23 +125,16 @@ impl Reader<'_> {
             .is_some_and(|tag| !tag.is_yaml_core_schema_tag("str"));
         // An unquoted password that starts with `!` is a tag without a value.
         let has_text = matches!(event, Event::Scalar(text, ..) if !matches!(&**text, "" | "~"));
-        if is_tagged && !(self.is_foreign && has_text) {
+        let may_be_tagged = self.is_foreign && has_text;
+        if is_tagged && !may_be_tagged {
             let message = "YAML tags are not supported; quote a value that starts with !";
             return Err(Problem::at(line, message));
         }
         let bytes_before = self.bytes;
-        let value = match event {
-            _ if is_tagged => Value::Tagged,
-            Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&**text, "" | "~") => {
-                Value::Empty
-            }
-            Event::Scalar(text, ..) => {
-                self.bytes += text.len();
-                Value::Text(Rc::from(&**text))
-            }
-            Event::SequenceStart(..) => Value::List(self.children(depth, 1)?.into()),
-            Event::MappingStart(..) => Value::Map(entries(self.children(depth, 2)?)?.into()),
-            _ => self.alias(event, line)?,
+        let value = if is_tagged {
+            Value::Tagged
+        } else {
+            self.value(event, line, depth)?
         };
         self.bytes += NODE_BYTES;
         let bytes_max = if self.is_foreign {
@@ -160,6 +156,23 @@ impl Reader<'_> {
         Ok(node)
     }
 
+    /// Reads the untagged value that starts with `event`.
+    fn value(&mut self, event: &Event<'_>, line: usize, depth: usize) -> Result<Value, Problem> {
+        Ok(match event {
+            Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&**text, "" | "~") => {
+                Value::Empty
+            }
+            Event::Scalar(text, ..) => {
+                self.bytes += text.len();
+                Value::Text(Rc::from(&**text))
+            }
+            Event::SequenceStart(..) => Value::List(self.children(depth, 1)?.into()),
+            // Each item of a mapping is two nodes: a key and a value.
+            Event::MappingStart(..) => Value::Map(entries(self.children(depth, 2)?)?.into()),
+            _ => self.alias(event, line)?,
+        })
+    }
+
     fn children(&mut self, depth: usize, nodes_per_item: usize) -> Result<Vec<Node>, Problem> {
         let mut nodes = Vec::new();
         while let Some(node) = self.node(depth + 1)? {
@@ -178,6 +191,7 @@ impl Reader<'_> {
         let anchor = event.alias_id().and_then(|id| self.anchors.get(&id));
         let message = "unknown alias; quote a value that starts with *";
         let (node, bytes) = anchor.ok_or_else(|| Problem::at(line, message))?;
+        // Count the expanded size, so that nested aliases cannot multiply a small file without limit.
         self.bytes += bytes;
         Ok(node.value.clone())
     }
@@ -186,9 +200,12 @@ impl Reader<'_> {
 /// Groups a mapping's nodes into key-value pairs and applies merge keys. Explicit keys override merged keys, and
 /// earlier merges override later merges.
 fn entries(nodes: Vec<Node>) -> Result<Vec<Entry>, Problem> {
-    let (mut own, mut merged) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut merged = Vec::new();
     let mut nodes = nodes.into_iter();
-    while let (Some(Node { line, value }), Some(node)) = (nodes.next(), nodes.next()) {
+    while let Some(Node { line, value }) = nodes.next()
+        && let Some(node) = nodes.next()
+    {
         match value {
             Value::Text(key) if &*key == "<<" => merged.extend(merged_entries(&node)?),
             Value::Text(key) => own.push(Entry { key, line, node }),

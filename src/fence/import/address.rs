@@ -20,6 +20,7 @@ pub(super) fn split(text: &str) -> Result<Vec<(&'static str, String)>, Fault> {
         return Ok(vec![("ip", text.to_owned())]);
     }
     if let Ok(net) = text.parse::<IpNet>() {
+        // In the two smallest subnets, such as /31 and /32, the first address belongs to a host.
         let is_network = net.addr() == net.network() && net.prefix_len() + 1 < net.max_prefix_len();
         // The text is passed on as it is, because this parser accepts leading zeros.
         let address = text.split('/').next().unwrap_or_default();
@@ -30,35 +31,43 @@ pub(super) fn split(text: &str) -> Result<Vec<(&'static str, String)>, Fault> {
         };
     }
     let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
-    // Metal3 writes the driver and the transport, as in `redfish-virtualmedia+https`.
-    let scheme = scheme.to_ascii_lowercase();
-    let agent = match scheme.strip_suffix("+https").unwrap_or(&scheme) {
-        "" => None,
-        "ipmi" => Some("ipmi"),
-        scheme if scheme == "http" || scheme.ends_with("+http") => return Err(Fault::PlainHttp),
-        "https" => Some("redfish"),
-        scheme if scheme.ends_with("redfish") || scheme.ends_with("-virtualmedia") => {
-            Some("redfish")
-        }
-        _ => return Err(Fault::Malformed),
-    };
+    let agent = agent_of_scheme(scheme)?;
     // Under an unknown scheme, the parser leaves the host and a default port as they are.
     let url = Url::parse(&format!("bmc://{rest}")).map_err(|_| Fault::Malformed)?;
     let path = url.path().trim_end_matches('/');
     let is_system = agent == Some("redfish") && path.contains("/Systems/");
     let is_root = path.is_empty() || (agent == Some("redfish") && path == "/redfish/v1");
-    if !url.username().is_empty() || url.password().is_some() || !(is_system || is_root) {
+    let has_login = !url.username().is_empty() || url.password().is_some();
+    let is_known_path = is_system || is_root;
+    if has_login || !is_known_path {
         return Err(Fault::Malformed);
     }
     let host = url.host_str().ok_or(Fault::Malformed)?;
-    let options = [
-        ("ip", Some(host.trim_matches(['[', ']']).to_owned())),
-        ("ipport", url.port().map(|port| port.to_string())),
-        ("agent", agent.map(str::to_owned)),
-        ("systems_uri", is_system.then(|| path.to_owned())),
-    ];
-    let options = options.into_iter();
-    Ok(options
-        .filter_map(|(name, value)| Some((name, value?)))
-        .collect())
+    let mut options = vec![("ip", host.trim_matches(['[', ']']).to_owned())];
+    if let Some(port) = url.port() {
+        options.push(("ipport", port.to_string()));
+    }
+    if let Some(agent) = agent {
+        options.push(("agent", agent.to_owned()));
+    }
+    if is_system {
+        options.push(("systems_uri", path.to_owned()));
+    }
+    Ok(options)
+}
+
+/// The agent that a URL's scheme implies; None if the scheme is empty.
+fn agent_of_scheme(scheme: &str) -> Result<Option<&'static str>, Fault> {
+    let scheme = scheme.to_ascii_lowercase();
+    // Metal3 writes the driver and the transport, as in `redfish-virtualmedia+https`.
+    match scheme.strip_suffix("+https").unwrap_or(&scheme) {
+        "" => Ok(None),
+        "ipmi" => Ok(Some("ipmi")),
+        "https" => Ok(Some("redfish")),
+        scheme if scheme == "http" || scheme.ends_with("+http") => Err(Fault::PlainHttp),
+        scheme if scheme.ends_with("redfish") || scheme.ends_with("-virtualmedia") => {
+            Ok(Some("redfish"))
+        }
+        _ => Err(Fault::Malformed),
+    }
 }

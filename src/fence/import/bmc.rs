@@ -73,7 +73,7 @@ struct Draft<'a> {
 /// The host name, if it is safe to quote. In a table with shifted columns it could be a password.
 pub(super) fn valid_host(entry: &Entry<'_>) -> Option<String> {
     let name = entry.get("host").map(str::trim);
-    name.filter(|it| is_host_name(it)).map(str::to_owned)
+    name.filter(|name| is_host_name(name)).map(str::to_owned)
 }
 
 /// Validates an entry. `defaults` are options for an entry that lacks them.
@@ -86,10 +86,9 @@ pub(super) fn accept<'a>(
         return Err(Rejection::Unsupported(reason));
     }
     // Nothing else is checked in a device that is left out anyway.
-    entry
-        .get("agent")
-        .map(|it| device(entry.line, it))
-        .transpose()?;
+    if let Some(agent) = entry.get("agent") {
+        device(entry.line, agent)?;
+    }
     let withheld = entry.withheld.into_iter();
     let mut draft = Draft {
         options: BTreeMap::new(),
@@ -110,44 +109,57 @@ pub(super) fn accept<'a>(
     draft.keep_protocol(device.is_ipmi());
     draft.bridge()?;
     if entry.is_lanplus && device.is_ipmi() {
-        let (key, value) = ("", "true".to_owned());
-        draft
-            .options
-            .entry("lanplus".to_owned())
-            .or_insert(Given { key, value });
+        let implied = Given {
+            key: "",
+            value: "true".to_owned(),
+        };
+        draft.options.entry("lanplus".to_owned()).or_insert(implied);
     }
     draft.require()?;
-    let mut taken = Vec::new();
-    for (name, Given { key, value }) in draft.options {
-        if !matches!(&*name, "host" | "agent") {
-            check(&name, &value).map_err(|why| match key {
-                _ if key.is_empty() || key == name => invalid(why),
-                _ => invalid(format!("{why} (taken from {key})")),
-            })?;
-            if !value.is_ascii() {
-                draft
-                    .notes
-                    .push(format!("the {name} is not ASCII, which many BMCs require"));
-            }
-            device.options.insert(name.clone(), Secret::new(value));
-        }
-        taken.extend((!key.is_empty()).then_some((name, key)));
-    }
+    let mut notes = draft.notes;
+    let taken = set_options(&mut device, draft.options, &mut notes)?;
     if host.is_none() {
-        draft
-            .notes
-            .push("found no host name, so the BMC is matched by its system UUID".to_owned());
+        notes.push("found no host name, so the BMC is matched by its system UUID".to_owned());
     }
     if let Some(problem) = device.problems().into_iter().next() {
         return Err(Rejection::Invalid(problem));
     }
-    let (level, notes) = (entry.level, draft.notes);
     let bmc = Bmc {
         host,
-        level,
+        level: entry.level,
         device,
     };
     Ok(Accepted { bmc, taken, notes })
+}
+
+/// Validates the options and adds them to the device. Returns [`Accepted::taken`].
+fn set_options<'a>(
+    device: &mut Device,
+    options: BTreeMap<String, Given<'a>>,
+    notes: &mut Vec<String>,
+) -> Result<Vec<(String, &'a str)>, Rejection> {
+    let mut taken = Vec::new();
+    for (name, Given { key, value }) in options {
+        let is_agent_option = name != "host" && name != "agent";
+        if is_agent_option {
+            if let Err(why) = check(&name, &value) {
+                // Name the source's key only if it tells more than the option's name.
+                if key.is_empty() || key == name {
+                    return Err(invalid(why));
+                }
+                return Err(invalid(format!("{why} (taken from {key})")));
+            }
+            if !value.is_ascii() {
+                notes.push(format!("the {name} is not ASCII, which many BMCs require"));
+            }
+            device.options.insert(name.clone(), Secret::new(value));
+        }
+        // A value that the format implies has no key.
+        if !key.is_empty() {
+            taken.push((name, key));
+        }
+    }
+    Ok(taken)
 }
 
 fn invalid(text: impl Into<String>) -> Rejection {
@@ -173,13 +185,18 @@ fn device(line: usize, agent: &str) -> Result<Device, Rejection> {
             "the agent must be ipmi, redfish or the name of a fence agent",
         ));
     }
-    if device.agent.contains('/') || !(device.is_ipmi() || device.is_redfish()) {
+    let is_supported = device.is_ipmi() || device.is_redfish();
+    if device.agent.contains('/') || !is_supported {
+        // Quote only what looks like a fence agent. In a table with shifted columns, other text could be a password.
         let is_agent =
             device.agent.starts_with("fence_") && canonical_name(&device.agent).is_some();
-        let name = is_agent.then(|| format!(" ({})", device.agent));
+        let name = if is_agent {
+            format!(" ({})", device.agent)
+        } else {
+            String::new()
+        };
         return Err(Rejection::Unsupported(format!(
-            "not an IPMI or Redfish device{}; add it by hand if it cuts the power",
-            name.unwrap_or_default()
+            "not an IPMI or Redfish device{name}; add it by hand if it cuts the power"
         )));
     }
     Ok(device)
@@ -192,25 +209,20 @@ pub(super) fn is_bmc(agent: &str) -> bool {
 
 impl<'a> Draft<'a> {
     fn value(&self, name: &str) -> Option<&str> {
-        self.options.get(name).map(|it| &*it.value)
+        self.options.get(name).map(|given| given.value.as_str())
     }
 
-    fn add(&mut self, Setting { name, key, value }: &Setting<'a>) -> Result<(), Rejection> {
+    fn add(&mut self, setting: &Setting<'a>) -> Result<(), Rejection> {
+        let Setting { name, key, value } = setting;
         let name = option_name(name)?;
-        let placeholder = match &**value {
-            "lrm://" => Some("is kept outside the CIB by cibsecret"),
-            _ if name == "password_script" => Some("names a script that prints the password"),
-            value if value.len() > 2 && value.bytes().all(|it| it == b'*') => {
-                Some("is masked with asterisks")
-            }
-            _ => None,
-        };
-        match placeholder {
-            _ if is_dropped(&name) => self.notes.push(ignored(key)),
-            Some(why) => self
-                .withheld
-                .push((name.replace("_script", ""), format!("{key} {why}"))),
-            None => self.insert(name, key, value)?,
+        if is_dropped(&name) {
+            self.notes.push(ignored(key));
+        } else if let Some(why) = placeholder_reason(&name, value) {
+            // `password_script` withholds the option `password`.
+            self.withheld
+                .push((name.replace("_script", ""), format!("{key} {why}")));
+        } else {
+            self.insert(name, key, value)?;
         }
         Ok(())
     }
@@ -247,16 +259,19 @@ impl<'a> Draft<'a> {
             }
             Fault::PlainHttp => Rejection::Unsupported("fence_redfish needs HTTPS".to_owned()),
         })?;
+        let is_ipmi = |agent: &str| device(0, agent).is_ok_and(|device| device.is_ipmi());
         for (name, value) in parts {
-            let is_ipmi = |agent: &str| device(0, agent).is_ok_and(|it| it.is_ipmi());
-            match self.value("agent").filter(|_| name == "agent") {
-                Some(agent) if is_ipmi(agent) == is_ipmi(&value) => {}
-                Some(_) => {
+            // The entry's own agent is kept, but must use the protocol of the URL's scheme.
+            if name == "agent"
+                && let Some(agent) = self.value("agent")
+            {
+                if is_ipmi(agent) != is_ipmi(&value) {
                     return Err(invalid(format!(
                         "the URL in {key} is for the other of IPMI and Redfish; write the address without a scheme"
                     )));
                 }
-                None => self.insert(name.to_owned(), key, &value)?,
+            } else {
+                self.insert(name.to_owned(), key, &value)?;
             }
         }
         Ok(())
@@ -283,6 +298,7 @@ impl<'a> Draft<'a> {
             } else {
                 IPMI_OPTIONS.contains(&name.as_str())
             };
+            // A flag is a default for all devices, so it is expected not to fit some of them.
             if is_foreign && !given.key.starts_with("--") {
                 let protocol = if is_ipmi { "IPMI" } else { "Redfish" };
                 self.notes.push(format!(
@@ -296,45 +312,48 @@ impl<'a> Draft<'a> {
 
     /// Turns Ironic's bridging parameters into `target`. Without it, the agent would switch the enclosure off.
     fn bridge(&mut self) -> Result<(), Rejection> {
-        let names = [
-            "bridging",
-            "target_address",
-            "target_channel",
-            "local_address",
-        ];
-        let [mode, target, channel, local] = names.map(|name| self.options.remove(name));
-        let is = |given: &Option<Given<'_>>, default| {
-            given
-                .as_ref()
-                .is_none_or(|it| number(&it.value) == Some(default))
+        let mode = self.options.remove("bridging");
+        let target = self.options.remove("target_address");
+        let channel = self.options.remove("target_channel");
+        let local = self.options.remove("local_address");
+
+        let Some(mode) = mode else {
+            return match target {
+                Some(target) => Err(invalid(format!(
+                    "{} is set without ipmi_bridging; set that to single or no",
+                    target.key
+                ))),
+                None => Ok(()),
+            };
         };
-        match (mode, target) {
-            (None, None) => Ok(()),
-            (Some(mode), target) if boolean(&mode.value) == Some(false) => {
-                let note =
-                    |it: Given<'_>| format!("ignored {}, because {} is off", it.key, mode.key);
-                self.notes.extend(target.map(note));
-                Ok(())
+        if boolean(&mode.value) == Some(false) {
+            if let Some(target) = target {
+                self.notes.push(format!(
+                    "ignored {}, because {} is off",
+                    target.key, mode.key
+                ));
             }
-            (Some(mode), _) if !["single", "dual"].contains(&&*mode.value) => {
-                Err(invalid(format!("{} must be single, dual or no", mode.key)))
-            }
-            (None, Some(target)) => Err(invalid(format!(
-                "{} is set without ipmi_bridging; set that to single or no",
-                target.key
-            ))),
-            (Some(mode), None) => Err(invalid(format!("{} needs ipmi_target_address", mode.key))),
-            (Some(mode), Some(target))
-                if mode.value == "single" && is(&channel, 0) && is(&local, LOCAL_ADDRESS) =>
-            {
-                self.insert("target".to_owned(), target.key, &target.value)
-            }
-            (Some(mode), Some(_)) => Err(Rejection::Unsupported(format!(
+            return Ok(());
+        }
+        if mode.value != "single" && mode.value != "dual" {
+            return Err(invalid(format!("{} must be single, dual or no", mode.key)));
+        }
+        let Some(target) = target else {
+            return Err(invalid(format!("{} needs ipmi_target_address", mode.key)));
+        };
+
+        let is_default_channel = channel.is_none_or(|channel| number(&channel.value) == Some(0));
+        let is_default_local =
+            local.is_none_or(|local| number(&local.value) == Some(LOCAL_ADDRESS));
+        let is_supported = mode.value == "single" && is_default_channel && is_default_local;
+        if !is_supported {
+            return Err(Rejection::Unsupported(format!(
                 "fence_ipmilan supports only single {} on channel 0 from the default local address, and would \
                  otherwise switch another device",
                 mode.key
-            ))),
+            )));
         }
+        self.insert("target".to_owned(), target.key, &target.value)
     }
 
     /// Checks that the login is complete, and that a default replaces each value that the source withholds.
@@ -346,10 +365,12 @@ impl<'a> Draft<'a> {
         };
         for (name, why) in &self.withheld {
             // One default cannot stand for the address of every host.
-            let is_own =
-                !["username", "password", "cipher", "privlvl", "lanplus"].contains(&name.as_str());
+            let may_have_default =
+                ["username", "password", "cipher", "privlvl", "lanplus"].contains(&name.as_str());
+            if !may_have_default {
+                return Err(invalid(format!("{why}; write its value in the file")));
+            }
             match self.options.get(name) {
-                _ if is_own => return Err(invalid(format!("{why}; write its value in the file"))),
                 Some(given) => self.notes.push(format!("{why}, so {} is used", given.key)),
                 None => {
                     return Err(invalid(format!(
@@ -371,8 +392,22 @@ impl<'a> Draft<'a> {
 }
 
 fn option_name(name: &str) -> Result<String, Rejection> {
-    let name = canonical_name(name).filter(|it| it.starts_with(|c: char| c.is_ascii_alphabetic()));
+    let name =
+        canonical_name(name).filter(|name| name.starts_with(|c: char| c.is_ascii_alphabetic()));
     name.ok_or_else(|| invalid("invalid option name"))
+}
+
+/// Returns why the value is not the option's real value, if it only stands in for that.
+fn placeholder_reason(name: &str, value: &str) -> Option<&'static str> {
+    if value == "lrm://" {
+        Some("is kept outside the CIB by cibsecret")
+    } else if name == "password_script" {
+        Some("names a script that prints the password")
+    } else if value.len() > 2 && value.bytes().all(|byte| byte == b'*') {
+        Some("is masked with asterisks")
+    } else {
+        None
+    }
 }
 
 fn is_dropped(name: &str) -> bool {
@@ -383,19 +418,27 @@ fn is_dropped(name: &str) -> bool {
 fn number(text: &str) -> Option<u8> {
     match text.to_ascii_lowercase().strip_prefix("0x") {
         Some(digits) => u8::from_str_radix(digits, 16).ok(),
-        None => text.parse().ok().filter(|it: &u8| it.to_string() == text),
+        None => text
+            .parse()
+            .ok()
+            .filter(|byte: &u8| byte.to_string() == text),
     }
 }
 
 /// Checks an option more strictly than the devices file does, which must accept all that earlier releases did.
 fn check(name: &str, value: &str) -> Result<(), String> {
     validate(name, value)?;
+    if RESERVED.contains(&name) {
+        return Err(format!("{name} is not an option of a fence agent"));
+    }
+    // The replacement character stands for bytes that could not be decoded.
+    if value.contains('\u{fffd}') {
+        return Err(format!(
+            "{name} must be text in UTF-8 or UTF-16; save the file in one of these"
+        ));
+    }
     let requirement = match name {
-        _ if RESERVED.contains(&name) => {
-            return Err(format!("{name} is not an option of a fence agent"));
-        }
-        _ if value.contains('\u{fffd}') => "text in UTF-8 or UTF-16; save the file in one of these",
-        "cipher" if number(value).is_none_or(|it| it > LAST_CIPHER) => {
+        "cipher" if number(value).is_none_or(|cipher| cipher > LAST_CIPHER) => {
             "a whole number from 0 to 17, in plain digits"
         }
         "target" if number(value).is_none() => "an IPMB address such as 0x82",

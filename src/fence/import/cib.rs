@@ -46,33 +46,33 @@ pub(super) fn read(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
     let document = xml::parse(text.trim_start())?;
     // Counting the devices takes a fraction of the time to read them.
     let is_device =
-        |it: &Node| it.has_tag_name("primitive") && it.attribute("class") == Some("stonith");
+        |node: &Node| node.has_tag_name("primitive") && node.attribute("class") == Some("stonith");
     if document.descendants().filter(is_device).count() > IMPORTED_MAX {
         return Err(Problem::of_file(too_many_devices()));
     }
     let topology = Topology::read(document.root())?;
-    let shared = ["template", PARAMETERS, META, "nvpair"];
-    let shared = document
+    let referable_tags = ["template", PARAMETERS, META, "nvpair"];
+    let by_id = document
         .descendants()
-        .filter(|it| shared.contains(&it.tag_name().name()));
+        .filter(|node| referable_tags.contains(&node.tag_name().name()))
+        .filter_map(|node| Some((node.attribute("id")?, node)))
+        .collect();
     let mut cib = Cib {
-        by_id: shared
-            .filter_map(|it| Some((it.attribute("id")?, it)))
-            .collect(),
+        by_id,
         known: HashMap::new(),
     };
-    let (mut line, mut counted) = (1, 0);
+
+    // Count the lines incrementally, so that the text is scanned only once.
+    let mut line = 1;
+    let mut counted = 0;
     let indent = text.len() - text.trim_start().len();
-    for resource in document
+    let resources = document
         .descendants()
-        .filter(|it| it.has_tag_name("primitive"))
-    {
+        .filter(|node| node.has_tag_name("primitive"));
+    for resource in resources {
         let start = indent + resource.range().start;
-        line += text
-            .get(counted..start)
-            .unwrap_or_default()
-            .matches('\n')
-            .count();
+        let skipped = text.get(counted..start).unwrap_or_default();
+        line += skipped.matches('\n').count();
         counted = start;
         cib.add(resource, line, &topology, ledger)?;
     }
@@ -96,47 +96,54 @@ impl<'a, 'input> Cib<'a, 'input> {
         let values = self
             .merged([resource, template], PARAMETERS)
             .map_err(problem)?;
+        // A resource also inherits the meta attributes of its group and its clone.
         let owners = [resource, template]
             .into_iter()
             .chain(resource.ancestors().skip(1).take(2));
         let meta = self.merged(owners, META).map_err(problem)?;
-        let role = meta.pairs.get("target-role");
+        let is_disabled = meta
+            .pairs
+            .get("target-role")
+            .is_some_and(|role| role.eq_ignore_ascii_case("stopped"));
         let mut add = |mut entry: Entry<'a>| {
             pacemaker::name_host(&mut entry)?;
             if bmc::is_bmc(entry.get("agent").unwrap_or_default()) {
                 if values.has_rule {
                     entry.skip("rules choose its parameters; add it by hand");
-                } else if role.is_some_and(|it| it.eq_ignore_ascii_case("stopped")) {
+                } else if is_disabled {
                     entry.skip("the resource is disabled; remove its target-role to import it");
                 }
                 topology.place(resource.attribute("id").unwrap_or_default(), &mut entry);
             }
             ledger.add(entry)
         };
-        let has_address = ["ip", "ipaddr"]
-            .iter()
-            .any(|it| values.pairs.contains_key(it));
-        match values.pairs.get("pcmk_host_map") {
+        let has_address = values.pairs.contains_key("ip") || values.pairs.contains_key("ipaddr");
+        if let Some(map) = values.pairs.get("pcmk_host_map")
+            && bmc::is_bmc(agent)
+            && !has_address
+        {
             // One resource serves several BMCs, and Pacemaker passes the host's port to the agent as the address.
-            Some(map) if bmc::is_bmc(agent) && !has_address => pacemaker::host_map(map)
-                .try_for_each(|(host, port)| {
-                    let mut entry = entry(line, agent, &values);
-                    entry
-                        .settings
-                        .retain(|it| !it.name.starts_with("pcmk_host_"));
-                    entry.set("host", "pcmk_host_map", host);
-                    entry.set("ip", "pcmk_host_map", port.replace('\\', ""));
-                    add(entry)
-                }),
-            _ => {
+            for (host, port) in pacemaker::host_map(map) {
                 let mut entry = entry(line, agent, &values);
-                let is_port = |name: &str| !has_address && ["port", "plug"].contains(&name);
-                for setting in entry.settings.iter_mut().filter(|it| is_port(it.name)) {
+                entry
+                    .settings
+                    .retain(|setting| !setting.name.starts_with("pcmk_host_"));
+                entry.set("host", "pcmk_host_map", host);
+                entry.set("ip", "pcmk_host_map", port.replace('\\', ""));
+                add(entry)?;
+            }
+            return Ok(());
+        }
+
+        let mut entry = entry(line, agent, &values);
+        if !has_address {
+            for setting in &mut entry.settings {
+                if matches!(setting.name, "port" | "plug") {
                     setting.name = "ip";
                 }
-                add(entry)
             }
         }
+        add(entry)
     }
 
     /// The element that an attribute of `node` refers to, or `node` if it lacks that attribute.
@@ -146,8 +153,10 @@ impl<'a, 'input> Cib<'a, 'input> {
         attribute: &str,
     ) -> Result<Node<'a, 'input>, &'static str> {
         let missing = "a template or id-ref is not in the file; export the whole configuration";
-        let id = node.attribute(attribute);
-        id.map_or(Ok(node), |id| self.by_id.get(id).copied().ok_or(missing))
+        match node.attribute(attribute) {
+            Some(id) => self.by_id.get(id).copied().ok_or(missing),
+            None => Ok(node),
+        }
     }
 
     /// The values of several elements. As in Pacemaker, the first value of a name counts.
@@ -176,33 +185,53 @@ impl<'a, 'input> Cib<'a, 'input> {
         if let Some(values) = self.known.get(&(node.id(), kind)) {
             return Ok(values.clone());
         }
-        let mut values = Values::default();
-        if node.has_tag_name(kind) {
-            for child in node.children() {
-                values.has_rule |= child.has_tag_name("rule");
-                if child.has_tag_name("nvpair") {
-                    let pair = self.referent(child, "id-ref")?;
-                    let name = child.attribute("name").or(pair.attribute("name"));
-                    if let Some((name, value)) = name.zip(pair.attribute("value")) {
-                        values.add(name, value)?;
-                    }
-                }
-            }
+        let values = if node.has_tag_name(kind) {
+            self.values_of_set(node)?
         } else {
-            let sets = node.children().filter(|it| it.has_tag_name(kind));
-            let mut sets: Vec<_> = sets
-                .map(|it| self.referent(it, "id-ref"))
-                .collect::<Result<_, _>>()?;
-            sets.retain(|it| it.has_tag_name(kind));
-            if sets.len() > OPTIONS_MAX {
-                return Err("a resource has too many sets of attributes");
-            }
-            sets.sort_by_key(|it| Reverse(score(*it)));
-            values = self.merged(sets, kind)?;
-        }
+            let sets = self.sets_of(node, kind)?;
+            self.merged(sets, kind)?
+        };
         let values = Rc::new(values);
         self.known.insert((node.id(), kind), values.clone());
         Ok(values)
+    }
+
+    fn values_of_set(&self, set: Node<'a, 'input>) -> Result<Values<'a>, &'static str> {
+        let mut values = Values::default();
+        for child in set.children() {
+            values.has_rule |= child.has_tag_name("rule");
+            if child.has_tag_name("nvpair") {
+                let pair = self.referent(child, "id-ref")?;
+                // A pair that refers to another may give the value a different name.
+                if let Some(name) = child.attribute("name").or(pair.attribute("name"))
+                    && let Some(value) = pair.attribute("value")
+                {
+                    values.add(name, value)?;
+                }
+            }
+        }
+        Ok(values)
+    }
+
+    /// An element's sets of one kind, the highest score first.
+    fn sets_of(
+        &self,
+        owner: Node<'a, 'input>,
+        kind: &'static str,
+    ) -> Result<Vec<Node<'a, 'input>>, &'static str> {
+        let mut sets = Vec::new();
+        for child in owner.children().filter(|child| child.has_tag_name(kind)) {
+            let set = self.referent(child, "id-ref")?;
+            // A reference to anything but a set could lead back to the owner, and recurse without end.
+            if set.has_tag_name(kind) {
+                sets.push(set);
+            }
+        }
+        if sets.len() > OPTIONS_MAX {
+            return Err("a resource has too many sets of attributes");
+        }
+        sets.sort_by_key(|set| Reverse(score(*set)));
+        Ok(sets)
     }
 }
 
@@ -235,16 +264,23 @@ fn entry<'a>(line: usize, agent: &'a str, values: &Values<'a>) -> Entry<'a> {
     // With `passwd_method=file`, `passwd` is a path.
     let has_password = values.pairs.get("passwd_method") != Some(&"file");
     for (&key, &value) in &values.pairs {
-        let translated = PLUGIN_PARAMETERS.iter().find(|it| it.0 == key);
-        match (key, translated) {
-            ("hostname", _) => entry.set("host", key, value),
-            _ if !is_plugin || key.starts_with("pcmk_") => entry.set(key, key, value),
-            ("passwd", _) if !has_password => entry
+        let translation = PLUGIN_PARAMETERS
+            .iter()
+            .find(|(parameter, _)| *parameter == key);
+        if key == "hostname" {
+            entry.set("host", key, value);
+        } else if !is_plugin || key.starts_with("pcmk_") {
+            entry.set(key, key, value);
+        } else if key == "passwd" && !has_password {
+            entry
                 .withheld
-                .push(("password", "passwd names a file".to_owned())),
-            (_, Some((_, name))) => entry.set(name, key, value),
-            ("interface", _) if value == "lanplus" => entry.set("lanplus", key, "true"),
-            _ => entry.ignore(key),
+                .push(("password", "passwd names a file".to_owned()));
+        } else if let Some((_, option)) = translation {
+            entry.set(option, key, value);
+        } else if key == "interface" && value == "lanplus" {
+            entry.set("lanplus", key, "true");
+        } else {
+            entry.ignore(key);
         }
     }
     entry

@@ -37,41 +37,52 @@ const CHOOSABLE: [(&str, &str); 7] = [
 ];
 
 /// The operator's choice of a column for each setting. An empty title means that no column holds the setting.
-pub(super) struct Choices<'a>(BTreeMap<&'static str, (&'a str, Title)>);
+pub(super) struct Choices<'a>(BTreeMap<&'static str, Choice<'a>>);
+
+struct Choice<'a> {
+    /// The column's name as the operator wrote it.
+    name: &'a str,
+    title: Title,
+}
 
 impl<'a> Choices<'a> {
     pub(super) fn new(chosen: &'a [(String, String)]) -> Result<Self, Problem> {
-        let choice = |(name, title): &'a (String, String)| {
-            let known = CHOOSABLE.iter().find(|it| it.0 == name || it.1 == name);
-            let unknown = || {
-                let names = CHOOSABLE.map(|it| it.0).join(", ");
-                Problem::of_file(format!("--column takes {names}"))
+        let mut choices = BTreeMap::new();
+        for (key, name) in chosen {
+            let known = CHOOSABLE
+                .iter()
+                .find(|(documented, setting)| documented == key || setting == key);
+            let Some(&(_, setting)) = known else {
+                let keys = CHOOSABLE.map(|(documented, _)| documented).join(", ");
+                return Err(Problem::of_file(format!("--column takes {keys}")));
             };
-            Ok((known.ok_or_else(unknown)?.1, (&**title, Title::new(title))))
-        };
-        chosen
-            .iter()
-            .map(choice)
-            .collect::<Result<_, _>>()
-            .map(Choices)
+            let title = Title::new(name);
+            choices.insert(setting, Choice { name, title });
+        }
+        Ok(Choices(choices))
     }
 
+    /// The setting that a column with this title holds.
     fn setting(&self, title: &Title, has_power_columns: bool) -> Option<(&'static str, Rank)> {
-        if let Some((setting, _)) = self.0.iter().find(|(_, chosen)| chosen.1.is(title)) {
+        if let Some((setting, _)) = self.0.iter().find(|(_, choice)| choice.title.is(title)) {
             return Some((setting, Rank::Chosen));
         }
         let (setting, rank) = match title.power_setting() {
             Some(setting) if has_power_columns => (setting, Rank::OfBmc),
             _ => title.setting()?,
         };
-        (!self.0.contains_key(setting)).then_some((setting, rank))
+        // The operator has chosen another column for this setting, or none.
+        if self.0.contains_key(setting) {
+            return None;
+        }
+        Some((setting, rank))
     }
 
     /// Whether the addresses are in a column such as `power_address`. One that names the BMC is preferred.
     fn has_power_columns(&self, record: &Record<'_>) -> bool {
         let is_power_address = |title: &Title| title.power_setting() == Some("ip");
-        if let Some((_, chosen)) = self.0.get("ip") {
-            return is_power_address(chosen);
+        if let Some(choice) = self.0.get("ip") {
+            return is_power_address(&choice.title);
         }
         let titles: Vec<Title> = record.cells.iter().map(|cell| Title::new(cell)).collect();
         let is_bmc_address = |title: &Title| title.mentions_bmc() && title.is_address();
@@ -84,6 +95,32 @@ pub(super) struct Column {
     pub(super) name: String,
     pub(super) title: Title,
     setting: Option<(&'static str, Rank)>,
+}
+
+impl Column {
+    fn new(cell: &str, choices: &Choices<'_>, has_power_columns: bool) -> Self {
+        let title = Title::new(cell);
+        let setting = if cell.is_empty() {
+            None
+        } else {
+            choices.setting(&title, has_power_columns)
+        };
+        // Such a cell is a row with another delimiter.
+        let is_row = cell.contains(DELIMITERS);
+        let words: Vec<&str> = cell.split_whitespace().collect();
+        Column {
+            name: words.join(" "),
+            setting: setting.filter(|(_, rank)| !is_row || *rank == Rank::Chosen),
+            title,
+        }
+    }
+}
+
+/// A column that may hold a certain setting.
+struct Candidate<'a> {
+    rank: Rank,
+    index: usize,
+    column: &'a Column,
 }
 
 /// A table's header.
@@ -101,7 +138,8 @@ impl<'a> Header<'a> {
     /// Of the first lines that name an address column, finds the one that names the most known columns.
     pub(super) fn find(text: &'a str, choices: &Choices<'_>) -> Option<Self> {
         let head = text.split_at(text.floor_char_boundary(HEADER_BYTES_MAX)).0;
-        let (mut best, mut start) = (None::<Header<'a>>, 0);
+        let mut best: Option<Header<'a>> = None;
+        let mut start = 0;
         for (line, row) in (1..).zip(head.split('\n')).take(PREAMBLE_LINES_MAX) {
             for delimiter in DELIMITERS {
                 let mut rows = Records {
@@ -113,17 +151,19 @@ impl<'a> Header<'a> {
                 let Ok(record) = rows.read(usize::MAX) else {
                     continue;
                 };
+                // A record that reaches the end of `head` may have been cut off.
                 if rows.rest.is_empty() && head.len() < text.len() {
                     continue;
                 }
                 rows.rest = text.get(head.len() - rows.rest.len()..)?;
                 let header = Header::new(&record, rows, choices);
                 // A comment such as `# BMC` in a list of addresses is no header.
-                let to_beat = best.as_ref().map_or(0, Header::known);
-                if header.known() > to_beat.max(row.starts_with('#').into())
+                let known_min = if row.starts_with('#') { 2 } else { 1 };
+                let is_header = header.known() >= known_min
                     && header.columns_of("ip").next().is_some()
-                    && !record.cells.iter().any(|cell| is_ip_address(cell))
-                {
+                    && !record.cells.iter().any(|cell| is_ip_address(cell));
+                let known_by_best = best.as_ref().map_or(0, Header::known);
+                if is_header && header.known() > known_by_best {
                     best = Some(header);
                 }
             }
@@ -134,47 +174,40 @@ impl<'a> Header<'a> {
 
     fn new(record: &Record<'_>, rows: Records<'a>, choices: &Choices<'_>) -> Self {
         let has_power_columns = choices.has_power_columns(record);
-        let column = |cell: &str| {
-            let title = Title::new(cell);
-            let setting = (!cell.is_empty())
-                .then(|| choices.setting(&title, has_power_columns))
-                .flatten();
-            // Such a cell is a row with another delimiter.
-            let is_row = cell.contains(DELIMITERS);
-            Column {
-                name: Vec::from_iter(cell.split_whitespace()).join(" "),
-                setting: setting.filter(|it| !is_row || it.1 == Rank::Chosen),
-                title,
-            }
-        };
+        let columns = record
+            .cells
+            .iter()
+            .map(|cell| Column::new(cell.trim_matches(' '), choices, has_power_columns))
+            .collect();
         Header {
             line: record.line,
-            columns: record
-                .cells
-                .iter()
-                .map(|it| column(it.trim_matches(' ')))
-                .collect(),
+            columns,
             rows,
         }
     }
 
+    /// The number of columns that may hold a setting.
     fn known(&self) -> usize {
         self.columns
             .iter()
-            .filter(|it| it.setting.is_some())
+            .filter(|column| column.setting.is_some())
             .count()
     }
 
     /// Whether the line cannot be part of a YAML or JSON file.
     pub(super) fn is_certain(&self) -> bool {
-        self.known() > 1 && !self.columns.iter().any(|it| it.name.contains(':'))
+        self.known() > 1 && !self.columns.iter().any(|column| column.name.contains(':'))
     }
 
-    fn columns_of(&self, setting: &str) -> impl Iterator<Item = (Rank, usize, &Column)> {
+    fn columns_of(&self, setting: &str) -> impl Iterator<Item = Candidate<'_>> {
         let columns = self.columns.iter().enumerate();
         columns.filter_map(move |(index, column)| {
-            let (_, rank) = column.setting.filter(|it| it.0 == setting)?;
-            Some((rank, index, column))
+            let (name, rank) = column.setting?;
+            (name == setting).then_some(Candidate {
+                rank,
+                index,
+                column,
+            })
         })
     }
 
@@ -185,34 +218,59 @@ impl<'a> Header<'a> {
         ledger: &mut Ledger,
     ) -> Result<Layout, Problem> {
         let problem = |message| Problem::at(self.line, message);
-        for (setting, (name, _)) in choices.0.iter().filter(|it| !it.1.0.is_empty()) {
-            if self.columns_of(setting).next().is_none() {
-                let found = listed(self.columns.iter().map(|column| column.name.as_str()));
-                return Err(problem(format!(
-                    "the header has no column {name:?} for {setting}{found}"
-                )));
-            }
-        }
-        let mut layout = Layout::new();
-        for (setting, _) in self.columns.iter().filter_map(|it| it.setting) {
-            if layout.contains_key(setting) {
-                continue;
-            }
-            let best = self.columns_of(setting).map(|it| it.0).max();
-            let mut rivals = self.columns_of(setting).filter(|it| Some(it.0) == best);
-            match (rivals.next(), rivals.next()) {
-                (Some(one), Some(other)) => return Err(problem(either(setting, one.2, other.2))),
-                (only, _) => layout.extend(only.map(|it| (setting, it.1))),
-            }
-        }
-        let is_ignored = |index: &usize| !layout.values().any(|it| it == index);
-        let ignored = self.columns.iter().enumerate();
-        let ignored = Vec::from_iter(ignored.filter(|it| is_ignored(&it.0)));
+        self.check_choices(choices).map_err(problem)?;
+        let layout = self.best_columns().map_err(problem)?;
+
+        let ignored: Vec<(usize, &Column)> = self
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| !layout.values().any(|used| used == index))
+            .collect();
         self.check_address(&layout, &ignored).map_err(problem)?;
         self.check_port(&layout, &ignored).map_err(problem)?;
         self.check_port_values(&layout).map_err(problem)?;
-        for (_, column) in ignored.iter().filter(|it| it.1.title.bears_on_fencing()) {
-            ledger.note(format!("ignored the column {}", column.name));
+
+        for (_, column) in ignored {
+            if column.title.bears_on_fencing() {
+                ledger.note(format!("ignored the column {}", column.name));
+            }
+        }
+        Ok(layout)
+    }
+
+    /// Checks that the table has every column that the operator has chosen.
+    fn check_choices(&self, choices: &Choices<'_>) -> Result<(), String> {
+        for (setting, Choice { name, .. }) in &choices.0 {
+            if !name.is_empty() && self.columns_of(setting).next().is_none() {
+                let found = listed(self.columns.iter().map(|column| column.name.as_str()));
+                return Err(format!(
+                    "the header has no column {name:?} for {setting}{found}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the column with the highest rank for each setting. Fails if two columns share that rank.
+    fn best_columns(&self) -> Result<Layout, String> {
+        let mut layout = Layout::new();
+        for (setting, _) in self.columns.iter().filter_map(|column| column.setting) {
+            if layout.contains_key(setting) {
+                continue;
+            }
+            let best_rank = self
+                .columns_of(setting)
+                .map(|candidate| candidate.rank)
+                .max();
+            let mut best = self
+                .columns_of(setting)
+                .filter(|candidate| Some(candidate.rank) == best_rank);
+            let Some(first) = best.next() else { continue };
+            if let Some(second) = best.next() {
+                return Err(ambiguity(setting, first.column, second.column));
+            }
+            layout.insert(setting, first.index);
         }
         Ok(layout)
     }
@@ -221,7 +279,8 @@ impl<'a> Header<'a> {
     fn doubtful(&self, layout: &Layout, setting: &str) -> Option<(usize, &Column)> {
         let index = *layout.get(setting)?;
         let column = self.columns.get(index)?;
-        (column.setting?.1 < Rank::OfBmc).then_some((index, column))
+        let (_, rank) = column.setting?;
+        (rank < Rank::OfBmc).then_some((index, column))
     }
 
     /// The first rows.
@@ -240,8 +299,13 @@ impl<'a> Header<'a> {
     /// Refuses a column of ports whose values are too low for a service, whatever its name says.
     fn check_port_values(&self, layout: &Layout) -> Result<(), String> {
         let mut columns = self.columns_of("ipport");
-        let taken = columns.find(|(_, index, _)| layout.get("ipport") == Some(index));
-        let Some((rank, index, column)) = taken else {
+        let taken = columns.find(|candidate| layout.get("ipport") == Some(&candidate.index));
+        let Some(Candidate {
+            rank,
+            index,
+            column,
+        }) = taken
+        else {
             return Ok(());
         };
         let sample = self.sample();
@@ -263,22 +327,23 @@ impl<'a> Header<'a> {
         let Some((index, taken)) = self.doubtful(layout, "ip") else {
             return Ok(());
         };
+        if taken.title.mentions_bmc() {
+            return Ok(());
+        }
+
         let sample = self.sample();
         let cells = |index: usize| sample.iter().filter_map(move |row| row.cells.get(index));
         let is_rival = |(index, column): &&(usize, &Column)| {
             let has_addresses =
-                column.title.is_address() || cells(*index).any(|it| is_ip_address(it));
+                column.title.is_address() || cells(*index).any(|cell| is_ip_address(cell));
             has_addresses && !column.title.is_of_other_device()
         };
-        if taken.title.mentions_bmc() {
-            return Ok(());
-        }
         if let Some((_, rival)) = ignored.iter().find(is_rival) {
-            return Err(either("ip", taken, rival));
+            return Err(ambiguity("ip", taken, rival));
         }
         // NetBox's default export has only the primary address, in the column `IP Address`.
         if taken.title.mentions("ip")
-            && cells(index).any(|it| is_ip_address(it) && it.contains('/'))
+            && cells(index).any(|cell| is_ip_address(cell) && cell.contains('/'))
         {
             return Err(format!(
                 "the column {} has prefix lengths, as the hosts' own addresses in NetBox do; export the column OOB IP, \
@@ -295,7 +360,7 @@ impl<'a> Header<'a> {
         let Some((index, port)) = self.doubtful(layout, "ipport") else {
             return Ok(());
         };
-        match ignored.iter().find(|it| it.0 + 1 == index) {
+        match ignored.iter().find(|(position, _)| position + 1 == index) {
             Some((_, other)) if other.title.is_address() || other.title.mentions("pdu switch") => {
                 Err(format!(
                     "the column {} may belong to the BMC or to {}; use it with {}, or ignore it with --column port=",
@@ -349,27 +414,33 @@ pub(super) fn without_decimals(cell: &str) -> &str {
     }
 }
 
-fn either(setting: &str, one: &Column, other: &Column) -> String {
-    let name = CHOOSABLE.iter().find(|it| it.1 == setting).map(|it| it.0);
-    let can_choose = !one.title.is(&other.title) && !other.name.is_empty();
-    let remedy = match name.filter(|_| can_choose) {
-        Some(name) => format!("choose with {} or {}", flag(name, one), flag(name, other)),
-        None => "rename or remove one".to_owned(),
+/// The error message for two columns that could both hold a setting.
+fn ambiguity(setting: &str, first: &Column, second: &Column) -> String {
+    let name = CHOOSABLE
+        .iter()
+        .find(|(_, choosable)| *choosable == setting)
+        .map(|(name, _)| *name);
+    // `--column` selects by title, so it cannot tell equal titles apart.
+    let can_choose = !first.title.is(&second.title) && !second.name.is_empty();
+    let remedy = match name {
+        Some(name) if can_choose => format!(
+            "choose with {} or {}",
+            flag(name, first),
+            flag(name, second)
+        ),
+        _ => "rename or remove one".to_owned(),
     };
     let name = name.unwrap_or(setting);
     format!(
         "the columns {:?} and {:?} could both give the {name}; {remedy}",
-        one.name, other.name
+        first.name, second.name
     )
 }
 
 /// The flag that chooses a column, quoted for a shell.
 fn flag(name: &str, column: &Column) -> String {
-    if column
-        .name
-        .chars()
-        .all(|it| it.is_alphanumeric() || "_-".contains(it))
-    {
+    let is_plain = |character: char| character.is_alphanumeric() || "_-".contains(character);
+    if column.name.chars().all(is_plain) {
         format!("--column {name}={}", column.name)
     } else {
         format!("--column '{name}={}'", column.name.replace('\'', ""))
@@ -378,5 +449,5 @@ fn flag(name: &str, column: &Column) -> String {
 
 fn is_ip_address(cell: &str) -> bool {
     let address = cell.trim().split('/').next();
-    address.is_some_and(|it| it.parse::<IpAddr>().is_ok())
+    address.is_some_and(|address| address.parse::<IpAddr>().is_ok())
 }

@@ -32,7 +32,7 @@ pub(super) fn is_document(source: &str) -> bool {
     let is_key = |rest: &str| rest.trim_start_matches(['"', '\'', ' ']).starts_with(':');
     let mut lines = source
         .lines()
-        .filter(|it| it.contains(':') && !it.starts_with('#'));
+        .filter(|line| line.contains(':') && !line.starts_with('#'));
     lines.any(|line| {
         MARKERS
             .iter()
@@ -46,11 +46,16 @@ pub(super) fn read(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
     for document in &documents {
         if child(document, "apiVersion")?.is_some() {
             manifests.push(document);
-            manifests.extend(child(document, "items")?.map_or(&[][..], items));
+            // `kubectl` wraps several objects in a list.
+            if let Some(list) = child(document, "items")? {
+                manifests.extend(items(list));
+            }
         }
     }
+    if !manifests.is_empty() {
+        return read_manifests(&manifests, ledger);
+    }
     match &documents[..] {
-        _ if !manifests.is_empty() => read_manifests(&manifests, ledger),
         [] => Ok(()),
         [root] => match fencing_config::find(root)? {
             Some(config) => fencing_config::read(config, ledger),
@@ -65,11 +70,13 @@ pub(super) fn read(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
 
 fn parse(source: &str) -> Result<Vec<Node>, Problem> {
     // YAML would read the key and its value as one text, and the setting would be lost.
-    if let Some(line) = find_line(source, ":\u{a0}", |it| !it.trim_start().starts_with('#')) {
+    if let Some(line) = find_line(source, ":\u{a0}", |line| {
+        !line.trim_start().starts_with('#')
+    }) {
         return Err(Problem::at(line, "a key must be followed by a plain space"));
     }
     yaml::read_foreign(source).map_err(|problem| {
-        match find_line(source, "//", |it| it.trim_start().starts_with("//")) {
+        match find_line(source, "//", |line| line.trim_start().starts_with("//")) {
             Some(line) => Problem::at(line, "JSON has no comments; remove the line"),
             None => problem,
         }
@@ -88,7 +95,7 @@ struct Packed<'a> {
 fn read_manifests(manifests: &[&Node], ledger: &mut Ledger) -> Result<(), Problem> {
     let mut found = Vec::new();
     for manifest in manifests {
-        found.extend(unpack(manifest)?.filter(|it| it.text.contains("FencingConfig")));
+        found.extend(unpack(manifest)?.filter(|file| file.text.contains("FencingConfig")));
     }
     let packed = match &found[..] {
         [only] => only,
@@ -109,30 +116,39 @@ fn read_manifests(manifests: &[&Node], ledger: &mut Ledger) -> Result<(), Proble
     } = packed;
     ledger.format(format!("the key {key} of a Kubernetes {kind}"));
     ledger.line = Some(*line);
-    let mut read = || match &parse(text)?[..] {
-        [root] => match fencing_config::find(root)? {
-            Some(config) => fencing_config::read(config, ledger),
-            None => Err(Problem::of_file("the key FencingConfig is missing")),
-        },
-        _ => Err(Problem::of_file("expected one YAML document")),
+    read_packed(text, ledger).map_err(|problem| Problem::at(*line, format!("in {key}: {problem}")))
+}
+
+fn read_packed(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
+    let documents = parse(source)?;
+    let [root] = &documents[..] else {
+        return Err(Problem::of_file("expected one YAML document"));
     };
-    read().map_err(|problem| Problem::at(*line, format!("in {key}: {problem}")))
+    match fencing_config::find(root)? {
+        Some(config) => fencing_config::read(config, ledger),
+        None => Err(Problem::of_file("the key FencingConfig is missing")),
+    }
 }
 
 /// The text files of a Secret or a ConfigMap. As in Kubernetes, `stringData` overrides `data`.
 fn unpack(manifest: &Node) -> Result<impl Iterator<Item = Packed<'_>>, Problem> {
-    let (kind, mut files) = (text(manifest, "kind")?, BTreeMap::new());
+    let kind = text(manifest, "kind")?;
+    let mut files = BTreeMap::new();
     let sections: &[(&str, bool)] = match kind {
         "Secret" => &[("data", true), ("stringData", false)],
         "ConfigMap" => &[("data", false)],
         _ => &[],
     };
     for &(section, is_encoded) in sections {
-        for file in child(manifest, section)?.map_or(&[][..], children) {
-            let (key, line) = (&*file.key, file.line);
+        let Some(section) = child(manifest, section)? else {
+            continue;
+        };
+        for file in children(section) {
+            let key = &*file.key;
+            let line = file.line;
             let mut text = scalar(&file.node).unwrap_or_default().to_owned();
             if is_encoded {
-                text.retain(|it| !it.is_ascii_whitespace());
+                text.retain(|character| !character.is_ascii_whitespace());
                 let message = "a value under the Secret's data is not Base64; plain text belongs under stringData";
                 let bytes = BASE64_STANDARD
                     .decode(&text)

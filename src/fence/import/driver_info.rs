@@ -80,7 +80,7 @@ pub(super) fn is_wrapper(entry: &yaml::Entry) -> bool {
 }
 
 fn is_known(key: &str) -> bool {
-    let is_in = |keys: &Keys| keys.iter().any(|it| it.0 == key);
+    let is_in = |keys: &Keys| keys.iter().any(|(known, _)| *known == key);
     [IPMI, REDFISH, INSTACKENV].iter().any(is_in)
         || OTHER_ADDRESSES.contains(&key)
         || DRIVER_KEYS.contains(&key)
@@ -95,13 +95,15 @@ pub(super) fn collect<'a>(
     for entry in children(node) {
         let key = &*entry.key;
         if is_known(key) {
-            let earlier = found.insert(key, &entry.node);
-            if let Some(earlier) = earlier.filter(|it| scalar(it) != scalar(&entry.node)) {
+            // A key may be repeated with the same value.
+            if let Some(earlier) = found.insert(key, &entry.node)
+                && scalar(earlier) != scalar(&entry.node)
+            {
                 return Err(repeated(earlier.line, entry.line));
             }
         } else if is_wrapper(entry) {
             collect(&entry.node, found, ledger)?;
-        } else if concerns_bmc(key) && scalar(&entry.node).is_some_and(|it| !it.is_empty()) {
+        } else if concerns_bmc(key) && scalar(&entry.node).is_some_and(|text| !text.is_empty()) {
             ledger.note(ignored(key));
         }
     }
@@ -114,22 +116,28 @@ fn concerns_bmc(key: &str) -> bool {
             "bmc", "ipmi", "redfish", "ilo", "drac", "idrac", "oob", "pdu", "pm", "fence",
             "fencing", "stonith",
         ];
-        words.iter().any(|it| it.eq_ignore_ascii_case(word))
+        words.iter().any(|known| known.eq_ignore_ascii_case(word))
     };
     key.split(['_', '-', ' ']).any(is_word)
 }
 
 /// A variable's text, or why the source does not reveal it.
 fn value(node: &Node) -> Result<&str, &'static str> {
-    match (scalar(node), children(node)) {
-        (Some(text), _) if text.contains("{{") || (text.contains("{%") && text.contains("%}")) => {
-            Err("is a template")
+    if let Some(text) = scalar(node) {
+        let has_expression = text.contains("{{");
+        let has_statement = text.contains("{%") && text.contains("%}");
+        if has_expression || has_statement {
+            return Err("is a template");
         }
-        (Some(text), _) => Ok(text),
-        _ if matches!(node.value, Value::Tagged) => Err("has a YAML tag such as !vault"),
+        return Ok(text);
+    }
+    if matches!(node.value, Value::Tagged) {
+        return Err("has a YAML tag such as !vault");
+    }
+    match children(node) {
         // `ansible-inventory` writes tagged values as mappings.
-        (None, [only]) if &*only.key == "__ansible_vault" => Err("is encrypted with Ansible Vault"),
-        (None, _) => Err("is not a single value"),
+        [only] if &*only.key == "__ansible_vault" => Err("is encrypted with Ansible Vault"),
+        _ => Err("is not a single value"),
     }
 }
 
@@ -139,24 +147,27 @@ pub(super) fn entry<'a>(
     line: usize,
     agent: Option<&str>,
 ) -> Option<Entry<'a>> {
-    let has = |key: &&str| variables.get(key).is_some_and(|it| value(it) != Ok(""));
-    let drivers = DRIVER_KEYS
+    let has = |key: &str| variables.get(key).is_some_and(|node| value(node) != Ok(""));
+    let driver = DRIVER_KEYS
         .iter()
-        .filter_map(|key| scalar(variables.get(key)?));
-    let driver = drivers
+        .filter_map(|key| scalar(variables.get(key)?))
         .chain(agent)
         .map(str::to_ascii_lowercase)
-        .find(|it| it.contains("ipmi") || it.contains("redfish"));
-    let prefers_redfish = driver.as_ref().is_some_and(|it| it.contains("redfish"));
+        .find(|driver| driver.contains("ipmi") || driver.contains("redfish"));
+    let prefers_redfish = driver
+        .as_ref()
+        .is_some_and(|driver| driver.contains("redfish"));
+    // Without a driver for either protocol, `pm_type` names some other kind of power device.
+    let has_other_pm_type = driver.is_none() && has("pm_type");
+
     let mut entry = Entry::new(line);
-    let (keys, agent) = match ["ipmi_address", "redfish_address", "pm_addr"].map(|it| has(&it)) {
-        [true, true, _] if prefers_redfish => {
+    let (keys, agent) = if has("ipmi_address") && has("redfish_address") {
+        if prefers_redfish {
             entry
                 .notes
                 .push("ignored ipmi_address in favour of redfish_address".to_owned());
             (REDFISH, "redfish")
-        }
-        [true, true, _] => {
+        } else {
             let remedy = if driver.is_none() {
                 "; --option agent=redfish prefers it"
             } else {
@@ -165,38 +176,56 @@ pub(super) fn entry<'a>(
             entry.notes.push(format!("ignored redfish_address{remedy}"));
             (IPMI, "ipmi")
         }
-        [true, ..] => (IPMI, "ipmi"),
-        [_, true, _] => (REDFISH, "redfish"),
-        [.., true] if prefers_redfish => (INSTACKENV, "redfish"),
-        [.., true] if driver.is_some() || !has(&"pm_type") => (INSTACKENV, "ipmi"),
-        [.., has_other] => {
-            let key = OTHER_ADDRESSES
-                .into_iter()
-                .find(has)
-                .or(has_other.then_some("pm_type"))?;
-            entry.skip(format!(
-                "{key} is for neither IPMI nor Redfish; add the device by hand if it cuts the power"
-            ));
-            return Some(entry);
-        }
+    } else if has("ipmi_address") {
+        (IPMI, "ipmi")
+    } else if has("redfish_address") {
+        (REDFISH, "redfish")
+    } else if has("pm_addr") && prefers_redfish {
+        (INSTACKENV, "redfish")
+    } else if has("pm_addr") && !has_other_pm_type {
+        (INSTACKENV, "ipmi")
+    } else {
+        let key = match OTHER_ADDRESSES.into_iter().find(|key| has(key)) {
+            Some(key) => key,
+            None if has("pm_addr") => "pm_type",
+            None => return None,
+        };
+        entry.skip(format!(
+            "{key} is for neither IPMI nor Redfish; add the device by hand if it cuts the power"
+        ));
+        return Some(entry);
     };
     entry.imply("agent", agent);
+    add_settings(&mut entry, keys, variables);
+    Some(entry)
+}
+
+/// Translates the variables of one driver into the entry's settings.
+fn add_settings<'a>(entry: &mut Entry<'a>, keys: Keys, variables: &Variables<'a>) {
     for &(key, name) in keys {
-        match (variables.get(key).map(|it| value(it)), name) {
-            (None | Some(Ok("")), _) => {}
-            (Some(Err(why)), _) => entry.withheld.push((name, format!("{key} {why}"))),
-            (Some(Ok(version)), "lanplus") => {
-                entry.set(name, key, (version.trim() != "1.5").to_string());
+        let Some(node) = variables.get(key) else {
+            continue;
+        };
+        let text = match value(node) {
+            Ok("") => continue,
+            Ok(text) => text,
+            Err(why) => {
+                entry.withheld.push((name, format!("{key} {why}")));
+                continue;
             }
-            (Some(Ok(verify)), "ssl_insecure") => match boolean(verify) {
+        };
+        match name {
+            // The variable holds the IPMI version, and `lanplus` means 2.0.
+            "lanplus" => entry.set(name, key, (text.trim() != "1.5").to_string()),
+            // The variable says whether to verify the certificate, or names a CA file.
+            "ssl_insecure" => match boolean(text) {
                 Some(true) => {}
                 Some(false) => entry.set(name, key, "true"),
                 None => entry.notes.push(format!(
                     "ignored {key}; add that CA to the system's trust store"
                 )),
             },
-            (Some(Ok(text)), _) => entry.set(name, key, text),
+            _ => entry.set(name, key, text),
         }
     }
-    Some(entry)
 }

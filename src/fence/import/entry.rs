@@ -59,8 +59,8 @@ impl<'a> Entry<'a> {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        let setting = self.settings.iter().find(|it| it.name == name);
-        setting.map(|it| &*it.value)
+        let setting = self.settings.iter().find(|setting| setting.name == name);
+        setting.map(|setting| &*setting.value)
     }
 
     pub(super) fn skip(&mut self, reason: impl Into<String>) {

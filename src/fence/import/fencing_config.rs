@@ -34,14 +34,16 @@ pub(super) fn read(config: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
     }
     let Some(devices) = child(config, "devices")? else {
         ledger.format("InstanceHA's FencingConfig");
-        return unique(config)?
-            .iter()
-            .try_for_each(|it| ledger.add(instance_ha(it)?));
+        for host in unique(config)? {
+            ledger.add(instance_ha(host)?)?;
+        }
+        return Ok(());
     };
     ledger.format("TripleO's FencingConfig");
     if children(config).len() > 1 {
         ledger.note("ignored the keys of FencingConfig other than devices".to_owned());
     }
+    // `devices` is either a list or a mapping of levels, so at most one of these loops runs.
     for device in items(devices) {
         ledger.add(tripleo(device, None)?)?;
     }
@@ -49,7 +51,7 @@ pub(super) fn read(config: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
         let number = level
             .key
             .strip_prefix("level")
-            .and_then(|it| it.parse().ok());
+            .and_then(|digits| digits.parse().ok());
         if number.is_none() || !matches!(level.node.value, Value::List(_) | Value::Empty) {
             let message = "devices must be a list, or lists under level1, level2 and so on";
             return Err(Problem::at(level.line, message));
@@ -69,18 +71,19 @@ fn tripleo(device: &Node, level: Option<usize>) -> Result<Entry<'_>, Problem> {
     };
     let agent = text(device, "agent")?;
     entry.set("agent", "agent", agent);
-    for parameter in child(device, "params")?.map_or(&[][..], children) {
+    let parameters = child(device, "params")?.map(children).unwrap_or_default();
+    for parameter in parameters {
         let key = &*parameter.key;
-        match key {
-            "pcmk_host_list" | "pcmk_host_map" => {}
-            _ if !bmc::is_bmc(agent) => continue,
-            _ if PUPPET_PARAMETERS.contains(&key) => {
-                entry.ignore(key);
-                continue;
-            }
-            _ => {}
+        let names_host = matches!(key, "pcmk_host_list" | "pcmk_host_map");
+        // Any other device is left out of the import, so only its host is of interest.
+        if !names_host && !bmc::is_bmc(agent) {
+            continue;
         }
-        entry.set(key, key, single(&parameter.node)?);
+        if PUPPET_PARAMETERS.contains(&key) {
+            entry.ignore(key);
+        } else {
+            entry.set(key, key, single(&parameter.node)?);
+        }
     }
     pacemaker::name_host(&mut entry)?;
     if entry.get("host").is_none() && child(device, "host_mac")?.is_some() {
@@ -106,6 +109,7 @@ fn instance_ha(host: &yaml::Entry) -> Result<Entry<'_>, Problem> {
             key @ ("agent" | "ipaddr" | "ipport" | "login" | "passwd") => {
                 entry.set(key, key, single(&setting.node)?);
             }
+            // These are read below.
             "uuid" | "tls" if is_redfish => {}
             // An unquoted comma turns the rest of a password into a key without a value.
             _ if scalar(&setting.node) == Some("") => {

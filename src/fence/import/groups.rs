@@ -31,36 +31,40 @@ pub(super) struct Groups<'a>(BTreeMap<&'a str, Inherited<'a>>);
 impl<'a> Groups<'a> {
     /// Visits each group once, after all of its parents. `groups` has an entry for every child.
     pub(super) fn resolve(mut groups: BTreeMap<&'a str, Group<'a>>) -> Result<Self, Problem> {
-        let others = Vec::from_iter(groups.keys().copied().filter(|it| *it != ALL));
+        let others: Vec<&str> = groups.keys().copied().filter(|name| *name != ALL).collect();
         groups.entry(ALL).or_default().children.extend(others);
+        // The number of each group's parents that have not been visited yet.
         let mut parents: BTreeMap<&str, usize> = BTreeMap::new();
-        for child in groups.values().flat_map(|it| &it.children) {
+        for child in groups.values().flat_map(|group| &group.children) {
             *parents.entry(child).or_default() += 1;
         }
         let mut resolved: BTreeMap<&str, Inherited<'a>> = BTreeMap::new();
         let mut depths: BTreeMap<&str, usize> = BTreeMap::new();
-        let mut ready = Vec::from_iter((!parents.contains_key(ALL)).then_some(ALL));
+        let mut ready = Vec::new();
+        if !parents.contains_key(ALL) {
+            ready.push(ALL);
+        }
         while let Some(name) = ready.pop() {
             let group = groups.remove(name).unwrap_or_default();
             let depth = depths.get(name).copied().unwrap_or_default();
             let precedence = (depth, group.priority.unwrap_or(1), name);
             let mut inherited = resolved.remove(name).unwrap_or_default();
-            inherited.extend(
-                group
-                    .variables
-                    .into_iter()
-                    .map(|(key, node)| (key, (precedence, node))),
-            );
+            for (key, node) in group.variables {
+                inherited.insert(key, (precedence, node));
+            }
             for child in group.children {
                 merge(resolved.entry(child).or_default(), &inherited);
                 let deepest = depths.entry(child).or_default();
                 *deepest = (depth + 1).max(*deepest);
                 let waiting = parents.entry(child).or_default();
                 *waiting = waiting.saturating_sub(1);
-                ready.extend((*waiting == 0).then_some(child));
+                if *waiting == 0 {
+                    ready.push(child);
+                }
             }
             resolved.insert(name, inherited);
         }
+        // A group in a cycle never becomes ready, and so remains.
         if groups.is_empty() {
             Ok(Groups(resolved))
         } else {
@@ -88,10 +92,12 @@ impl<'a> Groups<'a> {
 }
 
 fn merge<'a>(into: &mut Inherited<'a>, from: &Inherited<'a>) {
-    for (key, value) in from {
-        let slot = into.entry(key).or_insert(*value);
-        if slot.0 < value.0 {
-            *slot = *value;
+    for (key, &(precedence, node)) in from {
+        let wins = into
+            .get(key)
+            .is_none_or(|(current, _)| precedence > *current);
+        if wins {
+            into.insert(key, (precedence, node));
         }
     }
 }

@@ -52,44 +52,52 @@ pub(super) fn read(root: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
 fn members(node: &Node) -> impl Iterator<Item = (&str, usize, &Node)> {
     let listed = items(node)
         .iter()
-        .filter_map(|it| Some((scalar(it)?, it.line, it)));
-    listed.chain(
-        children(node)
-            .iter()
-            .map(|it| (&*it.key, it.line, &it.node)),
-    )
+        .filter_map(|item| Some((scalar(item)?, item.line, item)));
+    let mapped = children(node)
+        .iter()
+        .map(|entry| (&*entry.key, entry.line, &entry.node));
+    listed.chain(mapped)
 }
 
 impl<'a> Inventory<'a, '_> {
     /// Finds groups and nodes at any depth. `key` is the key under which `node` stands.
     fn search(&mut self, node: &'a Node, key: Option<&'a str>) -> Result<(), Problem> {
-        let has = |key: &str| children(node).iter().any(|it| &*it.key == key);
+        // `ansible-inventory --list` keeps the hosts' variables under `_meta`.
         if key == Some("_meta") {
-            return child(node, "hostvars")?.map_or(Ok(()), |hosts| self.add_hosts(hosts, None));
+            if let Some(hosts) = child(node, "hostvars")? {
+                self.add_hosts(hosts, None)?;
+            }
+            return Ok(());
         }
+
         let is_node = self.add_node(node, key)?;
-        if !is_node && (has("hosts") || has("children") || has("vars")) {
+        let has_group_key = children(node)
+            .iter()
+            .any(|entry| matches!(&*entry.key, "hosts" | "children" | "vars"));
+        if !is_node && has_group_key {
             return self.add_group(key.unwrap_or("all"), node);
         }
-        for entry in children(node)
-            .iter()
-            .filter(|it| !(is_node && is_wrapper(it)))
-        {
+
+        for entry in children(node) {
+            // `add_node` has already read the variables in a node's wrappers.
+            if is_node && is_wrapper(entry) {
+                continue;
+            }
             self.search(&entry.node, Some(&entry.key))?;
         }
-        items(node)
-            .iter()
-            .try_for_each(|item| self.search(item, None))
+        for item in items(node) {
+            self.search(item, None)?;
+        }
+        Ok(())
     }
 
     fn add_group(&mut self, name: &'a str, node: &'a Node) -> Result<(), Problem> {
         let group = self.groups.entry(name).or_default();
         if let Some(variables) = child(node, "vars")? {
             collect(variables, &mut group.variables, self.ledger)?;
-            group.priority = text(variables, "ansible_group_priority")?
-                .parse()
-                .ok()
-                .or(group.priority);
+            if let Ok(priority) = text(variables, "ansible_group_priority")?.parse() {
+                group.priority = Some(priority);
+            }
         }
         self.check_size(node.line)?;
         for entry in children(node) {
@@ -118,8 +126,13 @@ impl<'a> Inventory<'a, '_> {
             collect(node, &mut host.variables, self.ledger)?;
             self.check_size(line)?;
         }
-        let mut nodes = items(hosts).iter().filter(|it| scalar(it).is_none());
-        nodes.try_for_each(|node| self.search(node, None))
+        // A list under `hosts` may hold nodes instead of names.
+        for item in items(hosts) {
+            if scalar(item).is_none() {
+                self.search(item, None)?;
+            }
+        }
+        Ok(())
     }
 
     fn check_size(&self, line: usize) -> Result<(), Problem> {
@@ -141,15 +154,17 @@ impl<'a> Inventory<'a, '_> {
             return Ok(false);
         }
         // As in Bifrost, a node's `name` overrides its key.
-        let names = [("name", text(node, "name")?), ("Name", text(node, "Name")?)];
-        let mut names = names
-            .into_iter()
-            .chain(key.map(|it| ("the nodes' keys", it)));
-        let name = names.find(|it| !it.1.is_empty());
-        let Some(mut entry) =
-            driver_info::entry(&variables, node.line, self.ledger.default_of("agent"))
-        else {
-            self.without_bmc.extend(name.map(|it| it.1));
+        let names = [
+            ("name", text(node, "name")?),
+            ("Name", text(node, "Name")?),
+            ("the nodes' keys", key.unwrap_or_default()),
+        ];
+        let name = names.into_iter().find(|(_, name)| !name.is_empty());
+        let default_agent = self.ledger.default_of("agent");
+        let Some(mut entry) = driver_info::entry(&variables, node.line, default_agent) else {
+            if let Some((_, name)) = name {
+                self.without_bmc.push(name);
+            }
             return Ok(false);
         };
         if let Some((source, name)) = name {
@@ -161,7 +176,8 @@ impl<'a> Inventory<'a, '_> {
             }
             entry.set("host", source, name);
         }
-        self.ledger.add(entry).map(|()| true)
+        self.ledger.add(entry)?;
+        Ok(true)
     }
 
     fn finish(mut self) -> Result<(), Problem> {
@@ -171,10 +187,11 @@ impl<'a> Inventory<'a, '_> {
             "an Ansible inventory"
         });
         let groups = Groups::resolve(self.groups)?;
-        let mut hosts = Vec::from_iter(self.hosts);
-        hosts.sort_by_key(|it| it.1.line);
+        let mut hosts: Vec<_> = self.hosts.into_iter().collect();
+        hosts.sort_by_key(|(_, host)| host.line);
         for (name, host) in hosts {
             let mut variables = groups.variables(&host.groups);
+            // A host's own variables override those of its groups.
             variables.extend(host.variables);
             match driver_info::entry(&variables, host.line, self.ledger.default_of("agent")) {
                 Some(_) if name.contains('[') => {
@@ -189,22 +206,29 @@ impl<'a> Inventory<'a, '_> {
             }
         }
         if !self.without_bmc.is_empty() {
-            let count = counted(self.without_bmc.len(), "host");
-            // A typo can turn a variable and its value into one name.
-            let names = self
-                .without_bmc
-                .iter()
-                .filter(|it| is_host_name(it) && !it.contains([':', '=', ' ']));
-            let mut names = Vec::from_iter(names.copied().take(NAMED_MAX));
-            names.extend((names.len() < self.without_bmc.len()).then_some("..."));
-            let names = names.join(", ");
-            self.ledger.note(format!(
-                "ignored {count} without ipmi_address or redfish_address: {names}"
-            ));
+            self.ledger.note(ignored_hosts(&self.without_bmc));
         } else if self.ledger.count() == 0 {
             self.ledger
                 .note("no mapping has the key ipmi_address or redfish_address".to_owned());
         }
         Ok(())
     }
+}
+
+/// The note about the hosts that have no BMC.
+fn ignored_hosts(hosts: &[&str]) -> String {
+    // A typo can turn a variable and its value into one name.
+    let is_safe_to_quote = |name: &&str| is_host_name(name) && !name.contains([':', '=', ' ']);
+    let mut names: Vec<&str> = hosts
+        .iter()
+        .copied()
+        .filter(is_safe_to_quote)
+        .take(NAMED_MAX)
+        .collect();
+    if names.len() < hosts.len() {
+        names.push("...");
+    }
+    let count = counted(hosts.len(), "host");
+    let names = names.join(", ");
+    format!("ignored {count} without ipmi_address or redfish_address: {names}")
 }

@@ -36,10 +36,16 @@ pub(super) struct Ledger {
     defaults: Vec<(String, String)>,
     formats: Vec<String>,
     taken: BTreeSet<(String, String)>,
-    /// Each note with the number of devices that it applies to, and the first one's line.
-    notes: BTreeMap<String, Option<(usize, usize)>>,
+    /// Each note with the devices that it applies to; None for a note about the whole source.
+    notes: BTreeMap<String, Option<Tally>>,
     is_truncated: bool,
     bytes: usize,
+}
+
+/// The devices that a note applies to.
+struct Tally {
+    devices: usize,
+    first_line: usize,
 }
 
 pub(super) fn too_many_devices() -> String {
@@ -56,8 +62,9 @@ impl Ledger {
     }
 
     pub(super) fn default_of(&self, name: &str) -> Option<&str> {
-        let default = self.defaults.iter().rfind(|it| it.0 == name);
-        default.map(|it| &*it.1)
+        // Of two flags for one option, the last one counts.
+        let (_, value) = self.defaults.iter().rfind(|(option, _)| option == name)?;
+        Some(value)
     }
 
     /// Records the source's format. A later format is nested in the earlier one.
@@ -70,7 +77,8 @@ impl Ledger {
         self.tally(text);
     }
 
-    fn tally(&mut self, text: String) -> Option<&mut Option<(usize, usize)>> {
+    /// Adds a note if it is new, and returns its tally. Returns None if there is no room for another note.
+    fn tally(&mut self, text: String) -> Option<&mut Option<Tally>> {
         if self.notes.len() >= NOTES_MAX && !self.notes.contains_key(&text) {
             self.is_truncated = true;
             return None;
@@ -89,16 +97,16 @@ impl Ledger {
             host,
             ..Problem::at(line, message)
         };
+        // The defaults are moved out meanwhile, because the result borrows them while the ledger is updated.
         let owned = std::mem::take(&mut self.defaults);
-        let defaults = Vec::from_iter(owned.iter().map(|(name, value)| Setting {
-            name,
-            key: match &**name {
-                "username" => "--username",
-                "password" => "--password-file",
-                _ => "--option",
-            },
-            value: value.into(),
-        }));
+        let defaults: Vec<Setting<'_>> = owned
+            .iter()
+            .map(|(name, value)| Setting {
+                name,
+                key: flag_of(name),
+                value: value.into(),
+            })
+            .collect();
         match bmc::accept(entry, &defaults) {
             Ok(accepted) => {
                 self.bmcs.push(accepted.bmc);
@@ -116,12 +124,12 @@ impl Ledger {
     }
 
     fn check_limits(&mut self, entry: &Entry<'_>) -> Result<(), String> {
-        let values = entry
-            .settings
-            .iter()
-            .map(|it| it.key.len() + it.value.len());
-        let sizes = values.chain(entry.notes.iter().map(String::len));
-        self.bytes += sizes.map(|it| it + VALUE_BYTES).sum::<usize>();
+        for setting in &entry.settings {
+            self.bytes += setting.key.len() + setting.value.len() + VALUE_BYTES;
+        }
+        for note in &entry.notes {
+            self.bytes += note.len() + VALUE_BYTES;
+        }
         if self.count() >= IMPORTED_MAX {
             Err(too_many_devices())
         } else if entry.settings.len() > OPTIONS_MAX {
@@ -138,13 +146,19 @@ impl Ledger {
             let pair = (name, key.to_owned());
             if self.taken.len() < NOTES_MAX {
                 self.taken.insert(pair);
-            } else {
-                self.is_truncated |= !self.taken.contains(&pair);
+            } else if !self.taken.contains(&pair) {
+                self.is_truncated = true;
             }
         }
-        for note in BTreeSet::from_iter(notes) {
+        // A device counts once, even if it repeats a note.
+        let distinct_notes: BTreeSet<String> = notes.into_iter().collect();
+        for note in distinct_notes {
             if let Some(tally) = self.tally(note) {
-                tally.get_or_insert((0, line)).0 += 1;
+                let tally = tally.get_or_insert(Tally {
+                    devices: 0,
+                    first_line: line,
+                });
+                tally.devices += 1;
             }
         }
     }
@@ -152,23 +166,37 @@ impl Ledger {
     /// The lines that tell the operator how the source was read.
     pub(super) fn account(&self) -> Vec<String> {
         let mut lines = vec![format!("read {}", self.formats.join(" in "))];
-        lines.extend(
-            self.taken
-                .iter()
-                .map(|(name, key)| format!("took {name} from {key}")),
-        );
-        lines.extend(self.notes.iter().map(|(text, tally)| match tally {
-            None => text.clone(),
-            Some((1, line)) => format!("{text} (line {line})"),
-            Some((count, line)) => format!(
-                "{text} ({}, the first on line {line})",
-                counted(*count, "device")
-            ),
-        }));
-        lines.extend(
-            self.is_truncated
-                .then(|| "further options and notes are not listed".to_owned()),
-        );
+        for (name, key) in &self.taken {
+            lines.push(format!("took {name} from {key}"));
+        }
+        for (text, tally) in &self.notes {
+            lines.push(match tally {
+                None => text.clone(),
+                Some(Tally {
+                    devices: 1,
+                    first_line,
+                }) => format!("{text} (line {first_line})"),
+                Some(Tally {
+                    devices,
+                    first_line,
+                }) => {
+                    let devices = counted(*devices, "device");
+                    format!("{text} ({devices}, the first on line {first_line})")
+                }
+            });
+        }
+        if self.is_truncated {
+            lines.push("further options and notes are not listed".to_owned());
+        }
         lines
+    }
+}
+
+/// The command-line flag that gives an option's default.
+fn flag_of(option: &str) -> &'static str {
+    match option {
+        "username" => "--username",
+        "password" => "--password-file",
+        _ => "--option",
     }
 }

@@ -124,28 +124,30 @@ impl Import {
             (bmc, uuid.and_then(|uuid| owner(&uuid, uuids)))
         });
         let answers: Vec<_> = stream::iter(queries).buffered(QUERIES_MAX).collect().await;
+        // A host may have one BMC address for each protocol. With more, it is unknown which of them is right.
         let mut claims: BTreeMap<_, usize> = BTreeMap::new();
-        for (Bmc { device, .. }, host) in &answers {
-            *claims.entry((host.clone(), device.is_ipmi())).or_default() += 1;
+        for (bmc, host) in &answers {
+            *claims
+                .entry((host.clone(), bmc.device.is_ipmi()))
+                .or_default() += 1;
         }
-        for (Bmc { device, level, .. }, host) in answers {
-            let is_contested = claims.get(&(host.clone(), device.is_ipmi())) > Some(&1);
+        for (mut bmc, host) in answers {
+            let is_contested = claims
+                .get(&(host.clone(), bmc.device.is_ipmi()))
+                .is_some_and(|count| *count > 1);
             let reason = match host {
                 Ok(host) if is_contested => {
                     format!("another address also reports the system UUID of {host}")
                 }
                 Ok(host) => {
-                    self.bmcs.push(Bmc {
-                        host: Some(host),
-                        level,
-                        device,
-                    });
+                    bmc.host = Some(host);
+                    self.bmcs.push(bmc);
                     continue;
                 }
                 Err(reason) => reason,
             };
-            let message = format!("{}: {reason}", device.describe());
-            self.skipped.push(Problem::at(device.line, message));
+            let message = format!("{}: {reason}", bmc.device.describe());
+            self.skipped.push(Problem::at(bmc.device.line, message));
         }
     }
 
@@ -178,19 +180,31 @@ fn read(text: &str, columns: &[(String, String)], ledger: &mut Ledger) -> Result
     }
     let choices = Choices::new(columns)?;
     let is_xml = text.trim_start().starts_with('<') || text.contains("<primitive ");
-    let header = Header::find(text, &choices).filter(|_| !is_xml);
-    let is_yaml =
-        !is_xml && !header.as_ref().is_some_and(Header::is_certain) && document::is_document(text);
-    let result = match header {
-        Some(header) if !is_yaml => return table::read(&header, &choices, ledger),
-        _ if !columns.is_empty() => {
-            let message = "--column needs a table whose header has the column of the addresses";
-            let found = found_columns(text);
-            return Err(Problem::of_file(format!("{message}{found}")));
-        }
-        _ if is_xml => cib::read(text, ledger),
-        _ if is_yaml => document::read(text, ledger),
-        _ => table::read_addresses(text, ledger),
+    let header = if is_xml {
+        None
+    } else {
+        Header::find(text, &choices)
+    };
+    // A line of YAML can look like a header, so a doubtful header yields to YAML.
+    let is_certainly_table = header.as_ref().is_some_and(Header::is_certain);
+    let is_yaml = !is_xml && !is_certainly_table && document::is_document(text);
+
+    if let Some(header) = header
+        && !is_yaml
+    {
+        return table::read(&header, &choices, ledger);
+    }
+    if !columns.is_empty() {
+        let message = "--column needs a table whose header has the column of the addresses";
+        let found = found_columns(text);
+        return Err(Problem::of_file(format!("{message}{found}")));
+    }
+    let result = if is_xml {
+        cib::read(text, ledger)
+    } else if is_yaml {
+        document::read(text, ledger)
+    } else {
+        table::read_addresses(text, ledger)
     };
     result.map_err(|mut problem| {
         problem.message += &paste_hint(text);
@@ -203,11 +217,11 @@ fn owner(uuid: &str, uuids: &BTreeMap<String, String>) -> Result<String, String>
     let mut owners = uuids
         .iter()
         .filter(|(_, own)| is_same_uuid(uuid, own) == Some(true));
-    match (owners.next(), owners.next()) {
-        (Some((host, _)), None) => Ok(host.clone()),
-        (Some((one, _)), Some((other, _))) => {
-            Err(format!("{one} and {other} both have its system UUID"))
-        }
-        (None, _) => Err(format!("no agent has reported its system UUID {uuid}")),
+    let Some((host, _)) = owners.next() else {
+        return Err(format!("no agent has reported its system UUID {uuid}"));
+    };
+    if let Some((other, _)) = owners.next() {
+        return Err(format!("{host} and {other} both have its system UUID"));
     }
+    Ok(host.clone())
 }

@@ -28,25 +28,27 @@ pub(super) struct Records<'a> {
 impl<'a> Records<'a> {
     /// Moves to the next line that has more than spaces, delimiters and empty quotes. Returns false at the end.
     pub(super) fn skip_empty(&mut self) -> bool {
-        let (mut start, mut is_quoted) = (0, false);
+        let mut line_start = 0;
+        let mut is_quoted = false;
         for (index, byte) in self.rest.bytes().enumerate() {
+            let is_filler = byte == b' ' || byte == b'\t' || char::from(byte) == self.delimiter;
             if byte == b'"' {
                 is_quoted = !is_quoted;
             } else if byte == b'\n' && !is_quoted {
-                (start, self.line) = (index + 1, self.line + 1);
-            } else if is_quoted
-                || (byte != b' ' && byte != b'\t' && char::from(byte) != self.delimiter)
-            {
-                self.rest = self.rest.get(start..).unwrap_or_default();
+                line_start = index + 1;
+                self.line += 1;
+            } else if is_quoted || !is_filler {
+                self.rest = self.rest.get(line_start..).unwrap_or_default();
                 return true;
             }
         }
-        self.rest = self
-            .rest
-            .get(start..)
-            .filter(|_| is_quoted)
-            .unwrap_or_default();
-        is_quoted
+        if is_quoted {
+            // Keep a line that ends in an open quote, so that `read` reports it.
+            self.rest = self.rest.get(line_start..).unwrap_or_default();
+            return true;
+        }
+        self.rest = "";
+        false
     }
 
     pub(super) fn skip_line(&mut self) {
@@ -56,7 +58,8 @@ impl<'a> Records<'a> {
 
     /// Reads one record. Any cells after the first `width` must be empty.
     pub(super) fn read(&mut self, width: usize) -> Result<Record<'a>, Problem> {
-        let (line, mut cells) = (self.line, Vec::new());
+        let line = self.line;
+        let mut cells = Vec::new();
         loop {
             if cells.len() == width {
                 self.rest = self.rest.trim_start_matches([self.delimiter, ' ']);
@@ -74,8 +77,11 @@ impl<'a> Records<'a> {
                 self.skip_line();
                 return Ok(Record { line, cells });
             };
-            let unpadded = rest.strip_prefix(' ').filter(|_| self.is_padded);
-            self.rest = unpadded.unwrap_or(rest);
+            self.rest = if self.is_padded {
+                rest.strip_prefix(' ').unwrap_or(rest)
+            } else {
+                rest
+            };
         }
     }
 
@@ -83,16 +89,16 @@ impl<'a> Records<'a> {
     fn cell(&mut self) -> Result<Cow<'a, str>, Problem> {
         let ends = [self.delimiter, '\n'];
         let Some(quoted) = self.rest.trim_start_matches(' ').strip_prefix('"') else {
-            let cell;
-            (cell, self.rest) = self
-                .rest
-                .split_at(self.rest.find(ends).unwrap_or(self.rest.len()));
+            let end = self.rest.find(ends).unwrap_or(self.rest.len());
+            let (cell, rest) = self.rest.split_at(end);
+            self.rest = rest;
             return Ok(cell.into());
         };
         let not_closed = || {
             let message = "a quote is not closed at the end of its cell; inside a quoted value, write it twice";
             Problem::at(self.line, message)
         };
+        // Find the closing quote. Two quotes in a row stand for one within the value.
         let mut after = quoted;
         loop {
             after = after.split_once('"').ok_or_else(not_closed)?.1;

@@ -19,7 +19,13 @@ pub(super) fn file(
     bmcs: Vec<Bmc>,
     has_ceph_level: bool,
 ) -> Result<(String, Vec<String>), Vec<Problem>> {
-    let hosts = hosts(bmcs, LIST_MAX - usize::from(has_ceph_level))?;
+    // The Ceph level counts towards a host's limit.
+    let levels_max = if has_ceph_level {
+        LIST_MAX - 1
+    } else {
+        LIST_MAX
+    };
+    let hosts = hosts(bmcs, levels_max)?;
     let problems = conflicts::find(&hosts);
     if !problems.is_empty() {
         return Err(problems);
@@ -30,18 +36,20 @@ pub(super) fn file(
         let _ = writeln!(text, "  {}:\n    levels:", json!(host.name));
         for (number, level) in (1..).zip(&host.levels) {
             let is_nested = level.devices.len() > 1;
-            text += if is_nested { "      -\n" } else { "" };
+            if is_nested {
+                text += "      -\n";
+            }
+            let indent = if is_nested { "        " } else { "      " };
             for device in &level.devices {
-                write_device(
-                    &mut text,
-                    if is_nested { "        " } else { "      " },
-                    device,
-                );
+                write_device(&mut text, indent, device);
+
                 let mut line = format!("{}: {}", host.name, device.describe());
-                line.extend(device.option("target").map(|it| format!(" target {it}")));
-                line.extend(
-                    (is_nested || host.levels.len() > 1).then(|| format!(" (level {number})")),
-                );
+                if let Some(target) = device.option("target") {
+                    line += &format!(" target {target}");
+                }
+                if is_nested || host.levels.len() > 1 {
+                    line += &format!(" (level {number})");
+                }
                 lines.push(line);
             }
         }
@@ -60,47 +68,37 @@ pub(super) fn file(
 /// Groups the BMCs that have a host. One without a level in its source follows the others, as a level of its own.
 fn hosts(bmcs: Vec<Bmc>, levels_max: usize) -> Result<Vec<HostEntry>, Vec<Problem>> {
     let mut hosts: BTreeMap<String, BTreeMap<_, Vec<Device>>> = BTreeMap::new();
-    for (
-        position,
-        Bmc {
-            host,
-            level,
-            device,
-        },
-    ) in bmcs.into_iter().enumerate()
-    {
-        let Some(name) = host else { continue };
-        let order = (level.is_none(), level.unwrap_or(position));
-        hosts
-            .entry(name)
-            .or_default()
-            .entry(order)
-            .or_default()
-            .push(device);
+    for (position, bmc) in bmcs.into_iter().enumerate() {
+        let Some(name) = bmc.host else { continue };
+        let order = (bmc.level.is_none(), bmc.level.unwrap_or(position));
+        let levels = hosts.entry(name).or_default();
+        levels.entry(order).or_default().push(bmc.device);
     }
-    let entry = |(name, levels): (String, BTreeMap<_, Vec<Device>>)| {
+
+    let mut entries = Vec::new();
+    for (name, levels) in hosts {
         let line = levels
             .values()
             .flatten()
-            .map(|it| it.line)
+            .map(|device| device.line)
             .min()
             .unwrap_or_default();
-        if levels.len() > levels_max || levels.values().any(|it| it.len() > LIST_MAX) {
+        if levels.len() > levels_max || levels.values().any(|devices| devices.len() > LIST_MAX) {
             let problem = Problem::at(line, format!("more than {levels_max} BMCs have this host"));
             return Err(vec![Problem {
                 host: Some(name),
                 ..problem
             }]);
         }
-        Ok(HostEntry {
+        entries.push(HostEntry {
             name,
             line,
             levels: levels.into_values().map(Level::new).collect(),
             storage: None,
             kdump: Vec::new(),
-        })
-    };
-    hosts.into_iter().map(entry).collect()
+        });
+    }
+    Ok(entries)
 }
 
 /// A JSON string is also a YAML string.

@@ -18,6 +18,13 @@ const NO_VALUE: [&str; 8] = [
 /// What a spreadsheet writes for a cell that it took for a formula.
 const FORMULA_ERRORS: [&str; 5] = ["#NAME?", "#REF!", "#VALUE!", "#N/A", "#ERROR!"];
 
+/// A column that holds a setting.
+struct UsedColumn<'a> {
+    setting: &'static str,
+    index: usize,
+    column: &'a Column,
+}
+
 pub(super) fn read(
     header: &Header<'_>,
     choices: &Choices<'_>,
@@ -25,25 +32,40 @@ pub(super) fn read(
 ) -> Result<(), Problem> {
     ledger.format(format!("a table with its header on line {}", header.line));
     let layout = header.layout(choices, ledger)?;
-    let used = layout.iter();
-    let used = used.filter_map(|(name, index)| Some((*name, *index, header.columns.get(*index)?)));
-    let used = Vec::from_iter(used);
+    let mut used = Vec::new();
+    for (&setting, &index) in &layout {
+        if let Some(column) = header.columns.get(index) {
+            used.push(UsedColumn {
+                setting,
+                index,
+                column,
+            });
+        }
+    }
+    // A password in the first column may start with `#`.
     let has_comments = layout.get("password") != Some(&0);
     let is_redfish = used
         .iter()
-        .any(|it| it.0 == "ip" && it.2.title.mentions("redfish"));
-    let (mut rows, mut comments) = (header.rows.clone(), 0_usize);
+        .any(|used| used.setting == "ip" && used.column.title.mentions("redfish"));
+
+    let mut rows = header.rows.clone();
+    let mut comments = 0_usize;
     while rows.skip_empty() {
-        if rows.rest.starts_with("```") || (has_comments && rows.rest.starts_with('#')) {
-            comments += usize::from(rows.rest.starts_with('#'));
+        // A table that was copied from Markdown may still have its code fences.
+        if rows.rest.starts_with("```") {
+            rows.skip_line();
+            continue;
+        }
+        if has_comments && rows.rest.starts_with('#') {
+            comments += 1;
             rows.skip_line();
             continue;
         }
         let record = rows.read(header.columns.len())?;
-        let cells = || record.cells.iter().map(|it| it.trim());
+        let cells = || record.cells.iter().map(|cell| cell.trim());
         // Exports that were joined repeat their header.
-        let is_header = cells().eq(header.columns.iter().map(|it| &*it.name));
-        if !is_header && cells().any(|it| !it.is_empty()) {
+        let is_header = cells().eq(header.columns.iter().map(|column| column.name.as_str()));
+        if !is_header && cells().any(|cell| !cell.is_empty()) {
             let mut entry = entry(&record, &used)?;
             if is_redfish {
                 entry.imply("agent", "redfish");
@@ -57,49 +79,56 @@ pub(super) fn read(
     Ok(())
 }
 
-fn entry<'a>(
-    record: &'a Record<'_>,
-    used: &[(&'static str, usize, &'a Column)],
-) -> Result<Entry<'a>, Problem> {
+fn entry<'a>(record: &'a Record<'_>, used: &[UsedColumn<'a>]) -> Result<Entry<'a>, Problem> {
     let mut entry = Entry::new(record.line);
-    for &(name, index, column) in used {
-        let cell = record.cells.get(index).map_or("", |it| &**it);
-        let value = cell.trim();
-        let fault = match name {
-            _ if value.contains('\n') => format!("the cell of {} has a line break", column.name),
-            "password" if value != cell => {
-                "the password begins or ends with a space; remove the space".to_owned()
-            }
-            "password" | "username" if is_rewritten(value) => format!(
-                "a spreadsheet has turned the {name} into a number or a formula; format its column as text"
-            ),
-            _ => {
-                let is_number = matches!(
-                    name,
-                    "ipport" | "cipher" | "target" | "target_address" | "target_channel"
-                );
-                let value = if is_number {
-                    without_decimals(value)
-                } else {
-                    value
-                };
-                let is_opaque = matches!(name, "password" | "username");
-                if is_opaque || !NO_VALUE.iter().any(|it| it.eq_ignore_ascii_case(value)) {
-                    entry.set(name, &column.name, value);
-                }
-                continue;
-            }
-        };
-        return Err(Problem::at(record.line, fault));
+    for &UsedColumn {
+        setting,
+        index,
+        column,
+    } in used
+    {
+        let cell = record.cells.get(index).map_or("", |cell| &**cell);
+        check_cell(setting, column, cell).map_err(|fault| Problem::at(record.line, fault))?;
+
+        let mut value = cell.trim();
+        if matches!(
+            setting,
+            "ipport" | "cipher" | "target" | "target_address" | "target_channel"
+        ) {
+            value = without_decimals(value);
+        }
+        // A login may really be a word such as `none`.
+        let is_login = matches!(setting, "password" | "username");
+        let is_placeholder = NO_VALUE.iter().any(|word| word.eq_ignore_ascii_case(value));
+        if is_login || !is_placeholder {
+            entry.set(setting, &column.name, value);
+        }
     }
     // An inventory also lists equipment that has no BMC. A row with a login but no address is a mistake.
     if ["ip", "username", "password"]
         .iter()
-        .all(|it| entry.get(it).is_none())
+        .all(|setting| entry.get(setting).is_none())
     {
         entry.skip("no BMC address");
     }
     Ok(entry)
+}
+
+/// Refuses a cell whose value is probably not what the operator meant.
+fn check_cell(setting: &str, column: &Column, cell: &str) -> Result<(), String> {
+    let value = cell.trim();
+    if value.contains('\n') {
+        return Err(format!("the cell of {} has a line break", column.name));
+    }
+    if setting == "password" && value != cell {
+        return Err("the password begins or ends with a space; remove the space".to_owned());
+    }
+    if matches!(setting, "password" | "username") && is_rewritten(value) {
+        return Err(format!(
+            "a spreadsheet has turned the {setting} into a number or a formula; format its column as text"
+        ));
+    }
+    Ok(())
 }
 
 /// Whether the text is a formula's error, or a long number that was rounded to one such as `1.23457E+11`.
@@ -111,12 +140,12 @@ fn is_rewritten(text: &str) -> bool {
 pub(super) fn read_addresses(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
     ledger.format("a list of addresses");
     for (line, row) in (1..).zip(text.lines()) {
-        let address = row.split_once('#').map_or(row, |it| it.0).trim();
+        let address = row.split_once('#').map_or(row, |(before, _)| before).trim();
         if address.is_empty() || address.starts_with("```") {
             continue;
         }
-        let is_section = address.starts_with('[') && !address.contains("::");
-        let is_section = is_section && address.matches(':').count() < 2;
+        // Both an INI section and an IPv6 address may start with a bracket, but the address has at least two colons.
+        let is_section = address.starts_with('[') && address.matches(':').count() < 2;
         if is_section || address.contains([' ', '\t', ',', ';', '=', '|']) {
             let message = "expected one BMC address; a table needs a header with the column address, or \
                            --column address=TITLE, and an INI inventory must go through ansible-inventory --list";

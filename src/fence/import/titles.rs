@@ -72,7 +72,7 @@ impl Title {
     pub(super) fn new(name: &str) -> Self {
         // NetBox starts the name of a custom field with `cf_`.
         let name = name.trim().trim_start_matches("cf_");
-        let letters = name.chars().filter(|it| it.is_alphanumeric());
+        let letters = name.chars().filter(|character| character.is_alphanumeric());
         Title(letters.flat_map(char::to_lowercase).collect())
     }
 
@@ -82,36 +82,33 @@ impl Title {
 
     /// The setting that a column of this name holds.
     pub(super) fn setting(&self) -> Option<(&'static str, Rank)> {
-        let find = |table: &[(&'static str, &str)], name: &str| {
-            Some(table.iter().find(|it| has_word(it.1, name))?.0)
-        };
         let Some(rest) = self.without_bmc_word() else {
-            let is_fallback = has_word(FALLBACK_NAMES, &self.0);
-            return match find(&NAMES, &self.0) {
-                setting if is_fallback => Some((setting.unwrap_or("host"), Rank::Fallback)),
-                setting => Some((setting?, Rank::Plain)),
-            };
+            let setting = setting_in(&NAMES, &self.0);
+            if has_word(FALLBACK_NAMES, &self.0) {
+                // The fallback names that are not in `NAMES` all denote the host.
+                return Some((setting.unwrap_or("host"), Rank::Fallback));
+            }
+            return Some((setting?, Rank::Plain));
         };
-        match find(&NAMES, rest).or_else(|| find(&BMC_NAMES, rest)) {
+        match setting_in(&NAMES, rest).or_else(|| setting_in(&BMC_NAMES, rest)) {
             // `bmc_host` names the BMC, not the compute host.
             Some("host") => Some(("ip", Rank::Plain)),
             Some(setting) => Some((setting, Rank::OfBmc)),
-            None => (rest.is_empty() || rest == "fqdn").then_some(("ip", Rank::Plain)),
+            None if rest.is_empty() || rest == "fqdn" => Some(("ip", Rank::Plain)),
+            None => None,
         }
     }
 
     /// The setting that a column of this name holds, if the table's addresses are in one such as `power_address`.
     pub(super) fn power_setting(&self) -> Option<&'static str> {
-        let mut entries = POWER_NAMES.iter();
-        let (setting, _) = entries.find(|(_, names)| has_word(names, &self.0))?;
-        Some(setting)
+        setting_in(&POWER_NAMES, &self.0)
     }
 
     /// The rest of a name that starts or ends with a BMC word, or one with a version such as `ilo5`.
     fn without_bmc_word(&self) -> Option<&str> {
         BMC_WORDS.split(' ').find_map(|word| {
             let after = self.0.strip_prefix(word);
-            let after = after.map(|rest| rest.trim_start_matches(|it: char| it.is_ascii_digit()));
+            let after = after.map(|rest| rest.trim_start_matches(|c: char| c.is_ascii_digit()));
             after.or_else(|| self.0.strip_suffix(word))
         })
     }
@@ -130,27 +127,35 @@ impl Title {
     }
 
     pub(super) fn is_address(&self) -> bool {
-        let has_word = self.0.ends_with("ip") || self.mentions("addr ipv4 ipv6");
-        (has_word && !self.mentions("mac mail ship")) || matches!(self.setting(), Some(("ip", _)))
+        let has_address_word = self.0.ends_with("ip") || self.mentions("addr ipv4 ipv6");
+        // For example, `MAC address`, `mail address` and `ownership`.
+        let is_false_match = self.mentions("mac mail ship");
+        (has_address_word && !is_false_match) || matches!(self.setting(), Some(("ip", _)))
     }
 
     /// Whether the name says that an address belongs to something other than a BMC.
     pub(super) fn is_of_other_device(&self) -> bool {
         let mut words = OTHER_ADDRESS_WORDS.split(' ');
-        words.any(|word| self.0.starts_with(word) || self.0.ends_with(word))
-            && !self.mentions_bmc()
-            && !self.mentions("mgmt management")
+        let names_other_device =
+            words.any(|word| self.0.starts_with(word) || self.0.ends_with(word));
+        let may_be_bmc = self.mentions_bmc() || self.mentions("mgmt management");
+        names_other_device && !may_be_bmc
     }
 
     pub(super) fn bears_on_fencing(&self) -> bool {
-        self.setting().is_some()
-            || self.mentions_bmc()
-            || self.is_address()
-            || self.mentions(FENCING_WORDS)
-            || has_word("server device computer hypervisor", &self.0)
+        let may_be_setting = self.setting().is_some() || self.is_address();
+        let may_be_host = has_word("server device computer hypervisor", &self.0);
+        let mentions_fencing = self.mentions_bmc() || self.mentions(FENCING_WORDS);
+        may_be_setting || may_be_host || mentions_fencing
     }
 }
 
+/// The setting that has this name in the table.
+fn setting_in(table: &[(&'static str, &str)], name: &str) -> Option<&'static str> {
+    let (setting, _) = table.iter().find(|(_, names)| has_word(names, name))?;
+    Some(setting)
+}
+
 fn has_word(words: &str, word: &str) -> bool {
-    words.split(' ').any(|it| it == word)
+    words.split(' ').any(|candidate| candidate == word)
 }

@@ -31,27 +31,26 @@ pub(super) struct Topology<'a> {
 impl<'a> Topology<'a> {
     pub(super) fn read(root: Node<'a, '_>) -> Result<Self, Problem> {
         let mut topology = Topology::default();
-        for level in root
+        let level_nodes = root
             .descendants()
-            .filter(|it| it.has_tag_name("fencing-level"))
-        {
+            .filter(|node| node.has_tag_name("fencing-level"));
+        for level in level_nodes {
             let devices = level.attribute("devices").unwrap_or_default();
             let index = level
                 .attribute("index")
-                .and_then(|it| it.trim().parse().ok());
-            let Some(index) = index.filter(|_| devices.split(',').nth(LEVEL_DEVICES_MAX).is_none())
-            else {
-                let line = level.document().text_pos_at(level.range().start).row;
-                let message = format!(
-                    "a fencing-level needs a number as its index, and at most {LEVEL_DEVICES_MAX} devices"
-                );
-                return Err(Problem::at(line as usize, message));
+                .and_then(|index| index.trim().parse().ok());
+            let Some(index) = index else {
+                return Err(invalid_level(level));
             };
-            let (target, has_others) = (level.attribute("target"), devices.contains(','));
+            if devices.split(',').count() > LEVEL_DEVICES_MAX {
+                return Err(invalid_level(level));
+            }
+            let target = level.attribute("target");
+            let has_others = devices.contains(',');
             topology.targets.extend(target);
             for device in devices.split(',') {
                 let levels = topology.members.entry(device.trim()).or_default();
-                if levels.get(&target).is_none_or(|it| index < it.index) {
+                if levels.get(&target).is_none_or(|known| index < known.index) {
                     levels.insert(
                         target,
                         Member {
@@ -69,25 +68,24 @@ impl<'a> Topology<'a> {
     /// Gives the entry of the resource `id` its level, and its host if it names none.
     pub(super) fn place(&self, id: &str, entry: &mut Entry<'a>) {
         let levels = self.members.get(id);
-        let of_target = |target| levels?.get(&target);
-        let host = entry.get("host").map(|it| self.targets.get(it).copied());
-        let member = match host {
-            // A level that names the host overrides every level that selects it by a pattern or an attribute.
-            Some(Some(host)) => of_target(Some(host)),
-            Some(None) => of_target(None),
-            None => levels
-                .filter(|it| it.len() == 1)
-                .and_then(|it| it.values().next()),
+        let host = entry.get("host");
+        let has_host = host.is_some();
+        // A level that names the host overrides every level that selects it by a pattern or an attribute. Those are
+        // stored under the target None.
+        let target = host.and_then(|host| self.targets.get(host).copied());
+        let member = match levels {
+            Some(levels) if has_host => levels.get(&target),
+            // A device without a host can be placed only if it has a single target.
+            Some(levels) if levels.len() == 1 => levels.values().next(),
+            _ => None,
         };
         let Some(member) = member else {
-            match (host, levels) {
-                (Some(Some(_)), _) => {
-                    entry.skip("the host's fencing-topology does not use this device");
-                }
-                (_, Some(_)) => entry
+            if target.is_some() {
+                entry.skip("the host's fencing-topology does not use this device");
+            } else if levels.is_some() {
+                entry
                     .notes
-                    .push("ignored a fencing-topology level for another host".to_owned()),
-                (_, None) => {}
+                    .push("ignored a fencing-topology level for another host".to_owned());
             }
             return;
         };
@@ -96,7 +94,7 @@ impl<'a> Topology<'a> {
             .notes
             .push("took the level from fencing-topology".to_owned());
         match member.target {
-            Some(target) if host.is_none() => entry.set("host", "fencing-topology", target),
+            Some(target) if !has_host => entry.set("host", "fencing-topology", target),
             Some(_) => {}
             None => entry.notes.push(
                 "assumed that a level's target-pattern or target-attribute matches the host"
@@ -109,4 +107,12 @@ impl<'a> Topology<'a> {
             );
         }
     }
+}
+
+fn invalid_level(level: Node<'_, '_>) -> Problem {
+    let line = level.document().text_pos_at(level.range().start).row;
+    let message = format!(
+        "a fencing-level needs a number as its index, and at most {LEVEL_DEVICES_MAX} devices"
+    );
+    Problem::at(line as usize, message)
 }

@@ -26,11 +26,14 @@ pub(super) fn items(node: &Node) -> &[Node] {
 
 /// The value of a key. Programs disagree on which value a repeated key has, so that is an error.
 pub(super) fn child<'a>(node: &'a Node, key: &str) -> Result<Option<&'a Node>, Problem> {
-    let mut entries = children(node).iter().filter(|it| &*it.key == key);
-    match (entries.next(), entries.next()) {
-        (Some(first), Some(second)) => Err(repeated(first.line, second.line)),
-        (only, _) => Ok(only.map(|it| &it.node)),
+    let mut entries = children(node).iter().filter(|entry| &*entry.key == key);
+    let Some(first) = entries.next() else {
+        return Ok(None);
+    };
+    if let Some(second) = entries.next() {
+        return Err(repeated(first.line, second.line));
     }
+    Ok(Some(&first.node))
 }
 
 /// A mapping's entries, if no key is repeated.

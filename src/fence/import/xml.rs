@@ -16,6 +16,18 @@ const XML_ITEMS_MAX: usize = 1_000_000;
 /// Maximum nesting depth, which limits the parser's stack use. A CIB has about ten levels.
 const XML_DEPTH_MAX: usize = 64;
 
+/// The start and end of comments, CDATA sections and processing instructions, after the `<`. They contain no tags.
+const OPAQUE_SECTIONS: [(&str, &str); 3] = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")];
+
+/// A tag, without its `<`.
+struct Tag<'a> {
+    /// The text before the `>` that ends the tag.
+    inside: &'a str,
+    /// The text from that `>` on.
+    rest: &'a str,
+    attributes: usize,
+}
+
 pub(super) fn parse(text: &str) -> Result<Document<'_>, Problem> {
     check_size(text).map_err(|what| {
         Problem::of_file(format!(
@@ -30,22 +42,21 @@ fn check_size(text: &str) -> Result<(), &'static str> {
     if text.matches("xmlns").nth(ATTRIBUTES_MAX).is_some() {
         return Err("namespaces");
     }
-    let (mut rest, mut depth, mut items) = (text, 0_usize, 0);
-    while let Some((_, tag)) = rest.split_once('<') {
-        let opaque = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")];
-        let opaque = opaque
-            .iter()
-            .find_map(|it| Some((tag.strip_prefix(it.0)?, it.1)));
+    let mut rest = text;
+    let mut depth = 0_usize;
+    let mut items = 0;
+    while let Some((_, markup)) = rest.split_once('<') {
         let mut attributes = 0;
-        if let Some((inside, end)) = opaque {
-            rest = inside.split_once(end).unwrap_or_default().1;
+        if let Some(after) = skip_opaque_section(markup) {
+            rest = after;
         } else {
-            let inside;
-            (inside, rest, attributes) = split_tag(tag);
-            if inside.starts_with('/') {
+            let tag = split_tag(markup);
+            rest = tag.rest;
+            attributes = tag.attributes;
+            if tag.inside.starts_with('/') {
                 depth = depth.saturating_sub(1);
-            } else {
-                depth += usize::from(!inside.ends_with('/'));
+            } else if !tag.inside.ends_with('/') {
+                depth += 1;
             }
         }
         items += 1 + attributes;
@@ -58,19 +69,43 @@ fn check_size(text: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
+/// If the markup starts one of [`OPAQUE_SECTIONS`], returns the text after that section.
+fn skip_opaque_section(markup: &str) -> Option<&str> {
+    for (start, end) in OPAQUE_SECTIONS {
+        if let Some(inside) = markup.strip_prefix(start) {
+            let (_, after) = inside.split_once(end).unwrap_or_default();
+            return Some(after);
+        }
+    }
+    None
+}
+
 /// Splits the text at the `>` that ends its tag, and counts the tag's attributes.
-fn split_tag(text: &str) -> (&str, &str, usize) {
-    let (mut quote, mut attributes) = (None, 0);
+fn split_tag(text: &str) -> Tag<'_> {
+    let mut quote = None;
+    let mut attributes = 0;
     for (index, byte) in text.bytes().enumerate() {
         match (quote, byte) {
             (None, b'>') => {
                 let (inside, rest) = text.split_at(index);
-                return (inside, rest, attributes);
+                return Tag {
+                    inside,
+                    rest,
+                    attributes,
+                };
             }
-            (None, b'"' | b'\'') => (quote, attributes) = (Some(byte), attributes + 1),
+            // Each attribute has exactly one quoted value.
+            (None, b'"' | b'\'') => {
+                quote = Some(byte);
+                attributes += 1;
+            }
             (Some(open), _) if open == byte => quote = None,
             _ => {}
         }
     }
-    (text, "", attributes)
+    Tag {
+        inside: text,
+        rest: "",
+        attributes,
+    }
 }

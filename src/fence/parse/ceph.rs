@@ -37,24 +37,14 @@ impl Parser<'_> {
 
     /// Adds the cluster of the login file that `compute-ha setup` writes.
     pub(super) fn login(&mut self, text: Result<Secret, String>) {
-        let cluster = text.and_then(|text| {
-            let pairs = text
-                .expose()
-                .lines()
-                .filter_map(|line| line.split_once('='));
-            let values =
-                pairs.filter_map(|(name, value)| (name.trim() == "mon_host").then_some(value));
-            let mon_host = join_monitors(values.collect()).ok_or("it has no valid mon_host")?;
-            let (user, key) = user(text.expose())?;
-            Ok(Arc::new(Cluster::new(
-                CLUSTER_NAME.to_owned(),
-                mon_host,
-                user,
-                key,
-            )))
-        });
-        let problem = |why| Problem::of_file(format!("{FILE_NAME}: {why}"));
-        let cluster = cluster.map_err(|why| self.problems.push(problem(why))).ok();
+        let cluster = match text.and_then(|text| login_cluster(text.expose())) {
+            Ok(cluster) => Some(Arc::new(cluster)),
+            Err(why) => {
+                self.problems
+                    .push(Problem::of_file(format!("{FILE_NAME}: {why}")));
+                None
+            }
+        };
         self.clusters.insert(CLUSTER_NAME.to_owned(), cluster);
     }
 
@@ -67,7 +57,10 @@ impl Parser<'_> {
             Some(cluster) => cluster.clone(),
             None => self.refuse(node.line, "ceph must name an entry of ceph_clusters"),
         };
-        let (cluster, addresses, ignored) = (cluster?, addresses?, ignored?);
+        // Return only now, so that the problems of all three keys are reported.
+        let cluster = cluster?;
+        let addresses = addresses?;
+        let ignored = ignored?;
         if let Some(both) = addresses.intersection(&ignored).next() {
             let message = format!("{both} is in both addresses and ignore_addresses");
             return self.refuse(node.line, message);
@@ -93,12 +86,16 @@ impl Parser<'_> {
             self.refuse(mon_host.map_or(entry.line, |node| node.line), message)
         });
         let user = match keyring.and_then(text) {
-            Some(file) => (self.read_secret)("keyring", file).and_then(|it| user(it.expose())),
+            Some(file) => {
+                (self.read_secret)("keyring", file).and_then(|contents| user(contents.expose()))
+            }
             None => Err("a cluster needs keyring, the name of a file".to_owned()),
         };
         let line = keyring.map_or(entry.line, |node| node.line);
-        let (user, key) = user.map_err(|message| self.report(line, message)).ok()?;
-        Some(Cluster::new(entry.key.to_string(), mon_host?, user, key))
+        match user {
+            Ok((user, key)) => Some(Cluster::new(entry.key.to_string(), mon_host?, user, key)),
+            Err(message) => self.refuse(line, message),
+        }
     }
 
     fn addresses(&mut self, node: Option<&Node>, key: &str) -> Option<BTreeSet<IpAddr>> {
@@ -119,6 +116,22 @@ impl Parser<'_> {
     }
 }
 
+/// Parses the login file, which is a keyring with an additional `mon_host`.
+fn login_cluster(text: &str) -> Result<Cluster, String> {
+    let mon_host = join_monitors(values_of(text, "mon_host")).ok_or("it has no valid mon_host")?;
+    let (user, key) = user(text)?;
+    Ok(Cluster::new(CLUSTER_NAME.to_owned(), mon_host, user, key))
+}
+
+/// The untrimmed values of all lines of the form `key = value`.
+fn values_of<'a>(text: &'a str, key: &str) -> Vec<&'a str> {
+    text.lines()
+        .filter_map(|line| line.split_once('='))
+        .filter(|(name, _)| name.trim() == key)
+        .map(|(_, value)| value)
+        .collect()
+}
+
 fn is_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
@@ -131,10 +144,12 @@ fn monitors(node: &Node) -> Option<String> {
 }
 
 fn join_monitors(parts: Vec<&str>) -> Option<String> {
-    let words = parts
+    let words: Vec<&str> = parts
         .into_iter()
-        .flat_map(|part| part.split([' ', '\t', '\n', ',', ';']));
-    let joined = Vec::from_iter(words.filter(|word| !word.is_empty())).join(",");
+        .flat_map(|part| part.split([' ', '\t', '\n', ',', ';']))
+        .filter(|word| !word.is_empty())
+        .collect();
+    let joined = words.join(",");
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.:,/[]".contains(&byte);
     let is_valid = !joined.is_empty() && !joined.starts_with('-') && joined.bytes().all(is_allowed);
     is_valid.then_some(joined)
@@ -142,22 +157,26 @@ fn join_monitors(parts: Vec<&str>) -> Option<String> {
 
 /// Parses the name and key of a keyring's only user. The error never quotes the keyring.
 fn user(keyring: &str) -> Result<(String, Secret), String> {
-    let lines = || keyring.lines().map(str::trim);
-    let names = lines().filter_map(|line| line.strip_prefix('[')?.strip_suffix(']'));
-    let pairs = lines().filter_map(|line| line.split_once('='));
-    let keys = pairs.filter_map(|(name, key)| (name.trim() == "key").then_some(key.trim()));
-    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
-    match (&Vec::from_iter(names)[..], &Vec::from_iter(keys)[..]) {
-        ([name], [key])
-            if name.strip_prefix("client.").is_some_and(is_name)
-                && !key.is_empty()
-                && key.bytes().all(is_base64) =>
-        {
-            Ok(((*name).to_owned(), Secret::new(*key)))
+    let names: Vec<&str> = keyring
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix('[')?.strip_suffix(']'))
+        .collect();
+    let keys: Vec<&str> = values_of(keyring, "key")
+        .into_iter()
+        .map(str::trim)
+        .collect();
+    if let [name] = names[..]
+        && let [key] = keys[..]
+    {
+        let is_client = name.strip_prefix("client.").is_some_and(is_name);
+        if is_client && is_base64(key) {
+            return Ok((name.to_owned(), Secret::new(key)));
         }
-        _ => Err(
-            "the keyring must have one [client.NAME] with its key, as `ceph auth get` prints it"
-                .into(),
-        ),
     }
+    Err("the keyring must have one [client.NAME] with its key, as `ceph auth get` prints it".into())
+}
+
+fn is_base64(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_allowed)
 }
