@@ -35,7 +35,8 @@ pub async fn check_members(
     answers.sort_by_key(|(index, _)| *index);
     // An unavailable member causes only a warning as long as at least one member works.
     let is_any_available = answers.iter().any(|(_, answer)| answer.is_ok());
-    let (mut findings, mut kept) = (Vec::new(), None);
+    let mut findings = Vec::new();
+    let mut kept = None;
     for ((_, answer), member) in answers.into_iter().zip(&settings.members) {
         let diagnosis = match answer {
             Ok((link, took_ms)) => {

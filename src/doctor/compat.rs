@@ -135,19 +135,23 @@ impl Report {
     /// Returns the names of the checks that have a finding with this verdict, without duplicates.
     pub fn names(&self, verdict: CheckResult) -> Vec<String> {
         let names = self.with(verdict).map(|finding| finding.check.to_string());
-        let mut names = Vec::from_iter(names);
+        let mut names: Vec<String> = names.collect();
         names.dedup();
         names
     }
 
     /// Renders the report as newline-terminated lines, wrapped to the width in `options`.
     pub fn table(&self, options: &TableOptions) -> String {
-        let mut lines = Vec::from_iter(self.findings.iter().map(|finding| table::Line {
-            finding,
-            code: None,
-            area: "",
-        }));
-        lines.sort_by_key(|it| (it.finding.check, it.finding.verdict));
+        let mut lines: Vec<_> = self
+            .findings
+            .iter()
+            .map(|finding| table::Line {
+                finding,
+                code: None,
+                area: "",
+            })
+            .collect();
+        lines.sort_by_key(|line| (line.finding.check, line.finding.verdict));
         table::render(&lines, &self.host, self.seconds, options)
     }
 
@@ -164,7 +168,10 @@ pub fn check_fleet(
     context: &super::fleet::FleetContext,
 ) -> Vec<Finding> {
     let diagnoses = super::fleet::diagnose(view, &view.coded_problems(), context, false);
-    diagnoses.into_iter().map(|it| it.finding).collect()
+    diagnoses
+        .into_iter()
+        .map(|diagnosis| diagnosis.finding)
+        .collect()
 }
 
 #[cfg(test)]

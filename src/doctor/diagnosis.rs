@@ -73,7 +73,9 @@ impl Diagnosis {
 
     /// Replaces the remedy with one for the exact cause, such as that of a reason code. A pass keeps none.
     pub fn advising(mut self, advice: impl AsRef<str>) -> Self {
-        self.finding.advice = self.finding.advice.map(|_| sanitize(advice.as_ref()));
+        if self.finding.advice.is_some() {
+            self.finding.advice = Some(sanitize(advice.as_ref()));
+        }
         self
     }
 
@@ -162,7 +164,7 @@ mod tests {
                 found().tolerated_if(true).with_failover_enabled(),
             ];
             assert_eq!(
-                all.map(|it| it.finding.verdict),
+                all.map(|diagnosis| diagnosis.finding.verdict),
                 [observing, enabled, tolerated],
                 "{}",
                 code.name

@@ -47,17 +47,22 @@ pub fn diagnose(
     context: &FleetContext,
     has_auto: bool,
 ) -> Vec<Diagnosis> {
-    let hosts = view.hosts.iter();
-    let reporting = hosts
-        .clone()
-        .filter(|host| host.paths.iter().any(|path| path.fresh));
-    let reporting: Vec<&HostView> = reporting.collect();
+    let reporting: Vec<&HostView> = view
+        .hosts
+        .iter()
+        .filter(|host| host.paths.iter().any(|path| path.fresh))
+        .collect();
     let groups = problem_groups_in(Language::English, view, problems, &BTreeMap::new());
     let mut findings: Vec<Diagnosis> = groups.iter().filter_map(problem).collect();
-    let is_reported = |check| findings.iter().any(|it| it.finding.check == check);
-    let (has_host_finding, has_conflict_finding) =
-        (is_reported(Check::Host), is_reported(Check::Identity));
-    if hosts.clone().all(|host| host.paths.is_empty()) {
+    // A check passes only if none of the problems belongs to it.
+    let is_reported = |check| {
+        findings
+            .iter()
+            .any(|diagnosis| diagnosis.finding.check == check)
+    };
+    let has_host_finding = is_reported(Check::Host);
+    let has_conflict_finding = is_reported(Check::Identity);
+    if view.hosts.iter().all(|host| host.paths.is_empty()) {
         findings.push(Code::hosts_absent.found("no host has reported yet"));
     } else if !has_host_finding && !reporting.is_empty() {
         let reporting = counted(reporting.len(), "host");
@@ -70,8 +75,10 @@ pub fn diagnose(
     findings.extend(publishers(&reporting));
     findings.extend(rate_limited_gateways(&reporting));
     findings.extend(clocks(&reporting, context));
-    // A host without a key can be impersonated, and so be fenced in `auto` mode while it is healthy.
-    findings.extend(host_key_usage(&reporting, context).map(|it| it.tolerated_if(!has_auto)));
+    if let Some(usage) = host_key_usage(&reporting, context) {
+        // A host without a key can be impersonated, and so be fenced in `auto` mode while it is healthy.
+        findings.push(usage.tolerated_if(!has_auto));
+    }
     findings.extend(legacy_agents(&reporting));
     findings
 }
@@ -85,7 +92,8 @@ fn legacy_agents(hosts: &[&HostView]) -> Option<Diagnosis> {
     if legacy.is_empty() {
         return None;
     }
-    let (count, names) = (counted(legacy.len(), "host"), some_of(&legacy, NAMED));
+    let count = counted(legacy.len(), "host");
+    let names = some_of(&legacy, NAMED);
     let found = format!(
         "readings from {count} with an outdated agent are weakly authenticated and unfit for fencing: {names}"
     );
@@ -94,9 +102,13 @@ fn legacy_agents(hosts: &[&HostView]) -> Option<Diagnosis> {
 
 /// Warns about rejected messages, which may come from hosts that are not known yet.
 fn refusals(view: &FleetView) -> impl Iterator<Item = Diagnosis> {
-    let refusing = view.collectors.iter().filter(|one| !one.refused.is_empty());
+    let refusing = view
+        .collectors
+        .iter()
+        .filter(|collector| !collector.refused.is_empty());
     refusing.map(|collector| {
-        let (name, refused) = (&collector.collector, collector.refusals());
+        let name = &collector.collector;
+        let refused = collector.refusals();
         Code::messages_rejected.found(format!(
             "collector {name} has rejected messages since it started: {refused}"
         ))
@@ -119,84 +131,96 @@ fn problem(group: &CodedGroup) -> Option<Diagnosis> {
     } else {
         Severity::Warn
     };
-    let (code, remedy) = (code_name(group.code), group.code.remedy(Language::English));
+    let code = code_name(group.code);
+    let remedy = group.code.remedy(Language::English);
     let diagnosis = Diagnosis::foreign(&code, check, severity, &group.words, &remedy);
     Some(diagnosis.of_hosts(&group.hosts))
 }
 
-/// Groups the entries by publisher or gateway name. For each name, returns the number of hosts that use it and the list
-/// of hosts that have a problem with it.
-fn group_by_name<'v>(
-    parts: impl Iterator<Item = (&'v HostView, &'v str, bool)>,
-) -> Vec<(&'v str, (usize, Vec<String>))> {
-    let mut names: BTreeMap<&str, (usize, Vec<String>)> = BTreeMap::new();
-    for (host, name, has_problem) in parts {
-        let (count, hosts) = names.entry(name).or_default();
-        *count += 1;
-        hosts.extend(has_problem.then(|| host.host.clone()));
+/// The hosts that use one publisher or gateway.
+#[derive(Default)]
+struct Users {
+    count: usize,
+    /// The names of those that have a problem with it.
+    affected: Vec<String>,
+}
+
+impl Users {
+    fn add(&mut self, host: &HostView, has_problem: bool) {
+        self.count += 1;
+        if has_problem {
+            self.affected.push(host.host.clone());
+        }
     }
-    names.into_iter().collect()
 }
 
 /// Returns one finding per publisher, the most widely used first.
 fn publishers(reporting: &[&HostView]) -> Vec<Diagnosis> {
-    let paths = reporting.iter().flat_map(|host| {
-        let paths = host.paths.iter();
-        paths.map(|path| (*host, path.path.as_str(), !path.fresh))
-    });
-    let mut publishers = group_by_name(paths);
-    publishers.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
-    let publishers = publishers.into_iter().take(LINES_MAX);
-    let finding = |(path, (count, quiet)): (&str, (usize, Vec<String>))| {
-        let all = counted(count, "host");
-        let affected = match quiet.len() {
-            0 => {
-                return Code::delivery_ok
-                    .found(format!("delivers readings from {all}"))
-                    .about(path);
-            }
-            some if some == count => format!("any of its {all}"),
-            some => format!("{some} of its {all}"),
-        };
-        let some = some_of(&quiet, NAMED);
-        let found =
-            format!("delivers no readings from {affected}, although another path does: {some}");
-        Code::delivery_incomplete
-            .found(found)
-            .about(path)
-            .of_hosts(&quiet)
+    let mut by_path: BTreeMap<&str, Users> = BTreeMap::new();
+    for host in reporting {
+        for path in &host.paths {
+            by_path
+                .entry(&path.path)
+                .or_default()
+                .add(host, !path.fresh);
+        }
+    }
+    let mut publishers: Vec<_> = by_path.into_iter().collect();
+    publishers.sort_by_key(|(_, users)| std::cmp::Reverse(users.count));
+    publishers
+        .iter()
+        .take(LINES_MAX)
+        .map(|(path, users)| delivery_finding(users).about(path))
+        .collect()
+}
+
+fn delivery_finding(users: &Users) -> Diagnosis {
+    let all = counted(users.count, "host");
+    let quiet = &users.affected;
+    if quiet.is_empty() {
+        return Code::delivery_ok.found(format!("delivers readings from {all}"));
+    }
+    let affected = if quiet.len() == users.count {
+        format!("any of its {all}")
+    } else {
+        format!("{} of its {all}", quiet.len())
     };
-    publishers.map(finding).collect()
+    let names = some_of(quiet, NAMED);
+    let found =
+        format!("delivers no readings from {affected}, although another path does: {names}");
+    Code::delivery_incomplete.found(found).of_hosts(quiet)
 }
 
 /// Finds gateways to which many hosts see partial packet loss at the same time. This indicates ICMP rate limiting or a
 /// bad link near the gateway. A dead gateway would answer no host at all, and a host's bad cable would affect only that
 /// host.
 fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Diagnosis> {
-    let gateways = reporting.iter().flat_map(|host| {
-        let gateways = host.gateways.iter().filter(|gateway| !gateway.stale);
-        gateways.map(|gateway| {
+    let mut by_address: BTreeMap<&str, Users> = BTreeMap::new();
+    for host in reporting {
+        for gateway in host.gateways.iter().filter(|gateway| !gateway.stale) {
             let loss = gateway.loss_ratio.unwrap_or(0.0);
-            (*host, gateway.address.as_str(), loss > 0.0 && loss < 1.0)
-        })
-    });
-    let mut gateways = group_by_name(gateways);
-    gateways.retain(|(_, (probing, losing))| {
-        losing.len() >= LOSING_HOSTS_MIN && losing.len() * LOSING_ONE_IN >= *probing
-    });
-    let finding = |(gateway, (probing, losing)): (&str, (usize, Vec<String>))| {
-        let found = format!(
-            "{} of {} see partial packet loss at the same time: the gateway may be rate-limiting \
-             ICMP",
-            losing.len(),
-            counted(probing, "host")
-        );
-        Code::gateway_rate_limited
-            .found(found)
-            .about(gateway)
-            .of_hosts(&losing)
-    };
-    gateways.into_iter().take(LINES_MAX).map(finding).collect()
+            let has_partial_loss = loss > 0.0 && loss < 1.0;
+            by_address
+                .entry(&gateway.address)
+                .or_default()
+                .add(host, has_partial_loss);
+        }
+    }
+
+    let mut findings = Vec::new();
+    for (address, users) in by_address {
+        let losing = users.affected.len();
+        let is_widespread = losing >= LOSING_HOSTS_MIN && losing * LOSING_ONE_IN >= users.count;
+        if is_widespread && findings.len() < LINES_MAX {
+            let found = format!(
+                "{losing} of {} see partial packet loss at the same time: the gateway may be rate-limiting ICMP",
+                counted(users.count, "host")
+            );
+            let finding = Code::gateway_rate_limited.found(found);
+            findings.push(finding.about(address).of_hosts(&users.affected));
+        }
+    }
+    findings
 }
 
 /// A host name and the seconds by which its clock is behind.
@@ -216,40 +240,54 @@ fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosis> {
     skewed.sort_by(|(_, a), (_, b)| b.abs().total_cmp(&a.abs()));
 
     if skewed.is_empty() {
-        let pass = || Code::host_clocks_ok.found("no clock is off by more than a second");
-        return (!reporting.is_empty()).then(pass).into_iter().collect();
+        // Without a reporting host, no clock has been checked.
+        if reporting.is_empty() {
+            return Vec::new();
+        }
+        return vec![Code::host_clocks_ok.found("no clock is off by more than a second")];
     }
     if let Some(finding) = local_clock_finding(&known, &skewed) {
         return vec![finding];
     }
     let limit = context.tolerance.unwrap_or(Duration::MAX).as_secs_f64();
     let is_within_tolerance = |(_, behind): &HostSkew| behind.abs() <= limit;
-    let finding = |skewed: &[HostSkew]| {
-        let words = skewed.iter().map(|(host, behind)| {
-            let direction = if *behind < 0.0 { "ahead" } else { "behind" };
-            format!("{host} {} {direction}", age(behind.abs()))
-        });
-        let some = some_of(&Vec::from_iter(words), NAMED);
-        let found = |by| format!("clock skew {by}: {some}");
-        let finding = if skewed.iter().all(is_within_tolerance) {
-            Code::host_clocks_skewed.found(found("above one second"))
-        } else {
-            Code::host_clocks_wrong.found(found(
-                "above clock_tolerance, so readings do not update current state",
-            ))
-        };
-        finding.of_hosts(&Vec::from_iter(skewed.iter().map(|(host, _)| host.clone())))
-    };
-    // Split the hosts, sorted by descending skew, into those beyond and those within the tolerance.
-    let groups = skewed.chunk_by(|a, b| is_within_tolerance(a) == is_within_tolerance(b));
-    groups.map(finding).collect()
+    let (tolerated, excessive): (Vec<_>, Vec<_>) =
+        skewed.into_iter().partition(is_within_tolerance);
+
+    let mut findings = Vec::new();
+    if !excessive.is_empty() {
+        let extent = "above clock_tolerance, so readings do not update current state";
+        findings.push(skew_finding(Code::host_clocks_wrong, extent, &excessive));
+    }
+    if !tolerated.is_empty() {
+        findings.push(skew_finding(
+            Code::host_clocks_skewed,
+            "above one second",
+            &tolerated,
+        ));
+    }
+    findings
+}
+
+fn skew_finding(code: Code, extent: &str, skewed: &[HostSkew]) -> Diagnosis {
+    let mut hosts = Vec::new();
+    let mut descriptions = Vec::new();
+    for (host, behind) in skewed {
+        let direction = if *behind < 0.0 { "ahead" } else { "behind" };
+        descriptions.push(format!("{host} {} {direction}", age(behind.abs())));
+        hosts.push(host.clone());
+    }
+    let listed = some_of(&descriptions, NAMED);
+    code.found(format!("clock skew {extent}: {listed}"))
+        .of_hosts(&hosts)
 }
 
 /// Reports the database's clock or the local clock as wrong if the clocks of several hosts agree with each other and
 /// none agrees with the database.
 fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Option<Diagnosis> {
     let behind = skewed.iter().map(|(_, behind)| *behind);
-    let (lowest, highest) = (behind.clone().reduce(f64::min)?, behind.reduce(f64::max)?);
+    let lowest = behind.clone().reduce(f64::min)?;
+    let highest = behind.reduce(f64::max)?;
     let is_skewed = |host: &&String| skewed.iter().any(|(name, _)| name == *host);
     if skewed.len() < 2 || highest - lowest > AGREE_SECONDS || !reporting.iter().all(is_skewed) {
         return None;
@@ -269,18 +307,20 @@ fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Dia
         return None;
     }
 
-    let uses_host_key = |host: &&&HostView| host.quality.as_deref() == Some("host_key");
-    let without_key = reporting.iter().filter(|host| !uses_host_key(host));
-    let without_key: Vec<String> = without_key.map(|host| host.host.clone()).collect();
+    let without_key: Vec<String> = reporting
+        .iter()
+        .filter(|host| host.quality.as_deref() != Some("host_key"))
+        .map(|host| host.host.clone())
+        .collect();
     let all = reporting.len();
     if without_key.is_empty() {
-        let is = if context.require_proof {
-            "is"
+        let setting = if context.require_proof {
+            "is set"
         } else {
-            "is not"
+            "is not set"
         };
         return Some(Code::host_keys_ok.found(format!(
-            "all reporting hosts ({all}) authenticate with host keys; require_proof {is} set"
+            "all reporting hosts ({all}) authenticate with host keys; require_proof {setting}"
         )));
     }
     let found = format!(
@@ -382,7 +422,8 @@ mod tests {
 
     #[track_caller]
     fn expect(found: &[(CheckResult, String)], verdict: CheckResult, words: &str) {
-        let is_match = |(is, text): &(CheckResult, String)| *is == verdict && text.contains(words);
+        let is_match =
+            |(actual, text): &(CheckResult, String)| *actual == verdict && text.contains(words);
         assert!(
             found.iter().any(is_match),
             "no {verdict:?} {words:?}: {found:#?}"

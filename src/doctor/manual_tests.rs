@@ -24,8 +24,10 @@ fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
         header.join(" | "),
         "-|".repeat(header.len())
     );
-    let rows = rows.map(|row| format!("| {} |\n", row.join(" | ")));
-    head + &String::from_iter(rows)
+    let body: String = rows
+        .map(|row| format!("| {} |\n", row.join(" | ")))
+        .collect();
+    head + &body
 }
 
 fn findings(codes: &[(Code, &str)]) -> String {
@@ -36,10 +38,9 @@ fn findings(codes: &[(Code, &str)]) -> String {
             Severity::Fail => "fail",
             Severity::Blocks | Severity::Unconfirmed => "fail †",
         };
-        let (name, check) = (format!("`{}`", code.name), format!("`{}`", code.check));
         vec![
-            name,
-            check,
+            format!("`{}`", code.name),
+            format!("`{}`", code.check),
             result.into(),
             meaning.trim().into(),
             code.remedy.into(),
@@ -50,10 +51,9 @@ fn findings(codes: &[(Code, &str)]) -> String {
 
 fn problems() -> String {
     let rows = ProblemCode::ALL.iter().map(|(code, meaning)| {
-        let [name, kind] = [code_name(code), code_name(code.kind())].map(|it| format!("`{it}`"));
         vec![
-            name,
-            kind,
+            format!("`{}`", code_name(code)),
+            format!("`{}`", code_name(code.kind())),
             meaning.trim().into(),
             code.remedy(Language::English),
         ]
@@ -62,11 +62,11 @@ fn problems() -> String {
 }
 
 fn reasons() -> String {
-    let rows = Reason::ALL.iter().map(|it| {
+    let rows = Reason::ALL.iter().map(|reason| {
         vec![
-            format!("`{it}`"),
-            format!("`{}`", it.effect()),
-            it.remedy().into(),
+            format!("`{reason}`"),
+            format!("`{}`", reason.effect()),
+            reason.remedy().into(),
         ]
     });
     table(&["Code", "Effect", "Remedy"], rows)
@@ -86,7 +86,8 @@ fn the_manual_lists_every_code_as_the_catalogues_define_it() {
         after = format!("{head}{mark}{text}<!-- end -->{tail}");
     }
     if std::env::var_os("BLESS").is_some() {
-        return fs::write(PAGE, after).unwrap();
+        fs::write(PAGE, after).unwrap();
+        return;
     }
     assert!(
         before == after,
@@ -97,7 +98,7 @@ fn the_manual_lists_every_code_as_the_catalogues_define_it() {
 /// `doctor` prints the codes of all catalogues in one field.
 #[test]
 fn no_two_catalogues_share_a_code_and_only_passes_lack_a_remedy() {
-    let mut names = BTreeSet::from_iter(Reason::ALL.map(|it| it.to_string()));
+    let mut names: BTreeSet<String> = Reason::ALL.iter().map(Reason::to_string).collect();
     for (code, _) in ProblemCode::ALL {
         assert!(
             names.insert(code_name(code)),

@@ -37,9 +37,12 @@ pub fn print(
     started: Instant,
     format: Format,
 ) -> Result<(), DaemonError> {
-    let mut findings = Vec::from_iter(diagnoses);
-    findings.sort_by_key(|it| it.finding.check);
-    let worst = diagnoses.iter().map(|it| it.finding.verdict).max();
+    let mut findings: Vec<&Diagnosis> = diagnoses.iter().collect();
+    findings.sort_by_key(|diagnosis| diagnosis.finding.check);
+    let worst = diagnoses
+        .iter()
+        .map(|diagnosis| diagnosis.finding.verdict)
+        .max();
     let output = Output {
         host,
         subject,
@@ -51,8 +54,11 @@ pub fn print(
     };
     let lines = worst_first(diagnoses);
     print_result(format, &output, |options| {
-        let steps = before_auto.map(|it| table::steps(it, options));
-        table::render(&lines, host, output.seconds, options) + &steps.unwrap_or_default()
+        let mut text = table::render(&lines, host, output.seconds, options);
+        if let Some(steps) = before_auto {
+            text += &table::steps(steps, options);
+        }
+        text
     })?;
     if output.verdict == CheckResult::Fail {
         let failed = table::names(&lines, CheckResult::Fail);
@@ -64,17 +70,23 @@ pub fn print(
 /// Orders the findings by verdict, and puts faults before the checks that they kept from running. Otherwise, each code
 /// stays where it first appears.
 fn worst_first(diagnoses: &[Diagnosis]) -> Vec<Line<'_>> {
-    let mut sorted = Vec::from_iter(diagnoses);
-    sorted.sort_by_cached_key(|it| {
-        let first = diagnoses.iter().position(|other| other.code == it.code);
-        (Reverse(it.finding.verdict), it.is_unchecked(), first)
+    let mut sorted: Vec<&Diagnosis> = diagnoses.iter().collect();
+    sorted.sort_by_cached_key(|diagnosis| {
+        let first_of_code = diagnoses
+            .iter()
+            .position(|other| other.code == diagnosis.code);
+        (
+            Reverse(diagnosis.finding.verdict),
+            diagnosis.is_unchecked(),
+            first_of_code,
+        )
     });
-    let lines = sorted.into_iter();
-    lines
-        .map(|it| Line {
-            finding: &it.finding,
-            code: Some(&it.code),
-            area: it.area,
+    sorted
+        .into_iter()
+        .map(|diagnosis| Line {
+            finding: &diagnosis.finding,
+            code: Some(&diagnosis.code),
+            area: diagnosis.area,
         })
         .collect()
 }
@@ -94,8 +106,11 @@ mod tests {
             Code::broker_hung,
             Code::queue_missing,
         ];
-        let diagnoses = codes.map(|it| it.found(""));
-        let names = Vec::from_iter(worst_first(&diagnoses).into_iter().filter_map(|it| it.code));
+        let diagnoses = codes.map(|code| code.found(""));
+        let names: Vec<&str> = worst_first(&diagnoses)
+            .into_iter()
+            .filter_map(|line| line.code)
+            .collect();
         let expected =
             "queue_missing queue_missing broker_hung queue_backlog ntp_unchecked broker_ok";
         assert_eq!(names.join(" "), expected);
@@ -109,7 +124,7 @@ mod tests {
             colour: false,
         };
         let table = table::render(&worst_first(&diagnoses), "n1", 0.0, &options);
-        let lines = Vec::from_iter(table.lines());
+        let lines: Vec<&str> = table.lines().collect();
         assert_eq!(
             lines[0],
             "warn  clock  this machine: could not be checked: why [ntp_unchecked]"

@@ -32,7 +32,9 @@ impl Findings {
     }
 
     pub fn extend(&self, diagnoses: impl IntoIterator<Item = Diagnosis>) {
-        diagnoses.into_iter().for_each(|it| self.add(it));
+        for diagnosis in diagnoses {
+            self.add(diagnosis);
+        }
     }
 }
 
@@ -44,7 +46,9 @@ pub fn examine<C: Send + Sync + 'static>(
 ) -> Result<Vec<Diagnosis>, DaemonError> {
     let mut pending = Vec::new();
     for (unfinished, run_group) in groups.iter().copied() {
-        let (check, context, (sender, found)) = (unfinished.check, Arc::clone(context), channel());
+        let check = unfinished.check;
+        let context = Arc::clone(context);
+        let (sender, found) = channel();
         let end = begin(&format!("check {check}"), move || {
             run_group(&context, &Findings(sender));
         });
@@ -56,9 +60,12 @@ pub fn examine<C: Send + Sync + 'static>(
         output::progress(&format!("waiting for the {} check", unfinished.check));
         let left = (started + OVERALL_TIMEOUT).saturating_duration_since(clock::now());
         let is_late = end.recv_timeout(left).is_err();
+        // A group that hangs still contributes the findings that it has made so far.
         diagnoses.extend(found.try_iter());
-        let why = format!("timed out after {} s", OVERALL_TIMEOUT.as_secs());
-        diagnoses.extend(is_late.then(|| unfinished.found(why)));
+        if is_late {
+            let why = format!("timed out after {} s", OVERALL_TIMEOUT.as_secs());
+            diagnoses.push(unfinished.found(why));
+        }
     }
     output::progress("");
     Ok(diagnoses)
@@ -71,7 +78,8 @@ pub fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     let host = host.to_owned();
     within("resolve", RESOLVE_TIMEOUT, move || {
-        (host.as_str(), port).to_socket_addrs().map(Vec::from_iter)
+        let addresses = (host.as_str(), port).to_socket_addrs()?;
+        Ok(addresses.collect())
     })?
 }
 
@@ -96,7 +104,7 @@ mod tests {
         let started = clock::now() + Duration::from_secs(2) - OVERALL_TIMEOUT;
         let diagnoses = examine(&groups, &hang, started).unwrap();
         hang.wait();
-        let codes = Vec::from_iter(diagnoses.iter().map(|it| &it.code));
+        let codes: Vec<_> = diagnoses.iter().map(|diagnosis| &diagnosis.code).collect();
         assert_eq!(codes, ["broker_ok", "queue_unchecked", "ntp_ok"]);
     }
 }

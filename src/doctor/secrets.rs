@@ -32,11 +32,16 @@ pub fn check_files(options: &[SetOption]) -> Vec<Diagnosis> {
 
 fn publicly_known(options: &[SetOption]) -> Option<Diagnosis> {
     let value = |spec: &OptionSpec| {
-        let option = options.iter().find(|it| it.spec.title() == spec.title());
-        option.map(|it| it.value.expose())
+        let option = options
+            .iter()
+            .find(|option| option.spec.title() == spec.title());
+        option.map(|option| option.value.expose())
     };
     let secret = &PublisherSettings::telemetry_secret;
-    let weakness = weakness(value(secret)?).filter(|it| *it != Weakness::Empty)?;
+    let weakness = weakness(value(secret)?)?;
+    if weakness == Weakness::Empty {
+        return None;
+    }
     let is_allowed = value(&PublisherSettings::allow_weak_secret) == Some("true");
     let weak = Code::secret_weak.found(weakness.to_string());
     Some(weak.about(&secret.title()).tolerated_if(is_allowed))
@@ -50,7 +55,8 @@ fn is_secret(option: &SetOption) -> bool {
 
 fn finding(path: &Path, options: &str) -> Diagnosis {
     let name = path.display().to_string();
-    let diagnosis = match fs::metadata(path).map(|it| it.permissions().mode() & 0o7777) {
+    let mode = fs::metadata(path).map(|metadata| metadata.permissions().mode() & 0o7777);
+    let diagnosis = match mode {
         Ok(mode) if mode & READ_BY_OTHERS == 0 => Code::secret_file_private.found(format!(
             "contains {options} and is not world-readable (mode {mode:o})"
         )),

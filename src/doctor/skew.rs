@@ -18,20 +18,25 @@ pub fn offset(
     tolerance: Option<Duration>,
 ) -> Diagnosis {
     let skew = behind_seconds.abs();
-    let amount = match skew {
-        0.0..1.0 => format!("{:.0} ms", skew * 1000.0),
-        _ => age(skew),
+    let amount = if skew < 1.0 {
+        format!("{:.0} ms", skew * 1000.0)
+    } else {
+        age(skew)
     };
     let is_ahead = behind_seconds < 0.0;
     let direction = if is_ahead { "ahead of" } else { "behind" };
     let found = format!("{amount} {direction} {reference}, measured by {method}");
-    match tolerance {
-        Some(limit) if skew > limit.as_secs_f64() => Code::clock_wrong.found(format!(
+    if let Some(limit) = tolerance
+        && skew > limit.as_secs_f64()
+    {
+        Code::clock_wrong.found(format!(
             "{found}: readings with more than {} s of clock skew do not update current state",
             limit.as_secs()
-        )),
-        _ if skew > CLOCK_OFF_SECONDS => Code::clock_skewed.found(found),
-        _ => Code::clock_ok.found(found),
+        ))
+    } else if skew > CLOCK_OFF_SECONDS {
+        Code::clock_skewed.found(found)
+    } else {
+        Code::clock_ok.found(found)
     }
 }
 

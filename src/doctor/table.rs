@@ -43,47 +43,60 @@ pub(super) fn render(
     let name_columns = name_columns.max().unwrap_or(0);
     let kind = |line: &Line<'_>| (line.finding.check, line.finding.verdict);
     for group in lines.chunk_by(|a, b| a.code == b.code && kind(a) == kind(b)) {
-        let [first, ..] = group else {
-            continue;
-        };
-        let area = area(first);
-        let code = first.code.map_or(String::new(), |it| format!(" [{it}]"));
-        let (word, tone) = match first.finding.verdict {
-            CheckResult::Pass => ("pass", Tone::Good),
-            CheckResult::Warn => ("warn", Tone::Doubtful),
-            CheckResult::Fail => ("fail", Tone::Bad),
-        };
-        let word = printer.paint(word, Some(tone));
-        let prefix = format!("{word}  {area:<name_columns$}  ");
-        for Line { finding, .. } in group.iter().take(LINES_MAX) {
-            let is_implied = finding.subject.is_empty()
-                || finding.check == Check::Host && finding.subject.eq_ignore_ascii_case(&area);
-            let words = if is_implied {
-                format!("{}{code}", finding.found)
-            } else {
-                format!("{}: {}{code}", finding.subject, finding.found)
-            };
-            printer.paragraph(&prefix, &words, None);
-            if let Some(advice) = &finding.advice {
-                let arrow = format!("{}-> ", " ".repeat("pass    ".len() + name_columns));
-                printer.paragraph(&arrow, &tie_code(advice), None);
-            }
-        }
-        if let more @ 1.. = group.len().saturating_sub(LINES_MAX) {
-            let words = format!("{more} more; use --format json to list all");
-            printer.paragraph(&prefix, &words, None);
-        }
+        render_group(&mut printer, group, name_columns);
     }
     let summary = format!("{host}: {}, in {seconds:.1} s", counts(lines));
     printer.paragraph("", &summary, None);
     printer.text
 }
 
+/// Renders lines that have the same check, code and verdict. `name_columns` is the width of the areas' column.
+fn render_group(printer: &mut Printer, group: &[Line<'_>], name_columns: usize) {
+    let Some(first) = group.first() else { return };
+    let area = area(first);
+    let code = first
+        .code
+        .map_or(String::new(), |code| format!(" [{code}]"));
+    let (word, tone) = match first.finding.verdict {
+        CheckResult::Pass => ("pass", Tone::Good),
+        CheckResult::Warn => ("warn", Tone::Doubtful),
+        CheckResult::Fail => ("fail", Tone::Bad),
+    };
+    let word = printer.paint(word, Some(tone));
+    let prefix = format!("{word}  {area:<name_columns$}  ");
+
+    for Line { finding, .. } in group.iter().take(LINES_MAX) {
+        let subject_repeats_area =
+            finding.check == Check::Host && finding.subject.eq_ignore_ascii_case(&area);
+        let words = if finding.subject.is_empty() || subject_repeats_area {
+            format!("{}{code}", finding.found)
+        } else {
+            format!("{}: {}{code}", finding.subject, finding.found)
+        };
+        printer.paragraph(&prefix, &words, None);
+        if let Some(advice) = &finding.advice {
+            // Align the arrow with the finding's text. The prefix may include colour codes, so its length is no guide.
+            let arrow = format!("{}-> ", " ".repeat("pass    ".len() + name_columns));
+            printer.paragraph(&arrow, &tie_code(advice), None);
+        }
+    }
+    if group.len() > LINES_MAX {
+        let more = group.len() - LINES_MAX;
+        let words = format!("{more} more; use --format json to list all");
+        printer.paragraph(&prefix, &words, None);
+    }
+}
+
 /// Lists the distinct areas of the lines with this verdict.
 pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
-    let lines = lines.iter().filter(|it| it.finding.verdict == verdict);
+    // The set orders the areas by check. An area may occur under several checks.
+    let areas: BTreeSet<(Check, String)> = lines
+        .iter()
+        .filter(|line| line.finding.verdict == verdict)
+        .map(|line| (line.finding.check, area(line)))
+        .collect();
     let mut names = Vec::new();
-    for (_, name) in BTreeSet::from_iter(lines.map(|line| (line.finding.check, area(line)))) {
+    for (_, name) in areas {
         if !names.contains(&name) {
             names.push(name);
         }
@@ -93,21 +106,27 @@ pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
 
 /// Counts the verdicts, such as `1 failed (gateway), 2 warned (clock, ways), 14 passed`.
 fn counts(lines: &[Line<'_>]) -> String {
-    let part = |verdict, words: &str| match lines
-        .iter()
-        .filter(|it| it.finding.verdict == verdict)
-        .count()
-    {
-        0 => None,
-        count if verdict == CheckResult::Pass => Some(format!("{count} {words}")),
-        count => Some(format!("{count} {words} ({})", names(lines, verdict))),
-    };
-    let parts = [
-        part(CheckResult::Fail, "failed"),
-        part(CheckResult::Warn, "warned"),
-        part(CheckResult::Pass, "passed"),
+    let labels = [
+        (CheckResult::Fail, "failed"),
+        (CheckResult::Warn, "warned"),
+        (CheckResult::Pass, "passed"),
     ];
-    Vec::from_iter(parts.into_iter().flatten()).join(", ")
+    let mut parts = Vec::new();
+    for (verdict, label) in labels {
+        let count = lines
+            .iter()
+            .filter(|line| line.finding.verdict == verdict)
+            .count();
+        if count == 0 {
+            continue;
+        }
+        if verdict == CheckResult::Pass {
+            parts.push(format!("{count} {label}"));
+        } else {
+            parts.push(format!("{count} {label} ({})", names(lines, verdict)));
+        }
+    }
+    parts.join(", ")
 }
 
 /// Renders the numbered steps that remain before `auto` mode.
