@@ -97,14 +97,17 @@ impl LogEntry {
         const SENSOR_SPECIFIC_ASSERTION: u8 = 0x6f;
         const BMC: u8 = 0x20;
         const LINUX: u8 = 0x41;
-        let (record_type, source, sensor_type) = (self.0[2], self.0[7], self.0[10]);
-        let (event_type, data) = (self.0[12], self.0[13]);
-        if (record_type, event_type) != (SYSTEM_EVENT, SENSOR_SPECIFIC_ASSERTION) {
+        let record_type = self.0[2];
+        let source = self.0[7];
+        let sensor_type = self.0[10];
+        let event_type = self.0[12];
+        let offset = self.0[13] & 0x0f;
+        if record_type != SYSTEM_EVENT || event_type != SENSOR_SPECIFIC_ASSERTION {
             return None;
         }
         let is_firmware = source < BMC && source % 2 == 1;
         // The sensor types and offsets are those of table 42-3.
-        match (sensor_type, data & 0x0f) {
+        match (sensor_type, offset) {
             // A run-time critical stop.
             (0x20, 1) if source == LINUX => Some(CrashKind::Panic),
             // A hard reset, power-down or power cycle. The other offsets leave the host running.
@@ -125,18 +128,25 @@ impl BmcLog {
                     && FIRMWARE_STATES.contains(&now.as_str());
                 is_reset.then_some((CrashKind::Reset, Duration::ZERO))
             }
-            // A clock that stands still would make every entry look new.
             (
                 BmcLog::Events {
-                    clock: then,
-                    entries: marked,
+                    clock: marked_clock,
+                    entries: marked_entries,
                 },
                 BmcLog::Events { clock, entries },
-            ) if clock > then => {
+            ) => {
+                // A clock that stands still would make every entry look new.
+                if clock <= marked_clock {
+                    return None;
+                }
                 // If the marked entry is gone, the log was cleared or has wrapped, and positions mean nothing.
-                let newer = entries.strip_prefix(marked.as_slice())?;
-                let (kind, entry) = newer.iter().rev().find_map(|it| Some((it.crash()?, it)))?;
-                Some((kind, seconds(clock.checked_sub(entry.timestamp())?.into())))
+                let newer = entries.strip_prefix(marked_entries.as_slice())?;
+                let (kind, entry) = newer
+                    .iter()
+                    .rev()
+                    .find_map(|entry| Some((entry.crash()?, entry)))?;
+                let age = clock.checked_sub(entry.timestamp())?;
+                Some((kind, seconds(age.into())))
             }
             _ => None,
         }

@@ -37,20 +37,25 @@ pub fn match_services<'a>(
     agents: impl IntoIterator<Item = &'a str>,
     services: Vec<Service>,
 ) -> BTreeMap<String, Service> {
-    let names = services.iter().map(|service| service.host.as_str());
-    let resolved = HostNames::from_iter(agents).resolve_all(names);
-    let mut spellings: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (name, resolved) in resolved {
+    let agents: HostNames<'_> = agents.into_iter().collect();
+    let nova_names = services.iter().map(|service| service.host.as_str());
+    let mut nova_names_by_agent: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (nova_name, resolved) in agents.resolve_all(nova_names) {
         if let Resolved::Host(agent) = resolved {
-            let names = spellings.entry(agent.to_owned()).or_default();
-            names.push(name.to_owned());
+            let names = nova_names_by_agent.entry(agent.to_owned()).or_default();
+            names.push(nova_name.to_owned());
         }
     }
-    let keyed = |service: Service| (service.host.clone(), service);
-    let mut matched = BTreeMap::from_iter(services.into_iter().map(keyed));
-    for (agent, names) in spellings {
-        if let ([name], false) = (&names[..], matched.contains_key(&agent))
-            && let Some(service) = matched.remove(name)
+
+    // Start with Nova's names, and rename each service that is the only match of its agent.
+    let mut matched: BTreeMap<String, Service> = services
+        .into_iter()
+        .map(|service| (service.host.clone(), service))
+        .collect();
+    for (agent, nova_names) in nova_names_by_agent {
+        if let [nova_name] = nova_names.as_slice()
+            && !matched.contains_key(&agent)
+            && let Some(service) = matched.remove(nova_name)
         {
             matched.insert(agent, service);
         }

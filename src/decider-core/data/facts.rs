@@ -266,7 +266,11 @@ pub struct StorageLevel {
 impl Devices {
     /// The storage level of a host that has no power level.
     pub(crate) fn sole_storage(&self) -> Option<&StorageLevel> {
-        self.storage.as_ref().filter(|_| self.levels.is_empty())
+        if self.levels.is_empty() {
+            self.storage.as_ref()
+        } else {
+            None
+        }
     }
 
     pub(crate) fn is_storage_level(&self, id: &str) -> bool {
@@ -322,7 +326,8 @@ impl Host {
     }
 
     pub(crate) fn answers_pings(&self) -> bool {
-        let mut results = self.probes.iter().map(|probe| probe.result);
-        results.any(|result| result == ProbeResult::Answers)
+        self.probes
+            .iter()
+            .any(|probe| probe.result == ProbeResult::Answers)
     }
 }

@@ -143,6 +143,7 @@ impl Policy {
         let share = size.saturating_mul(self.mass_failure_percent as usize) / 100;
         let below_half = size.saturating_sub(1) / 2;
         let allowed = share.max(self.mass_failure_hosts as usize);
+        // Whatever the settings, half of the cluster is too many, and one host is always allowed.
         allowed.min(below_half).max(1)
     }
 

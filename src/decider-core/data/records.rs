@@ -35,7 +35,9 @@ impl Stored {
     pub fn apply(&mut self, write: Write) {
         match write {
             Write::Fleet(fleet) => self.fleet = fleet,
-            Write::Host(host, record) => drop(self.hosts.insert(host, *record)),
+            Write::Host(host, record) => {
+                self.hosts.insert(host, *record);
+            }
             Write::Incident(incident) if incident.closed.is_some() => {
                 self.incidents.remove(&incident.host);
             }
@@ -408,8 +410,10 @@ impl Incident {
     /// Returns the time from the host's failure until the guest ran on its new host. The guest's own boot comes on
     /// top. A drill's guests keep running until the fence.
     pub fn downtime(&self, instance: &Instance) -> Option<Duration> {
-        let stopped_at = self.fenced_at.filter(|_| self.drill.is_some());
-        let stopped_at = stopped_at.unwrap_or(self.failed_at);
+        let stopped_at = match self.fenced_at {
+            Some(fenced_at) if self.drill.is_some() => fenced_at,
+            _ => self.failed_at,
+        };
         Some(between(stopped_at, instance.running_at?))
     }
 
@@ -417,15 +421,15 @@ impl Incident {
         self.needs.iter().any(|need| need.code == code)
     }
 
-    pub(crate) fn any_instance(&self, is: impl Fn(&Instance) -> bool) -> bool {
-        self.instances.values().any(is)
+    pub(crate) fn any_instance(&self, predicate: impl Fn(&Instance) -> bool) -> bool {
+        self.instances.values().any(predicate)
     }
 
     /// Whether Nova has put the instance on another host.
     pub(crate) fn has_moved(&self, id: &str) -> bool {
         self.instances
             .get(id)
-            .is_some_and(|it| it.destination.is_some())
+            .is_some_and(|instance| instance.destination.is_some())
     }
 
     /// Whether the incident is a drain, in any phase, and not a failure.

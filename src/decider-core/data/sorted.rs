@@ -10,10 +10,13 @@ pub(crate) fn seek<K: AsRef<str>, V>(
     name: &str,
 ) -> Option<V> {
     loop {
-        match entries.peek()?.0.as_ref().cmp(name) {
-            Ordering::Less => entries.next(),
+        let (key, _) = entries.peek()?;
+        match key.as_ref().cmp(name) {
+            Ordering::Less => {
+                entries.next();
+            }
             Ordering::Equal => return entries.next().map(|(_, value)| value),
             Ordering::Greater => return None,
-        };
+        }
     }
 }

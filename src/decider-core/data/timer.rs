@@ -16,6 +16,7 @@ impl Timer {
     /// or a clock jump restarts the count, so that neither can end a wait early.
     pub(crate) fn held(self, since: UtcTime) -> Duration {
         let start = if since > self.now {
+            // The clock was set back, so only the time since the jump is known to have passed.
             self.continuous_since
         } else {
             since.max(self.continuous_since)

@@ -8,44 +8,51 @@ use ha_model::UtcTime;
 use crate::{Incident, Ledger};
 
 pub(crate) fn clamp(incident: &mut Incident, now: UtcTime) {
-    let clamp = |time: &mut UtcTime| *time = now.min(*time);
-    let it = incident;
-    let mut optional = vec![
-        &mut it.tried_return_at,
-        &mut it.would_fence_at,
-        &mut it.found_off_at,
-    ];
-    optional.extend([&mut it.returned_at, &mut it.fenced_at, &mut it.kdump_at]);
-    for time in [&mut it.failed_at, &mut it.opened_at, &mut it.phase_since] {
-        clamp(time);
+    clamp_time(&mut incident.failed_at, now);
+    clamp_time(&mut incident.opened_at, now);
+    clamp_time(&mut incident.phase_since, now);
+    clamp_optional(&mut incident.tried_return_at, now);
+    clamp_optional(&mut incident.would_fence_at, now);
+    clamp_optional(&mut incident.found_off_at, now);
+    clamp_optional(&mut incident.returned_at, now);
+    clamp_optional(&mut incident.fenced_at, now);
+    clamp_optional(&mut incident.kdump_at, now);
+    if let Some(fence) = &mut incident.fence {
+        clamp_time(&mut fence.at, now);
     }
-    it.fence.iter_mut().for_each(|it| clamp(&mut it.at));
-    for it in it.instances.values_mut() {
-        clamp(&mut it.since);
-        optional.extend([
-            &mut it.requested_at,
-            &mut it.running_at,
-            &mut it.progressed_at,
-            &mut it.server_error_at,
-        ]);
+    for instance in incident.instances.values_mut() {
+        clamp_time(&mut instance.since, now);
+        clamp_optional(&mut instance.requested_at, now);
+        clamp_optional(&mut instance.running_at, now);
+        clamp_optional(&mut instance.progressed_at, now);
+        clamp_optional(&mut instance.server_error_at, now);
     }
-    for it in &mut it.reserves {
-        clamp(&mut it.requested_at);
-        optional.push(&mut it.enabled_at);
+    for reserve in &mut incident.reserves {
+        clamp_time(&mut reserve.requested_at, now);
+        clamp_optional(&mut reserve.enabled_at, now);
     }
-    if let Some(it) = &mut it.drain {
-        optional.extend([&mut it.would_start_at, &mut it.started_at]);
-        optional.push(&mut it.drained_at);
+    if let Some(drain) = &mut incident.drain {
+        clamp_optional(&mut drain.would_start_at, now);
+        clamp_optional(&mut drain.started_at, now);
+        clamp_optional(&mut drain.drained_at, now);
     }
-    optional.into_iter().flatten().for_each(clamp);
-    clamp_ledger(&mut it.ledger, now);
+    clamp_ledger(&mut incident.ledger, now);
 }
 
 pub(crate) fn clamp_ledger(ledger: &mut Ledger, now: UtcTime) {
     for entry in ledger.values_mut() {
-        let optional = [&mut entry.started_at, &mut entry.io_error_at];
-        for time in optional.into_iter().flatten().chain([&mut entry.since]) {
-            *time = now.min(*time);
-        }
+        clamp_time(&mut entry.since, now);
+        clamp_optional(&mut entry.started_at, now);
+        clamp_optional(&mut entry.io_error_at, now);
+    }
+}
+
+fn clamp_time(time: &mut UtcTime, now: UtcTime) {
+    *time = now.min(*time);
+}
+
+fn clamp_optional(time: &mut Option<UtcTime>, now: UtcTime) {
+    if let Some(time) = time {
+        clamp_time(time, now);
     }
 }

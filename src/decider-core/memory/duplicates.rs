@@ -23,12 +23,19 @@ pub(crate) struct DuplicateSearch {
 impl DuplicateSearch {
     /// Returns the next search if it is due.
     pub(crate) fn due(&self, timer: Timer) -> Option<Action> {
-        let is_recent =
-            |at: UtcTime| at >= timer.continuous_since && timer.age(at) < FULL_SEARCH_INTERVAL;
-        let is_partial = self.full_search_at.is_some_and(is_recent);
-        let known = is_partial.then(|| self.found.keys().cloned().collect());
-        let is_due = timer.is_due(self.ended_at, SEARCH_INTERVAL);
-        is_due.then_some(Action::ListDuplicates { known })
+        if !timer.is_due(self.ended_at, SEARCH_INTERVAL) {
+            return None;
+        }
+        // A gap in the evidence makes a full search due at once.
+        let has_recent_full_search = self
+            .full_search_at
+            .is_some_and(|at| at >= timer.continuous_since && timer.age(at) < FULL_SEARCH_INTERVAL);
+        let known = if has_recent_full_search {
+            Some(self.found.keys().cloned().collect())
+        } else {
+            None
+        };
+        Some(Action::ListDuplicates { known })
     }
 
     /// Stores the end of a search. `found` is None if it has failed.

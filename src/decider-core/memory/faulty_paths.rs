@@ -9,19 +9,29 @@ use ha_model::UtcTime;
 /// A path counts as working again once it has had no loss for this long.
 const STABLE_AFTER: Duration = seconds(60);
 
-/// By address, when each faulty path of one host was first and last seen lost.
+/// The faulty paths of one host, by address.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct FaultyPaths(BTreeMap<String, (UtcTime, UtcTime)>);
+pub(crate) struct FaultyPaths(BTreeMap<String, Fault>);
+
+/// When a path was first and last seen lost.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Fault {
+    first_lost_at: UtcTime,
+    last_lost_at: UtcTime,
+}
 
 impl FaultyPaths {
     pub(crate) fn update(&mut self, host: &Host, timer: Timer) {
-        self.0.retain(|address, (_, last)| {
-            let path = host.path(address);
-            timer.age(*last) < STABLE_AFTER || path.is_some_and(|it| it.is_faulty(timer))
+        self.0.retain(|address, fault| {
+            timer.age(fault.last_lost_at) < STABLE_AFTER
+                || host.path(address).is_some_and(|path| path.is_faulty(timer))
         });
         for path in host.lost_paths() {
-            let seen = self.0.entry(path.address.clone());
-            seen.or_insert((timer.now, timer.now)).1 = timer.now;
+            let fault = self.0.entry(path.address.clone()).or_insert(Fault {
+                first_lost_at: timer.now,
+                last_lost_at: timer.now,
+            });
+            fault.last_lost_at = timer.now;
         }
     }
 
@@ -31,10 +41,12 @@ impl FaultyPaths {
 
     /// The paths that are lost now, and have been lost or lossy for `period`.
     pub(crate) fn lasting(&self, period: Duration, timer: Timer) -> impl Iterator<Item = &String> {
-        let paths = self.0.iter();
-        let lasting = paths
-            .filter(move |(_, (first, last))| *last == timer.now && timer.held(*first) >= period);
-        lasting.map(|(address, _)| address)
+        self.0
+            .iter()
+            .filter(move |(_, fault)| {
+                fault.last_lost_at == timer.now && timer.held(fault.first_lost_at) >= period
+            })
+            .map(|(address, _)| address)
     }
 }
 
@@ -48,16 +60,16 @@ impl Host {
     pub(crate) fn lost_paths(&self) -> impl Iterator<Item = &Gateway> {
         self.gateways
             .iter()
-            .filter(|it| it.is_lost && !it.is_local())
+            .filter(|path| path.is_lost && !path.is_local())
     }
 
     pub(crate) fn path(&self, address: &str) -> Option<&Gateway> {
-        self.gateways.iter().find(|it| it.address == address)
+        self.gateways.iter().find(|path| path.address == address)
     }
 
     /// Whether one of these paths is still lost or lossy.
     pub(crate) fn is_degraded(&self, paths: &BTreeSet<String>, timer: Timer) -> bool {
         let mut paths = paths.iter().filter_map(|address| self.path(address));
-        paths.any(|it| it.is_faulty(timer))
+        paths.any(|path| path.is_faulty(timer))
     }
 }

@@ -13,8 +13,8 @@ use super::stopwatch::Stopwatch;
 use super::storage_loss::Losses;
 use super::waits::Waits;
 use crate::{
-    Action, BmcLog, CephCluster, Connections, Departure, Gate, GuestList, Outcome, POWER_AGE_MAX,
-    Power, Preflight, Resources, Survey, Verdict, between,
+    Action, BmcLog, CephCluster, ConnectionQuery, Connections, Departure, Gate, GuestList, Outcome,
+    POWER_AGE_MAX, Power, Preflight, Resources, Survey, Verdict, between,
 };
 
 /// The volatile state of one host.
@@ -154,17 +154,7 @@ impl HostMemory {
                 }));
             }
             Action::PowerStatus { level } => {
-                let reading = finished.narrow(Outcome::try_as_power);
-                let previous = self.power.get(&level);
-                let is_continued =
-                    previous.is_some_and(|it| between(it.at, reading.sent_at) <= POWER_AGE_MAX);
-                let since = self.off_since.remove(&level).filter(|_| is_continued);
-                if reading.result == Ok(Power::Off) {
-                    self.confirmed_at = Some(reading.at);
-                    self.off_since
-                        .insert(level.clone(), since.unwrap_or(reading.at));
-                }
-                self.power.insert(level, reading);
+                self.record_power(level, finished.narrow(Outcome::try_as_power));
             }
             Action::ReadBmcLog { .. } => {
                 self.bmc_log = Some(finished.narrow(Outcome::try_as_bmc_log));
@@ -175,32 +165,60 @@ impl HostMemory {
             }
             Action::AwaitKdump => self.kdump = Some(finished.narrow(Outcome::try_as_kdump)),
             Action::CheckRights { .. } => {
-                self.rights = Some(finished.narrow(|it| it.try_as_preflight().map(Arc::new)));
+                self.rights =
+                    Some(finished.narrow(|outcome| outcome.try_as_preflight().map(Arc::new)));
             }
             Action::MeasureRoom => self.room = Some(finished.narrow(Outcome::try_as_room)),
             Action::ReadConnections { queries } => {
-                let read = finished.narrow(Outcome::try_as_connections);
-                for query in queries {
-                    let connections = match &read.result {
-                        Ok(found) => found.get(&query.instance).cloned(),
-                        Err(failure) => Some(Connections::unavailable(&failure.message)),
-                    };
-                    let reading = Finished {
-                        id: read.id,
-                        sent_at: read.sent_at,
-                        at: read.at,
-                        result: Ok(
-                            connections.unwrap_or_else(|| Connections::unavailable("no answer"))
-                        ),
-                    };
-                    self.connections.insert(query.instance, reading);
-                }
+                self.record_connections(queries, &finished.narrow(Outcome::try_as_connections));
             }
             effect => {
                 if let Some(attempt) = self.attempts.get_mut(&effect) {
                     *attempt = Attempt::Ended(finished.narrow(|_| Some(())), mark);
                 }
             }
+        }
+    }
+
+    fn record_power(&mut self, level: String, reading: Finished<Power>) {
+        // Any other result ends a series of "off" readings, and so does a gap, in which the host may have been on.
+        let series_start = self.off_since.remove(&level);
+        if reading.result == Ok(Power::Off) {
+            let has_no_gap = self
+                .power
+                .get(&level)
+                .is_some_and(|previous| between(previous.at, reading.sent_at) <= POWER_AGE_MAX);
+            let off_since = match series_start {
+                Some(start) if has_no_gap => start,
+                _ => reading.at,
+            };
+            self.confirmed_at = Some(reading.at);
+            self.off_since.insert(level.clone(), off_since);
+        }
+        self.power.insert(level, reading);
+    }
+
+    /// Splits one read into a reading for each instance that it asked for.
+    fn record_connections(
+        &mut self,
+        queries: Vec<ConnectionQuery>,
+        read: &Finished<BTreeMap<String, Connections>>,
+    ) {
+        for query in queries {
+            let connections = match &read.result {
+                Ok(found) => found
+                    .get(&query.instance)
+                    .cloned()
+                    .unwrap_or_else(|| Connections::unavailable("no answer")),
+                Err(failure) => Connections::unavailable(&failure.message),
+            };
+            let reading = Finished {
+                id: read.id,
+                sent_at: read.sent_at,
+                at: read.at,
+                result: Ok(connections),
+            };
+            self.connections.insert(query.instance, reading);
         }
     }
 

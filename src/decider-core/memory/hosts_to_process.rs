@@ -21,17 +21,21 @@ impl<'a> HostsToProcess<'a> {
         // The clock may have been set back.
         let since = read_since.map(|at| at.min(facts.decider.read_at));
         let mut cluster_sizes = BTreeMap::new();
-        let hosts = facts.hosts.iter().filter(|(_, host)| {
-            let clusters = cluster_sizes.len();
-            *cluster_sizes.entry(host.cluster_key()).or_default() += usize::from(host.is_compute);
-            cluster_sizes.len() > clusters
-                || Some(host.read_at) >= since
-                || !host.is_healthy()
-                || matches!(host.storage, Storage::Lost { .. })
-                || host.excuse.is_some()
-        });
+        let mut hosts = Vec::new();
+        for (name, host) in &facts.hosts {
+            let known_clusters = cluster_sizes.len();
+            let cluster_size = cluster_sizes.entry(host.cluster_key()).or_default();
+            if host.is_compute {
+                *cluster_size += 1;
+            }
+            let is_first_of_cluster = cluster_sizes.len() > known_clusters;
+            let is_read_recently = since.is_none_or(|since| host.read_at >= since);
+            if is_first_of_cluster || is_read_recently || is_troubled(host) {
+                hosts.push((name, host));
+            }
+        }
         HostsToProcess {
-            hosts: hosts.collect(),
+            hosts,
             cluster_sizes,
         }
     }
@@ -41,10 +45,15 @@ impl<'a> HostsToProcess<'a> {
     pub(crate) fn with_usable_standbys(&self, decider: &Decider) -> Decider {
         let mut usable = decider.clone();
         usable.standbys.retain(|standby| {
-            let mut troubled = self.hosts.iter().filter(|(_, host)| !host.is_healthy());
+            let mut unhealthy = self.hosts.iter().filter(|(_, host)| !host.is_healthy());
             !is_same_host(standby, &decider.host)
-                && !troubled.any(|(name, _)| is_same_host(name, standby))
+                && !unhealthy.any(|(name, _)| is_same_host(name, standby))
         });
         usable
     }
+}
+
+fn is_troubled(host: &Host) -> bool {
+    // `is_healthy` ignores the storage of a host that only probes.
+    !host.is_healthy() || matches!(host.storage, Storage::Lost { .. }) || host.excuse.is_some()
 }

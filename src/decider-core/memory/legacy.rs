@@ -3,7 +3,7 @@
 //!
 //! These texts are part of that release's storage format. Do not update them when the current messages change.
 
-use crate::{Entry, Goal, Hold, Incident, InstanceState, Phase, Queued, Stored};
+use crate::{Entry, Goal, Hold, Incident, Instance, InstanceState, Phase, Queued, Stored};
 
 const OFF_MESSAGES: [&str; 2] = [
     "reported power off while the host was running; checking again",
@@ -14,9 +14,10 @@ const UNLISTED: &str = "the agent reported this guest, but Nova does not list it
 const NOT_REMOVED: &str = "failed to remove";
 
 pub(crate) fn upgrade(stored: &mut Stored) {
-    let records = stored.hosts.values_mut();
-    for problem in records.flat_map(|it| it.device_problems.values_mut()) {
-        problem.reports_off |= OFF_MESSAGES.contains(&problem.message.as_str());
+    for record in stored.hosts.values_mut() {
+        for problem in record.device_problems.values_mut() {
+            problem.reports_off |= OFF_MESSAGES.contains(&problem.message.as_str());
+        }
     }
     for incident in stored.incidents.values_mut() {
         upgrade_ledger(incident);
@@ -30,44 +31,47 @@ pub(crate) fn upgrade(stored: &mut Stored) {
             drain.is_empty |= incident.phase == Phase::Drained;
         }
         if let Some(blocklist) = &mut incident.blocklist {
-            let mut messages = incident.needs.iter().map(|need| &need.message);
-            blocklist.has_removal_failed |= messages.any(|it| it.starts_with(NOT_REMOVED));
+            blocklist.has_removal_failed |= incident
+                .needs
+                .iter()
+                .any(|need| need.message.starts_with(NOT_REMOVED));
         }
-        for one in incident.instances.values_mut() {
-            let is_planned = one.state == InstanceState::Planned;
-            one.hold = one.hold.or(match one.detail.as_str() {
-                UNLISTED => Some(Hold::Unlisted),
-                text if is_planned && text.starts_with(WITHHELD) => Some(Hold::Withheld),
-                _ => None,
-            });
+        for instance in incident.instances.values_mut() {
+            if instance.hold.is_none() {
+                instance.hold = hold_from_detail(instance);
+            }
         }
+    }
+}
+
+fn hold_from_detail(instance: &Instance) -> Option<Hold> {
+    if instance.detail == UNLISTED {
+        Some(Hold::Unlisted)
+    } else if instance.state == InstanceState::Planned && instance.detail.starts_with(WITHHELD) {
+        Some(Hold::Withheld)
+    } else {
+        None
     }
 }
 
 /// Builds the ledger from the instances that were running and those that had been stopped.
 fn upgrade_ledger(incident: &mut Incident) {
-    let (since, is_drain) = (incident.phase_since, incident.is_drain());
-    let is_legacy = incident.ledger.is_empty() && incident.fenced_at.is_some() && !is_drain;
-    for (id, one) in incident.instances.iter_mut().filter(|_| is_legacy) {
-        let is_due = std::mem::take(&mut one.needs_start)
-            || one.requested_at.is_some()
-            || one.destination.is_some();
-        let goal = match (std::mem::take(&mut one.is_cold), one.state) {
-            (_, InstanceState::Deleted) => continue,
-            (true, InstanceState::Recovered) => Goal::Off,
-            (true, _) if one.requested_at.is_some() => Goal::Stop,
-            (true, _) => Goal::Off,
-            (false, InstanceState::Recovered) => Goal::Done,
-            (false, _) if is_due => Goal::Start,
-            // The next survey decides, unless the instance is in `running`.
-            (false, _) => continue,
-        };
-        let entry = Entry {
-            io_error_at: one.io_error_at.take(),
-            ..Entry::new(goal, since)
-        };
-        incident.ledger.insert(id.clone(), entry);
+    let since = incident.phase_since;
+    let is_legacy_failover =
+        incident.ledger.is_empty() && incident.fenced_at.is_some() && !incident.is_drain();
+    if is_legacy_failover {
+        for (id, instance) in &mut incident.instances {
+            if let Some(goal) = take_goal(instance) {
+                let entry = Entry {
+                    io_error_at: instance.io_error_at.take(),
+                    ..Entry::new(goal, since)
+                };
+                incident.ledger.insert(id.clone(), entry);
+            }
+        }
     }
+
+    // Before the fence, only a reboot has stopped the guests that were running.
     let is_undisturbed = matches!(incident.phase, Phase::Failed | Phase::Fencing)
         && !std::mem::take(&mut incident.needs_starts);
     let goal = if is_undisturbed {
@@ -77,5 +81,28 @@ fn upgrade_ledger(incident: &mut Incident) {
     };
     for id in std::mem::take(&mut incident.running) {
         incident.ledger.entry(id).or_insert(Entry::new(goal, since));
+    }
+}
+
+/// Derives an instance's goal from its old flags, and clears them.
+fn take_goal(instance: &mut Instance) -> Option<Goal> {
+    let needs_start = std::mem::take(&mut instance.needs_start);
+    // Release 0.4 stored `was_stopped` in this field.
+    let was_stopped = std::mem::take(&mut instance.is_cold);
+    let is_requested = instance.requested_at.is_some();
+    match instance.state {
+        InstanceState::Deleted => None,
+        InstanceState::Recovered if was_stopped => Some(Goal::Off),
+        InstanceState::Recovered => Some(Goal::Done),
+        _ => {
+            if was_stopped {
+                Some(if is_requested { Goal::Stop } else { Goal::Off })
+            } else if needs_start || is_requested || instance.destination.is_some() {
+                Some(Goal::Start)
+            } else {
+                // The next survey decides, unless the instance is in `running`.
+                None
+            }
+        }
     }
 }

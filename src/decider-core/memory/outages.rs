@@ -31,16 +31,19 @@ pub(crate) fn has_companion(
 }
 
 impl Outages {
+    /// Records that a host has returned from an outage that started at `began`.
     pub(crate) fn add_return(&mut self, host: &str, began: UtcTime, now: UtcTime) {
-        if between(began, now) >= OUTAGE_MIN {
-            let place = self.ended.partition_point(|(at, _)| *at <= began);
-            self.ended.insert(place, (began, host.to_owned()));
-            self.ended
-                .drain(..self.ended.len().saturating_sub(ENDED_MAX));
-            self.returned_at = Some(now);
-            self.returns.retain(|(earlier, _)| *earlier < began);
-            self.returns.push((began, now));
+        if between(began, now) < OUTAGE_MIN {
+            return;
         }
+        let index = self.ended.partition_point(|(at, _)| *at <= began);
+        self.ended.insert(index, (began, host.to_owned()));
+        let excess = self.ended.len().saturating_sub(ENDED_MAX);
+        self.ended.drain(..excess);
+        self.returned_at = Some(now);
+        // An ended outage that did not start earlier lies within this one.
+        self.returns.retain(|(start, _)| *start < began);
+        self.returns.push((began, now));
     }
 
     /// When a host last returned that was down when, or just after, an outage `began`. An outage that began later does
@@ -55,11 +58,8 @@ impl Outages {
 
     /// Forgets the ended outages once no host has returned for `period`.
     pub(crate) fn expire(&mut self, period: Duration, timer: Timer) {
-        if self
-            .returned_at
-            .take_if(|at| timer.held(*at) >= period)
-            .is_some()
-        {
+        if self.returned_at.is_some_and(|at| timer.held(at) >= period) {
+            self.returned_at = None;
             self.ended.clear();
         }
         self.returns.retain(|(_, end)| timer.held(*end) < period);

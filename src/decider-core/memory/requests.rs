@@ -57,7 +57,7 @@ impl Requests {
     /// The pending requests that were sent after [`Self::mark`] returned `mark`.
     pub(crate) fn since(&self, mark: u64) -> Vec<Request> {
         let sent = self.pending.iter().map(|(request, _)| request);
-        sent.filter(|it| it.id > mark).cloned().collect()
+        sent.filter(|request| request.id > mark).cloned().collect()
     }
 
     /// The pending requests with the same kind of action.
@@ -69,7 +69,8 @@ impl Requests {
 
     pub(crate) fn is_listing_sessions(&self, name: &str) -> bool {
         let mut actions = self.pending.iter().map(|(request, _)| &request.action);
-        actions.any(|it| matches!(it, Action::ListSessions { cluster, .. } if cluster == name))
+        actions
+            .any(|action| matches!(action, Action::ListSessions { cluster, .. } if cluster == name))
     }
 
     /// Whether an effect on this host awaits its reply.
@@ -86,7 +87,10 @@ impl Requests {
         policy: &Policy,
         timer: Timer,
     ) -> Vec<(Request, Finished<&'a Outcome>)> {
-        let results = BTreeMap::from_iter(replies.iter().map(|it| (it.id, &it.result)));
+        let results: BTreeMap<_, _> = replies
+            .iter()
+            .map(|reply| (reply.id, &reply.result))
+            .collect();
         let ended = self.pending.extract_if(.., |(request, sent_at)| {
             results.contains_key(&request.id)
                 || timer.held(*sent_at) > timeout(&request.action, policy) + REPLY_SLACK
@@ -122,6 +126,7 @@ impl<O> Finished<O> {
     }
 }
 
+/// How long the executor may take for an action.
 fn timeout(action: &Action, policy: &Policy) -> Duration {
     match action {
         Action::AwaitKdump => KDUMP_WAIT,
@@ -143,7 +148,10 @@ fn timeout(action: &Action, policy: &Policy) -> Duration {
     }
 }
 
+/// A failure after which the action may or may not have taken effect.
 fn unknown(message: &str) -> Failure {
-    let (kind, message) = (FailureKind::Unknown, message.to_owned());
-    Failure { kind, message }
+    Failure {
+        kind: FailureKind::Unknown,
+        message: message.to_owned(),
+    }
 }

@@ -88,12 +88,19 @@ impl Services {
         hosts: &BTreeMap<String, Host>,
         report_interval: Duration,
     ) {
-        let (id, sent_at, at, result) =
-            (finished.id, finished.sent_at, finished.at, finished.result);
+        let Finished {
+            id,
+            sent_at,
+            at,
+            result,
+        } = finished;
         let error = result.as_ref().err().map(ToString::to_string);
-        let attempted_at = self.attempt.replace((at, error)).map_or(at, |(at, _)| at);
-        let quiet_for = between(*self.reported_at.get_or_insert(at), attempted_at);
+        let previous_attempt = self.attempt.replace((at, error));
+        let previous_attempt_at = previous_attempt.map_or(at, |(ended_at, _)| ended_at);
+        let reported_at = *self.reported_at.get_or_insert(at);
+        let quiet_for = between(reported_at, previous_attempt_at);
         let Ok(services) = result else { return };
+
         let previous = self.listing.replace(Listing { id, sent_at, at });
         if self.shows_own_changes() {
             self.just_forced_down.clear();
@@ -112,34 +119,64 @@ impl Services {
             }
             self.match_agents(hosts);
         }
-        let mut reporters = [None; 2];
-        for ((name, history), service) in self.by_host.iter_mut().zip(services.values()) {
-            if history.update(service, previous, at) {
-                self.targets.update(name, service, hosts.get(name));
-            }
-            if let Some(report) = history.report.filter(|it| Some(it.after) == previous) {
-                let [latest, _] = reporters;
-                reporters = [Some((name, report)), latest];
-            }
-        }
-        let reserved = services.iter().filter(|(_, it)| it.is_reserved());
-        self.reserved = reserved.map(|(name, _)| name.clone()).collect();
-        let has_target = services.values().any(Service::is_target);
-        let down = services
-            .iter()
-            .filter(|(name, it)| has_target && !it.is_up && hosts.contains_key(*name));
-        self.evacuable = down.map(|(name, _)| name.clone()).collect();
-        for (name, report) in reporters.into_iter().rev().flatten() {
-            self.reporters.retain(|(other, _)| other != name);
-            self.reporters.insert(0, (name.clone(), report));
-            self.reporters.truncate(2);
-        }
-        if reporters.iter().any(Option::is_some) {
+
+        let has_new_report = self.update_histories(services, hosts, previous, at);
+        if has_new_report {
             self.reported_at = Some(at);
             if quiet_for >= 2 * report_interval {
                 self.resumed_at = Some(at);
             }
         }
+        self.index_reserved_and_evacuable(services, hosts);
+    }
+
+    /// Applies a listing that has the same keys as `by_host`. Returns whether a service has reported since the
+    /// `previous` listing.
+    fn update_histories(
+        &mut self,
+        services: &BTreeMap<String, Service>,
+        hosts: &BTreeMap<String, Host>,
+        previous: Option<Listing>,
+        now: UtcTime,
+    ) -> bool {
+        // Two reporters are enough for `other_report`, since at most one of them is the host in question.
+        let mut last = None;
+        let mut second_last = None;
+        for ((name, history), service) in self.by_host.iter_mut().zip(services.values()) {
+            if history.update(service, previous, now) {
+                self.targets.update(name, service, hosts.get(name));
+            }
+            if let Some(report) = history.report
+                && Some(report.after) == previous
+            {
+                second_last = last;
+                last = Some((name, report));
+            }
+        }
+        for (name, report) in second_last.into_iter().chain(last) {
+            self.reporters.retain(|(other, _)| other != name);
+            self.reporters.insert(0, (name.clone(), report));
+            self.reporters.truncate(2);
+        }
+        last.is_some()
+    }
+
+    fn index_reserved_and_evacuable(
+        &mut self,
+        services: &BTreeMap<String, Service>,
+        hosts: &BTreeMap<String, Host>,
+    ) {
+        self.reserved = services
+            .iter()
+            .filter(|(_, service)| service.is_reserved())
+            .map(|(name, _)| name.clone())
+            .collect();
+        let has_target = services.values().any(Service::is_target);
+        self.evacuable = services
+            .iter()
+            .filter(|(name, service)| has_target && !service.is_up && hosts.contains_key(*name))
+            .map(|(name, _)| name.clone())
+            .collect();
     }
 
     /// Tracks added and removed agents, and updates the evacuation targets from the healthy hosts in `changed`.
@@ -157,7 +194,9 @@ impl Services {
         for &(name, host) in changed.iter().filter(|(_, host)| host.is_healthy()) {
             match self.by_host.get(name) {
                 Some(history) => self.targets.update(name, &history.service, Some(host)),
-                None => self.unknown_agents.extend([name.clone()]),
+                None => {
+                    self.unknown_agents.insert(name.clone());
+                }
             }
         }
     }
@@ -168,7 +207,10 @@ impl Services {
             .keys()
             .filter(|name| seek(&mut services, name).is_none());
         self.unknown_agents = unknown.cloned().collect();
-        let services = self.by_host.iter().map(|(name, it)| (name, &it.service));
+        let services = self
+            .by_host
+            .iter()
+            .map(|(name, history)| (name, &history.service));
         self.targets = Targets::new(services, hosts);
         self.agents = hosts.len();
     }
@@ -178,7 +220,8 @@ impl Services {
     }
 
     pub(crate) fn is_forced_down(&self, host: &str) -> bool {
-        self.just_forced_down.contains(host) || self.of(host).is_some_and(|it| it.is_forced_down)
+        self.just_forced_down.contains(host)
+            || self.of(host).is_some_and(|service| service.is_forced_down)
     }
 
     pub(crate) fn is_evacuable(&self, host: &String) -> bool {
@@ -199,7 +242,8 @@ impl Services {
 
     /// Whether the latest listing was requested after the decider's latest change had completed.
     pub(crate) fn shows_own_changes(&self) -> bool {
-        self.listing.is_some_and(|it| it.id > self.changed)
+        self.listing
+            .is_some_and(|listing| listing.id > self.changed)
     }
 }
 
@@ -215,22 +259,27 @@ impl History {
 
     /// Applies a newly listed record. Returns whether anything but `updated_at` has changed.
     fn update(&mut self, service: &Service, previous: Option<Listing>, now: UtcTime) -> bool {
-        let updated_at = std::mem::replace(&mut self.service.updated_at, service.updated_at);
+        // Copy `updated_at` first, so that the comparison ignores it.
+        let old_updated_at = std::mem::replace(&mut self.service.updated_at, service.updated_at);
         let has_changed = self.service != *service;
         if has_changed && self.service.id != service.id {
             *self = History::new(service, now);
         } else if let Some(after) = previous
-            && updated_at != service.updated_at
+            && old_updated_at != service.updated_at
             && !is_edited(&self.service, service)
         {
             self.still_since = now;
-            let seen_at = now;
-            self.report = Some(ServiceReport { after, seen_at });
+            self.report = Some(ServiceReport {
+                after,
+                seen_at: now,
+            });
         }
-        // Disabling the service also updated `updated_at`.
-        let changed_at = service.updated_at.map_or(now, |at| at.min(now));
-        self.disabled_no_later =
-            (!service.is_open()).then(|| self.disabled_no_later.unwrap_or(changed_at));
+        if service.is_open() {
+            self.disabled_no_later = None;
+        } else if self.disabled_no_later.is_none() {
+            // Disabling the service also updated `updated_at`.
+            self.disabled_no_later = Some(service.updated_at.map_or(now, |at| at.min(now)));
+        }
         if has_changed {
             self.service = service.clone();
         }

@@ -39,8 +39,12 @@ impl SessionHistory {
         timer: Timer,
     ) {
         self.attempted_at = Some(finished.at);
-        let Some(sessions) = finished.result.as_ref().ok().filter(|it| is_complete(it)) else {
-            return self.series.clear();
+        let sessions = match finished.result {
+            Ok(sessions) if is_complete(sessions) => sessions,
+            _ => {
+                self.series.clear();
+                return;
+            }
         };
         if sessions.quorum != self.quorum || !self.is_current(timer) {
             self.quorum.clone_from(&sessions.quorum);
@@ -51,6 +55,7 @@ impl SessionHistory {
             at: finished.at,
             clients: sessions.clients.clone(),
         });
+        // Drop the oldest reading as long as the others still span `ABSENCE_MIN`.
         while self.is_long_enough_from(1, timer) {
             self.series.pop_front();
         }
@@ -60,7 +65,7 @@ impl SessionHistory {
     pub(crate) fn shows(&self, addresses: &BTreeSet<IpAddr>) -> bool {
         self.series
             .iter()
-            .any(|it| !it.clients.is_disjoint(addresses))
+            .any(|reading| !reading.clients.is_disjoint(addresses))
     }
 
     /// Whether a client that the series does not show has no session.
@@ -71,13 +76,17 @@ impl SessionHistory {
     fn is_current(&self, timer: Timer) -> bool {
         self.series
             .back()
-            .is_some_and(|it| timer.age(it.sent_at) <= READING_AGE_MAX)
+            .is_some_and(|latest| timer.age(latest.sent_at) <= READING_AGE_MAX)
     }
 
+    /// Whether the readings from `index` on span `ABSENCE_MIN`, without a gap in the evidence.
     fn is_long_enough_from(&self, index: usize, timer: Timer) -> bool {
-        let ends = self.series.get(index).zip(self.series.back());
-        ends.is_some_and(|(first, last)| {
-            timer.held(first.at).saturating_sub(timer.age(last.sent_at)) >= ABSENCE_MIN
+        let Some(first) = self.series.get(index) else {
+            return false;
+        };
+        self.series.back().is_some_and(|last| {
+            let span = timer.held(first.at).saturating_sub(timer.age(last.sent_at));
+            span >= ABSENCE_MIN
         })
     }
 }

@@ -49,14 +49,21 @@ impl State {
     /// The state of a new leader.
     pub fn restore(mut stored: Stored) -> State {
         legacy::upgrade(&mut stored);
-        let marked = stored
+        let fenced_or_abandoned = stored
             .hosts
             .iter()
-            .filter(|(_, it)| it.is_fenced_or_abandoned());
-        let unfinished = stored.hosts.iter().filter(|(_, it)| it.has_work());
+            .filter(|(_, record)| record.is_fenced_or_abandoned())
+            .map(|(name, _)| name.clone())
+            .collect();
+        let unfinished = stored
+            .hosts
+            .iter()
+            .filter(|(_, record)| record.has_work())
+            .map(|(name, _)| name.clone())
+            .collect();
         State {
-            unfinished: unfinished.map(|(name, _)| name.clone()).collect(),
-            fenced_or_abandoned: marked.map(|(name, _)| name.clone()).collect(),
+            unfinished,
+            fenced_or_abandoned,
             inherited: stored.fleet.last_incident,
             stored,
             ..State::default()
@@ -71,12 +78,15 @@ impl State {
     /// Returns the listed crashes that have not been handled yet.
     pub(crate) fn new_crashes(&self) -> impl Iterator<Item = &Crash> {
         let crashes = self.crashes.iter().flat_map(|(_, crashes)| crashes);
-        let record = |crash: &Crash| self.stored.hosts.get(&crash.host);
-        crashes.filter(move |crash| !record(crash).is_some_and(|it| it.has_handled(crash)))
+        crashes.filter(|crash| {
+            let record = self.stored.hosts.get(&crash.host);
+            !record.is_some_and(|record| record.has_handled(crash))
+        })
     }
 
     /// Why the latest attempt to list Nova's services failed.
     pub fn nova_error(&self) -> Option<&str> {
-        self.services.attempt.as_ref()?.1.as_deref()
+        let (_, error) = self.services.attempt.as_ref()?;
+        error.as_deref()
     }
 }

@@ -26,7 +26,9 @@ impl Stopwatch {
         if let Some(read_at) = self.read_at {
             self.elapsed += timer.held(read_at);
         }
-        self.read_at = start.and(Some(timer.now));
+        if start.is_some() {
+            self.read_at = Some(timer.now);
+        }
         self.elapsed
     }
 }

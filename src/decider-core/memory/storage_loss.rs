@@ -30,7 +30,11 @@ impl Losses {
             Storage::Reachable { .. } => return self.0.clear(),
             Storage::Unknown => return,
         };
-        let backends = BTreeSet::from_iter(host.lost_gateways().map(|one| backend(&one.address)));
+        let backends: BTreeSet<_> = host
+            .lost_gateways()
+            .map(|gateway| backend(&gateway.address))
+            .collect();
+        // The reading's own time dates a backend only if no other can have caused the loss.
         let is_only_cause = self.0.is_empty() && backends.len() == 1;
         if !backends.is_empty() {
             self.0.retain(|name, _| backends.contains(name.as_str()));
@@ -56,6 +60,10 @@ impl Gateway {
             .is_some_and(|source| source.starts_with(LOCAL_DISK))
     }
 
+    fn is_shared_and_up(&self) -> bool {
+        self.up_since.is_some() && !self.is_local()
+    }
+
     fn kind(&self) -> ProbeKind {
         ProbeKind::of(&self.address)
     }
@@ -64,32 +72,40 @@ impl Gateway {
 impl Host {
     /// Whether the host's storage is probed only by ping, with no service or path probe.
     pub(crate) fn relies_on_ping(&self) -> bool {
-        !self.gateways.is_empty() && self.gateways.iter().all(|one| is_ping(&one.address))
+        !self.gateways.is_empty()
+            && self
+                .gateways
+                .iter()
+                .all(|gateway| is_ping(&gateway.address))
     }
 
     /// If only pings indicate a storage loss, returns a service or path probe that still succeeds and so contradicts
     /// them.
     pub(crate) fn ping_veto(&self) -> Option<&Gateway> {
-        let mut responding = self
-            .gateways
+        if !self.lost_storage.is_empty() {
+            return None;
+        }
+        self.gateways
             .iter()
-            .filter(|one| one.up_since.is_some() && !one.is_local());
-        responding.find(|one| self.lost_storage.is_empty() && !is_ping(&one.address))
+            .find(|gateway| gateway.is_shared_and_up() && !is_ping(&gateway.address))
     }
 
     /// Whether only pings show the storage loss, while the host's readings or an observer's pings still cross the
     /// storage network.
     pub(crate) fn may_have_filtered_pings(&self) -> bool {
-        let is_reached = self.probes.iter().any(|it| it.answers_on_storage);
-        matches!(self.storage, Storage::Lost { is_doubtful, .. }
-            if is_doubtful || is_reached && self.lost_storage.is_empty())
+        let Storage::Lost { is_doubtful, .. } = self.storage else {
+            return false;
+        };
+        let are_only_pings_lost = self.lost_storage.is_empty();
+        let answers_on_storage = self.probes.iter().any(|probe| probe.answers_on_storage);
+        is_doubtful || (are_only_pings_lost && answers_on_storage)
     }
 
     /// Returns the failed probes that caused the "lost" verdict.
     pub(crate) fn lost_gateways(&self) -> impl Iterator<Item = &Gateway> {
-        self.gateways.iter().filter(|one| match one.kind() {
-            ProbeKind::Ping => self.lost_storage.is_empty() && one.up_since.is_none(),
-            kind => one.is_lost && self.is_backend_lost(kind),
+        self.gateways.iter().filter(|gateway| match gateway.kind() {
+            ProbeKind::Ping => self.lost_storage.is_empty() && gateway.up_since.is_none(),
+            kind => gateway.is_lost && self.is_backend_lost(kind),
         })
     }
 
@@ -110,13 +126,13 @@ impl Host {
     fn has_lost_path(&self) -> bool {
         self.gateways
             .iter()
-            .any(|one| one.is_lost && one.kind() == ProbeKind::Path)
+            .any(|gateway| gateway.is_lost && gateway.kind() == ProbeKind::Path)
     }
 
     fn has_response(&self, kind: ProbeKind) -> bool {
         self.gateways
             .iter()
-            .any(|one| one.up_since.is_some() && !one.is_local() && one.kind() == kind)
+            .any(|gateway| gateway.is_shared_and_up() && gateway.kind() == kind)
     }
 
     /// Returns the disks that depend on the lost storage. If `lost_storage` is empty, returns all shared disks.
@@ -125,24 +141,35 @@ impl Host {
     /// without approval. A failed path on such storage does not mark identified disks as lost. A failed TCP or ping
     /// probe does not mark the disks of a responding service as lost.
     pub(crate) fn lost_disks(&self) -> LostDisks<'_> {
-        let mut entries = Vec::from_iter(self.lost_storage.iter().map(String::as_str));
-        if entries.is_empty() {
+        let mut patterns: Vec<&str> = self.lost_storage.iter().map(String::as_str).collect();
+        if patterns.is_empty() {
             return LostDisks::shared();
         }
-        if entries.contains(&ANY_STORAGE) {
-            entries.retain(|entry| *entry != ANY_STORAGE);
-            entries.extend(self.has_lost_path().then_some(UNKNOWN_DISK));
-            let is_ping_lost = self
-                .gateways
-                .iter()
-                .any(|one| one.is_lost && is_ping(&one.address));
-            if is_ping_lost || self.lost_gateways().any(|one| one.kind() == ProbeKind::Tcp) {
-                let services = [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi].into_iter();
-                let unproven = services.filter(|kind| !self.has_response(*kind));
-                unproven.for_each(|kind| entries.extend(kind.disk_prefix()));
+        if !patterns.contains(&ANY_STORAGE) {
+            return LostDisks(patterns);
+        }
+
+        // Replace the wildcard with what the failed probes can stand for.
+        patterns.retain(|pattern| *pattern != ANY_STORAGE);
+        if self.has_lost_path() {
+            patterns.push(UNKNOWN_DISK);
+        }
+        let is_ping_lost = self
+            .gateways
+            .iter()
+            .any(|gateway| gateway.is_lost && is_ping(&gateway.address));
+        if is_ping_lost
+            || self
+                .lost_gateways()
+                .any(|gateway| gateway.kind() == ProbeKind::Tcp)
+        {
+            for service in [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi] {
+                if !self.has_response(service) {
+                    patterns.extend(service.disk_prefix());
+                }
             }
         }
-        LostDisks(entries)
+        LostDisks(patterns)
     }
 }
 
@@ -173,18 +200,22 @@ impl HostMemory {
         else {
             return;
         };
-        let is_unobserved = host
+        // A doubt applies only to this loss, and only while nothing but pings is lost.
+        let is_earlier_loss = self.filtered_at.is_some_and(|at| at < *since);
+        if is_earlier_loss || !host.lost_storage.is_empty() {
+            self.filtered_at = None;
+        }
+
+        // Right after the loss, an observer's answer may only be outdated.
+        let is_still_contradicted = is_contradicted && timer.age(*since) >= OBSERVER_LAG;
+        let has_silent_observer = host
             .probes
             .iter()
-            .any(|it| it.result == ProbeResult::Unknown);
-        self.filtered_at = self
-            .filtered_at
-            .filter(|at| at >= since && host.lost_storage.is_empty());
-        if is_contradicted && timer.age(*since) >= OBSERVER_LAG
-            || is_unobserved && self.filtered_at.is_some()
-        {
+            .any(|probe| probe.result == ProbeResult::Unknown);
+        if is_still_contradicted || (has_silent_observer && self.filtered_at.is_some()) {
             self.filtered_at = Some(timer.now);
         }
+
         self.filtered_at = self
             .filtered_at
             .filter(|at| timer.is_within(*at, OBSERVER_LAG));

@@ -57,15 +57,17 @@ impl Targets {
 
     /// Applies a change of one service or its host.
     pub(crate) fn update(&mut self, name: &str, service: &Service, host: Option<&Host>) {
-        let find = |group: &Group| group.binary_search_by_key(&name, |it| &it.agent);
+        let find = |group: &Group| group.binary_search_by_key(&name, |member| &member.agent);
         let target = Target::of(name, service, host);
         let target = target.map(|(hosting, target)| (hosting.cloned(), target));
+        // Nothing is to be done if the target is already in its group, and unchanged.
         if let Some((hosting, target)) = &target
             && let Some(group) = self.0.get(hosting)
             && find(group).is_ok_and(|place| group.get(place) == Some(target))
         {
             return;
         }
+        // Its old group is unknown, since its cell or storage may have changed.
         self.0.retain(|_, group| {
             if let Ok(place) = find(group) {
                 group.remove(place);
@@ -74,14 +76,23 @@ impl Targets {
         });
         if let Some((hosting, target)) = target {
             let group = self.0.entry(hosting).or_default();
-            group.insert(group.partition_point(|it| *it.agent < *name), target);
+            let place = group.partition_point(|member| member.agent.as_str() < name);
+            group.insert(place, target);
         }
     }
 
     /// Counts the other hosts that could receive this host's instances. A host without an agent may be in any cell.
     pub(crate) fn count(&self, hosting: &Hosting, service: Option<&Service>) -> usize {
-        let in_cell: usize = self.in_cell(Some(hosting)).map(|(_, it)| it.len()).sum();
-        in_cell.saturating_sub(usize::from(service.is_some_and(Service::is_target)))
+        let in_cell: usize = self
+            .in_cell(Some(hosting))
+            .map(|(_, group)| group.len())
+            .sum();
+        let includes_itself = service.is_some_and(Service::is_target);
+        if includes_itself {
+            in_cell.saturating_sub(1)
+        } else {
+            in_cell
+        }
     }
 
     /// The fsid of the Ceph cluster on which a target keeps Nova's disks.
@@ -97,10 +108,13 @@ impl Targets {
         &'a self,
         hosting: Option<&'a Hosting>,
     ) -> impl Iterator<Item = (&'a Option<Hosting>, &'a Group)> {
-        self.0.iter().filter(move |(other, _)| {
-            let both = hosting.zip(other.as_ref());
-            both.is_none_or(|(one, other)| one.cell == other.cell)
-        })
+        self.0
+            .iter()
+            .filter(move |(other, _)| match (hosting, other) {
+                (Some(hosting), Some(other)) => hosting.cell == other.cell,
+                // A host without an agent may be in any cell.
+                _ => true,
+            })
     }
 }
 
@@ -111,14 +125,20 @@ impl Target {
         service: &Service,
         host: Option<&'a Host>,
     ) -> Option<(Option<&'a Hosting>, Target)> {
-        let hosting = host.filter(|it| it.is_compute).map(|it| &it.hosting);
+        let hosting = host
+            .filter(|host| host.is_compute)
+            .map(|host| &host.hosting);
+        // Ironic's services look like those of hypervisors, but have no agent.
+        let may_be_ironic = service.may_be_ironic && hosting.is_none();
+        if !service.is_target() || may_be_ironic {
+            return None;
+        }
         let target = Target {
             agent: name.to_owned(),
             host: service.host.clone(),
             zone: service.zone.clone(),
         };
-        let is_target = service.is_target() && (hosting.is_some() || !service.may_be_ironic);
-        is_target.then_some((hosting, target))
+        Some((hosting, target))
     }
 }
 
@@ -153,7 +173,7 @@ impl<'a> Candidates<'a> {
         if stores.peek().is_none() {
             return Fit::Has;
         }
-        let Some(target) = target.filter(|it| !it.nova_storage.is_empty()) else {
+        let Some(target) = target.filter(|hosting| !hosting.nova_storage.is_empty()) else {
             return Fit::Unknown;
         };
         let is_same_cluster = target
@@ -182,11 +202,14 @@ impl<'a> Candidates<'a> {
 }
 
 impl Service {
+    /// Whether the service is working, but disabled with `reserved` in the reason.
     pub fn is_reserved(&self) -> bool {
-        let reason = self.disabled_reason.as_deref().filter(|_| !self.is_enabled);
-        reason.is_some_and(|it| it.to_ascii_lowercase().contains("reserved"))
-            && self.is_up
-            && !self.is_forced_down
+        if self.is_enabled || !self.is_up || self.is_forced_down {
+            return false;
+        }
+        self.disabled_reason
+            .as_ref()
+            .is_some_and(|reason| reason.to_ascii_lowercase().contains("reserved"))
     }
 
     fn shared_aggregates(&self, other: &Service) -> usize {
@@ -202,20 +225,21 @@ pub(crate) fn matching_reserves<'a>(
     failed: &Host,
     failed_service: &Service,
 ) -> Vec<(&'a String, &'a Service)> {
-    let mut found = Vec::from_iter(services.filter(|(name, service)| {
-        let is_usable = |it: &Host| {
-            it.is_healthy() && it.excuse.is_none() && it.hosting.cell == failed.hosting.cell
-        };
-        service.is_reserved()
-            && service.id != failed_service.id
-            && (service.zone == failed_service.zone
-                || service.shared_aggregates(failed_service) > 0)
-            && hosts.get(*name).is_some_and(is_usable)
-    }));
+    let is_nearby = |service: &Service| {
+        service.zone == failed_service.zone || service.shared_aggregates(failed_service) > 0
+    };
+    let is_usable = |host: &Host| {
+        host.is_healthy() && host.excuse.is_none() && host.hosting.cell == failed.hosting.cell
+    };
+    let mut found: Vec<_> = services
+        .filter(|(_, service)| service.is_reserved() && service.id != failed_service.id)
+        .filter(|(name, service)| is_nearby(service) && hosts.get(*name).is_some_and(is_usable))
+        .collect();
+    // Prefer the failed host's cluster, and then the host that shares the most aggregates with it.
     found.sort_by_key(|(name, service)| {
         let is_other_cluster = hosts
             .get(*name)
-            .is_none_or(|it| it.cluster != failed.cluster);
+            .is_none_or(|host| host.cluster != failed.cluster);
         let shared = service.shared_aggregates(failed_service);
         (is_other_cluster, Reverse(shared))
     });

@@ -20,11 +20,17 @@ impl Waits {
     /// Records this step's wait reasons, and returns those to journal.
     pub(crate) fn update(&mut self, reasons: BTreeSet<String>, now: UtcTime) -> Vec<String> {
         self.since.retain(|reason, _| reasons.contains(reason));
-        let is_due = |reason: &String| {
-            !self.logged.contains(reason)
-                && between(*self.since.entry(reason.clone()).or_insert(now), now) >= LOG_AFTER
-                && self.logged.insert(reason.clone())
-        };
-        reasons.into_iter().filter(is_due).collect()
+        let mut due = Vec::new();
+        for reason in reasons {
+            if self.logged.contains(&reason) {
+                continue;
+            }
+            let since = *self.since.entry(reason.clone()).or_insert(now);
+            if between(since, now) >= LOG_AFTER {
+                self.logged.insert(reason.clone());
+                due.push(reason);
+            }
+        }
+        due
     }
 }
