@@ -40,24 +40,31 @@ pub(crate) fn free_slots(
     host_instances: HostInstances<'_>,
 ) -> usize {
     let own = Load::of(&[incident], turn.timer);
-    if let limit @ 1.. = turn.case.policy.parallel_evacuations as usize {
-        return limit.saturating_sub(own.in_progress);
+    let fixed_limit = turn.case.policy.parallel_evacuations as usize;
+    if fixed_limit > 0 {
+        return fixed_limit.saturating_sub(own.in_progress);
     }
+
     let is_in_cell = |host: &Host| host.hosting.cell == turn.case.host.hosting.cell;
-    let others = turn
+    let incidents: Vec<&Incident> = turn
         .other_incidents
         .values()
-        .filter(|it| it.is_evacuating() && turn.facts.hosts.get(&it.host).is_none_or(is_in_cell));
-    let incidents = Vec::from_iter(others.chain([incident]));
+        .filter(|other| {
+            other.is_evacuating() && turn.facts.hosts.get(&other.host).is_none_or(is_in_cell)
+        })
+        .chain([incident])
+        .collect();
     let all = Load::of(&incidents, turn.timer);
     let budget = if all.troubled >= REDUCED_BUDGET {
         REDUCED_BUDGET
     } else {
         healthy_targets(turn, host_instances).max(1) * PER_TARGET
     };
+
+    // The failed hosts of a cell share each limit equally, while they have instances waiting.
     let waiting = incidents
         .iter()
-        .filter(|it| it.any_instance(|one| one.is_held_by(None)));
+        .filter(|incident| incident.any_instance(|instance| instance.is_held_by(None)));
     let sharers = waiting.count().max(1);
     let free = |limit: usize, used: fn(&Load) -> usize| {
         let share = limit.div_ceil(sharers).saturating_sub(used(&own));
@@ -75,8 +82,9 @@ fn healthy_targets(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> usize 
     let hosts = host_instances
         .candidates()
         .all()
-        .map(|it| turn.facts.hosts.get(&it.agent));
-    let healthy = hosts.filter(|host| host.is_none_or(|it| it.is_healthy() && it.excuse.is_none()));
+        .map(|target| turn.facts.hosts.get(&target.agent));
+    let healthy =
+        hosts.filter(|host| host.is_none_or(|host| host.is_healthy() && host.excuse.is_none()));
     healthy.take(BUDGET_MAX / PER_TARGET).count()
 }
 
@@ -84,17 +92,25 @@ fn healthy_targets(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> usize 
 #[derive(Default)]
 struct Load {
     in_progress: usize,
+    /// Those in progress that Nova's API has not answered.
     unanswered: usize,
+    /// Those in progress that have no target yet.
     unscheduled: usize,
+    /// The refused requests that still keep their slot.
     refused: usize,
+    /// Those that are slow, or were just refused or have just failed.
     troubled: usize,
+    /// Those in progress that have a target.
     by_target: BTreeMap<String, usize>,
 }
 
 impl Load {
     fn of(incidents: &[&Incident], timer: Timer) -> Load {
         let mut load = Load::default();
-        for instance in incidents.iter().flat_map(|it| it.instances.values()) {
+        for instance in incidents
+            .iter()
+            .flat_map(|incident| incident.instances.values())
+        {
             load.add(instance, timer);
         }
         load
@@ -103,10 +119,14 @@ impl Load {
     fn add(&mut self, instance: &Instance, timer: Timer) {
         let is_within = |period| timer.is_within(instance.since, period);
         if instance.is_in_flight() {
-            self.troubled += usize::from(!is_within(SLOW_AFTER));
+            if !is_within(SLOW_AFTER) {
+                self.troubled += 1;
+            }
             if is_within(SLOT_TIME_MAX) {
                 self.in_progress += 1;
-                self.unanswered += usize::from(instance.state == State::Requested);
+                if instance.state == State::Requested {
+                    self.unanswered += 1;
+                }
                 match &instance.target {
                     Some(target) => *self.by_target.entry(target.clone()).or_default() += 1,
                     None => self.unscheduled += 1,
@@ -114,10 +134,15 @@ impl Load {
             }
             return;
         }
-        let is_refused = instance.state == State::Refused
-            || instance.state == State::Planned && !instance.refusal_pause().is_zero();
-        self.refused += usize::from(is_refused && is_within(REFUSAL_TIME));
-        self.troubled +=
-            usize::from((is_refused || instance.state == State::Failed) && is_within(SLOW_AFTER));
+        // During its quick retries, a refused instance is `planned`.
+        let awaits_quick_retry =
+            instance.state == State::Planned && !instance.refusal_pause().is_zero();
+        let is_refused = instance.state == State::Refused || awaits_quick_retry;
+        if is_refused && is_within(REFUSAL_TIME) {
+            self.refused += 1;
+        }
+        if (is_refused || instance.state == State::Failed) && is_within(SLOW_AFTER) {
+            self.troubled += 1;
+        }
     }
 }

@@ -61,6 +61,7 @@ pub(crate) fn prepare_evacuation(
 ) -> Preparation {
     let clean_up = clean_up(server, false);
     let what = format!("cleaning up after an unfinished move of {}", server.label());
+    // A clean-up that has failed counts too, since the evacuation is still tried then.
     let is_cleaned_up = turn.ended(&clean_up).is_some();
     if !is_cleaned_up && host_instances.unfinished_moves(&server.id).next().is_some() {
         turn.act(clean_up, what);
@@ -80,7 +81,8 @@ pub(crate) fn prepare_evacuation(
     if needs_clean_up && turn.ensure(clean_up, &what) {
         return Preparation::InProgress;
     }
-    if is_attaching || connections.volume_statuses.is_err() || connections.busy_volume().is_some() {
+    let cinder_accepts = connections.volume_statuses.is_ok() && connections.busy_volume().is_none();
+    if is_attaching || !cinder_accepts {
         turn.wait("Cinder has not shown that it accepts an instance's volumes");
         return Preparation::Blocked;
     }
@@ -90,8 +92,11 @@ pub(crate) fn prepare_evacuation(
 /// Returns why Cinder would refuse an evacuation, and the remedy. Nova asks Cinder only after it has moved the ports.
 pub(crate) fn obstacle(turn: &Turn<'_>, server: &Server) -> Option<String> {
     let (volume, status) = latest(turn, &server.id)?.busy_volume()?;
-    let is_still_attached = server.volumes.contains(volume);
-    is_still_attached.then(|| format!(
+    // The volume may have been detached since the reading.
+    if !server.volumes.contains(volume) {
+        return None;
+    }
+    Some(format!(
         "its volume is {status}; it is evacuated once that has ended, or after `openstack volume set --state in-use --attached {volume}`"
     ))
 }
@@ -127,6 +132,7 @@ pub(crate) fn prepare_start(
                 "its evacuation has failed, and {why}; check that they belong to its host{approval}"
             ))
         }
+        // An old reading can delay a start, but only a current one allows it.
         Check::Connected | Check::Unchecked(_) if !reading.is_current => Check::Pending,
         verdict => verdict,
     }
@@ -164,14 +170,11 @@ pub(crate) fn confirm(
     // One good reading since the start is enough.
     let host = server.host.as_deref().unwrap_or_default();
     let known = latest(turn, &server.id).filter(|connections| connections.fault(host).is_none());
-    let connections = match known {
-        Some(connections) => connections.clone(),
-        None => {
-            return match read(turn, server) {
-                Some(reading) => judge(turn, server, &reading, host_instances),
-                None => Check::Pending,
-            };
-        }
+    let Some(connections) = known.cloned() else {
+        return match read(turn, server) {
+            Some(reading) => judge(turn, server, &reading, host_instances),
+            None => Check::Pending,
+        };
     };
     // A reservation that remains would keep the volume from becoming available after a later detach.
     let mut attachments = connections.attachments.items().iter();
@@ -261,6 +264,7 @@ fn judge(
             let what = format!("binding the ports of {} to {host}", server.label());
             turn.ensure(action, &what);
         }
+        // The ports count as a fault only once an attempt to bind them has ended.
         if is_first_attempt {
             return Check::Pending;
         }
@@ -290,6 +294,7 @@ fn latest<'a>(turn: &'a Turn<'_>, id: &str) -> Option<&'a Connections> {
     turn.memory.connections.get(id)?.result.as_ref().ok()
 }
 
+/// Like [`read`], but returns only a current reading.
 fn current(turn: &mut Turn<'_>, server: &Server) -> Option<Connections> {
     let reading = read(turn, server)?;
     reading.is_current.then_some(reading.connections)
@@ -303,6 +308,7 @@ fn read(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
     for action in repairs(server) {
         match turn.memory.attempts.get(&action) {
             Some(Attempt::Pending) => is_repairing = true,
+            // Only a read that was sent after the repair had ended shows its result.
             Some(Attempt::Ended(_, mark)) => {
                 is_current &= finished.is_some_and(|read| read.id > *mark);
             }
@@ -318,6 +324,7 @@ fn read(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
     })
 }
 
+/// Adds the instance to the read that [`send_queries`] sends at the end of the turn.
 fn ask(turn: &mut Turn<'_>, server: &Server) {
     let queries = &mut turn.connection_queries;
     let is_asked = queries.iter().any(|query| query.instance == server.id);
@@ -330,6 +337,7 @@ fn ask(turn: &mut Turn<'_>, server: &Server) {
     }
 }
 
+/// Every request with which the decider changes the instance's ports or volumes.
 fn repairs(server: &Server) -> [Action; 3] {
     [
         clean_up(server, false),

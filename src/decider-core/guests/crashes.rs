@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::reconciler::Progress;
+use super::progress::Progress;
 use super::{ledger, reconciler};
 use crate::turn::{Pace, Turn};
 use crate::{
@@ -25,8 +25,11 @@ impl HostRecord {
 
     /// How often the guest was restarted within the last hour.
     pub(crate) fn restarts(&self, instance: &str, timer: Timer) -> usize {
-        let own = self.crashes.iter().filter(|it| it.instance == instance);
-        own.filter(|it| it.is_restarted && timer.is_within(it.at, RATE_PERIOD))
+        let own = self
+            .crashes
+            .iter()
+            .filter(|crash| crash.instance == instance);
+        own.filter(|crash| crash.is_restarted && timer.is_within(crash.at, RATE_PERIOD))
             .count()
     }
 
@@ -38,7 +41,7 @@ impl HostRecord {
         timer: Timer,
     ) {
         self.crashes
-            .retain(|it| timer.is_within(it.at, RATE_PERIOD));
+            .retain(|crash| timer.is_within(crash.at, RATE_PERIOD));
         let instance = instance.to_owned();
         self.crashes.push(PastCrash {
             instance,
@@ -51,9 +54,10 @@ impl HostRecord {
 /// Enters the new crashes. One stays new while an incident is to start its guest, which may end without having done so.
 pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
     let incidents = || turn.other_incidents.values().chain(incident);
-    let is_owed = |id: &str| incidents().any(|it| it.goal(id) == Some(Goal::Start));
-    for crash in crashes.iter().filter(|it| !is_owed(&it.instance)) {
-        let (id, record) = (&crash.instance, &mut turn.case.record);
+    let is_owed = |id: &str| incidents().any(|incident| incident.goal(id) == Some(Goal::Start));
+    for crash in crashes.iter().filter(|crash| !is_owed(&crash.instance)) {
+        let id = &crash.instance;
+        let record = &mut turn.case.record;
         record.note_crash(id, crash.at, false, turn.timer);
         record
             .ledger
@@ -72,7 +76,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     turn.case
         .record
         .ledger
-        .retain(|id, _| incident.and_then(|it| it.goal(id)) != Some(Goal::Start));
+        .retain(|id, _| incident.and_then(|incident| incident.goal(id)) != Some(Goal::Start));
     if turn.case.record.ledger.is_empty() {
         return;
     }
@@ -80,29 +84,29 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let changes = entries.map(|entry| entry.started_at.unwrap_or(entry.since));
     let quiet_for = changes.map(|at| timer.age(at)).min().unwrap_or_default();
     ledger::survey(turn, incident, Pace::Urgent(backoff(quiet_for)));
+
     let host_instances = turn.fresh_host_instances();
     for (id, mut entry) in std::mem::take(&mut turn.case.record.ledger) {
-        let is_read = turn.memory.surveyed.contains(&id)
-            && turn
-                .memory
-                .survey
-                .as_ref()
-                .is_some_and(|it| it.sent_at >= entry.since);
-        let host_instances = host_instances.filter(|_| is_read);
-        let server = host_instances.and_then(|it| it.server(&id));
-        let progress = match (server, host_instances) {
-            (Some(server), Some(host_instances)) => {
-                reconciler::reconcile(turn, None, server, host_instances, &mut entry)
-            }
-            (None, Some(_)) => Progress::Declined("Nova does not have it".to_owned()),
-            (_, None) => Progress::Waiting("Nova has not listed it"),
-        };
-        let age = timer.held(
-            turn.memory
-                .healthy_since
-                .map_or(entry.since, |at| at.max(entry.since)),
-        );
-        let is_overdue = age >= progress.time_limit();
+        let mut server = None;
+        let mut progress = Progress::Waiting("Nova has not listed it");
+        if let Some(host_instances) = host_instances
+            && is_surveyed_since(turn, &id, entry.since)
+        {
+            server = host_instances.server(&id);
+            progress = match server {
+                Some(server) => {
+                    reconciler::reconcile(turn, None, server, host_instances, &mut entry)
+                }
+                None => Progress::Declined("Nova does not have it".to_owned()),
+            };
+        }
+
+        // The time limit starts again when the host becomes healthy.
+        let waiting_since = turn
+            .memory
+            .healthy_since
+            .map_or(entry.since, |at| at.max(entry.since));
+        let is_overdue = timer.held(waiting_since) >= progress.time_limit();
         let is_over = matches!(progress, Progress::Reached | Progress::Declined(_));
         if is_over || (is_overdue && !entry.is_reported) {
             let label = server.map_or(id.clone(), Server::label);
@@ -114,6 +118,12 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
             turn.case.record.ledger.insert(id, entry);
         }
     }
+}
+
+/// Whether the latest survey has read the instance by its ID, and was requested no earlier than `since`.
+fn is_surveyed_since(turn: &Turn<'_>, id: &String, since: UtcTime) -> bool {
+    let survey = turn.memory.survey.as_ref();
+    turn.memory.surveyed.contains(id) && survey.is_some_and(|survey| survey.sent_at >= since)
 }
 
 fn describe(progress: Progress, entry: &Entry) -> String {

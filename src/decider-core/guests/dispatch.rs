@@ -44,46 +44,56 @@ impl FleetRecord {
     }
 }
 
+/// Requests the evacuation of the planned instances in turn, as far as their holds and the budget allow.
 pub(crate) fn request(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
 ) {
     let ranks = ranks(host_instances.servers.iter(), host_instances.policy);
-    let planned = incident.instances.iter();
-    let planned = planned.filter(|(_, one)| one.state == State::Planned);
-    let mut planned = Vec::from_iter(planned.map(|(id, _)| (ranks.get(id.as_str()), id.clone())));
+    let mut planned: Vec<_> = incident
+        .instances
+        .iter()
+        .filter(|(_, instance)| instance.state == State::Planned)
+        .map(|(id, _)| (ranks.get(id.as_str()), id.clone()))
+        .collect();
     planned.sort();
     if planned.is_empty() {
         return;
     }
     let mut free_slots = budget::free_slots(turn, incident, host_instances);
     for (_, id) in planned {
-        let Some((server, instance)) = host_instances.server(&id).zip(incident.instances.get(&id))
-        else {
+        let Some(server) = host_instances.server(&id) else {
             continue;
         };
-        let mut instance = instance.clone();
+        // Work on a copy, because the checks read the whole incident.
+        let Some(mut instance) = incident.instances.get(&id).cloned() else {
+            continue;
+        };
         let repeat = lost::repeat(turn, server, &instance, host_instances);
         let hold = match &repeat {
             Repeat::Blocked(why) => Some((Hold::Busy, why.clone())),
             _ => find_hold(turn, incident, server, &instance, host_instances),
         };
         let is_free = instance.set_hold(turn, &id, hold);
-        if let Some(reason) = wait(turn, incident, server, &instance, host_instances) {
-            turn.waits.extend(is_free.then(|| reason.to_owned()));
-        } else if is_free && free_slots == 0 {
-            turn.wait("the most evacuations that may run at once are in progress");
-        } else if is_free {
-            let takes_a_slot = prepare_and_evacuate(
-                turn,
-                incident,
-                server,
-                &mut instance,
-                repeat,
-                host_instances,
-            );
-            free_slots -= usize::from(takes_a_slot);
+        if is_free {
+            if let Some(reason) = find_delay(turn, incident, server, &instance, host_instances) {
+                turn.wait(reason);
+            } else if free_slots == 0 {
+                turn.wait("the most evacuations that may run at once are in progress");
+            } else {
+                let takes_a_slot = prepare_and_evacuate(
+                    turn,
+                    incident,
+                    server,
+                    &mut instance,
+                    repeat,
+                    host_instances,
+                );
+                if takes_a_slot {
+                    free_slots -= 1;
+                }
+            }
         }
         incident.instances.insert(id, instance);
     }
@@ -133,7 +143,8 @@ fn evacuate(
     destination: Destination,
     host_instances: HostInstances<'_>,
 ) {
-    let (id, now) = (&server.id, turn.timer.now);
+    let id = &server.id;
+    let now = turn.timer.now;
     let target = match destination {
         Destination::Any => None,
         Destination::Named(host) => Some(host),
@@ -159,24 +170,17 @@ fn evacuate(
     if incident.drill.is_none() {
         turn.fleet.record_evacuation(id, incident.id, turn.timer);
     }
-    (instance.state, instance.since) = (State::Requested, now);
-    instance.requested_at.get_or_insert(now);
-    instance.server_error_at = None;
-    instance.progressed_at = None;
-    instance.is_repeat = instance.has_lost_request();
-    let unclaimed = host_instances
-        .evacuations_of(id)
-        .filter(|row| row.is_unclaimed());
-    instance.reused_migration = unclaimed.map(|row| row.id).min();
-    turn.memory
-        .room
-        .take_if(|_| incident.goal(id) == Some(Goal::Start));
-    (instance.migration_floor, instance.target) = (host_instances.last_evacuation_of(id), target);
+    instance.note_request(id, target, host_instances, now);
+    // This instance takes room, so one that should not run has to wait for a new reading of Placement.
+    if incident.goal(id) == Some(Goal::Start) {
+        turn.memory.room = None;
+    }
     if let Some(entry) = incident.ledger.get_mut(id) {
         entry.evacuate(server, now);
     }
 }
 
+/// Returns the first condition that blocks the instance's evacuation. Unlike a delay, it is stored with the instance.
 fn find_hold(
     turn: &mut Turn<'_>,
     incident: &Incident,
@@ -184,85 +188,99 @@ fn find_hold(
     instance: &Instance,
     host_instances: HostInstances<'_>,
 ) -> Option<(Hold, String)> {
-    let blocklist = incident.blocklist.as_ref();
-    let blocklist = blocklist.filter(|_| incident.is_storage_fenced());
-    let is_repeated = !instance.is_approved
-        && incident.drill.is_none()
+    let id = &server.id;
+
+    // No disk may get a second writer.
+    if incident.is_storage_fenced()
+        && let Some(blocklist) = &incident.blocklist
+        && let Some(why) = storage_fence::withholds(blocklist, host_instances, id)
+    {
+        return Some((Hold::Withheld, why));
+    }
+    if let Some(why) = guard::objection_after_fence(turn, incident, server, host_instances) {
+        return Some((Hold::Busy, why));
+    }
+    if !host_instances.is_here(server) {
+        return Some((Hold::Busy, "Nova no longer has it on this host".to_owned()));
+    }
+
+    if turn.case.nova.targets == 0 {
+        return Some((Hold::NoTarget, "no other host is up and enabled".to_owned()));
+    }
+    if !placement::has_target(turn, id, host_instances) {
+        return Some((Hold::NoTarget, "no other host is healthy".to_owned()));
+    }
+
+    // An instance that should not run goes last, and only if Placement shows room.
+    let should_run = incident.goal(id) == Some(Goal::Start);
+    if !should_run {
+        if waiting_in_cluster(turn, incident).any(Instance::is_short_of_room) {
+            let why = "instances that should run need the room";
+            return Some((Hold::Busy, why.to_owned()));
+        }
+        // Without room, the attempt would put a stopped instance in error.
+        if !are_others_being_placed(turn, incident)
+            && placement::has_room(turn, server, host_instances) == Some(false)
+        {
+            return Some((Hold::Busy, "no other host has room for it".to_owned()));
+        }
+    }
+
+    // An instance that keeps being evacuated may be what makes its hosts fail. Ordering a drill counts as approval.
+    let is_approved = instance.is_approved || incident.drill.is_some();
+    if !is_approved
         && turn
             .fleet
-            .is_repeated(&server.id, Some(incident.id), turn.timer.now);
-    if let Some(why) =
-        blocklist.and_then(|it| storage_fence::withholds(it, host_instances, &server.id))
+            .is_repeated(id, Some(incident.id), turn.timer.now)
     {
-        Some((Hold::Withheld, why))
-    } else if let Some(why) = guard::objection_after_fence(turn, incident, server, host_instances) {
-        Some((Hold::Busy, why))
-    } else if !host_instances.is_here(server) {
-        Some((Hold::Busy, "Nova no longer has it on this host".to_owned()))
-    } else if turn.case.nova.targets == 0 {
-        Some((Hold::NoTarget, "no other host is up and enabled".to_owned()))
-    } else if !placement::has_target(turn, &server.id, host_instances) {
-        Some((Hold::NoTarget, "no other host is healthy".to_owned()))
-    } else if yields_to(turn, incident, server, |it| {
-        it.lacks_room() || it.errors > 0 && !it.is_settled()
-    }) {
-        Some((
-            Hold::Busy,
-            "instances that should run need the room".to_owned(),
-        ))
-    } else if incident.goal(&server.id) != Some(Goal::Start)
-        && !yields_to(turn, incident, server, |it| {
-            it.is_about_to_be_placed(turn.timer)
-        })
-        && placement::has_room(turn, server, host_instances) == Some(false)
-    {
-        // The attempt would put a stopped instance in error.
-        Some((Hold::Busy, "no other host has room for it".to_owned()))
-    } else {
         let why = "it was evacuated twice within an hour";
-        is_repeated.then(|| (Hold::Repeated, why.to_owned()))
+        return Some((Hold::Repeated, why.to_owned()));
     }
+    None
 }
 
 /// Returns the first temporary condition that delays the instance's evacuation.
-fn wait(
+fn find_delay(
     turn: &Turn<'_>,
     incident: &Incident,
     server: &Server,
     instance: &Instance,
     host_instances: HostInstances<'_>,
 ) -> Option<&'static str> {
-    let (policy, timer) = (&turn.case.policy, turn.timer);
-    let is_fenced = if incident.is_storage_fenced() {
+    let id = &server.id;
+    let timer = turn.timer;
+    let is_fence_confirmed = if incident.is_storage_fenced() {
         storage_fence::holds(turn, incident)
     } else {
         fencing::holds(turn, incident)
     };
-    let fenced_for = incident.fence.as_ref().map(|it| timer.held(it.at));
+    let have_nfs_locks_expired = incident
+        .fence
+        .as_ref()
+        .is_some_and(|fence| timer.held(fence.at) >= turn.case.policy.nfs_lease);
+    let entry = incident.ledger.get(id);
+    let should_run = entry.is_some_and(|entry| entry.goal == Goal::Start);
 
-    if !is_fenced {
+    if !is_fence_confirmed {
         Some("the fence has not been confirmed again")
     } else if !turn.are_rights_recent() || !host_instances.is_checked(server) {
         Some("the decider's rights have not been tested")
-    } else if incident
-        .ledger
-        .get(&server.id)
-        .is_some_and(|it| it.is_in_doubt(server))
-    {
+    } else if entry.is_some_and(|entry| entry.is_in_doubt(server)) {
         Some("Nova has not shown who has stopped an instance")
     } else if timer.age(instance.since) < instance.refusal_pause() {
         Some("a refused request is repeated after a pause")
-    } else if fenced_for < Some(policy.nfs_lease) && host_instances.has_nfs_disk(&server.id) {
+    } else if !have_nfs_locks_expired && host_instances.has_nfs_disk(id) {
         Some("the host's NFS locks have not expired")
     } else if awaits_higher_priority(turn, incident, server, host_instances) {
         Some("an instance with a higher priority is not running yet")
-    } else if yields_to(turn, incident, server, |it| it.is_about_to_be_placed(timer)) {
+    } else if !should_run && are_others_being_placed(turn, incident) {
         Some("instances that should run are placed first")
-    } else if incident.goal(&server.id) != Some(Goal::Start) && turn.memory.room.is_none() {
+    } else if !should_run && turn.memory.room.is_none() {
         Some("Placement has not answered")
+    } else if is_group_moving(turn, incident, instance) {
+        Some("another member of a server group is moving")
     } else {
-        is_group_moving(turn, incident, instance)
-            .then_some("another member of a server group is moving")
+        None
     }
 }
 
@@ -278,12 +296,14 @@ fn awaits_higher_priority(
     let Some(limit) = policy.priority_wait else {
         return false;
     };
-    let is_coming = |one: &Instance| {
-        (one.is_held_by(None) || one.is_in_flight() || one.state == State::Moved)
-            && one.running_at.is_none()
-            && one
-                .requested_at
-                .map_or(one.state == State::Planned, |at| turn.timer.age(at) < limit)
+    let is_coming = |instance: &Instance| {
+        let is_under_way =
+            instance.is_held_by(None) || instance.is_in_flight() || instance.state == State::Moved;
+        let is_within_limit = match instance.requested_at {
+            Some(requested_at) => turn.timer.age(requested_at) < limit,
+            None => instance.state == State::Planned,
+        };
+        is_under_way && is_within_limit && instance.running_at.is_none()
     };
     let mut others = host_instances.servers.iter();
     others.any(|other| {
@@ -297,7 +317,7 @@ fn awaits_higher_priority(
 /// still moving when it checks the group policy. On a violation, the evacuation fails and is not rescheduled.
 fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) -> bool {
     let incidents = turn.other_incidents.values().chain([incident]);
-    let mut others = incidents.flat_map(|one| one.instances.values());
+    let mut others = incidents.flat_map(|incident| incident.instances.values());
     instance.group.is_some()
         && others.any(|other| {
             other.is_in_flight()
@@ -306,29 +326,61 @@ fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) ->
         })
 }
 
-/// Whether the instance should not run, while one that should is in the given condition, on any host.
-fn yields_to(
-    turn: &Turn<'_>,
-    incident: &Incident,
-    server: &Server,
-    is: impl Fn(&Instance) -> bool,
-) -> bool {
-    let incidents = turn.other_incidents.values().chain([incident]);
-    let evacuating =
-        incidents.filter(|it| it.phase == Phase::Evacuating && it.cluster == incident.cluster);
-    incident.goal(&server.id) != Some(Goal::Start)
-        && evacuating
-            .flat_map(Incident::waiting_instances)
-            .any(|(_, it)| is(it))
+/// The instances that should run and have not left, on all hosts of the cluster that are being evacuated.
+fn waiting_in_cluster<'a>(
+    turn: &'a Turn<'_>,
+    incident: &'a Incident,
+) -> impl Iterator<Item = &'a Instance> {
+    turn.other_incidents
+        .values()
+        .chain([incident])
+        .filter(|other| other.phase == Phase::Evacuating && other.cluster == incident.cluster)
+        .flat_map(Incident::waiting_instances)
+        .map(|(_, instance)| instance)
+}
+
+/// Whether the scheduler is about to claim room for an instance that should run.
+fn are_others_being_placed(turn: &Turn<'_>, incident: &Incident) -> bool {
+    waiting_in_cluster(turn, incident).any(|instance| instance.is_about_to_be_placed(turn.timer))
 }
 
 impl Instance {
+    /// Records that the evacuation was requested, and forgets the progress of earlier requests.
+    fn note_request(
+        &mut self,
+        id: &str,
+        target: Option<String>,
+        host_instances: HostInstances<'_>,
+        now: UtcTime,
+    ) {
+        self.state = State::Requested;
+        self.since = now;
+        self.target = target;
+        self.requested_at.get_or_insert(now);
+        self.server_error_at = None;
+        self.progressed_at = None;
+        self.is_repeat = self.has_lost_request();
+        self.migration_floor = host_instances.last_evacuation_of(id);
+        // Nova records the progress in the instance's oldest `accepted` migration, which need not be the new one.
+        self.reused_migration = host_instances
+            .evacuations_of(id)
+            .filter(|row| row.is_unclaimed())
+            .map(|row| row.id)
+            .min();
+    }
+
+    /// Whether the instance has no room now, or has found none before and is still being tried.
+    fn is_short_of_room(&self) -> bool {
+        self.lacks_room() || (self.errors > 0 && !self.is_settled())
+    }
+
     /// Whether the scheduler is about to claim room for the instance.
     fn is_about_to_be_placed(&self, timer: Timer) -> bool {
-        let is_unscheduled =
-            self.state == State::Requested || self.state == State::Moving && self.target.is_none();
-        self.is_held_by(None)
-            || (is_unscheduled || self.will_be_retried())
-                && timer.is_within(self.since, SLOT_TIME_MAX)
+        if self.is_held_by(None) {
+            return true;
+        }
+        let is_unscheduled = self.state == State::Requested
+            || (self.state == State::Moving && self.target.is_none());
+        (is_unscheduled || self.will_be_retried()) && timer.is_within(self.since, SLOT_TIME_MAX)
     }
 }

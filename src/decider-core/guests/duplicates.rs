@@ -30,7 +30,8 @@ struct Copies<'a> {
 pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Duplicates) {
     let mut known = std::mem::take(&mut turn.memory.duplicates);
     for (id, hosts) in listed {
-        let same = known.remove(&id).filter(|it| it.hosts == hosts);
+        // A duplicate on other hosts than before is a new one.
+        let same = known.remove(&id).filter(|sighting| sighting.hosts == hosts);
         let mut sighting = same.unwrap_or(Sighting {
             since: turn.timer.now,
             hosts,
@@ -43,9 +44,9 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Du
         .memory
         .duplicates
         .values()
-        .map(|it| turn.timer.age(it.since));
+        .map(|sighting| turn.timer.age(sighting.since));
     if let Some(age) = ages.min() {
-        let is_new = |it: &Sighting| it.standing.is_none() && !it.is_journalled;
+        let is_new = |sighting: &Sighting| sighting.standing.is_none() && !sighting.is_journalled;
         let interval = if turn.memory.duplicates.values().any(is_new) {
             Duration::ZERO
         } else {
@@ -55,12 +56,10 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Du
     }
 }
 
+/// Compares one duplicate with Nova's records, journals it, and counts it if the host must be fenced for it.
 fn follow(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     let timer = turn.timer;
-    let surveyed_at = turn.memory.survey.as_ref().map(|it| it.sent_at);
-    let is_surveyed = turn.memory.surveyed.contains(id)
-        && surveyed_at.is_some_and(|at| timer.age(at) <= timer.age(sighting.since));
-    let Some(host_instances) = turn.host_instances().filter(|_| is_surveyed) else {
+    let Some(host_instances) = survey_since_sighting(turn, id, sighting) else {
         if sighting.standing.is_none() && timer.age(sighting.since) >= NOVA_WAIT {
             journal(turn, sighting, id, "Nova has not shown which copy is right");
         }
@@ -74,6 +73,7 @@ fn follow(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
         return;
     };
     let standing = copies.standing(turn, host_instances);
+    // The confirmation starts again if the standing changes, or the clock was set back.
     let same = sighting
         .standing
         .take()
@@ -84,6 +84,7 @@ fn follow(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
         listed_at.is_some_and(|at| between(since, *at) >= LIST_DELAY)
     };
     let is_confirmed = has_listed(copies.own) && has_listed(copies.other);
+    // A migration can look like a duplicate, so it is not even notified before it is confirmed.
     let is_reportable = is_confirmed || !copies.may_be_migrating();
     match &standing {
         Standing::Misplaced(home) if is_reportable => {
@@ -102,22 +103,40 @@ fn follow(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     sighting.standing = Some((standing, since));
 }
 
-fn journal(turn: &mut Turn<'_>, sighting: &mut Sighting, label: &str, detail: &str) {
-    if !std::mem::replace(&mut sighting.is_journalled, true) {
-        let hosts = Vec::from_iter(sighting.hosts.iter().map(String::as_str)).join(" and ");
-        let message = format!("{label} runs on both {hosts}; {detail}");
-        turn.log(EventKind::Duplicate, message);
+/// Returns the latest survey if it has read the instance by its ID, and was requested after the duplicate was found.
+fn survey_since_sighting<'a>(
+    turn: &Turn<'a>,
+    id: &String,
+    sighting: &Sighting,
+) -> Option<HostInstances<'a>> {
+    let survey = turn.memory.survey.as_ref()?;
+    let is_newer = turn.timer.age(survey.sent_at) <= turn.timer.age(sighting.since);
+    if is_newer && turn.memory.surveyed.contains(id) {
+        turn.host_instances()
+    } else {
+        None
     }
+}
+
+/// Journals a duplicate, once.
+fn journal(turn: &mut Turn<'_>, sighting: &mut Sighting, label: &str, detail: &str) {
+    if sighting.is_journalled {
+        return;
+    }
+    sighting.is_journalled = true;
+    let hosts: Vec<&str> = sighting.hosts.iter().map(String::as_str).collect();
+    let message = format!("{label} runs on both {}; {detail}", hosts.join(" and "));
+    turn.log(EventKind::Duplicate, message);
 }
 
 impl<'a> Copies<'a> {
     fn find(server: &'a Server, host_instances: HostInstances<'a>) -> Option<Self> {
         let own = host_instances
             .own_guest(&server.id)
-            .filter(|it| it.is_running())?;
+            .filter(|guest| guest.is_running())?;
         let other = host_instances
             .copies(&server.id)
-            .find(|it| it.is_running())?;
+            .find(|copy| copy.is_running())?;
         // Nova leaves the record of an evacuation unclaimed if it reuses an older one.
         let rows = host_instances
             .migrations_of(&server.id)
@@ -141,20 +160,23 @@ impl<'a> Copies<'a> {
         if let Some(why) = self.cloned_agent(turn) {
             return Standing::InDoubt(why);
         }
-        let has_left =
-            |row: &Migration| row.has_succeeded() && host_instances.is_host(row.source.as_deref());
-        match (self.migration, &self.server.host) {
-            (Some(row), _) if !has_left(row) => {
-                Standing::InDoubt(format!("migration {} is {}", row.id, row.status))
+        // Unless its latest migration has taken the instance away from this host, this copy may be the right one.
+        if let Some(row) = self.migration {
+            let has_left = row.has_succeeded() && host_instances.is_host(row.source.as_deref());
+            if !has_left {
+                return Standing::InDoubt(format!("migration {} is {}", row.id, row.status));
             }
-            (_, None) => Standing::InDoubt("Nova has it on no host".to_owned()),
-            (_, Some(home)) => Standing::Misplaced(home.clone()),
+        }
+        match &self.server.host {
+            Some(home) => Standing::Misplaced(home.clone()),
+            None => Standing::InDoubt("Nova has it on no host".to_owned()),
         }
     }
 
     /// Returns why both reports may be about one guest.
     fn cloned_agent(&self, turn: &Turn<'_>) -> Option<String> {
-        let (own, other) = (&turn.case.host, turn.facts.hosts.get(&self.other.host)?);
+        let own = &turn.case.host;
+        let other = turn.facts.hosts.get(&self.other.host)?;
         for (name, host) in [(&self.own.host, own), (&self.other.host, other)] {
             if let Some(libvirt) = &host.libvirt_host {
                 return Some(format!(
@@ -170,7 +192,9 @@ impl<'a> Copies<'a> {
     fn may_be_migrating(&self) -> bool {
         let is_older = self.own.since <= self.other.since;
         self.migration.is_some_and(|row| {
-            !row.is_evacuation() && (row.is_open() || row.has_succeeded() && is_older)
+            // After a migration away, the older report may only be outdated.
+            let may_be_outdated = row.has_succeeded() && is_older;
+            !row.is_evacuation() && (row.is_open() || may_be_outdated)
         })
     }
 

@@ -27,6 +27,7 @@ const REVIEW_INTERVAL: Duration = seconds(15);
 /// How often the host is surveyed after that. An owner may start an instance that has stayed there.
 const IDLE_INTERVAL: Duration = seconds(60);
 
+/// Takes one step of the evacuation: follows Nova's records, sends the next requests, and schedules the next reads.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     take_answers(turn, incident);
     let host_instances = turn.fresh_host_instances();
@@ -45,6 +46,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         );
     }
     if let Some(host_instances) = host_instances {
+        // Nova evacuates only a host whose service is down.
         if turn.services.is_forced_down(&turn.case.name) {
             lost::end_stuck(turn, incident, host_instances);
             dispatch::request(turn, incident, host_instances);
@@ -89,40 +91,39 @@ impl Incident {
     }
 }
 
+/// Schedules the reads on which the next requests depend. They are frequent only while something is happening.
 fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let quiet_for = turn.timer.age(incident.changed_at());
-    let is_planned = incident.any_instance(|it| it.is_held_by(None));
-    let is_moving = incident.any_instance(|it| it.is_in_flight() || it.will_be_retried());
+    let is_planned = incident.any_instance(|instance| instance.is_held_by(None));
+    let is_moving =
+        incident.any_instance(|instance| instance.is_in_flight() || instance.will_be_retried());
+    let is_idle = incident.phase == Phase::Evacuated && !is_moving && !is_planned;
     let interval = if is_moving && quiet_for < FAST_POLL_PERIOD {
         // A slow survey competes with the evacuations for Nova.
-        let took = turn
-            .memory
-            .survey
-            .as_ref()
-            .map_or(Duration::ZERO, |it| between(it.sent_at, it.at));
+        let survey = turn.memory.survey.as_ref();
+        let took = survey.map_or(Duration::ZERO, |survey| between(survey.sent_at, survey.at));
         took.clamp(seconds(1), seconds(3))
     } else if is_planned {
         backoff(Duration::ZERO)
     } else {
         backoff(quiet_for)
     };
-    let is_idle = incident.phase == Phase::Evacuated && !is_moving && !is_planned;
+
     if is_idle && turn.memory.survey().is_some() {
-        let is_reviewing = incident.any_instance(|one| one.is_under_review(turn.timer));
-        ledger::survey(
-            turn,
-            Some(incident),
-            Pace::Routine(if is_reviewing {
-                REVIEW_INTERVAL
-            } else {
-                IDLE_INTERVAL
-            }),
-        );
+        let is_reviewing = incident.any_instance(|instance| instance.is_under_review(turn.timer));
+        let idle_interval = if is_reviewing {
+            REVIEW_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        };
+        ledger::survey(turn, Some(incident), Pace::Routine(idle_interval));
     } else {
         turn.poll_services(Pace::Routine(backoff(quiet_for)));
         ledger::survey(turn, Some(incident), Pace::Urgent(interval));
         turn.poll_rights();
     }
+
+    // Each request needs a recent confirmation of the fence.
     let Some(level) = fencing::watched_level(turn, incident) else {
         return;
     };
@@ -132,25 +133,33 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
         Pace::Urgent(interval.max(seconds(2)))
     };
     turn.poll_power(&level, pace);
-    let is_by_level =
-        matches!(&incident.fence, Some(fence) if matches!(fence.by, FencedBy::Level(_)));
-    let is_unreadable = turn
-        .memory
-        .power
-        .get(&level)
-        .is_some_and(|reading| reading.result.is_err());
-    if is_by_level && is_planned && is_unreadable && quiet_for >= UNCONFIRMED_MAX {
+    let has_waited_too_long = is_planned && quiet_for >= UNCONFIRMED_MAX;
+    if has_waited_too_long && is_fence_unreadable(turn, incident, &level) {
         let why = format!("{level} no longer confirms that the host is off");
         fencing::repeat(turn, incident, &why);
     }
 }
 
+/// Whether a power level has fenced the host, and its latest reading has failed.
+fn is_fence_unreadable(turn: &Turn<'_>, incident: &Incident, level: &str) -> bool {
+    let fenced_by = incident.fence.as_ref().map(|fence| &fence.by);
+    let reading = turn.memory.power.get(level);
+    matches!(fenced_by, Some(FencedBy::Level(_)))
+        && reading.is_some_and(|reading| reading.result.is_err())
+}
+
 /// Applies the answers to evacuation and migration requests.
 pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let is_move = |action: &&Action| action.moved_instance().is_some();
-    for action in Vec::from_iter(turn.memory.attempts.keys().filter(is_move).cloned()) {
-        let result = turn.ended(&action).map(|ended| ended.result.clone());
-        if let Some((id, result)) = action.moved_instance().zip(result) {
+    let attempts = turn.memory.attempts.keys();
+    let moves: Vec<Action> = attempts
+        .filter(|action| action.moved_instance().is_some())
+        .cloned()
+        .collect();
+    for action in moves {
+        if let Some(id) = action.moved_instance()
+            && let Some(ended) = turn.ended(&action)
+        {
+            let result = ended.result.clone();
             turn.memory.attempts.remove(&action);
             if let Some(instance) = incident.instances.get_mut(id) {
                 let change = instance.answered(result, turn.timer.now);
@@ -160,19 +169,24 @@ pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
+/// Adds the host's instances to the incident, and the guests that only its agent knows.
 fn plan(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     let now = turn.timer.now;
     // A failure has interrupted these migrations of a drain.
-    incident.instances.retain(|_, one| !one.is_cold);
+    incident.instances.retain(|_, instance| !instance.is_cold);
     let floor = *incident
         .migration_floor
         .get_or_insert(host_instances.last_evacuation());
     for server in host_instances.residents() {
+        // Lower the floor below an unresolved evacuation from before the fence, so that the incident follows it.
         let unresolved = host_instances.unresolved_evacuation(server);
         let floor = unresolved.map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
         incident.add_instance(server, floor, now);
     }
-    for guest in host_instances.own_guests().filter(|it| it.is_active()) {
+    for guest in host_instances
+        .own_guests()
+        .filter(|guest| guest.is_active())
+    {
         let id = &guest.instance;
         let is_missing = turn.memory.surveyed.contains(id) && host_instances.server(id).is_none();
         if is_missing && !incident.instances.contains_key(id) && !incident.ledger.contains_key(id) {
@@ -185,54 +199,70 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstan
     }
 }
 
+/// Updates each instance from the survey, and plans the retries that are due.
 fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     let targets = turn.case.nova.targets;
-    let has_new_target = turn
-        .memory
-        .targets
-        .replace(targets)
-        .is_some_and(|it| targets > it);
-    let staying = host_instances
+    let previous_targets = turn.memory.targets.replace(targets);
+    let has_new_target = previous_targets.is_some_and(|previous| targets > previous);
+    let staying: BTreeSet<&String> = host_instances
         .residents()
-        .filter(|it| stays(turn, incident, it, host_instances));
-    let staying = BTreeSet::from_iter(staying.map(|it| &it.id));
+        .filter(|server| stays(turn, incident, server, host_instances))
+        .map(|server| &server.id)
+        .collect();
+
     for (id, instance) in &mut incident.instances {
-        let change = match host_instances.server(id) {
-            Some(_) if staying.contains(id) => Some((
-                State::OptedOut,
-                "it is in error and was not running, and an evacuation would start it".to_owned(),
-            )),
+        let server = host_instances.server(id);
+        let change = match server {
+            Some(_) if staying.contains(id) => {
+                let why = "it is in error and was not running, and an evacuation would start it";
+                Some((State::OptedOut, why.to_owned()))
+            }
             Some(server) => {
-                instance.hold.take_if(|hold| *hold == Hold::Unlisted);
+                if instance.hold == Some(Hold::Unlisted) {
+                    instance.hold = None;
+                }
                 instance.follow(turn, server, host_instances)
             }
-            None if instance.is_settled() || !turn.memory.surveyed.contains(id) => None,
-            None if instance.hold == Some(Hold::Unlisted) => None,
-            None => Some((State::Deleted, String::new())),
+            None if is_deleted(turn, id, instance) => Some((State::Deleted, String::new())),
+            None => None,
         };
         instances::apply(turn, id, instance, change);
-        // Nova creates the migration before it hands an evacuation on, so none can follow an answer that has left none.
-        let surveyed_at = turn.memory.survey.as_ref().map(|it| it.sent_at);
-        if instance.state == State::Requested
-            && instance
-                .server_error_at
-                .is_some_and(|at| Some(at) < surveyed_at)
-        {
+
+        if has_server_error_left_nothing(turn, instance) {
             let change =
                 instance.refuse("Nova answered with an error, and has not begun it".to_owned());
             instances::apply(turn, id, instance, Some(change));
         }
+
         let has_reserve = incident
             .reserves
             .iter()
-            .any(|it| it.is_untried_by(instance));
-        if host_instances.server(id).is_some_and(|server| {
-            instance.is_retry_due(turn, server, host_instances, has_new_target || has_reserve)
-        }) {
+            .any(|reserve| reserve.is_untried_by(instance));
+        if let Some(server) = server
+            && instance.is_retry_due(turn, server, host_instances, has_new_target || has_reserve)
+        {
             let change = instance.retry(id, host_instances);
             instances::apply(turn, id, instance, change);
         }
     }
+}
+
+/// Whether an instance that the survey lacks has just been deleted. Only a read by its ID shows that, and only if Nova
+/// has listed it before.
+fn is_deleted(turn: &Turn<'_>, id: &String, instance: &Instance) -> bool {
+    !instance.is_settled()
+        && turn.memory.surveyed.contains(id)
+        && instance.hold != Some(Hold::Unlisted)
+}
+
+/// Whether Nova has answered the request with 500, and a later survey shows neither a task nor a migration. Nova creates
+/// the migration before it hands an evacuation on, so none can follow an answer that has left none.
+fn has_server_error_left_nothing(turn: &Turn<'_>, instance: &Instance) -> bool {
+    let Some(error_at) = instance.server_error_at else {
+        return false;
+    };
+    let survey = turn.memory.survey.as_ref();
+    instance.state == State::Requested && survey.is_some_and(|survey| survey.sent_at > error_at)
 }
 
 /// Whether an instance stays on its host, because it should not run and Nova cannot evacuate it without starting it.
@@ -242,11 +272,13 @@ fn stays(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let is_untouched = |it: &Instance| {
-        it.requested_at.is_none() && matches!(it.state, State::Planned | State::OptedOut)
+    let is_untouched = |instance: &Instance| {
+        instance.requested_at.is_none()
+            && matches!(instance.state, State::Planned | State::OptedOut)
     };
-    incident.goal(&server.id) == Some(Goal::Off)
-        && server.is_idle_in_error()
+    let is_unwanted_in_error =
+        incident.goal(&server.id) == Some(Goal::Off) && server.is_idle_in_error();
+    is_unwanted_in_error
         && incident.instances.get(&server.id).is_some_and(is_untouched)
         && guard::objection_after_fence(turn, incident, server, host_instances).is_none()
 }
@@ -262,22 +294,28 @@ fn is_complete(
     let is_settled = !incident.owes_evacuated_guests()
         && host_instances
             .own_guests()
-            .all(|it| is_accounted(&it.instance));
-    let id = turn
-        .memory
-        .survey
-        .as_ref()
-        .map(|it| it.id)
-        .filter(|_| is_settled);
-    let first = turn.memory.settled_survey.or(id).filter(|_| is_settled);
+            .all(|guest| is_accounted(&guest.instance));
+    if !is_settled {
+        turn.memory.settled_survey = None;
+        return false;
+    }
+    // A listing can be incomplete, so a later one has to agree with the first that showed nothing.
+    let latest = turn.memory.survey.as_ref().map(|survey| survey.id);
+    let first = turn.memory.settled_survey.or(latest);
     turn.memory.settled_survey = first;
-    first != id
+    first != latest
 }
 
 fn summary(incident: &Incident) -> String {
     let instances = incident.instances.values();
-    let count = |state| instances.clone().filter(|it| it.state == state).count();
-    let (recovered, all, id) = (count(State::Recovered), instances.len(), incident.id);
+    let count = |state| {
+        instances
+            .clone()
+            .filter(|instance| instance.state == state)
+            .count()
+    };
+    let recovered = count(State::Recovered);
+    let all = instances.len();
     let mut text = format!("{recovered} of {all} instances recovered");
     for (state, label) in [(State::OptedOut, "opted out"), (State::Deleted, "deleted")] {
         if count(state) > 0 {
@@ -293,5 +331,6 @@ fn summary(incident: &Incident) -> String {
     } else {
         "off"
     };
+    let id = incident.id;
     format!("{text}; the host is {state}, and `compute-ha recover {id}` returns it")
 }

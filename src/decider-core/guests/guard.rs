@@ -16,50 +16,77 @@ pub(crate) fn objection(
     host_instances: HostInstances<'_>,
     down_since: UtcTime,
 ) -> Option<String> {
-    let instance = incident.and_then(|it| it.instances.get(&server.id));
-    let given_up = instance.map_or(0, |it| it.given_up);
+    let instance = incident.and_then(|incident| incident.instances.get(&server.id));
+    let given_up = instance.map_or(0, |instance| instance.given_up);
     let is_blocklisted = incident.is_some_and(Incident::is_storage_fenced);
-    let home = host_instances.guest_at_home(server);
-    // An instance leaves only a fenced host, so that host's outdated report shows no copy.
-    let left_behind = host_instances.own_guest(&server.id).filter(|it| {
-        !host_instances.is_here(server) && it.is_current && it.is_active() && !is_blocklisted
-    });
-    let mut copies = host_instances
-        .copies(&server.id)
-        .filter(|it| Some(*it) != home);
-    if let Some(copy) = copies.next().or(left_behind) {
+
+    // 1. Another host last reported the guest as active.
+    if let Some(copy) = active_copy(server, host_instances, is_blocklisted) {
         return Some(describe(copy));
     }
-    // A host that is only blocklisted can still complete a migration, unless the destination has dropped the incoming
-    // guest. That guest exists from when a live migration is running.
+
+    // 2. The instance has an open migration, or is rebuilding or being deleted.
     let is_cut_short = |row: &Migration| {
-        let has_begun = row.is_live() && row.status == "running" && !turn.case.host.responds();
-        (!is_blocklisted || has_begun) && host_instances.is_cut_short(row, server, down_since)
+        // A host that is only blocklisted can still complete a migration, unless the destination has dropped the
+        // incoming guest. That guest exists from when a live migration is running.
+        let is_running_from_silent_host =
+            row.is_live() && row.status == "running" && !turn.case.host.responds();
+        (!is_blocklisted || is_running_from_silent_host)
+            && host_instances.is_cut_short(row, server, down_since)
     };
-    unfinished_work(server, host_instances, given_up, is_cut_short).or_else(|| {
-        let (_, host) = host_instances
-            .strays(server, given_up)
-            .find(|(row, host)| {
-                !host_instances.is_destination_clear(row, down_since)
-                    && may_run_guests(turn, host, host_instances)
-                    && (has_agent(turn, host) || !is_rolled_back(server, home, row))
-            })?;
-        Some(format!(
-            "{host}, to which its migration failed, has not listed its guests"
-        ))
-    })
+    if let Some(why) = unfinished_work(server, host_instances, given_up, is_cut_short) {
+        return Some(why);
+    }
+
+    // 3. A live migration or an evacuation has failed, and its destination may have a copy.
+    for (row, destination) in host_instances.strays(server, given_up) {
+        let has_no_copy = host_instances.is_destination_clear(row, down_since)
+            || !may_run_guests(turn, destination, host_instances)
+            || (!has_agent(turn, destination) && is_rolled_back(server, row, host_instances));
+        if !has_no_copy {
+            return Some(format!(
+                "{destination}, to which its migration failed, has not listed its guests"
+            ));
+        }
+    }
+    None
+}
+
+/// Returns a report of the guest as active on a host other than the one on which Nova has the instance.
+/// `is_blocklisted` is about the turn's host.
+fn active_copy<'a>(
+    server: &'a Server,
+    host_instances: HostInstances<'a>,
+    is_blocklisted: bool,
+) -> Option<&'a Guest> {
+    let at_home = host_instances.guest_at_home(server);
+    if let Some(copy) = host_instances
+        .copies(&server.id)
+        .find(|copy| Some(*copy) != at_home)
+    {
+        return Some(copy);
+    }
+    // The turn's host may still run an instance that has left, but under a blocklist that copy cannot write.
+    if host_instances.is_here(server) || is_blocklisted {
+        return None;
+    }
+    // An instance leaves only a fenced host, so that host's outdated report shows no copy.
+    host_instances
+        .own_guest(&server.id)
+        .filter(|guest| guest.is_current && guest.is_active())
 }
 
 /// Whether Nova and the source agree that the guest has stayed after a failed migration. That has to do if the
 /// destination has no agent, and so never lists its guests.
-fn is_rolled_back(server: &Server, home: Option<&Guest>, row: &Migration) -> bool {
-    let Some(guest) = home else {
+fn is_rolled_back(server: &Server, row: &Migration, host_instances: HostInstances<'_>) -> bool {
+    let Some(guest) = host_instances.guest_at_home(server) else {
         return false;
     };
     let runs = server.vm_state == "active" && guest.state == GuestState::Running;
-    let run_since = row.updated_at.zip(guest.ran_until);
-    let has_run_since =
-        run_since.is_some_and(|(ended_at, until)| between(ended_at, until) > CLOCK_SKEW_MAX);
+    let has_run_since = match (row.updated_at, guest.ran_until) {
+        (Some(ended_at), Some(ran_until)) => between(ended_at, ran_until) > CLOCK_SKEW_MAX,
+        _ => false,
+    };
     runs || (has_run_since && server.vm_state != "error")
 }
 
@@ -73,7 +100,7 @@ pub(crate) fn objection_after_fence(
     let since = incident
         .fence
         .as_ref()
-        .map_or(incident.phase_since, |it| it.at);
+        .map_or(incident.phase_since, |fence| fence.at);
     objection(turn, Some(incident), server, host_instances, since)
 }
 
@@ -83,11 +110,13 @@ pub(crate) fn blocker(
     host_instances: HostInstances<'_>,
     ended_at: Option<UtcTime>,
 ) -> Option<String> {
-    let copy = host_instances.copies(&server.id).next().map(describe);
+    if let Some(copy) = host_instances.copies(&server.id).next() {
+        return Some(describe(copy));
+    }
     let is_cut_short = |row: &Migration| {
         row.is_live() && ended_at.is_some_and(|at| host_instances.is_cut_short(row, server, at))
     };
-    copy.or_else(|| unfinished_work(server, host_instances, 0, is_cut_short))
+    unfinished_work(server, host_instances, 0, is_cut_short)
 }
 
 fn describe(copy: &Guest) -> String {
@@ -113,16 +142,19 @@ fn unfinished_work(
         return Some(format!("migration {} is {}", row.id, row.status));
     }
     // Nova does not clear the task state of an evacuation that it has left open.
-    let is_busy = server.is_rebuilding() && !open().any(is_given_up) || server.is_deleting();
-    let task = server.task_state.as_ref().filter(|_| is_busy)?;
-    Some(format!("its task state is {task}"))
+    let is_rebuilding = server.is_rebuilding() && !open().any(is_given_up);
+    if is_rebuilding || server.is_deleting() {
+        return Some(format!("its task state is {}", server.task()));
+    }
+    None
 }
 
 /// Whether a host may run guests. It does not if Nova no longer lists it, or it has shut down without any. A service
 /// that is forced down counts only if the host has no agent, or was fenced and has stayed silent.
 fn may_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInstances<'_>) -> bool {
     let mut services = turn.services.by_host.iter();
-    let Some((name, history)) = services.find(|(_, it)| is_same_host(&it.service.host, nova_host))
+    let Some((name, history)) =
+        services.find(|(_, history)| is_same_host(&history.service.host, nova_host))
     else {
         // The services of a cell that is down are missing too.
         return has_agent(turn, nova_host);
@@ -132,7 +164,7 @@ fn may_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInstance
         return false;
     }
     let record = host_instances.fences.records.get(name);
-    let was_fenced = record.is_some_and(|it| !it.fences.is_empty());
+    let was_fenced = record.is_some_and(|record| !record.fences.is_empty());
     let is_gone = host.is_none_or(|host| was_fenced && host.is_silent());
     !(history.service.is_forced_down && is_gone)
 }
@@ -141,5 +173,5 @@ fn has_agent(turn: &Turn<'_>, nova_host: &str) -> bool {
     turn.facts
         .hosts
         .keys()
-        .any(|it| is_same_host(it, nova_host))
+        .any(|agent| is_same_host(agent, nova_host))
 }

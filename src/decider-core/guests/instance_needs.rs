@@ -21,66 +21,80 @@ const RETRY_WAIT_MAX: Duration = seconds(90);
 /// How long the target's agent may take to report the disks of a moved instance.
 const DISKS_WAIT_MAX: Duration = seconds(300);
 
+/// Raises one need for each kind of problem among the instances that the incident waits for.
 pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
-    let instances = || incident.owed_instances().map(|(_, one)| one);
     // Gaps in the evidence restart other timers, but must not delay notifying an operator.
     let now = turn.timer.now;
-    let held = |since| between(since, now);
-    let is_stalled = (turn.may_act() || incident.has_need(NeedCode::InstanceBlocked))
-        && !instances().any(Instance::is_in_flight)
-        && held(incident.changed_at()) >= BLOCKED_MAX;
+    let is_unchanged = || between(incident.changed_at(), now) >= BLOCKED_MAX;
+    // While the decider may not act, a stall raises no new need, but an existing one stays.
+    let reports_stall = turn.may_act() || incident.has_need(NeedCode::InstanceBlocked);
+    let is_stalled = reports_stall && !owed(incident).any(Instance::is_in_flight) && is_unchanged();
     let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
-    for instance in instances() {
+    for instance in owed(incident) {
         if let Some(code) = code(instance, now, is_stalled) {
             groups.entry(code).or_default().push(instance);
         }
     }
-    let is_unlisted = turn
-        .memory
-        .survey
-        .as_ref()
-        .is_some_and(|survey| survey.result.is_err());
-    if is_unlisted
-        && incident.phase != Phase::Evacuated
-        && held(incident.changed_at()) >= BLOCKED_MAX
-    {
+
+    let survey = turn.memory.survey.as_ref();
+    let has_survey_failed = survey.is_some_and(|survey| survey.result.is_err());
+    if has_survey_failed && incident.phase != Phase::Evacuated && is_unchanged() {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
         turn.need(NeedCode::NovaRefuses, message);
     }
-    // A need lasts through a slow retry, and through the repeat of a lost request.
-    let is_being_retried = |instance: &Instance| {
-        let is_under_way = instance.is_in_flight() || instance.is_held_by(None);
-        let is_repeating =
-            instance.has_lost_request() && (is_under_way || instance.will_be_retried());
-        let is_retrying = instance.is_retried_slowly() && is_under_way;
-        (is_retrying || is_repeating) && held(instance.since) < BLOCKED_MAX
-    };
-    if instances().any(is_being_retried) {
-        let mut lasting = vec![
-            NeedCode::NoCapacity,
-            NeedCode::NovaRefuses,
-            NeedCode::EvacuationFailed,
-        ];
-        if instances().any(|instance| instance.has_lost_request() && is_being_retried(instance)) {
-            lasting.push(NeedCode::InstanceBlocked);
-        }
-        let is_lasting = |need: &&Need| {
-            lasting.contains(&need.code) && turn.needs.iter().all(|it| it.code != need.code)
-        };
-        let needs = Vec::from_iter(incident.needs.iter().filter(is_lasting).cloned());
-        groups.retain(|code, _| needs.iter().all(|it| it.code != *code));
-        turn.needs.extend(needs);
+
+    // A need that lasts keeps its message, so it replaces the new one with its code.
+    for need in lasting_needs(turn, incident) {
+        groups.remove(&need.code);
+        turn.needs.push(need);
     }
     for (code, group) in groups {
-        let names = Vec::from_iter(group.iter().map(|one| one.name.as_str()));
+        let names: Vec<&str> = group
+            .iter()
+            .map(|instance| instance.name.as_str())
+            .collect();
         let mut message = format!("{}: {}", name_list(&names), advice(code, incident));
-        if let Some(first) = group.iter().find(|one| !one.detail.is_empty()) {
+        if let Some(first) = group.iter().find(|instance| !instance.detail.is_empty()) {
             message += &format!(" ({}: {})", first.name, first.detail);
         }
         turn.need(code, message);
     }
 }
 
+fn owed(incident: &Incident) -> impl Iterator<Item = &Instance> {
+    incident.owed_instances().map(|(_, instance)| instance)
+}
+
+/// Returns the earlier needs that last through a slow retry, or through the repeat of a lost request. Those that this
+/// step has already raised are left out.
+fn lasting_needs(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
+    let retried = || owed(incident).filter(|instance| is_being_retried(instance, turn.timer.now));
+    if retried().next().is_none() {
+        return Vec::new();
+    }
+    let is_repeating = retried().any(Instance::has_lost_request);
+    let lasts = |code| match code {
+        NeedCode::NoCapacity | NeedCode::NovaRefuses | NeedCode::EvacuationFailed => true,
+        NeedCode::InstanceBlocked => is_repeating,
+        _ => false,
+    };
+    let is_raised = |code| turn.needs.iter().any(|need| need.code == code);
+    incident
+        .needs
+        .iter()
+        .filter(|need| lasts(need.code) && !is_raised(need.code))
+        .cloned()
+        .collect()
+}
+
+fn is_being_retried(instance: &Instance, now: UtcTime) -> bool {
+    let is_under_way = instance.is_in_flight() || instance.is_held_by(None);
+    let is_repeating = instance.has_lost_request() && (is_under_way || instance.will_be_retried());
+    let is_retrying = instance.is_retried_slowly() && is_under_way;
+    (is_retrying || is_repeating) && between(instance.since, now) < BLOCKED_MAX
+}
+
+/// Returns the need that an instance raises. `is_stalled` is about the whole incident.
 fn code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<NeedCode> {
     let held = between(instance.since, now);
     let is_blocked = held >= BLOCKED_MAX && instance.hold.is_some();

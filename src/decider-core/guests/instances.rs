@@ -45,30 +45,37 @@ impl Incident {
     /// it neither delays the incident nor notifies anyone. That does not hold after a lost request, which keeps the host
     /// off until the instance has left.
     pub(crate) fn owed_instances(&self) -> impl Iterator<Item = (&String, &Instance)> {
-        self.instances.iter().filter(|(id, one)| {
-            let is_idle = matches!(self.goal(id), Some(Goal::Off | Goal::Stop));
-            let stays = match one.state {
-                State::Ineligible | State::NoCapacity | State::Refused => true,
-                State::Planned | State::Requested | State::Moving
-                    if self.phase == Phase::Evacuated =>
-                {
-                    true
-                }
-                State::Planned => one.hold.is_some() || one.is_retried_slowly(),
-                State::Requested | State::Moving => one.is_retried_slowly(),
-                State::Failed => one.awaits_retry && one.is_retried_slowly(),
-                _ => false,
-            };
-            let may_stay = is_idle && stays && !one.has_lost_request();
-            !(one.is_settled() || may_stay)
+        self.instances.iter().filter(|(id, instance)| {
+            if instance.is_settled() {
+                return false;
+            }
+            let should_not_run = matches!(self.goal(id), Some(Goal::Off | Goal::Stop));
+            let may_stay =
+                should_not_run && self.cannot_move_soon(instance) && !instance.has_lost_request();
+            !may_stay
         })
+    }
+
+    /// Whether the instance's evacuation is impossible, blocked, or only retried slowly.
+    fn cannot_move_soon(&self, instance: &Instance) -> bool {
+        // A further attempt does not take the incident back to `evacuating`.
+        let is_late_attempt = self.phase == Phase::Evacuated;
+        match instance.state {
+            State::Ineligible | State::NoCapacity | State::Refused => true,
+            State::Planned => {
+                is_late_attempt || instance.hold.is_some() || instance.is_retried_slowly()
+            }
+            State::Requested | State::Moving => is_late_attempt || instance.is_retried_slowly(),
+            State::Failed => instance.awaits_retry && instance.is_retried_slowly(),
+            _ => false,
+        }
     }
 
     /// The instances that should run, and have not left the host.
     pub(crate) fn waiting_instances(&self) -> impl Iterator<Item = (&String, &Instance)> {
-        self.instances.iter().filter(|(id, one)| {
-            one.destination.is_none()
-                && one.state != State::Deleted
+        self.instances.iter().filter(|(id, instance)| {
+            instance.destination.is_none()
+                && instance.state != State::Deleted
                 && self.goal(id) == Some(Goal::Start)
         })
     }
@@ -123,27 +130,36 @@ impl Instance {
         id: &str,
         hold: Option<(Hold, String)>,
     ) -> bool {
-        if let Some((_, why)) = hold.as_ref().filter(|(_, why)| *why != self.detail) {
+        let Some((hold, why)) = hold else {
+            self.hold = None;
+            self.detail.clear();
+            return true;
+        };
+        if why != self.detail {
             let message = format!("{} ({id}) is blocked: {why}", self.name);
             turn.log(EventKind::Instance, message);
         }
-        (self.hold, self.detail) = hold.map_or((None, String::new()), |it| (Some(it.0), it.1));
-        self.hold.is_none()
+        self.hold = Some(hold);
+        self.detail = why;
+        false
     }
 
     /// Applies Nova's answer to the request.
     pub(crate) fn answered(&mut self, result: Result<(), Failure>, now: UtcTime) -> Option<Change> {
-        match result {
-            _ if self.state != State::Requested => None,
-            Ok(()) => Some((State::Moving, String::new())),
-            Err(failure) => match failure.kind {
-                FailureKind::Unknown => None,
-                FailureKind::ServerError => {
-                    self.server_error_at = Some(now);
-                    None
-                }
-                FailureKind::NotSent | FailureKind::Refused => Some(self.refuse(failure.message)),
-            },
+        if self.state != State::Requested {
+            return None;
+        }
+        let Err(failure) = result else {
+            return Some((State::Moving, String::new()));
+        };
+        match failure.kind {
+            FailureKind::NotSent | FailureKind::Refused => Some(self.refuse(failure.message)),
+            // In these two cases the request may have taken effect, so only a later survey can decide.
+            FailureKind::Unknown => None,
+            FailureKind::ServerError => {
+                self.server_error_at = Some(now);
+                None
+            }
         }
     }
 
@@ -174,10 +190,10 @@ impl Instance {
     /// Whether `approve` retries the instance's evacuation.
     pub fn is_retryable(&self, now: UtcTime) -> bool {
         use State::{Failed, NoCapacity, Refused, Unanswered};
-        matches!(self.state, NoCapacity | Refused | Unanswered | Failed)
-            || self.is_held_by(Some(Hold::Repeated))
-            || self.is_stuck(now)
-            || (self.state == State::Planned && self.has_lost_request())
+        let was_unsuccessful = matches!(self.state, NoCapacity | Refused | Unanswered | Failed);
+        let is_lost =
+            self.is_stuck(now) || (self.state == State::Planned && self.has_lost_request());
+        was_unsuccessful || is_lost || self.is_held_by(Some(Hold::Repeated))
     }
 
     /// Whether an automatic retry of the evacuation is due.
@@ -188,7 +204,8 @@ impl Instance {
         host_instances: HostInstances<'_>,
         has_new_target: bool,
     ) -> bool {
-        let (id, age) = (&server.id, turn.timer.age(self.since));
+        let id = &server.id;
+        let age = turn.timer.age(self.since);
         match self.state {
             State::NoCapacity if has_new_target => true,
             State::NoCapacity if self.errors < ERRORS_MAX => {
@@ -198,6 +215,7 @@ impl Instance {
                 age >= retry_pause(self.errors)
                     && placement::has_room(turn, server, host_instances) == Some(true)
             }
+            // The request may still arrive, so it can be repeated safely only to the target that it named.
             State::Unanswered => self.target.is_some() && !self.was_reset,
             State::Refused => age >= retry_pause(self.refusals),
             State::Failed => {
@@ -212,14 +230,15 @@ impl Instance {
     /// Whether a suitable target remains untried. If the decider names the target, the scheduler considers only that
     /// host.
     fn has_untried_target(&self, id: &str, host_instances: HostInstances<'_>) -> bool {
-        let (candidates, tried) = (host_instances.candidates(), self.errors as usize);
-        match host_instances
-            .own_guest(id)
-            .filter(|it| candidates.are_mixed(it))
+        let candidates = host_instances.candidates();
+        let tried = self.errors as usize;
+        if let Some(guest) = host_instances.own_guest(id)
+            && candidates.are_mixed(guest)
         {
-            Some(guest) => candidates.that(Fit::Has, guest).nth(tried).is_some(),
+            candidates.that(Fit::Has, guest).nth(tried).is_some()
+        } else {
             // The request named a target only to avoid another.
-            None => tried < NAMED_ATTEMPTS && self.target.is_some(),
+            tried < NAMED_ATTEMPTS && self.target.is_some()
         }
     }
 
@@ -229,7 +248,8 @@ impl Instance {
             self.unanswered_target.clone_from(&self.target);
         }
         self.given_up = host_instances.last_evacuation_of(id);
-        (self.migration_floor, self.awaits_retry) = (self.given_up, false);
+        self.migration_floor = self.given_up;
+        self.awaits_retry = false;
         Some((State::Planned, String::new()))
     }
 
@@ -239,19 +259,18 @@ impl Instance {
         matches!(self.state, State::Moved | State::DiskReplaced) && !self.are_disks_accepted
     }
 
+    /// Accepts the disks of a moved instance once its new host reports the same storage as the old one did.
     fn compare_disks(
         &mut self,
         server: &Server,
         host_instances: HostInstances<'_>,
     ) -> Option<Change> {
-        let (old, new) = (
-            host_instances.own_guest(&server.id),
-            host_instances.guest_at_home(server),
-        );
-        let host = server
-            .host
-            .as_deref()
-            .filter(|_| !self.are_disks_accepted)?;
+        if self.are_disks_accepted {
+            return None;
+        }
+        let host = server.host.as_deref()?;
+        let old = host_instances.own_guest(&server.id);
+        let new = host_instances.guest_at_home(server);
         let clusters = NovaClusters {
             source: host_instances
                 .hosting
@@ -275,15 +294,21 @@ impl Instance {
         server: &Server,
         host_instances: HostInstances<'_>,
     ) -> Option<Change> {
+        if matches!(self.state, State::Recovered | State::Deleted) {
+            return None;
+        }
+        if server.vm_state == "soft-delete" {
+            return Some((State::Deleted, String::new()));
+        }
         match self.state {
-            State::Recovered | State::Deleted => return None,
-            _ if server.vm_state == "soft-delete" => return Some((State::Deleted, String::new())),
             State::DiskReplaced => return None,
             State::Moved => return self.compare_disks(server, host_instances),
             _ => {}
         }
 
-        if let Some(group) = host_instances.preflight.and_then(|it| it.group(&server.id)) {
+        if let Some(preflight) = host_instances.preflight
+            && let Some(group) = preflight.group(&server.id)
+        {
             self.group = Some(group.id.clone());
         }
         let rows = host_instances.evacuations_of(&server.id);
@@ -295,8 +320,11 @@ impl Instance {
             return Some((State::Moved, format!("on {host}")));
         }
         let newest = newest.map(|row| self.record_in_use(row, host_instances));
-        use State::{Ineligible, OptedOut, Planned, Refused};
-        let is_attempted = !matches!(self.state, Planned | Ineligible | OptedOut | Refused);
+        // A record in `error` has found no host and changed nothing, so it matters only after a request.
+        let is_attempted = !matches!(
+            self.state,
+            State::Planned | State::Ineligible | State::OptedOut | State::Refused
+        );
         match newest.filter(|row| is_attempted || row.status != "error") {
             Some(row) => Some(self.follow_migration(row, server, host_instances)),
             None => self.follow_without_migration(turn, server, host_instances),
@@ -327,32 +355,33 @@ impl Instance {
         }
         let cause = server.evacuation_error.as_ref().or(server.fault.as_ref());
         let cause = cause.map_or(String::new(), |cause| format!(": {cause}"));
-        let (id, status) = (row.id, &row.status);
+        let Migration { id, status, .. } = row;
         if status == "error" {
-            self.errors += u32::from(self.state != State::NoCapacity);
+            // Every survey shows the same record, so count it only when the state changes.
+            if self.state != State::NoCapacity {
+                self.errors += 1;
+            }
             let detail = format!("migration {id} ended in error{cause}");
             return (State::NoCapacity, detail);
         }
-        // Only the target could close the record of an evacuation that it has claimed.
-        let is_orphaned = row.is_open()
-            && !row.is_unclaimed()
-            && host_instances.is_here(server)
-            && row
-                .destination
-                .as_ref()
-                .is_some_and(|it| host_instances.is_fenced_off(it));
-        let has_ended = status == "failed"
-            || is_orphaned
-            || row.is_unclaimed() && server.evacuation_error.is_some();
-        let detail = match &row.destination {
-            Some(host) if has_ended => format!("migration {id} to {host} failed{cause}"),
-            None if has_ended => format!("migration {id} failed{cause}"),
-            _ if row.is_open() && server.is_idle_in_error() => {
-                format!("migration {id} is {status}, but the instance is in error{cause}")
+        // If the action fails before a host takes over, the record stays `accepted`.
+        let has_failed_unclaimed = row.is_unclaimed() && server.evacuation_error.is_some();
+        let has_ended =
+            status == "failed" || has_failed_unclaimed || is_orphaned(row, server, host_instances);
+        let detail = if has_ended {
+            match &row.destination {
+                Some(host) => format!("migration {id} to {host} failed{cause}"),
+                None => format!("migration {id} failed{cause}"),
             }
-            _ => return (State::Moving, String::new()),
+        } else if row.is_open() && server.is_idle_in_error() {
+            format!("migration {id} is {status}, but the instance is in error{cause}")
+        } else {
+            return (State::Moving, String::new());
         };
-        self.failures += u32::from(self.state != State::Failed);
+        if self.state != State::Failed {
+            self.failures += 1;
+        }
+        // An evacuation that is still open is repeated only if the decider itself has given it up.
         let has_copy = host_instances.copies(&server.id).next().is_some();
         self.awaits_retry = (has_ended || self.was_reset) && !has_copy;
         (State::Failed, detail)
@@ -367,12 +396,7 @@ impl Instance {
         let timer = turn.timer;
         match self.state {
             // Nova's API has failed between setting the task and creating the migration.
-            State::Moving
-                if self.was_reset
-                    && !self.is_repeat
-                    && self.is_stuck(timer.now)
-                    && server.is_idle_in_error() =>
-            {
+            State::Moving if self.is_reset_complete(server, timer.now) => {
                 self.failures += 1;
                 self.awaits_retry = true;
                 Some((State::Failed, "Nova has created no migration".to_owned()))
@@ -392,19 +416,42 @@ impl Instance {
                 Some((State::Unanswered, detail.to_owned()))
             }
             State::Planned | State::Ineligible | State::OptedOut => {
-                Some(match host_instances.exclusion(server) {
-                    Some(Exclusion::OptedOut(_)) => (State::OptedOut, String::new()),
-                    Some(Exclusion::Ineligible(it)) => {
-                        (State::Ineligible, format!("{it}; {}", it.remedy()))
-                    }
-                    None => match connections::obstacle(turn, server) {
-                        Some(why) => (State::Ineligible, why),
-                        None => (State::Planned, String::new()),
-                    },
-                })
+                Some(eligibility(turn, server, host_instances))
             }
             _ => None,
         }
+    }
+
+    /// Whether the decider has reset the instance after its first lost request, and Nova shows the result.
+    fn is_reset_complete(&self, server: &Server, now: UtcTime) -> bool {
+        let is_first_lost_request = self.is_stuck(now) && !self.is_repeat;
+        is_first_lost_request && self.was_reset && server.is_idle_in_error()
+    }
+}
+
+/// Whether the target of an open evacuation was confirmed off. Only that host could have closed the record.
+fn is_orphaned(row: &Migration, server: &Server, host_instances: HostInstances<'_>) -> bool {
+    let is_begun = row.is_open() && !row.is_unclaimed();
+    is_begun
+        && host_instances.is_here(server)
+        && row
+            .destination
+            .as_ref()
+            .is_some_and(|target| host_instances.is_fenced_off(target))
+}
+
+/// Returns the state of an instance whose evacuation has yet to be requested.
+fn eligibility(turn: &Turn<'_>, server: &Server, host_instances: HostInstances<'_>) -> Change {
+    match host_instances.exclusion(server) {
+        Some(Exclusion::OptedOut(_)) => (State::OptedOut, String::new()),
+        Some(Exclusion::Ineligible(obstacle)) => (
+            State::Ineligible,
+            format!("{obstacle}; {}", obstacle.remedy()),
+        ),
+        None => match connections::obstacle(turn, server) {
+            Some(why) => (State::Ineligible, why),
+            None => (State::Planned, String::new()),
+        },
     }
 }
 
@@ -415,12 +462,14 @@ pub(crate) fn apply(
     instance: &mut Instance,
     change: Option<Change>,
 ) {
-    let is_new = |(state, detail): &Change| {
-        *state != instance.state || !detail.is_empty() && *detail != instance.detail
-    };
-    let Some((state, detail)) = change.filter(is_new) else {
+    let Some((state, detail)) = change else {
         return;
     };
+    let is_new_state = state != instance.state;
+    let is_new_detail = !detail.is_empty() && detail != instance.detail;
+    if !is_new_state && !is_new_detail {
+        return;
+    }
     let change = match (state, detail.as_str()) {
         (_, "") => format!("is {state}"),
         (State::OptedOut, _) => format!("is not moved: {detail}"),
@@ -429,8 +478,9 @@ pub(crate) fn apply(
     };
     let message = format!("{} ({id}) {change}", instance.name);
     turn.log(EventKind::Instance, message);
-    if state != instance.state {
-        (instance.state, instance.since) = (state, turn.timer.now);
+    if is_new_state {
+        instance.state = state;
+        instance.since = turn.timer.now;
     }
     instance.detail = detail;
 }

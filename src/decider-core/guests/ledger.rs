@@ -61,49 +61,57 @@ pub(crate) fn enter_guests(
     host_instances: HostInstances<'_>,
 ) {
     let now = turn.timer.now;
-    let running = match incident.fenced_at {
-        Some(_) => Goal::Start,
-        None => Goal::Running,
+    let is_fenced = incident.fenced_at.is_some();
+    // The fence has stopped every guest, so one that should run has to be started.
+    let goal_to_run = if is_fenced {
+        Goal::Start
+    } else {
+        Goal::Running
     };
-    if running == Goal::Start {
+    if is_fenced {
         // A fenced host cannot complete the restarts of its crashed guests.
-        let restarts = std::mem::take(&mut turn.case.record.ledger).into_keys();
-        incident
-            .ledger
-            .extend(restarts.map(|id| (id, Entry::new(Goal::Start, now))));
+        for id in std::mem::take(&mut turn.case.record.ledger).into_keys() {
+            incident.ledger.insert(id, Entry::new(Goal::Start, now));
+        }
     }
-    let is_active_here = |it: &Server| {
-        host_instances
-            .own_guest(&it.id)
-            .is_some_and(Guest::is_active)
-    };
-    let servers = host_instances.servers.iter();
-    for server in servers.filter(|it| host_instances.is_here(it) || is_active_here(it)) {
-        let goal = if host_instances.was_running(server, incident.failed_at, &turn.case.record) {
-            running
-        } else {
-            Goal::Off
-        };
-        let entry = incident.ledger.entry(server.id.clone());
-        let entry = entry.or_insert(Entry::new(goal, now));
+
+    for server in host_instances.servers {
+        // A guest that ran on the host counts even if Nova has it elsewhere.
+        let is_here = host_instances.is_here(server);
+        if !is_here
+            && !host_instances
+                .own_guest(&server.id)
+                .is_some_and(Guest::is_active)
+        {
+            continue;
+        }
+
+        // The first survey decides.
+        let was_running = host_instances.was_running(server, incident.failed_at, &turn.case.record);
+        let first_goal = if was_running { goal_to_run } else { Goal::Off };
+        let entry = incident
+            .ledger
+            .entry(server.id.clone())
+            .or_insert(Entry::new(first_goal, now));
+
+        // After that, only the owner does. An evacuation starts a guest too, so once one was requested, being in use no
+        // longer shows what the owner wants.
         let instance = incident.instances.get(&server.id);
-        let is_requested = instance.is_some_and(|it| it.requested_at.is_some());
-        let is_wanted_again = host_instances.is_here(server)
-            && (server.is_starting() || !is_requested && host_instances.is_in_use(server));
+        let is_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
+        let is_started_by_owner = is_here
+            && (server.is_starting() || (!is_requested && host_instances.is_in_use(server)));
         match entry.goal {
-            Goal::Off | Goal::Stop if is_wanted_again => entry.set(running, now),
-            Goal::Off if is_requested && host_instances.is_here(server) => {
-                entry.evacuate(server, now);
-            }
+            Goal::Off | Goal::Stop if is_started_by_owner => entry.set(goal_to_run, now),
+            Goal::Off if is_requested && is_here => entry.evacuate(server, now),
             Goal::Running | Goal::Start if server.is_unwanted() => entry.set(Goal::Off, now),
             _ => {}
         }
     }
+
     for (id, entry) in &mut incident.ledger {
         if entry.goal == Goal::Running
-            && host_instances
-                .server(id)
-                .is_some_and(|it| runs_elsewhere(turn, it, host_instances))
+            && let Some(server) = host_instances.server(id)
+            && runs_elsewhere(turn, server, host_instances)
         {
             entry.set(Goal::Off, now);
         }
@@ -118,8 +126,8 @@ fn runs_elsewhere(turn: &Turn<'_>, server: &Server, host_instances: HostInstance
             && (host_instances.has_migrated(server)
                 || turn.timer.held(guest.since) >= RUNNING_PERIOD)
     };
-    server.vm_state == "active"
-        && server.task_state.is_none()
+    let is_active = server.vm_state == "active" && server.task_state.is_none();
+    is_active
         && !host_instances.is_here(server)
         && host_instances
             .guest_at_home(server)
@@ -148,21 +156,22 @@ pub(crate) fn take_reboot(incident: &mut Incident, reboot: Reboot, now: UtcTime)
 /// Updates the ledger of a host that has come back without a fence. Only a reboot or a crash has stopped a guest.
 pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
     // If restarts are enabled, the host's own ledger has the crashes.
-    let host_instances = turn
-        .host_instances()
-        .filter(|_| turn.case.policy.crash_restarts_per_hour == 0);
+    let takes_crashes = turn.case.policy.crash_restarts_per_hour == 0;
     let has_crashed = |id: &str| {
-        host_instances
-            .and_then(|it| it.own_guest(id))
-            .is_some_and(|it| it.has_crashed)
+        turn.host_instances()
+            .and_then(|host_instances| host_instances.own_guest(id))
+            .is_some_and(|guest| guest.has_crashed)
     };
     for (id, entry) in &mut incident.ledger {
         match entry.goal {
             Goal::Running if has_rebooted => entry.set(Goal::Start, turn.timer.now),
-            Goal::Running if has_crashed(id) => *entry = Entry::crashed(turn.timer.now),
+            Goal::Running if takes_crashes && has_crashed(id) => {
+                *entry = Entry::crashed(turn.timer.now);
+            }
             _ => {}
         }
     }
+    // Nothing is started in `observe` mode.
     incident
         .ledger
         .retain(|_, entry| entry.is_due() && turn.case.mode() != Mode::Observe);
@@ -171,13 +180,19 @@ pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted
 impl Entry {
     /// Records that Nova is asked to evacuate the instance, which starts it unless its state is `stopped`.
     pub(crate) fn evacuate(&mut self, server: &Server, now: UtcTime) {
-        match self.goal {
-            _ if server.vm_state == "stopped" => {}
-            Goal::Off | Goal::Stop => self.set(Goal::Stop, now),
-            Goal::Running | Goal::Start | Goal::Done => {
-                (self.started_at, self.is_approved) = (Some(now), false);
-            }
+        if server.vm_state == "stopped" {
+            return;
         }
+        match self.goal {
+            Goal::Off | Goal::Stop => self.set(Goal::Stop, now),
+            Goal::Running | Goal::Start | Goal::Done => self.note_start(now),
+        }
+    }
+
+    /// Records a request that starts the guest. That uses up an approval.
+    pub(super) fn note_start(&mut self, now: UtcTime) {
+        self.started_at = Some(now);
+        self.is_approved = false;
     }
 
     /// Whether it is unknown who has stopped an instance that should run.
@@ -188,78 +203,137 @@ impl Entry {
 
 /// Requests a survey of the host. It also reads by ID every instance that the incident or the agent knows, because a
 /// listing can be incomplete, and the history of those whose state alone decides nothing.
-pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pace) {
-    let (timer, host_instances) = (turn.timer, turn.host_instances());
-    let instances = || incident.into_iter().flat_map(|it| &it.instances);
-    let entries = || {
-        let owed = incident.into_iter().flat_map(|it| &it.ledger);
-        let all = owed.chain(&turn.case.record.ledger);
-        all.filter(|(_, it)| it.should_run() || it.is_due())
-    };
-    let guests = host_instances.iter().flat_map(|it| it.own_guests());
-    let incoming = host_instances.iter().flat_map(|it| it.open_arrivals());
-    let others = guests
-        .map(|it| &it.instance)
-        .chain(incoming.map(|it| &it.instance));
-    let is_unblocking = turn.case.host.is_alive()
-        && incident.is_some_and(|it| it.phase == Phase::Recovering && it.blocklist.is_some());
-    let untracked = others
-        .filter(|id| is_unblocking || incident.is_none_or(|it| !it.instances.contains_key(*id)));
-
-    let is_running = |one: &Instance| one.state == State::Moved && one.running_at.is_some();
-    let reviewed = instances().filter(|(_, one)| is_running(one) || one.is_under_review(timer));
-    let mut reviewed = Vec::from_iter(reviewed.map(|(id, _)| id));
-    if instances().any(|(_, one)| one.is_in_flight()) {
-        keep_next(&mut reviewed, &turn.memory.surveyed);
-    }
-    let unsettled = instances().filter(|(_, one)| !one.is_settled());
-    let watched = unsettled
-        .map(|(id, _)| id)
-        .chain(entries().map(|(id, _)| id))
-        .filter(|id| {
+pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut pace: Pace) {
+    let mut to_read: BTreeSet<&String> = open_entries(turn, incident).map(|(id, _)| id).collect();
+    let mut to_trace = BTreeSet::new();
+    if let Some(incident) = incident {
+        let unsettled = incident
+            .instances
+            .iter()
+            .filter(|(_, instance)| !instance.is_settled());
+        to_read.extend(unsettled.map(|(id, _)| id));
+        // The guests that already run on their new hosts are read only as part of the review.
+        to_read.retain(|id| {
             !incident
-                .and_then(|it| it.instances.get(*id))
-                .is_some_and(is_running)
+                .instances
+                .get(*id)
+                .is_some_and(Instance::runs_on_new_host)
         });
-    let further = BTreeSet::from_iter(watched.chain(reviewed).chain(untracked));
+        to_read.extend(instances_to_review(turn, incident));
+        to_trace.extend(evacuations_to_trace(turn, incident));
+    }
 
-    let server = |id: &str| host_instances.and_then(|it| it.server(id));
-    let is_scheduled = |id: &str| {
-        host_instances
-            .and_then(|it| it.last_migration_of(id))
-            .is_some_and(|row| !row.is_unclaimed())
-    };
+    if let Some(host_instances) = turn.host_instances() {
+        to_read.extend(untracked_instances(turn, incident, host_instances));
+        // Only the action history shows whether a user or Nova has stopped an instance, and its start waits for that.
+        for (id, entry) in open_entries(turn, incident) {
+            if let Some(server) = host_instances.server(id)
+                && server.is_stopped_or_stopping()
+            {
+                to_trace.insert(id);
+                if entry.is_in_doubt(server) {
+                    pace = Pace::Urgent(Duration::ZERO);
+                }
+            }
+        }
+    }
+
+    let to_read = to_read.into_iter().cloned().collect();
+    let to_trace = to_trace.into_iter().cloned().collect();
+    turn.poll_survey_of(pace, to_read, to_trace);
+}
+
+/// The entries of the incident's ledger and of the host's own whose guest should run, or has to be stopped.
+fn open_entries<'a>(
+    turn: &'a Turn<'_>,
+    incident: Option<&'a Incident>,
+) -> impl Iterator<Item = (&'a String, &'a Entry)> {
+    incident
+        .into_iter()
+        .flat_map(|incident| &incident.ledger)
+        .chain(&turn.case.record.ledger)
+        .filter(|(_, entry)| entry.should_run() || entry.is_due())
+}
+
+/// The instances with a guest on the host or a migration to it, except those that the incident tracks anyway.
+fn untracked_instances<'a>(
+    turn: &Turn<'_>,
+    incident: Option<&'a Incident>,
+    host_instances: HostInstances<'a>,
+) -> impl Iterator<Item = &'a String> {
+    // The removal of a blocklist depends on every domain of the host, including those of settled instances.
+    let is_unblocking = turn.case.host.is_alive()
+        && incident.is_some_and(|incident| {
+            incident.phase == Phase::Recovering && incident.blocklist.is_some()
+        });
+    let is_tracked =
+        move |id: &str| incident.is_some_and(|incident| incident.instances.contains_key(id));
+    let guests = host_instances.own_guests().map(|guest| &guest.instance);
+    let arrivals = host_instances.open_arrivals().map(|row| &row.instance);
+    guests
+        .chain(arrivals)
+        .filter(move |id| is_unblocking || !is_tracked(id))
+}
+
+/// The evacuated guests that run, and are checked in this survey. While others move, only a few are checked at a time.
+fn instances_to_review<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a String> {
+    let mut ids = incident
+        .instances
+        .iter()
+        .filter(|(_, instance)| instance.runs_on_new_host() || instance.is_under_review(turn.timer))
+        .map(|(id, _)| id)
+        .collect();
+    if incident.any_instance(Instance::is_in_flight) {
+        keep_next(&mut ids, &turn.memory.surveyed);
+    }
+    ids
+}
+
+/// The instances whose evacuation only their action history can explain.
+fn evacuations_to_trace<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a String> {
+    if incident.is_drain() {
+        return Vec::new();
+    }
     // In a busy Nova, most unscheduled evacuations are only queued.
-    let in_flight = instances().filter(|(_, one)| one.is_in_flight()).count();
-    let trace_after = if in_flight > FEW_EVACUATIONS {
+    let in_flight = incident
+        .instances
+        .values()
+        .filter(|instance| instance.is_in_flight());
+    let trace_after = if in_flight.count() > FEW_EVACUATIONS {
         BUSY_TRACE_AFTER
     } else {
         TRACE_AFTER
     };
-    let evacuated = instances().filter(|(id, one)| match one.state {
-        _ if incident.is_some_and(Incident::is_drain) => false,
-        State::Moving if is_scheduled(id) => false,
-        State::Requested | State::Moving => timer.age(one.since) >= trace_after,
-        State::Planned => one.was_reset,
-        state => state == State::Failed,
-    });
-    let stopped =
-        entries().filter(|(id, _)| server(id).is_some_and(Server::is_stopped_or_stopping));
-    let traced = evacuated.map(|(id, _)| id).chain(stopped.map(|(id, _)| id));
-    let traced = Vec::from_iter(BTreeSet::from_iter(traced.cloned()));
-    let is_in_doubt = entries().any(|(id, it)| server(id).is_some_and(|one| it.is_in_doubt(one)));
-    let pace = if is_in_doubt {
-        Pace::Urgent(Duration::ZERO)
-    } else {
-        pace
+    let is_scheduled = |id: &str| {
+        turn.host_instances()
+            .and_then(|host_instances| host_instances.last_migration_of(id))
+            .is_some_and(|row| !row.is_unclaimed())
     };
-    turn.poll_survey_of(pace, further.into_iter().cloned().collect(), traced);
+    incident
+        .instances
+        .iter()
+        .filter(|(id, instance)| match instance.state {
+            State::Moving if is_scheduled(id) => false,
+            State::Requested | State::Moving => turn.timer.age(instance.since) >= trace_after,
+            State::Planned => instance.was_reset,
+            State::Failed => true,
+            _ => false,
+        })
+        .map(|(id, _)| id)
+        .collect()
+}
+
+impl Instance {
+    /// Whether the guest runs on its new host, but does not count as recovered yet.
+    fn runs_on_new_host(&self) -> bool {
+        self.state == State::Moved && self.running_at.is_some()
+    }
 }
 
 /// Keeps up to `REVIEWS_PER_SURVEY` instances: those that follow the ones in the last survey.
 fn keep_next(instances: &mut Vec<&String>, surveyed: &[String]) {
     let mut pairs = instances.iter().zip(instances.iter().cycle().skip(1));
-    let last = pairs.position(|(one, next)| surveyed.contains(one) && !surveyed.contains(next));
+    let last = pairs.position(|(id, next)| surveyed.contains(id) && !surveyed.contains(next));
     instances.rotate_left(last.map_or(0, |index| index + 1));
     instances.truncate(REVIEWS_PER_SURVEY);
 }
@@ -271,10 +345,11 @@ mod tests {
     #[test]
     fn successive_surveys_review_every_recovered_instance() {
         for count in 0..14_usize {
-            let all = Vec::from_iter((0..count).map(|number| number.to_string()));
-            let (mut surveyed, mut seen) = (Vec::new(), BTreeSet::new());
+            let all: Vec<String> = (0..count).map(|number| number.to_string()).collect();
+            let mut surveyed = Vec::new();
+            let mut seen = BTreeSet::new();
             for _ in 0..count.div_ceil(REVIEWS_PER_SURVEY) {
-                let mut next = Vec::from_iter(&all);
+                let mut next: Vec<&String> = all.iter().collect();
                 keep_next(&mut next, &surveyed);
                 assert!(next.len() <= REVIEWS_PER_SURVEY);
                 surveyed = next.into_iter().cloned().collect();

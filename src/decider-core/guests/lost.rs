@@ -89,22 +89,28 @@ pub(crate) fn repeat(
     instance: &Instance,
     host_instances: HostInstances<'_>,
 ) -> Repeat {
+    // Find the hosts on which the old request may still launch the guest.
     let mut busy_hosts: BTreeSet<&String> = instance.unanswered_target.iter().collect();
     if instance.was_reset {
+        // The open rebuilds are conclusive only once the reset has cleared the task.
         let Some(rebuilds) = &server.open_rebuilds else {
             return Repeat::NotYet;
         };
         if server.is_rebuilding() {
             return Repeat::NotYet;
         }
-        let open = rebuilds.iter();
-        let open = open.filter(|(host, began)| !host_instances.was_fenced_since(host, **began));
-        busy_hosts.extend(open.map(|(host, _)| host));
+        for (host, began_at) in rebuilds {
+            if !host_instances.was_fenced_since(host, *began_at) {
+                busy_hosts.insert(host);
+            }
+        }
         // The old request may have ended there just now, and have left a guest that no agent reports.
-        let tried = host_instances.unfinished_moves(&server.id);
-        let tried = tried.filter(|row| row.is_evacuation() && !row.is_unclaimed());
-        let tried = tried.filter_map(|row| row.destination.as_ref());
-        busy_hosts.extend(tried.filter(|host| is_silent(turn, host)));
+        let silent_targets = host_instances
+            .unfinished_moves(&server.id)
+            .filter(|row| row.is_evacuation() && !row.is_unclaimed())
+            .filter_map(|row| row.destination.as_ref())
+            .filter(|host| is_silent(turn, host));
+        busy_hosts.extend(silent_targets);
     }
     busy_hosts.retain(|host| !host_instances.is_fenced_off(host));
 
@@ -162,7 +168,9 @@ fn note_progress(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostI
             .iter()
             .filter(|(host, _)| Some(host) == instance.target.as_ref());
         let latest_arrival = at_its_target.map(|(_, at)| *at).max();
-        instance.progressed_at = latest_arrival.max(instance.progressed_at.or(Some(now)));
+        // The first survey that shows the claim counts as progress too.
+        let progressed_at = instance.progressed_at.unwrap_or(now);
+        instance.progressed_at = latest_arrival.max(Some(progressed_at));
     }
 }
 

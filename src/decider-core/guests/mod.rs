@@ -1,9 +1,9 @@
 //! Decides which guests should run, and makes it so.
 //!
-//! `ledger` records the decision, `reconciler` starts and stops guests, and `guard` clears every request that can start
-//! one. `evacuating` moves the instances of a fenced host, `crashes` enters crashed guests in a ledger, and
-//! `duplicates` finds the guests that run on the wrong host as well. `connections` and `lost` repair what an unfinished
-//! evacuation has left.
+//! `ledger` records the decision, `reconciler` brings each guest to its goal, `starting` decides whether one is started
+//! now, and `guard` clears every request that can start one. `evacuating` moves the instances of a fenced host, `crashes`
+//! enters crashed guests in a ledger, and `duplicates` finds the guests that run on the wrong host as well. `connections`
+//! and `lost` repair what an unfinished evacuation has left.
 
 pub(super) mod budget;
 pub(super) mod connections;
@@ -17,5 +17,7 @@ pub(super) mod instances;
 pub(super) mod ledger;
 pub(super) mod lost;
 pub(super) mod placement;
+mod progress;
 pub(super) mod reconciler;
 pub(super) mod reserves;
+mod starting;

@@ -43,8 +43,13 @@ fn unfit_for(
     let since = host.silent_since()?;
     let age = turn.timer.age(since);
     let report = turn.services.by_host.get(&target.agent)?.report;
-    let is_working = host.answers_pings() && report.is_some_and(|it| it.after.sent_at > since);
-    (age < DOWN_WITHIN && !is_working).then_some(age)
+    let is_working =
+        host.answers_pings() && report.is_some_and(|report| report.after.sent_at > since);
+    if is_working || age >= DOWN_WITHIN {
+        None
+    } else {
+        Some(age)
+    }
 }
 
 /// Whether some other host is up, enabled and able to run the instance.
@@ -52,7 +57,7 @@ pub(crate) fn has_target(turn: &Turn<'_>, id: &str, host_instances: HostInstance
     host_instances
         .candidates()
         .all()
-        .any(|it| unfit_for(turn, it, id, host_instances).is_none())
+        .any(|target| unfit_for(turn, target, id, host_instances).is_none())
 }
 
 /// Whether Placement shows room for the instance, or cannot be read; None before its first answer. Keeps that reading
@@ -69,13 +74,16 @@ pub(crate) fn has_room(
     let Ok(free) = &turn.memory.room.as_ref()?.result else {
         return Some(true);
     };
-    let fit = host_instances
+    let targets = host_instances
         .candidates()
         .all()
-        .filter(|it| unfit_for(turn, it, &server.id, host_instances).is_none());
-    let has_room =
-        free_resources(free, fit).any(|free| free.is_none_or(|mut it| it.take(server.size)));
-    Some(has_room)
+        .filter(|target| unfit_for(turn, target, &server.id, host_instances).is_none());
+    Some(free_resources(free, targets).any(|free| may_fit(server, free)))
+}
+
+/// Whether the instance fits into a host's free resources, or those are unknown.
+fn may_fit(server: &Server, free: Option<Resources>) -> bool {
+    free.is_none_or(|mut free| free.take(server.size))
 }
 
 /// Returns the hosts that lacked room for the instance when Placement was last read.
@@ -84,18 +92,16 @@ fn full_targets<'a>(
     id: &str,
     host_instances: HostInstances<'a>,
 ) -> BTreeSet<&'a String> {
-    let free = turn
-        .memory
-        .room
-        .as_ref()
-        .and_then(|it| it.result.as_ref().ok());
-    let Some((free, server)) = free.zip(host_instances.residents().find(|it| it.id == id)) else {
+    let Some(Ok(free)) = turn.memory.room.as_ref().map(|reading| &reading.result) else {
+        return BTreeSet::new();
+    };
+    let Some(server) = host_instances.residents().find(|server| server.id == id) else {
         return BTreeSet::new();
     };
     let targets = || host_instances.candidates().all();
     targets()
         .zip(free_resources(free, targets()))
-        .filter(|(_, free)| free.is_some_and(|mut it| !it.take(server.size)))
+        .filter(|(_, free)| !may_fit(server, *free))
         .map(|(target, _)| &target.host)
         .collect()
 }
@@ -105,7 +111,7 @@ pub(crate) fn free_resources<'a>(
     free: &BTreeMap<String, Resources>,
     targets: impl Iterator<Item = &'a Target>,
 ) -> impl Iterator<Item = Option<Resources>> {
-    let providers = HostNames::from_iter(free.keys().map(String::as_str));
+    let providers: HostNames<'_> = free.keys().map(String::as_str).collect();
     targets.map(move |target| match providers.resolve(&target.host) {
         Resolved::Host(provider) => free.get(provider).copied(),
         Resolved::Ambiguous(_) | Resolved::Unknown => None,
@@ -122,37 +128,38 @@ pub(crate) fn destination(
 ) -> Destination {
     let id = &server.id;
     let failed = host_instances.failed_destinations(id);
-    let (mut avoided, mut unfit) = (Vec::new(), Vec::new());
+    let mut avoided = Vec::new();
+    let mut unfit = Vec::new();
+    // Nova soon drops a dead target by itself, but it keeps one that has only lost its storage.
+    let mut nova_keeps_unfit = false;
     for target in host_instances.candidates().all() {
-        let age = unfit_for(turn, target, id, host_instances);
-        let is_excused = turn
-            .facts
-            .hosts
-            .get(&target.agent)
-            .is_some_and(|it| it.excuse.is_some());
-        if age.is_some() || is_excused || failed.contains(&&target.host) {
+        let unfit_for = unfit_for(turn, target, id, host_instances);
+        let host = turn.facts.hosts.get(&target.agent);
+        let is_excused = host.is_some_and(|host| host.excuse.is_some());
+        if unfit_for.is_some() || is_excused || failed.contains(&&target.host) {
             avoided.push(&target.host);
         }
-        unfit.extend(age.map(|age| (&target.host, age)));
+        if let Some(age) = unfit_for {
+            unfit.push(&target.host);
+            nova_keeps_unfit |= age >= DOWN_WITHIN;
+        }
     }
-    // A named target may be full, which would put a stopped instance in error.
-    let may_name = instance.errors + instance.refusals == 0 && server.vm_state != "stopped";
-    let is_temporary = unfit.iter().all(|(_, age)| *age < DOWN_WITHIN);
-    let excluded = Vec::from_iter(
-        unfit
-            .iter()
-            .filter(|_| !is_temporary)
-            .map(|(host, _)| *host),
-    );
-    if !may_name && is_temporary {
+
+    // A named target may be full, which would put a stopped instance in error. The scheduler also chooses once Nova has
+    // refused a request or found no room, unless it might choose an unfit host for good.
+    let may_name = instance.errors == 0 && instance.refusals == 0 && server.vm_state != "stopped";
+    if !may_name && !nova_keeps_unfit {
         avoided.clear();
     }
-    match choose_target(turn, incident, id, &avoided, &excluded, host_instances) {
+    let excluded: &[&String] = if nova_keeps_unfit { &unfit } else { &[] };
+
+    match choose_target(turn, incident, id, &avoided, excluded, host_instances) {
+        // Once a named host was full, Placement has to show which to name next.
         Some(_) if instance.errors > 0 && has_room(turn, server, host_instances).is_none() => {
             Destination::RoomUnknown
         }
         Some(host) => Destination::Named(host),
-        None if is_temporary && !unfit.is_empty() => Destination::NotYet,
+        None if !unfit.is_empty() && !nova_keeps_unfit => Destination::NotYet,
         None => Destination::Any,
     }
 }
@@ -167,43 +174,69 @@ pub(crate) fn choose_target(
     excluded: &[&String],
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
-    let (candidates, guest) = (host_instances.candidates(), host_instances.own_guest(id)?);
+    let guest = host_instances.own_guest(id)?;
+    let candidates = host_instances.candidates();
     let are_mixed = candidates.are_mixed(guest);
     let must_name = are_mixed || !excluded.is_empty();
     if !must_name && avoided.is_empty() {
         return None;
     }
+
     let zone = turn.service().and_then(|service| service.zone.as_ref());
-    let is_elsewhere = |target: &Target| target.zone.as_ref() != zone;
-    let is_avoided = |target: &Target| avoided.contains(&&target.host);
-    let is_healthy = |target: &Target| {
-        let host = turn.facts.hosts.get(&target.agent);
-        host.is_some_and(|it| it.is_compute && it.is_healthy())
-    };
     let full = full_targets(turn, id, host_instances);
-    let rank = |target: &&Target| {
-        let is_it = |host: &Option<String>| host.as_ref() == Some(&target.host);
+    let drawbacks = |target: &Target| {
+        let host = turn.facts.hosts.get(&target.agent);
+        let is_target = |name: &Option<String>| name.as_ref() == Some(&target.host);
         let attempts = host_instances
             .evacuations_of(id)
-            .filter(|row| is_it(&row.destination));
-        let arrivals = incident.instances.values().filter(|one| is_it(&one.target));
-        let host = turn.facts.hosts.get(&target.agent);
-        let is_foreign = host.is_some_and(|it| it.cluster != incident.cluster);
-        let fit = (is_elsewhere(target), is_avoided(target), is_foreign);
-        (
-            excluded.contains(&&target.host),
-            full.contains(&target.host),
-            !is_healthy(target),
-            attempts.count(),
-            fit,
-            arrivals.count(),
-        )
+            .filter(|row| is_target(&row.destination));
+        let arrivals = incident
+            .instances
+            .values()
+            .filter(|instance| is_target(&instance.target));
+        Drawbacks {
+            is_excluded: excluded.contains(&&target.host),
+            is_full: full.contains(&target.host),
+            is_unhealthy: !host.is_some_and(|host| host.is_compute && host.is_healthy()),
+            attempts: attempts.count(),
+            is_in_other_zone: target.zone.as_ref() != zone,
+            is_avoided: avoided.contains(&&target.host),
+            is_in_other_cluster: host.is_some_and(|host| host.cluster != incident.cluster),
+            arrivals: arrivals.count(),
+        }
     };
     let best = if are_mixed {
-        candidates.that(Fit::Has, guest).min_by_key(rank)?
+        candidates
+            .that(Fit::Has, guest)
+            .min_by_key(|target| drawbacks(target))?
     } else {
-        candidates.all().min_by_key(rank)?
+        candidates.all().min_by_key(|target| drawbacks(target))?
     };
-    let is_replacement = is_healthy(best) && !is_elsewhere(best) && !is_avoided(best);
-    (must_name || is_replacement).then(|| best.host.clone())
+    if must_name || drawbacks(best).allow_replacement() {
+        Some(best.host.clone())
+    } else {
+        None
+    }
+}
+
+/// What speaks against a target. The derived order compares the fields from top to bottom, and the minimum is the best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Drawbacks {
+    is_excluded: bool,
+    is_full: bool,
+    is_unhealthy: bool,
+    /// How many evacuations of this instance went to the target.
+    attempts: usize,
+    is_in_other_zone: bool,
+    is_avoided: bool,
+    is_in_other_cluster: bool,
+    /// How many of the incident's instances have the target already.
+    arrivals: usize,
+}
+
+impl Drawbacks {
+    /// Whether the target is good enough to be named only to avoid another host.
+    fn allow_replacement(&self) -> bool {
+        !self.is_unhealthy && !self.is_in_other_zone && !self.is_avoided
+    }
 }

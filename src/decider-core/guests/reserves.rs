@@ -38,28 +38,34 @@ impl Instance {
     }
 }
 
+/// Follows the reserved hosts that the incident has asked for, and enables another if instances still lack room.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     // A previous leader's late request could undo the change.
     if turn.is_inherited || incident.closed.is_some() || !turn.may_act() {
         return;
     }
     let mut reserves = std::mem::take(&mut incident.reserves);
-    for reserve in reserves.iter_mut().filter(|it| !it.is_released) {
+    for reserve in reserves.iter_mut().filter(|reserve| !reserve.is_released) {
         follow(turn, incident, reserve);
     }
-    let lacking = || incident.instances.values().filter(|it| it.lacks_room());
-    let is_awaited = |it: &Reserve| {
-        !it.is_released && (it.enabled_at.is_none() || lacking().any(|one| it.is_untried_by(one)))
+    // Enable one host at a time: the next only when the instances have tried the previous one.
+    let needs_room =
+        incident.phase == Phase::Evacuating && incident.any_instance(Instance::lacks_room);
+    let is_awaited = |reserve: &Reserve| {
+        !reserve.is_released && (reserve.enabled_at.is_none() || has_yet_to_try(incident, reserve))
     };
-    if incident.phase == Phase::Evacuating
-        && lacking().next().is_some()
-        && !reserves.iter().any(is_awaited)
-    {
+    if needs_room && !reserves.iter().any(is_awaited) {
         reserves.extend(enable_next(turn, &reserves));
     }
     incident.reserves = reserves;
 }
 
+/// Whether an instance that lacks room has not been tried on this reserved host.
+fn has_yet_to_try(incident: &Incident, reserve: &Reserve) -> bool {
+    incident.any_instance(|instance| instance.lacks_room() && reserve.is_untried_by(instance))
+}
+
+/// Enables the best reserved host that has neither been `tried` nor has an incident of its own.
 fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
     let found = targets::matching_reserves(
         turn.services.reserves(),
@@ -68,9 +74,11 @@ fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
         turn.service()?,
     );
     let (name, service) = found.into_iter().find(|(name, _)| {
-        tried.iter().all(|it| it.host != **name) && !turn.other_incidents.contains_key(*name)
+        tried.iter().all(|reserve| reserve.host != **name)
+            && !turn.other_incidents.contains_key(*name)
     })?;
     turn.poll_services(Pace::URGENT);
+    // Act only on a recent listing.
     turn.fresh_service()?;
     let reserve = Reserve {
         host: name.clone(),
@@ -95,15 +103,14 @@ fn follow(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
         return;
     };
     let incidents = || turn.other_incidents.values().chain([incident]);
-    let instances = || incidents().flat_map(|it| it.instances.values());
-    let is_used = instances().any(|it| it.destination.as_ref() == Some(&service.host));
-    let is_needed = instances().any(Instance::is_being_placed)
-        || incident.any_instance(|it| it.lacks_room() && reserve.is_untried_by(it));
+    let instances = || incidents().flat_map(|incident| incident.instances.values());
+    let is_used = instances().any(|instance| instance.destination.as_ref() == Some(&service.host));
+    let is_needed = instances().any(Instance::is_being_placed) || has_yet_to_try(incident, reserve);
     // A host that has failed is left to its own incident.
     reserve.is_released = is_used || !service.is_up;
-    if reserve.is_released
-        || reserve.enabled_at.is_some() && is_needed && incident.phase == Phase::Evacuating
-    {
+    let stays_enabled =
+        reserve.enabled_at.is_some() && is_needed && incident.phase == Phase::Evacuating;
+    if reserve.is_released || stays_enabled {
         return;
     }
     let age = turn.timer.age(reserve.requested_at);
@@ -118,12 +125,16 @@ fn follow(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
         {
             enable(turn, reserve, service);
         }
+        // It is reserved again, someone else has disabled it, or Nova has not enabled it in time.
         (false, _) => reserve.is_released = true,
         (true, Some(_)) => {
-            let (service, reason) = (service.id.clone(), reserve.reason.clone());
+            let action = Action::Disable {
+                service: service.id.clone(),
+                reason: reserve.reason.clone(),
+            };
             let host = &reserve.host;
             let what = format!("reserving {host} again, since nothing landed there");
-            turn.ensure(Action::Disable { service, reason }, &what);
+            turn.ensure(action, &what);
         }
     }
 }

@@ -18,20 +18,19 @@ const SUSPECT_FOR: Duration = seconds(24 * 3600);
 impl Fences<'_> {
     /// Whether a fence has terminated the guest since its host last reported it.
     fn have_ended(self, guest: &Guest) -> bool {
-        let incident = self.incidents.get(&guest.host);
-        let fence = incident.and_then(|it| it.fence.as_ref());
-        match incident.zip(fence.map(|it| &it.by)) {
-            // A storage fence counts only for the guests that were evacuated while it was in place.
-            Some((incident, FencedBy::Storage(_))) => incident.has_moved(&guest.instance),
-            Some(_) => true,
-            None => {
-                let last = self
-                    .records
-                    .get(&guest.host)
-                    .and_then(|it| it.fences.last());
-                last.is_some_and(|fence| fence.at >= guest.since)
-            }
+        if let Some(incident) = self.incidents.get(&guest.host)
+            && let Some(fence) = &incident.fence
+        {
+            return match fence.by {
+                // A storage fence counts only for the guests that were evacuated while it was in place.
+                FencedBy::Storage(_) => incident.has_moved(&guest.instance),
+                FencedBy::Level(_) | FencedBy::Operator(_) => true,
+            };
         }
+        self.records
+            .get(&guest.host)
+            .and_then(|record| record.fences.last())
+            .is_some_and(|fence| fence.at >= guest.since)
     }
 }
 
@@ -39,14 +38,16 @@ impl<'a> HostInstances<'a> {
     /// Returns the reports in which other hosts list the instance as active. A stale report counts until its host is
     /// fenced or has handed the guest over.
     pub(crate) fn copies(self, id: &'a str) -> impl Iterator<Item = &'a Guest> {
-        self.guests_of(id).filter(move |guest| {
-            guest.host != self.host
-                && guest.is_active()
-                && (guest.is_current
-                    || !(self.fences.have_ended(guest)
-                        || self.was_handed_over(guest)
-                        || self.is_blocked_arrival(guest)))
-        })
+        self.guests_of(id)
+            .filter(move |guest| guest.host != self.host && guest.is_active())
+            .filter(move |guest| guest.is_current || !self.is_ruled_out(guest))
+    }
+
+    /// Whether the guest of a stale report can no longer write to its disks.
+    fn is_ruled_out(self, guest: &Guest) -> bool {
+        self.fences.have_ended(guest)
+            || self.was_handed_over(guest)
+            || self.is_blocked_arrival(guest)
     }
 
     /// Whether the guest is what a failed migration has left on a host that is now cut off from its disks.
@@ -62,7 +63,7 @@ impl<'a> HostInstances<'a> {
     fn was_handed_over(self, guest: &Guest) -> bool {
         let is_its_host = |host: &Option<String>| {
             host.as_ref()
-                .is_some_and(|it| is_same_host(it, &guest.host))
+                .is_some_and(|host| is_same_host(host, &guest.host))
         };
         let rows = self
             .migrations_of(&guest.instance)
@@ -77,57 +78,73 @@ impl<'a> HostInstances<'a> {
     /// Whether a migration's destination can run no copy that [`Self::copies`] lacks. `ended_by` is a time by which
     /// the decider knew the migration to be over.
     pub(crate) fn is_destination_clear(self, row: &Migration, ended_by: UtcTime) -> bool {
-        let Some(host) = &row.destination else {
+        let Some(destination) = &row.destination else {
             return true;
         };
+        let has_listed_since_its_end = self
+            .destination_listed_at(row)
+            .is_some_and(|at| at > ended_by)
+            || self.has_listed_after(row, self.list_margin(row, destination));
+        // After a failed migration, a blocklist that covers the instance's disks is as good as a power-off.
+        has_listed_since_its_end
+            || self.is_fenced_off(destination)
+            || (row.has_failed() && self.is_blocklisted_for(destination, &row.instance))
+    }
 
-        let is_suspect = self
+    /// How much newer than a failed migration the guest list of its destination must be.
+    fn list_margin(self, row: &Migration, destination: &str) -> Duration {
+        let is_in_error = self
             .server(&row.instance)
-            .is_some_and(|it| it.vm_state == "error")
-            && self.last_migration_of(&row.instance) == Some(row);
-        let is_off = self
+            .is_some_and(|server| server.vm_state == "error");
+        let has_left_it_in_error =
+            is_in_error && self.last_migration_of(&row.instance) == Some(row);
+        let bmc_reports_off = self
             .fences
-            .incident_on(host)
-            .is_some_and(|it| it.phase == Phase::Failed && it.verdict == Verdict::FailedPoweredOff);
-        let margin = if is_suspect && !is_off {
+            .incident_on(destination)
+            .is_some_and(|incident| {
+                incident.phase == Phase::Failed && incident.verdict == Verdict::FailedPoweredOff
+            });
+        if has_left_it_in_error && !bmc_reports_off {
             SUSPECT_FOR
         } else {
             CLOCK_SKEW_MAX
-        };
-        self.polled_at.get(host).is_some_and(|at| *at > ended_by)
-            || self.has_listed_after(row, margin)
-            || self.is_fenced_off(host)
-            || row.has_failed() && self.is_blocklisted_for(host, &row.instance)
+        }
     }
 
     /// Whether a migration's destination has listed its guests since the guest was last active on this host.
     pub(super) fn has_listed_since_its_stop(self, row: &Migration) -> bool {
-        let listed_at = row
-            .destination
-            .as_ref()
-            .and_then(|host| self.polled_at.get(host));
         let stopped_at = self
             .own_guest(&row.instance)
-            .map(|it| it.ran_until.unwrap_or(it.since));
-        listed_at.copied() > stopped_at && self.has_listed_after(row, CLOCK_SKEW_MAX)
-            || self.has_listed_after(row, SUSPECT_FOR)
+            .map(|guest| guest.ran_until.unwrap_or(guest.since));
+        let is_newer_than_stop = self.destination_listed_at(row) > stopped_at;
+        let margin = if is_newer_than_stop {
+            CLOCK_SKEW_MAX
+        } else {
+            SUSPECT_FOR
+        };
+        self.has_listed_after(row, margin)
     }
 
+    /// Whether the migration has failed, and its destination has listed its guests over `margin` later.
     fn has_listed_after(self, row: &Migration, margin: Duration) -> bool {
-        let listed_at = row
-            .destination
-            .as_ref()
-            .and_then(|host| self.polled_at.get(host));
-        row.has_failed()
-            && row
-                .updated_at
-                .zip(listed_at)
-                .is_some_and(|(ended_at, at)| between(ended_at, *at) > margin)
+        if row.has_failed()
+            && let Some(ended_at) = row.updated_at
+            && let Some(listed_at) = self.destination_listed_at(row)
+        {
+            between(ended_at, listed_at) > margin
+        } else {
+            false
+        }
     }
 
+    fn destination_listed_at(self, row: &Migration) -> Option<UtcTime> {
+        self.polled_at.get(row.destination.as_ref()?).copied()
+    }
+
+    /// Whether a host is confirmed off, and not only blocklisted.
     pub(crate) fn is_fenced_off(self, nova_host: &str) -> bool {
         let incident = self.fences.incident_on(nova_host);
-        incident.is_some_and(|it| it.fence.is_some() && !it.is_storage_fenced())
+        incident.is_some_and(|incident| incident.fence.is_some() && !incident.is_storage_fenced())
     }
 
     /// Whether a host was fenced after `time`, and has been returned to service. It has then rebooted.
@@ -141,13 +158,14 @@ impl<'a> HostInstances<'a> {
 
     /// Whether a storage fence keeps that host from all disks of this host's instance.
     fn is_blocklisted_for(self, nova_host: &str, id: &str) -> bool {
-        let incident = self
-            .fences
-            .incident_on(nova_host)
-            .filter(|it| it.is_storage_fenced());
-        incident
-            .and_then(|it| it.blocklist.as_ref())
-            .is_some_and(|it| it.covers(self.server(id), self.own_guest(id)))
+        if let Some(incident) = self.fences.incident_on(nova_host)
+            && incident.is_storage_fenced()
+            && let Some(blocklist) = &incident.blocklist
+        {
+            blocklist.covers(self.server(id), self.own_guest(id))
+        } else {
+            false
+        }
     }
 
     /// Whether no evacuation of the instance has left a copy.
@@ -162,21 +180,26 @@ impl<'a> HostInstances<'a> {
     /// Whether an open migration can no longer start a guest on its destination. `since` is a time by which all guests
     /// on the source host had stopped.
     pub(crate) fn is_cut_short(self, row: &Migration, server: &Server, since: UtcTime) -> bool {
-        // Nova changes the host of a resized instance before the destination starts it. The source has renamed the
-        // instance's directory by then, so an evacuation would rebuild a disk in there from the image.
-        let is_on_rbd = |guest: &Guest| {
-            guest
-                .nova_storage
-                .as_ref()
-                .is_some_and(|stores| stores.iter().all(|it| it.starts_with("rbd:")))
-        };
-        let is_early_resize = matches!(row.kind.as_str(), "resize" | "migration")
-            && row.destination.is_some()
-            && self.is_here(server)
+        if !row.is_live() && !self.is_early_resize(row, server) {
+            return false;
+        }
+        server.task_state.is_none() || self.is_destination_clear(row, since)
+    }
+
+    /// Whether this is a resize or cold migration from the host that an evacuation can safely overtake.
+    fn is_early_resize(self, row: &Migration, server: &Server) -> bool {
+        let is_resize_from_here = matches!(row.kind.as_str(), "resize" | "migration")
             && self.is_host(row.source.as_deref())
-            && self.own_guest(&server.id).is_some_and(is_on_rbd);
-        (row.is_live() || is_early_resize)
-            && (server.task_state.is_none() || self.is_destination_clear(row, since))
+            && row.destination.is_some();
+        // Nova changes the host of a resized instance before the destination starts it.
+        if !is_resize_from_here || !self.is_here(server) {
+            return false;
+        }
+        // The source may have renamed the instance's directory, so an evacuation would rebuild a disk in there from the
+        // image. Only RBD images and volumes are safe.
+        self.own_guest(&server.id)
+            .and_then(|guest| guest.nova_storage.as_ref())
+            .is_some_and(|stores| stores.iter().all(|store| store.starts_with("rbd:")))
     }
 
     /// Returns the migrations since the last successful one that may have left a guest on another host, each with that
@@ -186,13 +209,14 @@ impl<'a> HostInstances<'a> {
         server: &Server,
         given_up: u64,
     ) -> impl Iterator<Item = (&'a Migration, &'a String)> {
-        let rows = move || self.migrations_of(&server.id);
-        let last_success = rows().filter(|it| it.has_succeeded()).map(|it| it.id).max();
-        let unsuccessful = rows().filter(move |row| {
-            let has_begun = row.is_evacuation() && row.status == "failed" && row.id > given_up;
-            Some(row.id) > last_success && (row.is_live() || has_begun)
-        });
-        let hosts = unsuccessful.filter_map(|row| Some((row, row.destination.as_ref()?)));
-        hosts.filter(|(_, host)| Some(*host) != server.host.as_ref())
+        let last_success = self.last_success_of(&server.id);
+        self.migrations_of(&server.id)
+            .filter(move |row| {
+                let is_failed_evacuation =
+                    row.is_evacuation() && row.status == "failed" && row.id > given_up;
+                Some(row.id) > last_success && (row.is_live() || is_failed_evacuation)
+            })
+            .filter_map(|row| Some((row, row.destination.as_ref()?)))
+            .filter(|(_, destination)| Some(*destination) != server.host.as_ref())
     }
 }

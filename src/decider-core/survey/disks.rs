@@ -17,17 +17,23 @@ fn is_shared_store(store: &str) -> bool {
 
 /// Returns an obstacle if one of the instance's disks is not known to be on shared storage.
 pub(crate) fn obstacle(server: &Server, guest: Option<&Guest>) -> Option<Obstacle> {
-    let Some((guest, disks)) = guest.and_then(|guest| Some((guest, guest.disks.as_ref()?))) else {
+    let Some(guest) = guest else {
         return Some(Obstacle::UnreportedDisks);
     };
-    let unshared = match &guest.nova_storage {
-        Some(stores) if guest.devices.volumes <= server.volumes.len() => {
-            stores.iter().find(|store| !is_shared_store(store))
-        }
+    let Some(disks) = &guest.disks else {
+        return Some(Obstacle::UnreportedDisks);
+    };
+    let unshared = if let Some(stores) = &guest.nova_storage
+        && guest.devices.volumes <= server.volumes.len()
+    {
+        // Nova accounts for every disk that looks like a volume, so only its own disks matter.
+        stores.iter().find(|store| !is_shared_store(store))
+    } else if server.volumes.is_empty() {
         // The report does not show which disks are volumes. If the instance has no volume, a disk on a LUN must be in a
         // file system or LVM volume that is local to this host.
-        _ if server.volumes.is_empty() => disks.iter().find(|disk| !is_shared_store(disk)),
-        _ => disks.iter().find(|disk| !is_shared(disk)),
+        disks.iter().find(|disk| !is_shared_store(disk))
+    } else {
+        disks.iter().find(|disk| !is_shared(disk))
     };
     unshared.cloned().map(Obstacle::Disk)
 }
@@ -37,6 +43,12 @@ impl Guest {
     pub(crate) fn shared_stores(&self) -> impl Iterator<Item = &String> + Clone {
         let stores = self.nova_storage.iter().flatten();
         stores.filter(|store| is_shared_store(store))
+    }
+
+    /// The same storage as text for a message.
+    pub(crate) fn shared_store_list(&self) -> String {
+        let stores: Vec<&str> = self.shared_stores().map(String::as_str).collect();
+        stores.join(", ")
     }
 }
 
@@ -55,6 +67,7 @@ pub(crate) struct NovaClusters<'a> {
     pub(crate) target: Option<&'a str>,
 }
 
+/// Compares the reports of an instance's old and new host.
 pub(crate) fn compare(
     old: Option<&Guest>,
     new: Option<&Guest>,
@@ -64,7 +77,8 @@ pub(crate) fn compare(
     let Some(old) = old else {
         return Comparison::Kept;
     };
-    let has_stores = old.nova_storage.is_some() && new.is_none_or(|it| it.nova_storage.is_some());
+    // An old agent does not report `nova_storage`, and both sides must be compared by the same field.
+    let has_stores = old.nova_storage.is_some() && new.is_none_or(|new| new.nova_storage.is_some());
     let places = |guest: &Guest| {
         if has_stores {
             guest.nova_storage.clone()
@@ -78,9 +92,13 @@ pub(crate) fn compare(
     if before.is_empty() {
         return Comparison::Kept;
     }
-    let Some((new, after)) = new.and_then(|new| Some((new, places(new)?))) else {
+    let Some(new) = new else {
         return Comparison::Pending;
     };
+    let Some(after) = places(new) else {
+        return Comparison::Pending;
+    };
+    // A local disk has stayed behind, even if the new host has one at the same place.
     let is_lost = |place: &&String| is_local(place) || !after.contains(place);
     if let Some(place) = before.iter().find(is_lost) {
         let after = after.join(", ");

@@ -13,14 +13,16 @@ use crate::memory::services::Services;
 use crate::memory::storage_loss::LostDisks;
 use crate::memory::targets::{Candidates, Fit, Targets};
 use crate::{
-    Entry, Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy, Preflight,
-    Prospect, Right, Samples, Server, Stored, Survey,
+    Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy, Preflight, Prospect,
+    Right, Samples, Server, Stored, Survey,
 };
 
 const PRIORITY_KEY: &str = "ha_priority";
 
 /// InstanceHA's key for the priority, and its default. It limits the value to 1 to 1000.
-const INSTANCEHA_PRIORITY: (&str, i64) = ("instanceha:restart_priority", 500);
+const INSTANCEHA_PRIORITY_KEY: &str = "instanceha:restart_priority";
+const INSTANCEHA_PRIORITY_DEFAULT: i64 = 500;
+
 const NEVER_STOP_KEY: &str = "ha_never_stop";
 
 /// The instance states in which Nova accepts an evacuation. It returns HTTP 409 for all other states.
@@ -85,7 +87,7 @@ impl<'a> Fences<'a> {
     pub(crate) fn incident_on(self, nova_host: &str) -> Option<&'a Incident> {
         self.incidents
             .values()
-            .find(|it| is_same_host(&it.host, nova_host))
+            .find(|incident| is_same_host(&incident.host, nova_host))
     }
 }
 
@@ -121,7 +123,8 @@ impl<'a> HostInstances<'a> {
         services: &'a Services,
         fences: Fences<'a>,
     ) -> Option<Self> {
-        let (survey, nova) = (survey?, survey?.nova.as_ref()?);
+        let survey = survey?;
+        let nova = survey.nova.as_ref()?;
         Some(HostInstances {
             host,
             nova_host: &services.of(host)?.host,
@@ -147,17 +150,21 @@ impl<'a> HostInstances<'a> {
 
     /// The instance, if Nova has it on the host.
     pub(crate) fn resident(self, id: &str) -> Option<&'a Server> {
-        self.server(id).filter(|it| self.is_here(it))
+        self.server(id).filter(|server| self.is_here(server))
     }
 
     /// The instances that Nova has on the host.
     pub(crate) fn residents(self) -> impl Iterator<Item = &'a Server> {
-        self.servers.iter().filter(move |it| self.is_here(it))
+        self.servers
+            .iter()
+            .filter(move |server| self.is_here(server))
     }
 
     /// The guests that the host's agent last reported.
     pub(crate) fn own_guests(self) -> impl Iterator<Item = &'a Guest> {
-        self.guests.iter().filter(move |it| it.host == self.host)
+        self.guests
+            .iter()
+            .filter(move |guest| guest.host == self.host)
     }
 
     pub(crate) fn own_guest(self, id: &str) -> Option<&'a Guest> {
@@ -179,13 +186,18 @@ impl<'a> HostInstances<'a> {
 
     /// Whether all permissions needed to evacuate the instance have been tested, regardless of the result.
     pub(crate) fn is_checked(self, server: &Server) -> bool {
-        let mut rights = self.rights(server).filter(|it| it.is_always_tested());
-        self.preflight
-            .is_some_and(|it| rights.all(|right| it.rights.contains_key(&right)))
+        let Some(preflight) = self.preflight else {
+            return false;
+        };
+        self.rights(server)
+            .filter(|right| right.is_always_tested())
+            .all(|right| preflight.rights.contains_key(&right))
     }
 
     pub(crate) fn samples(self, is_thorough: bool) -> Samples {
-        let residents = self.residents().map(|it| (it, self.own_guest(&it.id)));
+        let residents = self
+            .residents()
+            .map(|server| (server, self.own_guest(&server.id)));
         sampling::samples(residents, self.policy, is_thorough)
     }
 
@@ -211,29 +223,41 @@ impl<'a> HostInstances<'a> {
         if !EVACUABLE_STATES.contains(&server.vm_state.as_str()) {
             return Some(Obstacle::State(server.vm_state.clone()));
         }
-        let disk = disks::obstacle(server, guest).filter(|_| !self.policy.evacuate_local_disks);
-        disk.or_else(|| self.placement_obstacle(server))
+        if !self.policy.evacuate_local_disks
+            && let Some(obstacle) = disks::obstacle(server, guest)
+        {
+            return Some(obstacle);
+        }
+        self.placement_obstacle(server)
     }
 
     /// Returns why Nova could not place the instance on another host, by any kind of move.
     pub(crate) fn placement_obstacle(self, server: &Server) -> Option<Obstacle> {
-        let guest = self.own_guest(&server.id);
-        guest.and_then(|it| self.missing_storage(it)).or_else(|| {
-            let preflight = self.preflight?;
-            if let Some(group) = preflight.group(&server.id).filter(|it| it.is_affine) {
-                return Some(Obstacle::Affinity(group.id.clone()));
-            }
-            let mut rights = self.rights(server);
-            rights.find_map(|it| Some(Obstacle::Right(it, preflight.objection(it)?.clone())))
+        if let Some(guest) = self.own_guest(&server.id)
+            && let Some(obstacle) = self.missing_storage(guest)
+        {
+            return Some(obstacle);
+        }
+        let preflight = self.preflight?;
+        if let Some(group) = preflight.group(&server.id)
+            && group.is_affine
+        {
+            return Some(Obstacle::Affinity(group.id.clone()));
+        }
+        self.rights(server).find_map(|right| {
+            let access = preflight.objection(right)?;
+            Some(Obstacle::Right(right, access.clone()))
         })
     }
 
+    /// Returns an obstacle if some target lacks the guest's storage, and none is known to have it.
     fn missing_storage(self, guest: &'a Guest) -> Option<Obstacle> {
         let candidates = self.candidates();
-        let is_missing =
-            candidates.are_mixed(guest) && candidates.that(Fit::Has, guest).next().is_none();
-        let stores = || Vec::from_iter(guest.shared_stores().cloned()).join(", ");
-        is_missing.then(|| Obstacle::NoStorage(stores()))
+        if candidates.are_mixed(guest) && candidates.that(Fit::Has, guest).next().is_none() {
+            Some(Obstacle::NoStorage(guest.shared_store_list()))
+        } else {
+            None
+        }
     }
 
     pub(crate) fn has_nfs_disk(self, id: &str) -> bool {
@@ -244,25 +268,39 @@ impl<'a> HostInstances<'a> {
     /// Computes the benefit and cost of a fence.
     pub(crate) fn impact(self, lost: &LostDisks<'_>, incident: Option<&Incident>) -> FenceImpact {
         // Also count the agent's guests, since an empty Nova listing does not prove that the host is empty.
-        let active = self.own_guests().filter(|it| it.is_active());
+        let active = self.own_guests().filter(|guest| guest.is_active());
         let mut impact = FenceImpact {
             instances: self.residents().count().max(active.count()),
             incoming: self.incoming_migrations().count(),
             ..FenceImpact::default()
         };
-        // The recoverable instances that were running and may need the lost storage, with their projects.
+        let rescued = self.count_instances(&mut impact, incident);
+        self.count_duplicates(&mut impact);
+        self.count_affected_guests(&mut impact, lost, rescued);
+        impact
+    }
+
+    /// Counts Nova's instances by what a failover would do with them. Returns the recoverable ones that should run.
+    fn count_instances(
+        self,
+        impact: &mut FenceImpact,
+        incident: Option<&Incident>,
+    ) -> BTreeMap<&'a String, &'a Server> {
         let mut rescued = BTreeMap::new();
         for server in self.residents() {
-            let entry = incident.and_then(|it| it.ledger.get(&server.id));
-            let is_owed = |it: &Entry| it.should_run() && !it.is_in_doubt(server);
-            let is_wanted = entry.map_or_else(|| self.is_in_use(server), is_owed);
-            impact.wanted += usize::from(is_wanted);
+            let should_run = match incident.and_then(|incident| incident.ledger.get(&server.id)) {
+                Some(entry) => entry.should_run() && !entry.is_in_doubt(server),
+                None => self.is_in_use(server),
+            };
+            if should_run {
+                impact.wanted += 1;
+            }
             match self.exclusion(server) {
                 None => {
                     impact.recoverable += 1;
                     impact.is_unchecked |= !self.is_checked(server);
-                    if is_wanted {
-                        rescued.insert(&server.id, &server.project);
+                    if should_run {
+                        rescued.insert(&server.id, server);
                     } else {
                         impact.stopped += 1;
                     }
@@ -271,37 +309,64 @@ impl<'a> HostInstances<'a> {
                 Some(_) => {}
             }
         }
-        let mut marked = Vec::new();
-        for guest in self.own_guests() {
-            if self.is_duplicated(guest) {
-                impact.duplicates += 1;
-                impact.second_copies +=
-                    usize::from(self.copies(&guest.instance).any(|it| it.is_current));
+        rescued
+    }
+
+    fn count_duplicates(self, impact: &mut FenceImpact) {
+        for guest in self.own_guests().filter(|guest| self.is_duplicated(guest)) {
+            impact.duplicates += 1;
+            if self.copies(&guest.instance).any(|copy| copy.is_current) {
+                impact.second_copies += 1;
             }
+        }
+    }
+
+    /// Counts the agent's guests by whether they need the lost storage. `rescued` is the result of `count_instances`.
+    fn count_affected_guests(
+        self,
+        impact: &mut FenceImpact,
+        lost: &LostDisks<'_>,
+        mut rescued: BTreeMap<&String, &Server>,
+    ) {
+        let mut never_stop = Vec::new();
+        for guest in self.own_guests() {
             if guest.state == GuestState::IoError {
                 impact.io_errors += 1;
-            } else if !guest.disks().any(|disk| lost.contains(disk)) {
-                impact.independent += usize::from(rescued.remove(&guest.instance).is_some());
-                if guest.state == GuestState::Running {
-                    impact.unaffected += 1;
-                    let server = self.server(&guest.instance);
-                    marked.extend(server.filter(|it| it.must_never_stop()));
+                continue;
+            }
+            if guest.disks().any(|disk| lost.contains(disk)) {
+                continue;
+            }
+            // The guest does not need the lost storage, so an evacuation would not help it.
+            if rescued.remove(&guest.instance).is_some() {
+                impact.independent += 1;
+            }
+            if guest.state == GuestState::Running {
+                impact.unaffected += 1;
+                if let Some(server) = self.server(&guest.instance)
+                    && server.must_never_stop()
+                {
+                    never_stop.push(server);
                 }
             }
         }
-        marked.retain(|it| {
-            self.policy.trusted_projects.contains(&it.project)
-                || rescued.values().all(|project| **project == it.project)
+        // Only a trusted project's mark may delay the recovery of another project's instances.
+        never_stop.retain(|marked| {
+            self.policy.trusted_projects.contains(&marked.project)
+                || rescued
+                    .values()
+                    .all(|server| server.project == marked.project)
         });
-        impact.never_stop = marked.len();
-        impact
+        impact.never_stop = never_stop.len();
     }
 
     pub(crate) fn prospects(self) -> Vec<Prospect> {
         let prospect = |server: &Server| Prospect {
             id: server.id.clone(),
             name: server.name.clone(),
-            exclusion: self.exclusion(server).map(|it| it.to_string()),
+            exclusion: self
+                .exclusion(server)
+                .map(|exclusion| exclusion.to_string()),
         };
         self.residents().map(prospect).collect()
     }
@@ -313,16 +378,19 @@ pub(crate) fn ranks<'a>(
     servers: impl Iterator<Item = &'a Server>,
     policy: &Policy,
 ) -> BTreeMap<&'a str, (Reverse<i64>, usize)> {
-    let mut servers =
-        Vec::from_iter(servers.map(|it| (Reverse(it.priority()), &it.id, &it.project)));
+    let mut servers: Vec<_> = servers
+        .map(|server| (Reverse(server.priority()), &server.id, &server.project))
+        .collect();
     servers.sort();
-    let mut turns = BTreeMap::new();
+
+    // A project's first instance is in round 1, its second in round 2, and so on. Sorting by round interleaves them.
+    let mut rounds = BTreeMap::new();
     let ranks = servers.into_iter().map(|(priority, id, project)| {
         let is_trusted = policy.trusted_projects.contains(project);
         let priority = if is_trusted { priority } else { Reverse(0) };
-        let turn = turns.entry((project, priority)).or_insert(0);
-        *turn += 1;
-        (id.as_str(), (priority, *turn))
+        let round = rounds.entry((project, priority)).or_insert(0);
+        *round += 1;
+        (id.as_str(), (priority, *round))
     });
     ranks.collect()
 }
@@ -336,17 +404,21 @@ impl Guest {
 impl Server {
     pub(crate) fn priority(&self) -> i64 {
         let number = |key| self.values(key).find_map(|value| value.parse::<i64>().ok());
-        let (key, default) = INSTANCEHA_PRIORITY;
-        let converted = || Some(number(key)?.clamp(1, 1000) - default);
-        number(PRIORITY_KEY).or_else(converted).unwrap_or(0)
+        if let Some(priority) = number(PRIORITY_KEY) {
+            priority
+        } else if let Some(priority) = number(INSTANCEHA_PRIORITY_KEY) {
+            priority.clamp(1, 1000) - INSTANCEHA_PRIORITY_DEFAULT
+        } else {
+            0
+        }
     }
 
     /// Whether this instance's priority puts it before `other`. Only a trusted project's priorities count against
     /// other projects.
     pub(crate) fn outranks(&self, other: &Server, policy: &Policy) -> bool {
-        let counted = |it: &Server| {
-            if self.project == other.project || policy.trusted_projects.contains(&it.project) {
-                it.priority()
+        let counted = |server: &Server| {
+            if self.project == other.project || policy.trusted_projects.contains(&server.project) {
+                server.priority()
             } else {
                 0
             }

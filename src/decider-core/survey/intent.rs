@@ -17,53 +17,89 @@ impl<'a> HostInstances<'a> {
         failed_at: UtcTime,
         record: &HostRecord,
     ) -> bool {
-        let is_victim = |guest: &Guest| {
-            // A `since` long after the failure, or from the first list after a boot, only marks the end of a gap.
-            let is_near =
-                |at| between(guest.since, at).max(between(at, guest.since)) <= SHUTDOWN_SLACK;
-            let is_relisted = record
-                .relisted_at
-                .is_some_and(|at| guest.since <= at && is_near(at));
-            let awaits_restart = guest.has_crashed
-                && self.policy.crash_restarts_per_hour > 0
-                && between(guest.since, failed_at) < CRASH_AGE_MAX;
-            // The same holds for the first report of an instance that has arrived stopped.
-            let has_only_arrived = self.last_migration_of(&server.id).is_some_and(|row| {
-                self.is_host(row.destination.as_deref())
-                    && server.vm_state == "stopped"
-                    && guest.ran_until
-                        < row
-                            .created_at
-                            .map(|at| at.before(CLOCK_SKEW_MAX.as_secs_f64()))
-            });
+        if server.vm_state == "active" {
+            return true;
+        }
+        let agent_saw_it_run = self.own_guest(&server.id).is_some_and(|guest| {
             guest.is_active()
-                || awaits_restart
-                || is_near(failed_at) && !is_relisted && !has_only_arrived
+                || self.awaits_restart(guest, failed_at)
+                || self.has_stopped_with_the_failure(server, guest, failed_at, record)
+        });
+        agent_saw_it_run || self.is_in_use(server) || self.is_owed_elsewhere(server)
+    }
+
+    /// Whether the guest had crashed so recently that the decider would have restarted it.
+    fn awaits_restart(self, guest: &Guest, failed_at: UtcTime) -> bool {
+        guest.has_crashed
+            && self.policy.crash_restarts_per_hour > 0
+            && between(guest.since, failed_at) < CRASH_AGE_MAX
+    }
+
+    /// Whether the agent saw a stopped guest stop within [`SHUTDOWN_SLACK`] of its host's failure.
+    fn has_stopped_with_the_failure(
+        self,
+        server: &Server,
+        guest: &Guest,
+        failed_at: UtcTime,
+        record: &HostRecord,
+    ) -> bool {
+        let is_near = |at| between(guest.since, at).max(between(at, guest.since)) <= SHUTDOWN_SLACK;
+        // A `since` long after the failure, or from the first list after a boot, only marks the end of a gap.
+        let is_first_report_after_boot = record
+            .relisted_at
+            .is_some_and(|at| guest.since <= at && is_near(at));
+        is_near(failed_at)
+            && !is_first_report_after_boot
+            && !self.has_arrived_stopped(server, guest)
+    }
+
+    /// Whether a cold migration has brought the instance here, and it has not run since. Its `since` then dates the
+    /// agent's first report, and not a stop.
+    fn has_arrived_stopped(self, server: &Server, guest: &Guest) -> bool {
+        let Some(row) = self.last_migration_of(&server.id) else {
+            return false;
         };
-        server.vm_state == "active"
-            || self.own_guest(&server.id).is_some_and(is_victim)
-            || self.is_in_use(server)
-            || self.is_owed_elsewhere(server)
+        let has_not_run_since = row.created_at.is_some_and(|created_at| {
+            let earliest = created_at.before(CLOCK_SKEW_MAX.as_secs_f64());
+            guest.ran_until.is_none_or(|until| until < earliest)
+        });
+        self.is_host(row.destination.as_deref())
+            && server.vm_state == "stopped"
+            && has_not_run_since
     }
 
     /// Whether Nova expects the instance to run, or a guest runs or may run although Nova has it in error.
     pub(crate) fn is_in_use(self, server: &Server) -> bool {
-        let reports = || self.guests_of(&server.id);
-        let may_have_strayed = |(row, _)| {
-            server.vm_state == "error"
-                && (!self.has_listed_since_its_stop(row) || reports().any(Guest::is_active))
-        };
-        !server.is_stopped_or_stopping()
-            && !server.is_unwanted()
-            && (server.vm_state == "active"
-                || reports().any(|it| it.is_current && it.is_active())
-                || self.strays(server, u64::MAX).any(may_have_strayed))
+        if server.is_stopped_or_stopping() || server.is_unwanted() {
+            return false;
+        }
+        server.vm_state == "active"
+            || self
+                .guests_of(&server.id)
+                .any(|guest| guest.is_current && guest.is_active())
+            || self.may_have_strayed(server)
+    }
+
+    /// Whether the instance is in error, and may run on the destination of a failed live migration.
+    fn may_have_strayed(self, server: &Server) -> bool {
+        if server.vm_state != "error" {
+            return false;
+        }
+        // With every evacuation counted as given up, only live migrations remain.
+        self.strays(server, u64::MAX).any(|(row, _)| {
+            !self.has_listed_since_its_stop(row) || self.guests_of(&server.id).any(Guest::is_active)
+        })
     }
 
     /// Whether another incident still has to get the guest running.
     fn is_owed_elsewhere(self, server: &Server) -> bool {
         let mut incidents = self.fences.incidents.values();
-        incidents.any(|it| it.ledger.get(&server.id).is_some_and(Entry::should_run))
+        incidents.any(|incident| {
+            incident
+                .ledger
+                .get(&server.id)
+                .is_some_and(Entry::should_run)
+        })
     }
 
     /// The report of the host on which Nova has the instance.
@@ -74,6 +110,11 @@ impl<'a> HostInstances<'a> {
         let host = server.host.as_deref()?;
         self.guests_of(&server.id)
             .find(|guest| is_same_host(&guest.host, host))
+    }
+
+    /// The same report, unless it is stale.
+    pub(crate) fn current_guest_at_home(self, server: &Server) -> Option<&'a Guest> {
+        self.guest_at_home(server).filter(|guest| guest.is_current)
     }
 }
 
@@ -96,8 +137,11 @@ impl Server {
     /// Whether a user has stopped, deleted or put aside the instance. Nova also stops an instance when its guest is
     /// down, and only the action history distinguishes the two cases.
     pub(crate) fn is_unwanted(&self) -> bool {
-        let is_stopped = self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true);
-        (is_stopped || self.is_deleting() || DORMANT_STATES.contains(&self.vm_state.as_str()))
-            && !self.is_starting()
+        if self.is_starting() {
+            return false;
+        }
+        let is_stopped_by_user =
+            self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true);
+        is_stopped_by_user || self.is_deleting() || DORMANT_STATES.contains(&self.vm_state.as_str())
     }
 }

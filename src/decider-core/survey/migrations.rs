@@ -53,7 +53,7 @@ impl Server {
             && self
                 .host
                 .as_ref()
-                .is_some_and(|it| !it.eq_ignore_ascii_case(nova_host))
+                .is_some_and(|host| !host.eq_ignore_ascii_case(nova_host))
     }
 
     /// Whether the instance is in `error` without a task: Nova has given up on it, or an administrator has reset its
@@ -111,56 +111,80 @@ impl<'a> HostInstances<'a> {
 
     /// Whether the agent last reported this guest as active although Nova has evacuated it or is evacuating it.
     pub(crate) fn is_duplicated(self, guest: &Guest) -> bool {
-        let is_under_way = |row: &Migration| match self.resident(&guest.instance) {
-            Some(server) => server.is_rebuilding() && (row.is_open() || row.status == "done"),
+        guest.is_active()
+            && self
+                .evacuations_of(&guest.instance)
+                .any(|row| self.is_under_way_or_done(row) && !self.is_superseded_by_return(row))
+    }
+
+    /// Whether an evacuation from the host may start its guest elsewhere, or has done so. Nova changes `done` to
+    /// `completed` once the old guest is destroyed.
+    fn is_under_way_or_done(self, row: &Migration) -> bool {
+        let is_done = row.status == "done";
+        match self.resident(&row.instance) {
+            Some(server) => server.is_rebuilding() && (row.is_open() || is_done),
             // Ignore an unclaimed record: it may date from an earlier time when the instance was on this host.
-            None => row.is_open() && !row.is_unclaimed() || row.status == "done",
-        };
-        // Nova can leave a record `done` or `accepted` although the instance has since come back, or is on its way.
-        let is_superseded = |row: &Migration| {
-            let mut later = self
-                .migrations_of(&row.instance)
-                .filter(|it| it.id > row.id);
-            later.any(|it| self.is_host(it.destination.as_deref()) && !it.has_failed())
-        };
-        let mut rows = self.evacuations_of(&guest.instance);
-        guest.is_active() && rows.any(|row| is_under_way(row) && !is_superseded(row))
+            None => (row.is_open() && !row.is_unclaimed()) || is_done,
+        }
+    }
+
+    /// Whether a later migration leads back to the host. Nova can leave a record `done` or `accepted` although the
+    /// instance has since come back, or is on its way.
+    fn is_superseded_by_return(self, row: &Migration) -> bool {
+        self.migrations_of(&row.instance).any(|later| {
+            later.id > row.id && self.is_host(later.destination.as_deref()) && !later.has_failed()
+        })
     }
 
     /// The migrations to the host that are open or may have left a guest on it, and for which another incident waits.
     pub(crate) fn incoming_migrations(self) -> impl Iterator<Item = &'a Migration> {
-        let rows = self
-            .migrations
-            .iter()
-            .filter(move |row| self.is_host(row.destination.as_deref()) && !row.has_succeeded());
-        rows.filter(move |row| {
-            let source = row
-                .source
-                .as_ref()
-                .and_then(|host| self.fences.incident_on(host));
-            source.is_some_and(|incident| {
-                if row.is_evacuation() {
-                    let instance = incident.instances.get(&row.instance);
-                    instance.is_some_and(|it| {
-                        row.id > it.migration_floor
-                            && matches!(it.state, InstanceState::Moving | InstanceState::Failed)
-                    })
-                } else {
-                    row.is_open() || self.own_guest(&row.instance).is_some_and(Guest::is_active)
-                }
-            })
+        self.migrations.iter().filter(move |row| {
+            self.is_host(row.destination.as_deref())
+                && !row.has_succeeded()
+                && self.is_awaited_by_source(row)
         })
+    }
+
+    /// Whether the source of a migration to the host has an incident that waits for the migration's outcome.
+    fn is_awaited_by_source(self, row: &Migration) -> bool {
+        let Some(incident) = row
+            .source
+            .as_ref()
+            .and_then(|source| self.fences.incident_on(source))
+        else {
+            return false;
+        };
+        if row.is_evacuation() {
+            incident
+                .instances
+                .get(&row.instance)
+                .is_some_and(|instance| {
+                    let is_latest_request = row.id > instance.migration_floor;
+                    is_latest_request
+                        && matches!(
+                            instance.state,
+                            InstanceState::Moving | InstanceState::Failed
+                        )
+                })
+        } else {
+            row.is_open() || self.own_guest(&row.instance).is_some_and(Guest::is_active)
+        }
     }
 
     pub(crate) fn last_migration_of(self, id: &str) -> Option<&'a Migration> {
         self.migrations_of(id).max_by_key(|row| row.id)
     }
 
+    /// The ID of the instance's latest migration that took effect.
+    pub(super) fn last_success_of(self, id: &str) -> Option<u64> {
+        let successes = self.migrations_of(id).filter(|row| row.has_succeeded());
+        successes.map(|row| row.id).max()
+    }
+
     /// The evacuations and live migrations since the instance's last successful move that may have left something
     /// behind. An evacuation for which the scheduler has found no host has not.
     pub(crate) fn unfinished_moves(self, id: &str) -> impl Iterator<Item = &'a Migration> {
-        let successes = self.migrations_of(id).filter(|row| row.has_succeeded());
-        let last_success = successes.map(|row| row.id).max();
+        let last_success = self.last_success_of(id);
         self.migrations_of(id).filter(move |row| {
             let has_begun = row.is_live() || (row.is_evacuation() && row.status != "error");
             has_begun && Some(row.id) > last_success
@@ -211,14 +235,18 @@ impl<'a> HostInstances<'a> {
 
     /// The migrations that Nova may still be working on.
     pub(crate) fn open_migrations(self, server: &Server) -> impl Iterator<Item = &'a Migration> {
-        let rows = move || self.migrations_of(&server.id);
-        rows().filter(move |row| {
-            let has_left = server.task_state.is_none() && row.source != server.host;
-            let is_stale = server.is_idle_in_error()
-                || row.is_unclaimed() && has_left
-                || rows().any(|later| later.id > row.id && later.has_succeeded());
-            row.is_open() && !is_stale
-        })
+        self.migrations_of(&server.id)
+            .filter(move |row| row.is_open() && !self.is_outdated(row, server))
+    }
+
+    /// Whether Nova has only failed to close an open record.
+    fn is_outdated(self, row: &Migration, server: &Server) -> bool {
+        let has_left = server.task_state.is_none() && row.source != server.host;
+        if server.is_idle_in_error() || (row.is_unclaimed() && has_left) {
+            return true;
+        }
+        self.migrations_of(&server.id)
+            .any(|later| later.id > row.id && later.has_succeeded())
     }
 
     /// Returns the instance's latest migration if it is an unresolved evacuation: one that is still open, or that
@@ -240,10 +268,8 @@ impl<'a> HostInstances<'a> {
             // Nova recorded the move in an older migration record, or the instance was moved by other means.
             _ => self.open_migrations(server).next().is_none(),
         };
-        is_confirmed
-            && server.task_state.is_none()
-            && server.host.is_some()
-            && !self.is_here(server)
+        let is_on_another_host = server.host.is_some() && !self.is_here(server);
+        is_confirmed && is_on_another_host && server.task_state.is_none()
     }
 }
 

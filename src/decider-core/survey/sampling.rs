@@ -25,7 +25,8 @@ pub(crate) fn needed(
     ];
     rights
         .into_iter()
-        .filter_map(|(right, is)| is.then_some(right))
+        .filter(|(_, is_needed)| *is_needed)
+        .map(|(right, _)| right)
 }
 
 /// Chooses sample instances for each permission that any of `instances` needs. The samples cover as many projects as
@@ -51,9 +52,11 @@ pub(crate) fn samples<'a>(
 
 /// Chooses instances for each right that can be tested without the agents' reports of their disks.
 pub fn all_samples<'a>(servers: impl Iterator<Item = &'a Server> + Clone) -> Samples {
-    let instances = servers.clone().map(|it| (it, None));
+    let instances = servers.clone().map(|server| (server, None));
     let mut samples = samples(instances, &Policy::default(), true);
-    servers.for_each(|it| add(samples.entry(Right::Migrate).or_default(), it));
+    for server in servers {
+        add(samples.entry(Right::Migrate).or_default(), server);
+    }
     samples
 }
 
@@ -63,10 +66,11 @@ pub(crate) fn drain_samples<'a>(
     policy: &Policy,
 ) -> Samples {
     let mut migrated = Vec::new();
-    let instances = instances.inspect(|(it, _)| add(&mut migrated, it));
+    let instances = instances.inspect(|(server, _)| add(&mut migrated, server));
     let mut samples = samples(instances, policy, false);
     if !migrated.is_empty() {
-        samples.extend([Right::Migrate, Right::CleanUp].map(|it| (it, migrated.clone())));
+        samples.insert(Right::Migrate, migrated.clone());
+        samples.insert(Right::CleanUp, migrated);
     }
     samples
 }
@@ -75,15 +79,22 @@ pub(crate) fn drain_samples<'a>(
 /// once.
 fn add(samples: &mut Vec<Sample>, server: &Server) {
     if samples.len() == SAMPLES_MAX {
-        let count = |project: &str| samples.iter().filter(|it| it.project == project).count();
-        let is_new = count(&server.project) == 0;
-        match samples
-            .iter()
-            .rposition(|it| is_new && count(&it.project) > 1)
-        {
-            Some(index) => drop(samples.remove(index)),
-            None => return,
+        let count = |project: &str| {
+            samples
+                .iter()
+                .filter(|sample| sample.project == project)
+                .count()
+        };
+        if count(&server.project) > 0 {
+            return;
         }
+        let Some(redundant) = samples
+            .iter()
+            .rposition(|sample| count(&sample.project) > 1)
+        else {
+            return;
+        };
+        samples.remove(redundant);
     }
     samples.push(Sample {
         instance: server.id.clone(),
@@ -100,14 +111,19 @@ mod tests {
     #[test]
     fn samples_include_small_projects_when_one_project_has_many_instances() {
         let projects = ["big"; 20].into_iter().chain(["a", "big", "b"]);
-        let servers = Vec::from_iter(projects.map(|project| Server {
-            project: project.to_owned(),
-            has_ports: true,
-            ..Server::default()
-        }));
-        let instances = servers.iter().map(|it| (it, None));
+        let servers: Vec<Server> = projects
+            .map(|project| Server {
+                project: project.to_owned(),
+                has_ports: true,
+                ..Server::default()
+            })
+            .collect();
+        let instances = servers.iter().map(|server| (server, None));
         let samples = samples(instances, &Policy::default(), false);
-        let chosen = Vec::from_iter(samples[&Right::Ports].iter().map(|it| &*it.project));
+        let chosen: Vec<&str> = samples[&Right::Ports]
+            .iter()
+            .map(|sample| sample.project.as_str())
+            .collect();
         assert_eq!(chosen, ["big", "big", "big", "a", "b"]);
         assert!(!samples.contains_key(&Right::Volumes));
     }

@@ -28,33 +28,56 @@ pub(crate) enum OptOut {
 }
 
 impl Server {
+    /// Returns why the instance is not meant to be evacuated. The first rule that applies decides.
     pub(crate) fn opt_out(&self, policy: &Policy) -> Option<OptOut> {
-        let is_listed = policy.included_projects.contains(&self.project);
-        let own = METADATA_KEYS.iter().flat_map(|key| self.values(key));
-        let own = own.filter_map(boolean).min();
-        let marks = self
+        if policy.excluded_projects.contains(&self.project) {
+            return Some(OptOut::ExcludedProject);
+        }
+        let is_project_included = policy.included_projects.contains(&self.project);
+        if !is_project_included && !policy.included_projects.is_empty() {
+            return Some(OptOut::OtherProject);
+        }
+
+        // `false` sorts before `true`, so the minimum is an exclusion if there is one.
+        let metadata = METADATA_KEYS
+            .iter()
+            .flat_map(|key| self.values(key))
+            .filter_map(boolean)
+            .min();
+        let mark = self
             .marks
             .iter()
-            .filter_map(|(source, it)| Some((boolean(it.trim())?, *source)));
-        match (own, marks.min()) {
-            _ if policy.excluded_projects.contains(&self.project) => Some(OptOut::ExcludedProject),
-            _ if !is_listed && !policy.included_projects.is_empty() => Some(OptOut::OtherProject),
-            (Some(false), _) => Some(OptOut::Metadata),
-            (_, Some((false, source))) => Some(OptOut::Mark(source)),
-            (Some(true), _) => None,
-            _ if self.is_amphora() => Some(OptOut::Amphora),
-            (_, None) if policy.opt_in && !is_listed => Some(OptOut::Unmarked),
-            _ => None,
+            .filter_map(|(source, text)| Some((boolean(text.trim())?, *source)))
+            .min();
+        if metadata == Some(false) {
+            return Some(OptOut::Metadata);
         }
+        if let Some((false, source)) = mark {
+            return Some(OptOut::Mark(source));
+        }
+
+        // Only its own metadata can include an amphora.
+        if metadata == Some(true) {
+            return None;
+        }
+        if self.is_amphora() {
+            return Some(OptOut::Amphora);
+        }
+        if policy.opt_in && mark.is_none() && !is_project_included {
+            return Some(OptOut::Unmarked);
+        }
+        None
     }
 
     /// Whether the instance is an Octavia load balancer (an amphora). Octavia replaces a failed amphora itself, and an
     /// evacuated amphora would start without its keys.
     fn is_amphora(&self) -> bool {
+        // Octavia names it `amphora-UUID`.
         let id = self.name.strip_prefix("amphora-");
         id.is_some_and(|id| id.split('-').map(str::len).eq([8, 4, 4, 4, 12]))
     }
 
+    /// The values of a metadata key, in any letter case.
     pub(crate) fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         let entries = self
             .metadata

@@ -1,0 +1,44 @@
+//! Defines how far a guest is from its goal, and how long that may last before an operator is notified.
+
+use std::time::Duration;
+
+use crate::seconds;
+
+/// How long a guest may be blocked before an operator is notified.
+const BLOCKED_MAX: Duration = seconds(120);
+
+/// How long a guest may take to run before an operator is notified.
+const WAIT_MAX: Duration = seconds(300);
+
+/// Where a guest stands. Each text is a reason, and does not change from step to step.
+pub(super) enum Progress {
+    /// The entry has reached its goal.
+    Reached,
+    /// Nova or the host is working on it.
+    Waiting(&'static str),
+    /// Something prevents the start, but may end by itself.
+    Blocked(String),
+    /// Its ports or volumes are not known to belong to its host. The text has the remedy, since a start is none.
+    Disconnected(String),
+    /// Nothing is attempted until a person acts, or a limit or maintenance has ended.
+    Stuck(String),
+    /// Its owner or an operator has ruled a restart out.
+    Declined(String),
+}
+
+impl Progress {
+    pub(super) const AWAITS_CONNECTIONS: Progress =
+        Progress::Waiting("the ports and volumes of a guest have not been checked yet");
+
+    pub(super) const AWAITS_RUNNING_PERIOD: Progress =
+        Progress::Waiting("a guest has not run for 30 s yet");
+
+    /// How long a guest may stay in this state before an operator is notified.
+    pub(super) fn time_limit(&self) -> Duration {
+        match self {
+            Progress::Reached | Progress::Stuck(_) | Progress::Declined(_) => Duration::ZERO,
+            Progress::Blocked(_) | Progress::Disconnected(_) => BLOCKED_MAX,
+            Progress::Waiting(_) => WAIT_MAX,
+        }
+    }
+}

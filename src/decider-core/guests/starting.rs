@@ -1,0 +1,430 @@
+//! Decides whether a guest that is down and should run is started now, and sends the start or the hard reboot.
+//!
+//! A guest is started once. If it dies again, or has crashed, a further start counts against
+//! `crash_restarts_per_hour`. Beyond that limit, a guest that has not run since its host's failure is still tried every
+//! two minutes.
+
+use std::time::Duration;
+
+use ha_model::UtcTime;
+
+use super::connections::Check;
+use super::progress::Progress;
+use super::{connections, guard};
+use crate::survey::host_instances::HostInstances;
+use crate::turn::Turn;
+use crate::{
+    Action, Entry, Goal, Guest, Host, Incident, Mode, RETRY_PAUSE_MAX, Right, Server, Storage,
+    Timer, seconds,
+};
+
+/// How long a guest may be reported as stopped during or after its launch, which redefines the domain.
+const LAUNCH_TIME: Duration = seconds(10);
+
+/// The shortest pause before a hard reboot that has had no effect is repeated.
+const REBOOT_RETRY: Duration = seconds(60);
+
+/// How long Nova has to mark a guest as stopped. It may look for stopped guests only every ten minutes.
+const POWER_SYNC_WAIT: Duration = seconds(30);
+
+/// Maximum age of the test of the rights on which a hard reboot is based.
+const RIGHTS_AGE_MAX: Duration = seconds(10);
+
+/// What is known about a guest that is down.
+struct DownGuest<'a> {
+    /// The current report of the host on which Nova has the instance.
+    report: Option<&'a Guest>,
+    /// A time by which the guest was down.
+    since: UtcTime,
+    /// When the guest stopped again, if that was after its latest start.
+    died_at: Option<UtcTime>,
+    /// Whether a start would follow a crash or an earlier start, and so count against `crash_restarts_per_hour`.
+    is_restart: bool,
+    /// Whether it is a restart, and the report shows a crash.
+    has_crashed: bool,
+}
+
+/// Starts a guest that is down, once its host, Nova and the guard allow it.
+pub(super) fn start(
+    turn: &mut Turn<'_>,
+    incident: Option<&Incident>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+    entry: &mut Entry,
+) -> Progress {
+    if let Some(progress) = wait_for_host(turn, incident, server, host_instances) {
+        return progress;
+    }
+    let guest = DownGuest::new(incident, server, host_instances, entry);
+    if let Some(why) = guard::objection(turn, incident, server, host_instances, guest.since) {
+        return Progress::Blocked(why);
+    }
+    if server.task_state.is_some() || guest.may_be_launching(entry, turn.timer) {
+        return Progress::Waiting("Nova is working on an instance");
+    }
+    if !entry.is_approved
+        && let Some(progress) = wait_for_approval(turn, server, host_instances, entry, &guest)
+    {
+        return progress;
+    }
+    if entry.is_in_doubt(server) {
+        return Progress::Waiting("Nova has not shown who has stopped an instance");
+    }
+    if incident
+        .is_some_and(|incident| awaits_higher_priority(turn, incident, server, host_instances))
+    {
+        return Progress::Waiting("an instance with a higher priority is not running yet");
+    }
+    match connections::prepare_start(turn, server, host_instances, entry.is_approved) {
+        Check::Pending => return Progress::AWAITS_CONNECTIONS,
+        Check::Disconnected(why) => return Progress::Disconnected(why),
+        Check::Connected | Check::Unchecked(_) => {}
+    }
+    match choose_action(turn, server, host_instances, entry, &guest) {
+        Ok(action) => send(turn, action, server, entry, &guest),
+        Err(progress) => progress,
+    }
+}
+
+/// Since when a host has reported reachable storage without a gap.
+pub(super) fn reachable_since(turn: &Turn<'_>, host: &str) -> Option<UtcTime> {
+    match turn.facts.hosts.get(host)?.storage {
+        Storage::Reachable { since } => Some(since),
+        Storage::Lost { .. } | Storage::Unknown => None,
+    }
+}
+
+impl<'a> DownGuest<'a> {
+    fn new(
+        incident: Option<&Incident>,
+        server: &Server,
+        host_instances: HostInstances<'a>,
+        entry: &Entry,
+    ) -> Self {
+        let report = host_instances.current_guest_at_home(server);
+        let died_at = match (report, entry.started_at) {
+            (Some(report), Some(started_at)) if report.since > started_at => Some(report.since),
+            _ => None,
+        };
+        let is_restart = entry.is_crash || died_at.is_some();
+        DownGuest {
+            report,
+            since: incident.map_or(entry.since, |incident| {
+                incident.phase_since.max(entry.since)
+            }),
+            died_at,
+            is_restart,
+            has_crashed: is_restart && report.is_some_and(|report| report.has_crashed),
+        }
+    }
+
+    /// Whether the guest may only look stopped, because a launch is redefining its domain.
+    fn may_be_launching(&self, entry: &Entry, timer: Timer) -> bool {
+        let is_recent = |at| timer.held(at) < LAUNCH_TIME;
+        let was_just_started = entry.started_at.is_some_and(is_recent);
+        let has_just_stopped = !self.has_crashed && self.died_at.is_some_and(is_recent);
+        was_just_started || has_just_stopped
+    }
+}
+
+/// Returns what keeps the decider from starting a guest on the host on which Nova has it.
+fn wait_for_host(
+    turn: &Turn<'_>,
+    incident: Option<&Incident>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Option<Progress> {
+    let nova_host = server.host.as_deref().unwrap_or_default();
+    let mut services = turn.services.by_host.iter();
+    let home = services.find(|(_, history)| history.service.host.eq_ignore_ascii_case(nova_host));
+
+    let is_here = host_instances.is_here(server);
+    if !is_here {
+        if home.is_some_and(|(agent, _)| is_owed_by(agent, &server.id, host_instances)) {
+            return Some(Progress::Waiting("its new host's trouble comes first"));
+        }
+        if let Some(progress) = wait_for_move(incident, server, host_instances) {
+            return Some(progress);
+        }
+    }
+
+    let is_ready = home.is_some_and(|(agent, history)| {
+        let is_service_up =
+            history.service.is_up || (is_here && reports_while_forced_down(turn, incident));
+        let reaches_storage = turn.facts.hosts.get(agent).is_some_and(Host::is_healthy);
+        is_service_up && reaches_storage
+    });
+    if is_ready {
+        None
+    } else {
+        Some(Progress::Waiting(
+            "the host's storage or its Nova service is not up yet",
+        ))
+    }
+}
+
+/// Whether that host's incident, or its own ledger of crashes, has to get the guest running.
+fn is_owed_by(agent: &str, id: &str, host_instances: HostInstances<'_>) -> bool {
+    let fences = host_instances.fences;
+    let in_incident = fences
+        .incidents
+        .get(agent)
+        .and_then(|incident| incident.ledger.get(id));
+    let in_crashes = fences
+        .records
+        .get(agent)
+        .and_then(|record| record.ledger.get(id));
+    in_incident.is_some_and(Entry::should_run) || in_crashes.is_some_and(Entry::should_run)
+}
+
+/// For an instance on another host, returns why its disks and ports there cannot be trusted. They can if this incident
+/// has moved it there with its disks, or a completed migration has.
+fn wait_for_move(
+    incident: Option<&Incident>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Option<Progress> {
+    let evacuated = incident
+        .and_then(|incident| incident.instances.get(&server.id))
+        .filter(|instance| instance.destination == server.host);
+    match evacuated {
+        Some(instance) if instance.are_disks_accepted => None,
+        Some(_) => Some(Progress::Waiting("its disks are not compared yet")),
+        None if host_instances.has_migrated(server) => None,
+        // After a failed migration, the disks and ports on that host may be the outdated ones.
+        None => {
+            let home = server.host.as_deref().unwrap_or_default();
+            let why = format!("Nova has it on {home}, where it does not run");
+            Some(Progress::Blocked(why))
+        }
+    }
+}
+
+/// Whether the service of the turn's host has reported in this phase, and is not stale. Nova shows a service that the
+/// decider has forced down as down, whatever it reports.
+fn reports_while_forced_down(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
+    let case = &turn.case;
+    let has_reported = case
+        .nova
+        .report()
+        .is_some_and(|report| report.after.id > turn.memory.phase_mark);
+    let is_stale = case
+        .service_still_for()
+        .is_some_and(|still_for| still_for >= case.stale_period());
+    incident.is_some_and(|incident| incident.has_forced_down) && has_reported && !is_stale
+}
+
+/// Returns the first objection to a start that an operator's approval would lift.
+fn wait_for_approval(
+    turn: &Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+    entry: &Entry,
+    guest: &DownGuest<'_>,
+) -> Option<Progress> {
+    let is_here = host_instances.is_here(server);
+
+    // An evacuated guest that has run and then stopped without a crash may have been migrated, and run elsewhere. The
+    // guard accepts a list from after this incident's fence, which may predate a migration from the new host.
+    let has_vanished = guest.report.is_none() && entry.started_at.is_some();
+    let has_stopped_without_crash = !guest.has_crashed && (guest.died_at.is_some() || has_vanished);
+    if server.vm_state == "error" && !is_here && has_stopped_without_crash {
+        let why = "it has stopped on its new host and is in error; a failed migration may have left it running elsewhere";
+        return Some(Progress::Stuck(why.to_owned()));
+    }
+
+    // A guest that fails to launch after its host's failure is tried every two minutes, whatever the limit.
+    let fails_to_launch = !entry.is_crash && !guest.has_crashed;
+    let is_slow_retry = fails_to_launch && turn.timer.is_due(entry.started_at, RETRY_PAUSE_MAX);
+    if guest.is_restart
+        && !is_slow_retry
+        && let Some(refusal) = restart_refusal(turn, server)
+    {
+        return Some(refusal);
+    }
+
+    // An operator may be working on the host. A drain's maintenance is meant for an empty host, and delays nothing.
+    let is_operators_maintenance =
+        turn.case.host.is_in_maintenance() && !turn.case.record.has_maintenance;
+    if is_here && is_operators_maintenance {
+        return Some(Progress::Blocked("its host is in maintenance".to_owned()));
+    }
+    None
+}
+
+/// Returns why the policy does not allow another restart.
+fn restart_refusal(turn: &Turn<'_>, server: &Server) -> Option<Progress> {
+    let policy = &turn.case.policy;
+    let restarts = turn.case.record.restarts(&server.id, turn.timer);
+    if let Some(why) = server.opt_out(policy) {
+        Some(Progress::Declined(why.to_string()))
+    } else if turn.case.mode() == Mode::Observe {
+        let why = "the cluster is in observe mode";
+        Some(Progress::Declined(why.to_owned()))
+    } else if policy.crash_restarts_per_hour == 0 {
+        let why = "its guest has died, and crash_restarts_per_hour is 0";
+        Some(Progress::Declined(why.to_owned()))
+    } else if restarts >= policy.crash_restarts_per_hour as usize {
+        let why = format!("it was already restarted {restarts} times within an hour");
+        Some(Progress::Stuck(why))
+    } else {
+        None
+    }
+}
+
+/// Whether a guest with a higher priority on the same host was started within `priority_wait`, and does not run yet.
+fn awaits_higher_priority(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let policy = &turn.case.policy;
+    let Some(limit) = policy.priority_wait else {
+        return false;
+    };
+    if !host_instances.is_here(server) {
+        return false;
+    }
+    let is_being_started = |entry: &Entry| {
+        let awaited_since = entry.started_at.unwrap_or(incident.phase_since);
+        entry.goal == Goal::Start && turn.timer.age(awaited_since) < limit
+    };
+    host_instances.residents().any(|other| {
+        other.outranks(server, policy)
+            && incident.ledger.get(&other.id).is_some_and(is_being_started)
+            && !host_instances
+                .own_guest(&other.id)
+                .is_some_and(Guest::is_active)
+    })
+}
+
+/// Chooses the request that starts an instance in its present state, or returns why none can be sent yet. Nova starts an
+/// instance that is active or in error only with a hard reboot.
+fn choose_action(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+    entry: &Entry,
+    guest: &DownGuest<'_>,
+) -> Result<Action, Progress> {
+    let instance = server.id.clone();
+    let state = server.vm_state.as_str();
+    if state == "stopped" {
+        return Ok(Action::Start { instance });
+    }
+    if state == "error" || (state == "active" && guest.has_crashed) {
+        check_reboot_rights(turn, server, host_instances)?;
+        return Ok(Action::Reboot { instance });
+    }
+
+    // Otherwise wait until Nova marks the instance as stopped. Only the first start on its own host stops waiting.
+    let is_first_start_here = entry.started_at.is_none() && host_instances.is_here(server);
+    let has_waited_enough =
+        state == "active" && is_first_start_here && is_power_sync_overdue(turn, guest);
+    if has_waited_enough && check_reboot_rights(turn, server, host_instances).is_ok() {
+        return Ok(Action::Reboot { instance });
+    }
+    Err(Progress::Waiting(
+        "Nova has not noticed yet that guests are down",
+    ))
+}
+
+/// Whether nova-compute has been running for a while without noticing that the guest is down.
+fn is_power_sync_overdue(turn: &Turn<'_>, guest: &DownGuest<'_>) -> bool {
+    let Some(report) = guest.report else {
+        return false;
+    };
+    let since = report.since.max(guest.since);
+    let service_report = turn.case.nova.report();
+    let has_reported_since = service_report.is_some_and(|report| report.after.sent_at >= since);
+    turn.timer.held(since) >= POWER_SYNC_WAIT && has_reported_since
+}
+
+/// Checks that the rights to the instance's volumes are proven, and repeats an old test of them. In a reboot, Nova deletes
+/// the block device mapping of every volume that the requester cannot see in Cinder.
+fn check_reboot_rights(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Result<(), Progress> {
+    const UNTESTED: Progress = Progress::Waiting("the decider's rights have not been tested");
+
+    if server.volumes.is_empty() {
+        return Ok(());
+    }
+    let last_test = turn.memory.rights.as_ref();
+    let is_test_recent = last_test.is_some_and(|test| turn.timer.age(test.at) <= RIGHTS_AGE_MAX);
+    if !is_test_recent {
+        turn.check_rights(false);
+    }
+    let Some(preflight) = host_instances.preflight else {
+        return Err(UNTESTED);
+    };
+
+    // An old test can show that a right is missing, but only a recent one proves it.
+    let problem = host_instances
+        .rights(server)
+        .filter(|right| matches!(right, Right::Volumes | Right::Keys))
+        .find_map(|right| match preflight.rights.get(&right) {
+            Some(access) => access.problem(right),
+            None => Some(format!("the right to {} was not tested", right.verb())),
+        });
+    match problem {
+        Some(why) => Err(Progress::Stuck(why)),
+        None if is_test_recent => Ok(()),
+        None => Err(UNTESTED),
+    }
+}
+
+/// Sends a new start at once, and repeats one that has had no effect on the retry schedule.
+fn send(
+    turn: &mut Turn<'_>,
+    action: Action,
+    server: &Server,
+    entry: &mut Entry,
+    guest: &DownGuest<'_>,
+) -> Progress {
+    let timer = turn.timer;
+    let last_failure = turn
+        .ended(&action)
+        .and_then(|ended| ended.result.clone().err());
+    let is_new = entry.started_at.is_none() || guest.died_at.is_some() || entry.is_approved;
+    let is_reboot = matches!(action, Action::Reboot { .. });
+    let verb = if guest.has_crashed {
+        "restarting the crashed guest"
+    } else if is_reboot {
+        "rebooting"
+    } else {
+        "starting"
+    };
+    let what = format!("{verb} {}", server.label());
+
+    // The agent may not have reported yet that an earlier start has worked, least of all after an outage.
+    let reporting_since = guest
+        .report
+        .and_then(|report| reachable_since(turn, &report.host));
+    let may_have_worked =
+        is_reboot && !timer.is_due(entry.started_at.max(reporting_since), REBOOT_RETRY);
+    let is_sent = if is_new {
+        turn.act(action, what)
+    } else if may_have_worked {
+        false
+    } else {
+        turn.ensure(action, &what)
+    };
+
+    if is_sent {
+        entry.note_start(timer.now);
+        connections::forget(turn, server);
+        if guest.is_restart {
+            turn.case
+                .record
+                .note_crash(&server.id, timer.now, true, timer);
+        }
+    }
+    match last_failure {
+        Some(failure) if !is_new => Progress::Blocked(format!("Nova did not start it: {failure}")),
+        _ => Progress::AWAITS_RUNNING_PERIOD,
+    }
+}
