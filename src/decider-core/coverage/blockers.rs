@@ -47,19 +47,24 @@ impl Blocker {
 
 /// Returns one blocker per reason, considering only hosts that have instances and are not in `observe` mode.
 pub fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
+    // For each reason, its first finding and the hosts that have it.
     let mut found: BTreeMap<Reason, (&Finding, Vec<&str>)> = BTreeMap::new();
-    let is_acted_on = |it: &&HostRow| it.mode != Mode::Observe && !it.instances.is_empty();
+    let is_acted_on = |row: &&HostRow| row.mode != Mode::Observe && !row.instances.is_empty();
     for row in rows.iter().filter(is_acted_on) {
-        let findings = row.instances.iter().flat_map(|it| &it.findings);
+        let findings = row.instances.iter().flat_map(|instance| &instance.findings);
         for finding in row.findings.iter().chain(findings) {
-            if Blocker::reasons().any(|it| it == finding.reason) {
+            if Blocker::reasons().any(|reason| reason == finding.reason) {
                 let (_, hosts) = found.entry(finding.reason).or_insert((finding, Vec::new()));
-                hosts.extend((hosts.last() != Some(&&*row.host)).then_some(&*row.host));
+                // Several instances of one host can have the same reason.
+                if hosts.last() != Some(&row.host.as_str()) {
+                    hosts.push(&row.host);
+                }
             }
         }
     }
     let blocker = |(reason, (first, hosts)): (Reason, (&Finding, Vec<&str>))| {
-        let (names, why) = (name_list(&hosts), &first.message);
+        let names = name_list(&hosts);
+        let why = &first.message;
         Blocker {
             code: reason.to_string(),
             is_of_cloud: OF_CLOUD.contains(&reason),

@@ -40,15 +40,19 @@ impl<'a> Spare<'a> {
             Ok(free) => free,
             Err(why) => return (None, caveat(format!("capacity is not estimated: {why}"))),
         };
-        let providers = HostNames::from_iter(free.keys().map(String::as_str));
-        let (mut targets, mut unmatched) = (Vec::new(), Vec::new());
-        for (name, service) in services
-            .iter()
-            .filter(|(_, it)| it.is_target() || it.is_reserved())
-        {
+        let providers: HostNames<'_> = free.keys().map(String::as_str).collect();
+        let mut targets = Vec::new();
+        let mut unmatched = Vec::new();
+        for (name, service) in services {
+            if !service.is_target() && !service.is_reserved() {
+                continue;
+            }
             match providers.resolve(&service.host) {
                 Resolved::Host(provider) => {
-                    targets.extend(free.get(provider).map(|it| (&**name, *it)));
+                    targets.extend(
+                        free.get(provider)
+                            .map(|resources| (name.as_str(), *resources)),
+                    );
                 }
                 // Ironic's providers are named after its nodes.
                 Resolved::Unknown if service.may_be_ironic && !agents.contains_key(name) => {}
@@ -60,7 +64,8 @@ impl<'a> Spare<'a> {
         if targets.is_empty() && !unmatched.is_empty() {
             return (None, caveat(format!("capacity is not estimated: {cause}")));
         }
-        let free = BTreeMap::from_iter(targets.iter().copied());
+        let free = targets.iter().copied().collect();
+        // A reserved host counts only for the failed hosts that it matches, so `without` adds it.
         targets.retain(|(name, _)| services.get(*name).is_some_and(Service::is_target));
         let typical = average_size(cloud);
         targets.sort_by_key(|(_, free)| Reverse(free.room_for(typical)));
@@ -68,15 +73,18 @@ impl<'a> Spare<'a> {
         let spare = Spare {
             emptiest: targets,
             free,
-            reserved: services.iter().filter(|(_, it)| it.is_reserved()).collect(),
+            reserved: services
+                .iter()
+                .filter(|(_, service)| service.is_reserved())
+                .collect(),
             services,
             agents,
         };
+        if unmatched.is_empty() {
+            return (Some(spare), None);
+        }
         let message = format!("the capacity estimate counts hosts as full: {cause}");
-        (
-            Some(spare),
-            caveat(message).filter(|_| !unmatched.is_empty()),
-        )
+        (Some(spare), caveat(message))
     }
 
     /// Describes a host for the estimate of its cluster's headroom. Call it before `place`.
@@ -84,24 +92,32 @@ impl<'a> Spare<'a> {
         let is_healthy = self.agents.get(host).is_some_and(Host::is_healthy);
         let evacuable = residents
             .iter()
-            .filter(|it| worst(&it.findings) != Protection::Unprotected);
-        let free = self.free.get(host).filter(|_| is_healthy);
+            .filter(|resident| worst(&resident.findings) != Protection::Unprotected);
+        let free = if is_healthy {
+            self.free.get(host)
+        } else {
+            None
+        };
         Member {
             free: free.copied().unwrap_or_default(),
-            load: evacuable.map(|it| it.workload.server.size).collect(),
+            load: evacuable
+                .map(|resident| resident.workload.server.size)
+                .collect(),
         }
     }
 
     /// Returns the free capacity that is left for the instances of these failed hosts, reserved hosts included.
     pub(super) fn without(&self, failed: &BTreeSet<&str>) -> Vec<Resources> {
         let mut reserves = Vec::new();
-        for (host, service) in failed
-            .iter()
-            .filter_map(|it| self.agents.get(*it).zip(self.services.get(*it)))
-        {
-            for (name, _) in
-                matching_reserves(self.reserved.iter().copied(), self.agents, host, service)
-            {
+        for failed_name in failed {
+            let Some(host) = self.agents.get(*failed_name) else {
+                continue;
+            };
+            let Some(service) = self.services.get(*failed_name) else {
+                continue;
+            };
+            let reserved = self.reserved.iter().copied();
+            for (name, _) in matching_reserves(reserved, self.agents, host, service) {
                 if !reserves.contains(&name) {
                     reserves.push(name);
                 }
@@ -121,16 +137,21 @@ impl<'a> Spare<'a> {
     /// instance that does not fit.
     pub(super) fn place(&self, host: &str, residents: &mut [Resident<'_>], policy: &Policy) {
         let mut free = self.without(&[host].into());
-        let ranks = ranks(residents.iter().map(|one| &one.workload.server), policy);
-        residents.sort_by_cached_key(|one| {
-            let id = one.workload.server.id.as_str();
+        let ranks = ranks(
+            residents.iter().map(|resident| &resident.workload.server),
+            policy,
+        );
+        residents.sort_by_cached_key(|resident| {
+            let id = resident.workload.server.id.as_str();
             (ranks.get(id), id)
         });
         for resident in residents {
             let size = resident.workload.server.size;
-            if worst(&resident.findings) == Protection::Unprotected
-                || free.iter_mut().any(|free| free.take(size))
-            {
+            // An instance that would not be evacuated takes no room.
+            if worst(&resident.findings) == Protection::Unprotected {
+                continue;
+            }
+            if free.iter_mut().any(|free| free.take(size)) {
                 continue;
             }
             let message = format!(
@@ -152,8 +173,11 @@ impl Resources {
 }
 
 fn average_size(cloud: &Cloud) -> Resources {
-    let average = |of: fn(Resources) -> u64| {
-        let amounts = cloud.workloads.iter().map(|one| of(one.server.size));
+    let average = |amount_of: fn(Resources) -> u64| {
+        let amounts = cloud
+            .workloads
+            .iter()
+            .map(|workload| amount_of(workload.server.size));
         amounts.fold(0, u64::saturating_add) / cloud.workloads.len().max(1) as u64
     };
     Resources {

@@ -27,12 +27,18 @@ impl Domains<'_> {
                 members.entry(domain).or_default().insert(name);
             }
         }
-        let servers = input.cloud.workloads.iter().map(|it| &it.server);
-        let sizes = servers.map(|it| (it.id.as_str(), it.size)).collect();
+        let servers = input
+            .cloud
+            .workloads
+            .iter()
+            .map(|workload| &workload.server);
+        let sizes = servers
+            .map(|server| (server.id.as_str(), server.size))
+            .collect();
         let outcomes = members
             .iter()
             .map(|(domain, lost)| self.outcome(domain, lost, &sizes));
-        outcomes.filter(|it| it.hosts > 0).collect()
+        outcomes.filter(|outcome| outcome.hosts > 0).collect()
     }
 
     fn outcome(
@@ -43,30 +49,42 @@ impl Domains<'_> {
     ) -> DomainOutcome {
         let decider = &self.rehearsal.input.facts.decider;
         let mut deciders = decider.standbys.iter().chain([&decider.host]);
-        let has_decider = deciders.any(|it| !lost.iter().any(|host| is_same_host(it, host)));
+        let has_decider =
+            deciders.any(|decider| !lost.iter().any(|host| is_same_host(decider, host)));
         let mut powered_off = decider.powered_off.clone();
-        let mut free = self.spare.map(|it| it.without(lost));
+        let mut free = self.spare.map(|spare| spare.without(lost));
         let mut outcome = DomainOutcome {
             domain: domain.to_owned(),
             ..DomainOutcome::default()
         };
         for (row, mut case) in self.deaths(lost) {
             outcome.hosts += 1;
+            // The fences of the earlier hosts count against the hourly limit.
             case.decider.powered_off.clone_from(&powered_off);
             let closed = host::of_gates(&case);
-            let of_host = HostFailure::PowerLoss
-                .obstacle(row.findings.iter().chain(&closed))
-                .or((!has_decider).then_some(Reason::OwnHost));
-            for instance in row.instances.iter().filter(|it| !it.is_opted_out()) {
-                let own = HostFailure::PowerLoss.obstacle(instance.findings.iter());
-                let obstacle = of_host.into_iter().chain(own).min().or_else(|| {
+            let mut of_host = HostFailure::PowerLoss.obstacle(row.findings.iter().chain(&closed));
+            if of_host.is_none() && !has_decider {
+                of_host = Some(Reason::OwnHost);
+            }
+            for instance in row
+                .instances
+                .iter()
+                .filter(|instance| !instance.is_opted_out())
+            {
+                let of_instance = HostFailure::PowerLoss.obstacle(instance.findings.iter());
+                let mut obstacle = of_host.into_iter().chain(of_instance).min();
+                if obstacle.is_none() {
+                    // The host is fenced for this instance, which then takes room if the capacity is known.
                     if case.may_be_working() {
                         powered_off.insert(row.host.clone());
                     }
-                    let size = *sizes.get(instance.id.as_str())?;
-                    let fits = free.as_mut()?.iter_mut().any(|it| it.take(size));
-                    (!fits).then_some(Reason::NoCapacityEstimated)
-                });
+                    if let Some(size) = sizes.get(instance.id.as_str())
+                        && let Some(free) = &mut free
+                        && !free.iter_mut().any(|free| free.take(*size))
+                    {
+                        obstacle = Some(Reason::NoCapacityEstimated);
+                    }
+                }
                 match obstacle {
                     Some(reason) => *outcome.reasons.entry(reason).or_default() += 1,
                     None => outcome.recovered += 1,
@@ -79,40 +97,48 @@ impl Domains<'_> {
 
     /// Returns the case of each lost compute host at the time when its Ceph sessions have ended.
     fn deaths(&self, lost: &BTreeSet<&str>) -> Vec<(&HostRow, Case)> {
-        let mut deaths = Vec::from_iter(lost.iter().filter_map(|name| {
-            let (row, impact) = self.hosts.get(name)?;
-            let host = self.rehearsal.input.facts.hosts.get(*name)?;
-            Some((*row, self.rehearsal.death(name, host, *impact)))
-        }));
-        let is_new = |row: &HostRow| usize::from(!self.rehearsal.counts_as_failed(&row.host));
-        let mut new_failures: HashMap<&str, usize> = HashMap::new();
-        for (row, _) in &deaths {
-            *new_failures.entry(&row.cluster).or_default() += is_new(row);
+        let mut deaths = Vec::new();
+        let mut new_failures_by_cluster: HashMap<&str, usize> = HashMap::new();
+        for name in lost {
+            if let Some((row, impact)) = self.hosts.get(name)
+                && let Some(host) = self.rehearsal.input.facts.hosts.get(*name)
+            {
+                deaths.push((*row, self.rehearsal.death(name, host, *impact)));
+                if !self.rehearsal.counts_as_failed(&row.host) {
+                    *new_failures_by_cluster.entry(&row.cluster).or_default() += 1;
+                }
+            }
         }
+
+        // Each case shows the death of one host alone, so add the effects of the others.
         for (row, case) in &mut deaths {
             case.ceph_clients = self.ceph_clients(case);
             case.is_gone = case.ceph_clients.has_no_session();
-            let failed = new_failures.get(row.cluster.as_str()).copied();
-            case.peers.failed += failed.unwrap_or_default() - is_new(row);
-            for probe in case
-                .host
-                .probes
-                .iter_mut()
-                .filter(|it| lost.contains(it.observer.as_str()))
-            {
-                probe.result = ProbeResult::Unknown;
-                case.peers.observers_silent += 1;
+            if let Some(new_failures) = new_failures_by_cluster.get(row.cluster.as_str()) {
+                case.peers.failed += new_failures;
+            }
+            if !self.rehearsal.counts_as_failed(&row.host) {
+                // The case has already counted its own host.
+                case.peers.failed -= 1;
+            }
+            for probe in &mut case.host.probes {
+                if lost.contains(probe.observer.as_str()) {
+                    probe.result = ProbeResult::Unknown;
+                    case.peers.observers_silent += 1;
+                }
             }
         }
         deaths
     }
 
+    /// Predicts what Ceph would show once the sessions of the dead host have ended.
     fn ceph_clients(&self, case: &Case) -> CephClients {
         let guests = || self.reports.guests_on(&case.name).iter();
-        let has_session = guests().any(|it| it.is_active() && it.uses_ceph(case.record.ceph()));
+        let has_session =
+            guests().any(|guest| guest.is_active() && guest.uses_ceph(case.record.ceph()));
         if !has_session || !case.knows_ceph_clients() {
             CephClients::Unknown
-        } else if guests().all(|it| case.record.is_witnessed(it)) {
+        } else if guests().all(|guest| case.record.is_witnessed(guest)) {
             CephClients::Gone
         } else {
             CephClients::Absent

@@ -42,9 +42,10 @@ impl HostFailure {
         self,
         findings: impl Iterator<Item = &'a Finding>,
     ) -> Option<Reason> {
-        let obstacles = findings
-            .filter(|it| it.effect != Protection::Protected || self.is_stopped_by(it.reason));
-        obstacles.map(|it| it.reason).min()
+        let obstacles = findings.filter(|finding| {
+            finding.effect != Protection::Protected || self.is_stopped_by(finding.reason)
+        });
+        obstacles.map(|finding| finding.reason).min()
     }
 
     /// Whether a warning means that this failure waits for a person.
@@ -67,17 +68,17 @@ impl HostFailure {
 /// Returns the outcome of each kind of failure for the instances of these hosts.
 pub fn outcomes(hosts: &[HostRow]) -> [FailureOutcome; 3] {
     HostFailure::ALL.map(|failure| {
-        let (mut recovered, mut reasons) = (0, BTreeMap::new());
-        let all = hosts
-            .iter()
-            .flat_map(|it| it.instances.iter().map(move |one| (it, one)));
-        for (host, instance) in all {
-            if instance.is_opted_out() {
-                continue;
-            }
-            match failure.obstacle(host.findings.iter().chain(&instance.findings)) {
-                Some(reason) => *reasons.entry(reason).or_default() += 1,
-                None => recovered += 1,
+        let mut recovered = 0;
+        let mut reasons = BTreeMap::new();
+        for host in hosts {
+            for instance in &host.instances {
+                if instance.is_opted_out() {
+                    continue;
+                }
+                match failure.obstacle(host.findings.iter().chain(&instance.findings)) {
+                    Some(reason) => *reasons.entry(reason).or_default() += 1,
+                    None => recovered += 1,
+                }
             }
         }
         FailureOutcome {
@@ -105,7 +106,7 @@ impl<'a> WithoutBmc<'a> {
         };
         if devices.external.iter().any(works) {
             WithoutBmc::Outlets
-        } else if devices.storage.iter().any(|it| works(&it.id)) {
+        } else if devices.storage.iter().any(|level| works(&level.id)) {
             WithoutBmc::Ceph(record.ceph())
         } else {
             WithoutBmc::Nothing

@@ -23,31 +23,36 @@ pub(super) fn by_cluster(clusters: BTreeMap<String, Vec<Member>>) -> BTreeMap<St
 
 /// Fails the largest hosts first, and counts them while the others have room for all their instances.
 fn failures(mut members: Vec<Member>) -> usize {
-    members.sort_by_cached_key(|it| {
-        let load = it
-            .load
-            .iter()
-            .map(|size| size.memory_mb)
-            .fold(0, u64::saturating_add);
-        Reverse((load.saturating_add(it.free.memory_mb), load))
+    members.sort_by_cached_key(|member| {
+        let sizes = member.load.iter().map(|size| size.memory_mb);
+        let used = sizes.fold(0, u64::saturating_add);
+        let total = used.saturating_add(member.free.memory_mb);
+        Reverse((total, used))
     });
-    let loaded = Vec::from_iter(members.iter().filter(|it| !it.load.is_empty()));
-    let all = Vec::from_iter(&members);
     let absorbs = |count: &usize| {
+        let largest: Vec<&Member> = members.iter().take(*count).collect();
         // An empty host may be the largest, but then the failure of a loaded one must fit too.
-        [&all, &loaded].iter().all(|order| {
-            let failed = order.get(..*count).unwrap_or(order);
-            let has_failed = |one: &&Member| failed.iter().any(|it| std::ptr::eq(*it, *one));
-            let others = members.iter().filter(|it| !has_failed(it));
-            let mut free = Vec::from_iter(others.map(|it| it.free));
-            let mut load = Vec::from_iter(failed.iter().flat_map(|it| &it.load));
-            load.sort_by_key(|size| Reverse(size.memory_mb));
-            load.into_iter()
-                .all(|size| free.iter_mut().any(|it| it.take(*size)))
-        })
+        let loaded = members.iter().filter(|member| !member.load.is_empty());
+        let largest_loaded: Vec<&Member> = loaded.take(*count).collect();
+        others_have_room(&members, &largest) && others_have_room(&members, &largest_loaded)
     };
+    // At least one host has to remain.
     let counts = 1..members.len().min(FAILURES_MAX + 1);
     counts.take_while(absorbs).count()
+}
+
+/// Whether the instances of the `failed` members fit on the others, placing the largest first.
+fn others_have_room(members: &[Member], failed: &[&Member]) -> bool {
+    let has_failed = |member: &Member| failed.iter().any(|other| std::ptr::eq(*other, member));
+    let mut free: Vec<Resources> = members
+        .iter()
+        .filter(|member| !has_failed(member))
+        .map(|member| member.free)
+        .collect();
+    let mut load: Vec<&Resources> = failed.iter().flat_map(|member| &member.load).collect();
+    load.sort_by_key(|size| Reverse(size.memory_mb));
+    load.into_iter()
+        .all(|size| free.iter_mut().any(|free| free.take(*size)))
 }
 
 #[cfg(test)]

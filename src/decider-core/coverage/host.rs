@@ -9,6 +9,7 @@ use crate::judge::gates;
 use crate::judge::verdict;
 use crate::{Case, Cause, FenceImpact, Gate, GateReport, Host, Incident, Mode, Storage, Verdict};
 
+/// Returns the findings about one host. They apply to all its instances.
 pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, impact: FenceImpact) -> Vec<Finding> {
     let input = rehearsal.input;
     let mut findings = Vec::new();
@@ -24,7 +25,7 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, impact: FenceImpac
         return findings;
     };
     let incident = input.state.stored.incidents.get(name);
-    if let Some(incident) = incident.filter(|it| !it.is_draining()) {
+    if let Some(incident) = incident.filter(|incident| !incident.is_draining()) {
         findings.push(open_incident(incident));
         return findings;
     }
@@ -76,18 +77,19 @@ fn no_incident(case: &Case) -> Option<Finding> {
     match (found.verdict, case.host.excuse) {
         (Verdict::NotEvaluated, Some(_)) => Some(Reason::Excused.because(message)),
         (Verdict::NotEvaluated, None) => Some(Reason::AgentUntrusted.because(message)),
-        _ => case
-            .record
-            .is_abandoned
-            .then(|| Reason::Abandoned.because("the host's last incident was abandoned")),
+        _ if case.record.is_abandoned => {
+            Some(Reason::Abandoned.because("the host's last incident was abandoned"))
+        }
+        _ => None,
     }
 }
 
+/// Maps a closed gate to a finding.
 #[deny(clippy::wildcard_enum_match_arm)]
 fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
-    let sole = case.devices.sole_storage().map(|it| &it.id);
-    let mut levels = case.devices.levels.iter().chain(sole);
-    let has_only_problems = levels.all(|it| case.record.device_problems.contains_key(it));
+    let sole_storage = case.devices.sole_storage().map(|level| &level.id);
+    let mut levels = case.devices.levels.iter().chain(sole_storage);
+    let has_only_problems = levels.all(|level| case.record.device_problems.contains_key(level));
     let detail = gate.detail.as_str();
     Some(match gate.cause? {
         Cause::OwnHost => {
@@ -103,13 +105,15 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
         Cause::MassFailure => Reason::MassFailure.because(format!("with this one, {detail}")),
         Cause::Flapping => Reason::Flapping.because(detail),
         Cause::ForcedDown => Reason::DisabledInNova.because(detail),
+        // The gate reports only its first cause, and the lack of a target matters more than the other ones.
         _ if gate.gate == Gate::Benefit && case.nova.targets + case.nova.reserves == 0 => {
             Reason::NoTargetHost.because("no other compute host is up and enabled in its cell")
         }
         cause @ Cause::NothingRunning => Reason::NothingRunning.because(cause.summary()),
         Cause::AgentStopped => Reason::AgentStopped.because(detail),
         Cause::TooFewObservers => {
-            let (found, required) = (case.unreachable_since().len(), case.observers_required());
+            let found = case.unreachable_since().len();
+            let required = case.observers_required();
             let message = format!("{found} of {required} required observers probe the host");
             Reason::TooFewObservers.because(message)
         }
@@ -148,16 +152,17 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
 /// verified level still works.
 fn unusable_levels(case: &Case) -> Vec<Finding> {
     let problems = &case.record.device_problems;
-    let sole = case.devices.sole_storage().map(|it| &it.id);
-    let sole = sole.filter(|it| case.record.is_verified(it, &case.host));
-    if case.levels().chain(sole).next().is_none() {
+    let sole_storage = case
+        .devices
+        .sole_storage()
+        .map(|level| &level.id)
+        .filter(|level| case.record.is_verified(level, &case.host));
+    let verified = || case.levels().chain(sole_storage);
+    // Without a verified level, the identity gate has the finding.
+    if verified().next().is_none() {
         return Vec::new();
     }
-    let reason = if case
-        .levels()
-        .chain(sole)
-        .all(|it| problems.contains_key(it))
-    {
+    let reason = if verified().all(|level| problems.contains_key(level)) {
         Reason::FenceDeviceFailing
     } else {
         Reason::FenceLevelUnusable
@@ -182,19 +187,21 @@ fn limits_of_levels(case: &Case) -> Option<Finding> {
     let means = WithoutBmc::of(&case.host, &case.devices, &case.record);
     let has_bmc = case
         .levels()
-        .any(|it| !case.record.device_problems.contains_key(it));
+        .any(|level| !case.record.device_problems.contains_key(level));
     let message = "if the host's BMC loses power with it, nothing can confirm a fence";
-    (means == WithoutBmc::Nothing && has_bmc).then(|| Reason::BmcOnly.because(message))
+    let has_only_bmc = has_bmc && means == WithoutBmc::Nothing;
+    has_only_bmc.then(|| Reason::BmcOnly.because(message))
 }
 
 /// Returns a finding if the host is less well protected against storage loss than against dying. `host` holds the
 /// host's real state, not the simulated failure.
 fn storage_failure(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
-    let has_benefit = |closed: &[GateReport]| closed.iter().all(|it| it.gate != Gate::Benefit);
+    let has_benefit =
+        |closed: &[GateReport]| closed.iter().all(|report| report.gate != Gate::Benefit);
     let for_storage = closed_gates(case, Verdict::FailedStorage);
     let role_gate = for_storage
         .iter()
-        .find(|it| it.cause == Some(Cause::RoleDown));
+        .find(|report| report.cause == Some(Cause::RoleDown));
     if host.is_silent() && !host.is_agent_stopped && host.excuse.is_none() {
         let message = "the agent is silent, so a loss of storage would go unnoticed";
         Some(Reason::AgentSilent.because(message))

@@ -1,7 +1,6 @@
 //! Finds the conditions that would prevent the evacuation of an instance from a fenced host.
 //!
-//! A [`HostInstances`] searches its lists linearly for every instance. To keep this fast, each instance gets a separate
-//! `HostInstances` that holds only that instance's records.
+//! Each instance gets a separate [`HostInstances`] that holds only that instance's records.
 
 use std::collections::{BTreeMap, HashMap};
 use std::slice;
@@ -57,8 +56,11 @@ impl<'a> Reports<'a> {
         workloads: &[&'w Workload],
     ) -> (Vec<Resident<'w>>, FenceImpact) {
         let own = self.by_host.get(host).into_iter().flatten();
-        let mut strays: HashMap<&str, &Guest> = own.map(|it| (&*it.instance, *it)).collect();
-        let (mut residents, mut impact) = (Vec::new(), FenceImpact::default());
+        // The loop removes Nova's instances, which leaves the guests that only the agent has on this host.
+        let mut strays: HashMap<&str, &Guest> =
+            own.map(|guest| (guest.instance.as_str(), *guest)).collect();
+        let mut residents = Vec::new();
+        let mut impact = FenceImpact::default();
         let empty = HostInstances {
             host,
             nova_host: "",
@@ -69,17 +71,18 @@ impl<'a> Reports<'a> {
             polled_at: &BTreeMap::new(),
             preflight: Some(&self.input.preflight),
             targets: self.targets,
-            hosting: self.input.facts.hosts.get(host).map(|it| &it.hosting),
+            hosting: self.input.facts.hosts.get(host).map(|agent| &agent.hosting),
             fences: Fences::of(&self.input.state.stored),
         };
         for workload in workloads {
             let server = &workload.server;
-            let guests = self.by_instance.get(&*server.id).into_iter().flatten();
+            let reports = self.by_instance.get(&*server.id).into_iter().flatten();
+            let guests: Vec<Guest> = reports.copied().cloned().collect();
             let host_instances = HostInstances {
                 nova_host: server.host.as_deref().unwrap_or_default(),
                 servers: slice::from_ref(server),
                 migrations: &self.migrations_of(server),
-                guests: &Vec::from_iter(guests.copied().cloned()),
+                guests: &guests,
                 ..empty
             };
             add(&mut impact, host_instances.impact(&self.lost, None));
@@ -103,9 +106,12 @@ impl<'a> Reports<'a> {
 
     /// Returns the migrations from or to the instance's host, which are the only ones that a failover lists.
     fn migrations_of(&self, server: &Server) -> Vec<Migration> {
+        let Some(host) = &server.host else {
+            return Vec::new();
+        };
         let is_host = |name: &Option<String>| {
-            let names = name.as_ref().zip(server.host.as_ref());
-            names.is_some_and(|(one, other)| one.eq_ignore_ascii_case(other))
+            name.as_ref()
+                .is_some_and(|name| name.eq_ignore_ascii_case(host))
         };
         let rows = self.migrations.get(&*server.id).into_iter().flatten();
         let rows = rows.filter(|row| is_host(&row.source) || is_host(&row.destination));
@@ -157,26 +163,27 @@ impl<'a> Reports<'a> {
 
     /// Returns the risks of evacuating an eligible instance.
     fn risks(&self, server: &Server, host_instances: HostInstances<'_>) -> Vec<Finding> {
-        let (preflight, guest) = (&self.input.preflight, host_instances.own_guest(&server.id));
-        let rebuilt = disks::obstacle(server, guest).map(|obstacle| {
+        let preflight = &self.input.preflight;
+        let guest = host_instances.own_guest(&server.id);
+        let mut findings = Vec::new();
+        // An eligible instance has such a disk only with `evacuate_local_disks`.
+        if let Some(obstacle) = disks::obstacle(server, guest) {
             let message = format!("{obstacle}; a local disk would be rebuilt from the image");
-            Reason::DiskRebuilt.because(message)
-        });
+            findings.push(Reason::DiskRebuilt.because(message));
+        }
         let mut rights = host_instances.rights(server);
-        let right = rights.find_map(|right| preflight.rights.get(&right)?.problem(right));
-        let groups = preflight.groups.as_ref().err().map(|why| {
-            Reason::GroupsUnverified.because(format!("server groups could not be listed: {why}"))
-        });
-        let findings = [
-            rebuilt,
-            right.map(|problem| Reason::RightUnverified.because(problem)),
-            groups,
-            guest.and_then(uefi_variables),
-            leftover_domain(server, host_instances),
-            self.outside_ceph(server, host_instances),
-            guest.and_then(|guest| storage_of_targets(server, guest, host_instances)),
-        ];
-        let mut findings: Vec<Finding> = findings.into_iter().flatten().collect();
+        if let Some(problem) = rights.find_map(|right| preflight.rights.get(&right)?.problem(right))
+        {
+            findings.push(Reason::RightUnverified.because(problem));
+        }
+        if let Err(why) = &preflight.groups {
+            let message = format!("server groups could not be listed: {why}");
+            findings.push(Reason::GroupsUnverified.because(message));
+        }
+        findings.extend(guest.and_then(uefi_variables));
+        findings.extend(leftover_domain(server, host_instances));
+        findings.extend(self.outside_ceph(server, host_instances));
+        findings.extend(guest.and_then(|guest| storage_of_targets(server, guest, host_instances)));
         if let Some(guest) = guest
             && let Some(host) = self.input.facts.hosts.get(host_instances.host)
         {
@@ -187,6 +194,7 @@ impl<'a> Reports<'a> {
     }
 }
 
+/// Returns a finding unless every target is known to have the guest's storage.
 fn storage_of_targets(
     server: &Server,
     guest: &Guest,
@@ -197,12 +205,13 @@ fn storage_of_targets(
         return Some(Reason::TargetsUnverified.because(message));
     }
     let first = |fit| host_instances.candidates().that(fit, guest).next();
-    let stores = || Vec::from_iter(guest.shared_stores().cloned()).join(", ");
     if let Some(target) = first(Fit::Lacks) {
-        let message = format!("{} does not have its storage, {}", target.host, stores());
+        let stores = guest.shared_store_list();
+        let message = format!("{} does not have its storage, {stores}", target.host);
         return Some(Reason::TargetsDiffer.because(message));
     }
-    let (host, stores) = (&first(Fit::Unknown)?.host, stores());
+    let host = &first(Fit::Unknown)?.host;
+    let stores = guest.shared_store_list();
     let message = format!(
         "{host} has not reported whether it has its storage, {stores}, without which a disk is replaced"
     );

@@ -51,12 +51,17 @@ use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_servic
 
 /// Selects the sample instances on which the decider's permissions are tested for a report.
 pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
-    let guests: HashMap<&str, &Guest> = guests.iter().map(|it| (&*it.instance, it)).collect();
-    let workloads = cloud.workloads.iter().filter(|it| !it.is_bare_metal);
-    let servers = workloads
-        .map(|it| &it.server)
-        .filter(|it| it.host.is_some());
-    let instances = servers.map(|server| (server, guests.get(&*server.id).copied()));
+    let guests: HashMap<&str, &Guest> = guests
+        .iter()
+        .map(|guest| (guest.instance.as_str(), guest))
+        .collect();
+    let instances = cloud
+        .workloads
+        .iter()
+        .filter(|workload| !workload.is_bare_metal)
+        .map(|workload| &workload.server)
+        .filter(|server| server.host.is_some())
+        .map(|server| (server, guests.get(server.id.as_str()).copied()));
     sampling::samples(instances, policy, true)
 }
 
@@ -66,30 +71,22 @@ pub fn assess(input: &Input) -> Coverage {
     let agents = facts.hosts.keys().map(String::as_str);
     let services = match_services(agents, cloud.services.clone());
     let mut workloads = by_host(input, &services);
-    let computes = facts.hosts.iter().filter(|(_, host)| host.is_compute);
-    let names = computes.map(|(name, _)| name).chain(services.keys());
-    let mut names = BTreeSet::from_iter(names.chain(workloads.keys()).cloned());
-    // Omit Ironic's services: they have no agent, and their instances do not depend on them.
-    names.retain(|name| {
-        let mut instances = workloads.get(name).into_iter().flatten();
-        facts.hosts.contains_key(name)
-            || !services.get(name).is_some_and(|it| it.may_be_ironic)
-            || instances.any(|it| !it.is_bare_metal)
-    });
+    let names = host_names(input, &services, &workloads);
 
     let targets = Targets::new(services.iter(), &facts.hosts);
     let rehearsal = Rehearsal::new(input, &services, &targets);
     let reports = Reports::new(input, &targets);
     let (spare, caveat) = Spare::new(cloud, &services, &facts.hosts);
+
     let mut clusters: BTreeMap<String, Vec<_>> = BTreeMap::new();
-    let row = |name: String| {
+    let mut hosts = Vec::with_capacity(names.len());
+    let mut impacts = Vec::with_capacity(names.len());
+    for name in names {
         let workloads = workloads.remove(&name).unwrap_or_default();
         let (mut residents, impact) = reports.review(&name, &workloads);
         if let Some(spare) = &spare {
-            if let Some(host) = facts
-                .hosts
-                .get(&name)
-                .filter(|_| services.contains_key(&name))
+            if let Some(host) = facts.hosts.get(&name)
+                && services.contains_key(&name)
             {
                 let members = clusters.entry(host.cluster.clone()).or_default();
                 members.push(spare.member(&name, &residents));
@@ -97,15 +94,18 @@ pub fn assess(input: &Input) -> Coverage {
             spare.place(&name, &mut residents, &input.policy);
         }
         let findings = host::findings(&rehearsal, &name, impact);
-        (host_row(input, name, findings, residents), impact)
-    };
-    let (hosts, impacts): (Vec<_>, Vec<_>) = names.into_iter().map(row).unzip();
-    let rows = hosts.iter().zip(impacts);
+        hosts.push(host_row(input, name, findings, residents));
+        impacts.push(impact);
+    }
+
+    // The loss of a failure domain builds on the results for its hosts.
     let domains = Domains {
         rehearsal: &rehearsal,
         reports: &reports,
         spare: spare.as_ref(),
-        hosts: rows
+        hosts: hosts
+            .iter()
+            .zip(impacts)
             .map(|(row, impact)| (row.host.as_str(), (row, impact)))
             .collect(),
     };
@@ -121,15 +121,18 @@ pub fn assess(input: &Input) -> Coverage {
 
 /// Updates a published report with the currently open incidents, because no new report is computed during a failover.
 pub fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
-    let failures = open.iter().filter(|it| !it.is_draining());
-    let open = BTreeMap::from_iter(failures.map(|it| (&it.host, it)));
+    let open: BTreeMap<&String, &Incident> = open
+        .iter()
+        .filter(|incident| !incident.is_draining())
+        .map(|incident| (&incident.host, incident))
+        .collect();
     for row in rows.iter_mut() {
         if let Some(incident) = open.get(&row.host) {
             row.findings = vec![host::open_incident(incident)];
             row.protection = worst(&row.findings);
-            row.instances
-                .iter_mut()
-                .for_each(|it| it.protection = row.protection);
+            for instance in &mut row.instances {
+                instance.protection = row.protection;
+            }
         }
     }
     if !open.is_empty() {
@@ -137,6 +140,34 @@ pub fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incide
         summary.instances = instances.map(|row| row.protection).collect();
         summary.hosts = rows.iter().map(|row| row.protection).collect();
     }
+}
+
+/// Returns the hosts that get a row: those with a compute agent, a Nova service or an instance.
+fn host_names(
+    input: &Input,
+    services: &BTreeMap<String, Service>,
+    workloads: &BTreeMap<String, Vec<&Workload>>,
+) -> BTreeSet<String> {
+    let agents = &input.facts.hosts;
+    let mut names: BTreeSet<String> = agents
+        .iter()
+        .filter(|(_, host)| host.is_compute)
+        .map(|(name, _)| name)
+        .chain(services.keys())
+        .chain(workloads.keys())
+        .cloned()
+        .collect();
+    // Omit Ironic's services: they have no agent, and their instances do not depend on them.
+    names.retain(|name| {
+        let mut instances = workloads.get(name).into_iter().flatten();
+        let is_ironic = !agents.contains_key(name)
+            && services
+                .get(name)
+                .is_some_and(|service| service.may_be_ironic)
+            && instances.all(|workload| workload.is_bare_metal);
+        !is_ironic
+    });
+    names
 }
 
 /// Groups the instances by host, using the host name that appears in the report.
@@ -157,7 +188,7 @@ fn by_host<'a>(
         groups.insert(name.clone(), group.unwrap_or_default());
     }
     // The remaining hosts have instances but no Nova service.
-    let agents = HostNames::from_iter(input.facts.hosts.keys().map(String::as_str));
+    let agents: HostNames<'_> = input.facts.hosts.keys().map(String::as_str).collect();
     for (name, group) in by_nova_name {
         let name = match agents.resolve(&name) {
             Resolved::Host(agent) if !services.contains_key(agent) => agent.to_owned(),
@@ -176,15 +207,16 @@ fn host_row(
 ) -> HostRow {
     findings.sort_by_key(|finding| finding.reason);
     let protection = worst(&findings);
-    let mut instances = Vec::from_iter(residents.into_iter().map(|mut resident| {
+    let mut instances = Vec::with_capacity(residents.len());
+    for mut resident in residents {
         resident.findings.sort_by_key(|finding| finding.reason);
-        InstanceRow {
+        instances.push(InstanceRow {
             id: resident.workload.server.id.clone(),
             name: resident.workload.server.name.clone(),
             protection: protection.max(worst(&resident.findings)),
             findings: resident.findings,
-        }
-    }));
+        });
+    }
     instances.sort_unstable_by(|a, b| {
         (Reverse(a.protection), &a.name, &a.id).cmp(&(Reverse(b.protection), &b.name, &b.id))
     });
@@ -201,7 +233,28 @@ fn host_row(
 }
 
 fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>) -> Summary {
-    let workloads = || input.cloud.workloads.iter();
+    let instances = hosts.iter().flat_map(|row| &row.instances);
+    let workloads = input.cloud.workloads.iter();
+    Summary {
+        at: input.facts.decider.read_at,
+        hosts: hosts.iter().map(|row| row.protection).collect(),
+        instances: instances.map(|row| row.protection).collect(),
+        instances_without_host: workloads
+            .filter(|workload| workload.server.host.is_none())
+            .count(),
+        findings: general_findings(input, hosts, capacity_caveat),
+        rights: input.preflight.rights.clone(),
+        absorbable_failures: BTreeMap::new(),
+        domains: Vec::new(),
+    }
+}
+
+/// Returns the findings that concern no particular host.
+fn general_findings(
+    input: &Input,
+    hosts: &[HostRow],
+    capacity_caveat: Option<Finding>,
+) -> Vec<Finding> {
     let observed = hosts.iter().filter(|row| row.mode == Mode::Observe).count();
     let mut findings = Vec::new();
     if observed > 0 {
@@ -215,10 +268,15 @@ fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>)
         findings.push(Reason::NobodyTold.because(
             "the decider has no notification channel and nothing scrapes its metrics, so nobody would be told \
              that a failover needs a person",
-));
+        ));
     }
     findings.extend(capacity_caveat);
-    if workloads().any(|one| one.server.has_vtpm.is_none()) {
+    if input
+        .cloud
+        .workloads
+        .iter()
+        .any(|workload| workload.server.has_vtpm.is_none())
+    {
         let message = "Nova hides the flavors' extra specs, so only the agents detect a vTPM";
         findings.push(Reason::FlavorsHidden.because(message));
     }
@@ -226,12 +284,11 @@ fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>)
         (Right::Start, "guests stay off after their host reboots"),
         (Right::Actions, "some failed evacuations are noticed late"),
     ] {
-        let problem = input
-            .preflight
-            .rights
-            .get(&right)
-            .and_then(|it| it.problem(right));
-        findings.extend(problem.map(|it| Reason::LimitedRights.because(format!("{it}; {effect}"))));
+        if let Some(access) = input.preflight.rights.get(&right)
+            && let Some(problem) = access.problem(right)
+        {
+            findings.push(Reason::LimitedRights.because(format!("{problem}; {effect}")));
+        }
     }
     if input.cloud.catalog.contains("instance-ha") {
         let message =
@@ -243,15 +300,5 @@ fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>)
         findings.push(Reason::Ironic.because(message));
     }
     findings.extend(settings::findings(input));
-    let instances = hosts.iter().flat_map(|row| &row.instances);
-    Summary {
-        at: input.facts.decider.read_at,
-        hosts: hosts.iter().map(|row| row.protection).collect(),
-        instances: instances.map(|row| row.protection).collect(),
-        instances_without_host: workloads().filter(|one| one.server.host.is_none()).count(),
-        findings,
-        rights: input.preflight.rights.clone(),
-        absorbable_failures: BTreeMap::new(),
-        domains: Vec::new(),
-    }
+    findings
 }

@@ -58,7 +58,10 @@ impl<'a> Rehearsal<'a> {
                 ..to_process.with_usable_standbys(&facts.decider)
             },
             census: Census::take(&input.policy, facts, &to_process, state, timer),
-            reserved: services.iter().filter(|(_, it)| it.is_reserved()).collect(),
+            reserved: services
+                .iter()
+                .filter(|(_, service)| service.is_reserved())
+                .collect(),
             targets,
             input,
             services,
@@ -66,9 +69,11 @@ impl<'a> Rehearsal<'a> {
         }
     }
 
+    /// Builds the case of the host's death.
     pub(super) fn death(&self, name: &str, host: &Host, impact: FenceImpact) -> Case {
         let Input { facts, state, .. } = self.input;
         let mut decider = self.decider.clone();
+        // If the leader's own host dies, a standby takes over.
         if is_same_host(&decider.host, name)
             && let Some(standby) = decider.standbys.pop()
         {
@@ -103,17 +108,21 @@ impl<'a> Rehearsal<'a> {
         self.census.counts_as_failed(name)
     }
 
+    /// Returns the evidence after the host's death: no heartbeat, and no answer to any observer that gets one now.
     fn dead(&self, name: &str, host: &Host) -> Host {
-        let (mut host, since) = (host.clone(), LONG_AGO);
+        let mut host = host.clone();
         host.read_at = self.timer.now;
         if host.is_alive() {
-            host.heartbeat = Heartbeat::Silent { since };
+            host.heartbeat = Heartbeat::Silent { since: LONG_AGO };
         }
         let observers = self.input.storage_observers.get(name);
         for probe in &mut host.probes {
             if probe.result == ProbeResult::Answers {
                 let on_storage = observers.is_some_and(|all| all.contains(&probe.observer));
-                probe.result = ProbeResult::Down { since, on_storage };
+                probe.result = ProbeResult::Down {
+                    since: LONG_AGO,
+                    on_storage,
+                };
             }
         }
         host
@@ -121,15 +130,22 @@ impl<'a> Rehearsal<'a> {
 
     fn peers(&self, name: &str, host: &Host) -> Peers {
         let mut peers = self.census.peers(name, host, self.timer.now);
-        peers.failed += usize::from(!self.counts_as_failed(name));
+        if !self.counts_as_failed(name) {
+            peers.failed += 1;
+        }
         peers
     }
 
     fn nova(&self, name: &str, host: &Host) -> NovaView {
-        let (service, sent_at, at) = (self.services.get(name), self.timer.now, self.timer.now);
+        let service = self.services.get(name);
+        let now = self.timer.now;
         NovaView {
-            listing: Some(Listing { id: 0, sent_at, at }),
-            history: service.map(|it| History::new(it, LONG_AGO)),
+            listing: Some(Listing {
+                id: 0,
+                sent_at: now,
+                at: now,
+            }),
+            history: service.map(|service| History::new(service, LONG_AGO)),
             targets: self.targets.count(&host.hosting, service),
             reserves: service.map_or(0, |service| {
                 let hosts = &self.input.facts.hosts;

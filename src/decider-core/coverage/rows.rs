@@ -138,28 +138,42 @@ impl FromIterator<Protection> for Counts {
 
 impl InstanceRow {
     pub(super) fn is_opted_out(&self) -> bool {
-        self.findings.iter().any(|it| it.reason == Reason::OptedOut)
+        self.findings
+            .iter()
+            .any(|finding| finding.reason == Reason::OptedOut)
     }
 }
 
 impl HostRow {
     /// Counts the host's instances by protection.
     pub fn counts(&self) -> Counts {
-        self.instances.iter().map(|one| one.protection).collect()
+        self.instances
+            .iter()
+            .map(|instance| instance.protection)
+            .collect()
     }
 
     /// The worst protection of the host and its instances.
     pub fn worst(&self) -> Protection {
-        let protections = self.instances.iter().map(|one| one.protection);
+        let protections = self.instances.iter().map(|instance| instance.protection);
         protections.fold(self.protection, Ord::max)
     }
 
     /// The reasons of the host and its instances, worst first, with the number of instances that each affects.
     pub fn reasons(&self) -> BTreeMap<Reason, usize> {
-        let all = |finding: &Finding| (finding.reason, self.instances.len());
-        let mut reasons = BTreeMap::from_iter(self.findings.iter().map(all));
+        // A finding about the host affects all its instances.
+        let mut reasons: BTreeMap<Reason, usize> = self
+            .findings
+            .iter()
+            .map(|finding| (finding.reason, self.instances.len()))
+            .collect();
         for instance in &self.instances {
-            for reason in BTreeSet::from_iter(instance.findings.iter().map(|it| it.reason)) {
+            let distinct: BTreeSet<Reason> = instance
+                .findings
+                .iter()
+                .map(|finding| finding.reason)
+                .collect();
+            for reason in distinct {
                 *reasons.entry(reason).or_default() += 1;
             }
         }

@@ -6,28 +6,42 @@ use super::input::Input;
 use super::reasons::{Finding, Reason};
 
 pub(super) fn findings(input: &Input) -> Vec<Finding> {
-    let (policy, facts, cloud) = (&input.policy, &input.facts, &input.cloud);
+    let Input {
+        policy,
+        facts,
+        cloud,
+        ..
+    } = input;
     let mut findings = Vec::new();
-    let clusters = BTreeSet::from_iter(facts.hosts.values().map(|host| &host.cluster));
-    for name in policy
-        .cluster_modes
-        .keys()
-        .filter(|it| !clusters.contains(it))
-    {
-        let similar = clusters.iter().find(|it| it.eq_ignore_ascii_case(name));
-        let hint = similar.map_or(String::new(), |it| {
-            format!("; the hosts of {it:?} are in {} mode", policy.mode_of(it))
+    let clusters: BTreeSet<&String> = facts.hosts.values().map(|host| &host.cluster).collect();
+    for name in policy.cluster_modes.keys() {
+        if clusters.contains(name) {
+            continue;
+        }
+        // Cluster names are case-sensitive, which is easy to miss.
+        let similar = clusters
+            .iter()
+            .find(|cluster| cluster.eq_ignore_ascii_case(name));
+        let hint = similar.map_or(String::new(), |cluster| {
+            format!(
+                "; the hosts of {cluster:?} are in {} mode",
+                policy.mode_of(cluster)
+            )
         });
         let message = format!("cluster_modes names {name:?}, but no host is in that cluster{hint}");
         findings.push(Reason::UnusedSetting.because(message));
     }
-    let projects = BTreeSet::from_iter(cloud.workloads.iter().map(|it| &it.server.project));
+    let projects: BTreeSet<&String> = cloud
+        .workloads
+        .iter()
+        .map(|workload| &workload.server.project)
+        .collect();
     for (option, listed) in [
         ("included_projects", &policy.included_projects),
         ("excluded_projects", &policy.excluded_projects),
         ("trusted_projects", &policy.trusted_projects),
     ] {
-        for id in listed.iter().filter(|it| !projects.contains(it)) {
+        for id in listed.iter().filter(|id| !projects.contains(id)) {
             let message = format!("{option} names {id:?}, but no instance has that project ID");
             findings.push(Reason::UnusedSetting.because(message));
         }

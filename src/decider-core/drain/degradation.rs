@@ -14,29 +14,32 @@ const WITNESSES: usize = 2;
 
 /// Opens an incident if the host alone has lacked a path for long enough.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
-    let (case, timer) = (&turn.case, turn.timer);
+    let case = &turn.case;
+    let timer = turn.timer;
+    let is_drainable = case.policy.drain_mode.is_some()
+        && turn.finding.verdict == Verdict::Healthy
+        && turn.service().is_some();
     let is_declined = case
         .record
         .drain_declined_at
         .is_some_and(|at| timer.is_within(at, DECLINED_FOR));
-    if case.policy.drain_mode.is_none()
-        || turn.finding.verdict != Verdict::Healthy
-        || turn.service().is_none()
-        || is_declined
-    {
+    if !is_drainable || is_declined {
         return None;
     }
-    let lasting = turn
+    let paths: BTreeSet<String> = turn
         .memory
         .faulty_paths
-        .lasting(case.policy.drain_after, timer);
-    let paths = BTreeSet::from_iter(lasting.filter(|it| is_own_fault(turn, it)).cloned());
+        .lasting(case.policy.drain_after, timer)
+        .filter(|address| is_own_fault(turn, address))
+        .cloned()
+        .collect();
     if paths.is_empty() {
         return None;
     }
+    let addresses: Vec<&str> = paths.iter().map(String::as_str).collect();
     let message = format!(
         "degraded: {} lost or lossy for {} s, but reachable from other hosts",
-        Vec::from_iter(paths.iter().map(String::as_str)).join(", "),
+        addresses.join(", "),
         case.policy.drain_after.as_secs()
     );
     turn.log(EventKind::Opened, message);
@@ -53,12 +56,12 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
 
 /// Whether few hosts of the cluster lack the path, and enough others have had it throughout `drain_after`.
 pub(crate) fn is_own_fault(turn: &Turn<'_>, address: &str) -> bool {
-    if is_shared(turn, address, |it| it.is_faulty(turn.timer)) {
+    if is_shared(turn, address, |path| path.is_faulty(turn.timer)) {
         return false;
     }
     let has_had_it = |since| between(since, turn.timer.now) >= turn.case.policy.drain_after;
     let required = peer_paths(turn, address).take(WITNESSES).count().max(1);
-    let witnesses = peer_paths(turn, address).filter(|it| it.up_since.is_some_and(has_had_it));
+    let witnesses = peer_paths(turn, address).filter(|path| path.up_since.is_some_and(has_had_it));
     witnesses.take(required).count() == required
 }
 
@@ -66,20 +69,25 @@ pub(crate) fn is_own_fault(turn: &Turn<'_>, address: &str) -> bool {
 ///
 /// A late reading also restarts `up_since`, and the load of a migration can cause one. It must not end a drain.
 pub(crate) fn has_spread(turn: &Turn<'_>, address: &str) -> bool {
-    is_shared(turn, address, |it| it.is_lost)
+    is_shared(turn, address, |path| path.is_lost)
 }
 
 /// Whether the host and its affected peers are too many to be drained.
 fn is_shared(turn: &Turn<'_>, address: &str, is_affected: impl Fn(&Gateway) -> bool) -> bool {
     let limit = turn.case.policy.mass_failure_hosts as usize;
-    let (mut peers, mut affected) = (0_usize, 1);
+    let mut peers = 0_usize;
+    // The host itself is affected, and one host is always allowed.
+    let mut affected = 1;
     for path in peer_paths(turn, address) {
         peers += 1;
-        affected += usize::from(is_affected(path));
+        if is_affected(path) {
+            affected += 1;
+        }
         if affected > limit.max(1) {
             return true;
         }
     }
+    // The affected hosts must also be under half of the path's users, which are the peers and the host.
     affected > (peers / 2).max(1)
 }
 
@@ -89,11 +97,12 @@ fn peer_paths<'a>(turn: &'a Turn<'_>, address: &'a str) -> impl Iterator<Item = 
     let own = case.host.path(address);
     turn.facts.hosts.iter().filter_map(move |(name, host)| {
         let source = &own?.source;
-        let is_peer = host.cluster_key() == case.host.cluster_key()
-            && host.is_alive()
-            && *name != case.name
-            && !turn.services.unknown_agents.contains(name);
-        host.path(address)
-            .filter(|it| is_peer && it.source == *source)
+        let is_peer =
+            host.cluster_key() == case.host.cluster_key() && host.is_alive() && *name != case.name;
+        if !is_peer || turn.services.unknown_agents.contains(name) {
+            return None;
+        }
+        // The same address can stand for other storage on another host.
+        host.path(address).filter(|path| path.source == *source)
     })
 }

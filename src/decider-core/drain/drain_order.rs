@@ -17,7 +17,10 @@ pub(crate) fn start(
     }
     if turn.memory.planning_since.is_none() {
         turn.memory.planning_since = Some(turn.timer.now);
-        (turn.memory.survey, turn.memory.rights, turn.memory.room) = (None, None, None);
+        // Discard the earlier reads, so that the plan is newer than the command.
+        turn.memory.survey = None;
+        turn.memory.rights = None;
+        turn.memory.room = None;
     }
     let Some(mut report) = drain_plan::check(turn, order.moves_stopped) else {
         return Response::Pending;
@@ -38,8 +41,10 @@ pub(crate) fn start(
         ..turn.new_incident(id, Verdict::Drain)
     });
     let drain = incident.drain.get_or_insert_with(Drain::default);
-    (drain.by, drain.moves_stopped) = (Some(command.by.clone()), order.moves_stopped);
+    drain.by = Some(command.by.clone());
+    drain.moves_stopped = order.moves_stopped;
     drain.started_at.get_or_insert(turn.timer.now);
+    // Ordering a drain again resumes one that has halted or given up on some instances.
     drain.halt = None;
     migrating::retry_all(turn, incident);
     if incident.phase != Phase::Draining {
@@ -49,9 +54,11 @@ pub(crate) fn start(
     Response::Drain(Box::new(report))
 }
 
+/// Returns why the order is refused without a plan.
 fn refusal(turn: &Turn<'_>, order: &DrainOrder, incident: Option<&Incident>) -> Option<String> {
-    let (case, name) = (&turn.case, &turn.case.name);
-    if let Some(incident) = incident.filter(|it| !it.is_draining()) {
+    let case = &turn.case;
+    let name = &case.name;
+    if let Some(incident) = incident.filter(|incident| !incident.is_draining()) {
         Some(format!("{name} has incident {}", incident.id))
     } else if !case.host.is_healthy() {
         Some(format!("{name} is not healthy: {}", turn.finding.evidence))
@@ -61,13 +68,12 @@ fn refusal(turn: &Turn<'_>, order: &DrainOrder, incident: Option<&Incident>) -> 
         Some("the decider has no OpenStack credentials".to_owned())
     } else if turn.is_unknown_to_nova() {
         Some(format!("Nova lists no service for {name}"))
+    } else if turn.service().is_none()
+        && let Some(error) = &case.nova.error
+    {
+        Some(format!("OpenStack is unavailable: {error}"))
     } else {
-        let error = case
-            .nova
-            .error
-            .as_ref()
-            .filter(|_| turn.service().is_none());
-        error.map(|error| format!("OpenStack is unavailable: {error}"))
+        None
     }
 }
 
@@ -80,7 +86,12 @@ pub(crate) fn end(
     let name = turn.case.name.clone();
     let incident = match incident {
         Some(incident) if incident.is_draining() => incident,
-        Some(it) => return Err(format!("incident {} on {name} is {}", it.id, it.phase)),
+        Some(other) => {
+            return Err(format!(
+                "incident {} on {name} is {}",
+                other.id, other.phase
+            ));
+        }
         None => return Err(format!("{name} is not being drained")),
     };
     if incident.phase == Phase::Drained && !turn.case.host.is_healthy() {

@@ -11,7 +11,7 @@ use crate::survey::obstacle::Obstacle;
 use crate::survey::sampling;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, DrainProspect, DrainReport, InstanceState as State, Preflight, Resources, Right,
+    Action, DrainProspect, DrainReport, Guest, InstanceState as State, Preflight, Resources, Right,
     Server, seconds,
 };
 
@@ -21,19 +21,25 @@ const CHECK_AGE_MAX: Duration = seconds(30);
 /// Refreshes the host's instances, the rights and the free capacity. Returns the plan once all have arrived.
 pub(crate) fn check(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainReport> {
     turn.service()?;
-    let has_room = is_recent(turn, turn.memory.room.as_ref());
-    if !has_room {
+    let is_room_measured = is_recent(turn, turn.memory.room.as_ref());
+    if !is_room_measured {
         turn.read(Action::MeasureRoom, Pace::URGENT);
     }
     if !is_recent(turn, turn.memory.survey.as_ref()) {
         turn.poll_survey(Pace::URGENT);
         return None;
     }
-    (test_rights(turn) && has_room).then(|| report(turn, moves_stopped))
+    // The rights are tested on the surveyed instances, so that test has to follow the survey.
+    let are_rights_tested = test_rights(turn);
+    if are_rights_tested && is_room_measured {
+        Some(report(turn, moves_stopped))
+    } else {
+        None
+    }
 }
 
 fn is_recent<T>(turn: &Turn<'_>, read: Option<&Finished<T>>) -> bool {
-    read.is_some_and(|it| turn.timer.age(it.at) <= CHECK_AGE_MAX)
+    read.is_some_and(|read| turn.timer.age(read.at) <= CHECK_AGE_MAX)
 }
 
 /// Keeps the test of the rights that the surveyed instances need up to date. Returns whether there is a result.
@@ -43,12 +49,13 @@ pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
     };
     let residents = host_instances
         .residents()
-        .map(|it| (it, host_instances.own_guest(&it.id)));
+        .map(|server| (server, host_instances.own_guest(&server.id)));
     let samples = sampling::drain_samples(residents, &turn.case.policy);
-    let is_complete = turn
-        .memory
-        .preflight()
-        .is_none_or(|tested| samples.keys().all(|it| tested.rights.contains_key(it)));
+    let is_complete = turn.memory.preflight().is_none_or(|tested| {
+        samples
+            .keys()
+            .all(|right| tested.rights.contains_key(right))
+    });
     let is_tested = is_complete && is_recent(turn, turn.memory.rights.as_ref());
     if !is_tested {
         turn.read(Action::CheckRights { samples }, Pace::URGENT);
@@ -66,34 +73,37 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
         report.problem = Some(format!("Nova does not list the host's instances: {error}"));
         return report;
     };
-    let mut servers = Vec::from_iter(host_instances.residents());
-    servers.sort_by_key(|it| Reverse(it.size.memory_mb));
+    // Place the largest instances first, each on the first host that has room for it.
+    let mut servers: Vec<&Server> = host_instances.residents().collect();
+    servers.sort_by_key(|server| Reverse(server.size.memory_mb));
     let mut room = free_capacity(turn, host_instances);
     for server in servers {
-        let mut outcome = host_instances.drain_outcome(server, moves_stopped);
-        if let (State::Planned, Ok(room)) = (outcome.0, &mut room)
+        let (mut state, mut detail) = host_instances.drain_outcome(server, moves_stopped);
+        if state == State::Planned
+            && let Ok(room) = &mut room
             && !room.iter_mut().any(|free| free.take(server.size))
         {
-            let why = "by an estimate from Placement, no other host has room for it";
-            outcome = (State::NoCapacity, why.to_owned());
+            state = State::NoCapacity;
+            detail = "by an estimate from Placement, no other host has room for it".to_owned();
         }
         report.instances.push(DrainProspect {
             id: server.id.clone(),
             name: server.name.clone(),
-            state: outcome.0,
-            detail: outcome.1,
+            state,
+            detail,
         });
     }
+
     let must_move = report
         .instances
         .iter()
-        .any(|it| it.state != State::OptedOut);
-    report.unknown_capacity = room.err().filter(|_| must_move);
-    let warning = |it: &Preflight| it.objection(Right::CleanUp)?.problem(Right::CleanUp);
-    report.warning = host_instances
-        .preflight
-        .filter(|_| must_move)
-        .and_then(warning);
+        .any(|prospect| prospect.state != State::OptedOut);
+    if must_move {
+        report.unknown_capacity = room.err();
+        report.warning = host_instances
+            .preflight
+            .and_then(|tested| missing_right(tested, Right::CleanUp));
+    }
     report.problem = problem(turn, must_move);
     report
 }
@@ -104,10 +114,24 @@ fn problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
         Ok(tested) => tested,
         Err(failure) => return Some(format!("the decider's rights are untested: {failure}")),
     };
-    let problem = |right| tested.objection(right)?.problem(right);
-    let missing = problem(Right::Services).or(problem(Right::Migrate).filter(|_| must_move));
-    let is_alone = must_move && turn.case.nova.targets == 0;
-    missing.or(is_alone.then(|| "no other host is up and enabled".to_owned()))
+    if let Some(why) = missing_right(tested, Right::Services) {
+        return Some(why);
+    }
+    // A host from which nothing moves only has its service disabled.
+    if !must_move {
+        return None;
+    }
+    if let Some(why) = missing_right(tested, Right::Migrate) {
+        return Some(why);
+    }
+    if turn.case.nova.targets == 0 {
+        return Some("no other host is up and enabled".to_owned());
+    }
+    None
+}
+
+fn missing_right(tested: &Preflight, right: Right) -> Option<String> {
+    tested.objection(right)?.problem(right)
 }
 
 /// The free resources of each host of the cluster that could receive instances, or why they are unknown.
@@ -123,7 +147,7 @@ fn free_capacity(
     let free = read.result.as_ref().map_err(ToString::to_string)?;
     let targets = host_instances.candidates().all().filter(|target| {
         let host = turn.facts.hosts.get(&target.agent);
-        host.is_none_or(|it| it.is_healthy() && it.cluster == turn.case.host.cluster)
+        host.is_none_or(|host| host.is_healthy() && host.cluster == turn.case.host.cluster)
     });
     Ok(placement::free_resources(free, targets).flatten().collect())
 }
@@ -132,26 +156,31 @@ impl HostInstances<'_> {
     /// Returns `planned` for an instance to move, `opted_out` for one that may stay because it does not run, and
     /// `ineligible` for one that cannot move.
     pub(crate) fn drain_outcome(self, server: &Server, moves_stopped: bool) -> Change {
-        let (guest, state) = (self.own_guest(&server.id), server.vm_state.as_str());
-        let is_active = guest.is_some_and(|it| it.is_active());
-        let is_live = matches!(state, "active" | "paused" | "building") || server.is_starting();
-        let obstacle = match state {
-            _ if is_live => None,
-            _ if is_active => Some(format!(
-                "Nova does not live-migrate an instance in state {state}"
-            )),
-            "stopped" if moves_stopped => None,
-            _ => return (State::OptedOut, format!("it stays, in state {state}")),
-        };
-        match obstacle.or_else(|| Some(self.drain_obstacle(server)?.to_string())) {
-            Some(why) => (State::Ineligible, why),
+        let state = server.vm_state.as_str();
+        let can_migrate_live =
+            matches!(state, "active" | "paused" | "building") || server.is_starting();
+        if !can_migrate_live {
+            if self.own_guest(&server.id).is_some_and(Guest::is_active) {
+                let why = format!("Nova does not live-migrate an instance in state {state}");
+                return (State::Ineligible, why);
+            }
+            let migrates_cold = state == "stopped" && moves_stopped;
+            if !migrates_cold {
+                return (State::OptedOut, format!("it stays, in state {state}"));
+            }
+        }
+        match self.drain_obstacle(server) {
+            Some(obstacle) => (State::Ineligible, obstacle.to_string()),
             None => (State::Planned, String::new()),
         }
     }
 
     fn drain_obstacle(self, server: &Server) -> Option<Obstacle> {
-        let denied = self.preflight.and_then(|it| it.objection(Right::Migrate));
-        let denied = denied.map(|access| Obstacle::Right(Right::Migrate, access.clone()));
-        denied.or_else(|| self.placement_obstacle(server))
+        if let Some(preflight) = self.preflight
+            && let Some(access) = preflight.objection(Right::Migrate)
+        {
+            return Some(Obstacle::Right(Right::Migrate, access.clone()));
+        }
+        self.placement_obstacle(server)
     }
 }

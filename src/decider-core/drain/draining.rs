@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use super::{degradation, drain_plan, migrating};
 use crate::host::{observing, wanted};
-use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Drain, DrainReport, Ending, EventKind, Incident, InstanceState, Mode, NeedCode, Phase,
@@ -36,10 +35,11 @@ impl Incident {
     /// Whether a failure or a reboot has interrupted a drain that should continue.
     pub(crate) fn resumes_drain(&self) -> bool {
         let drain = self.drain.as_ref();
-        drain.is_some_and(|it| it.started_at.is_some() && !it.is_ended)
+        drain.is_some_and(|drain| drain.started_at.is_some() && !drain.is_ended)
     }
 }
 
+/// Takes one step of the drain, unless a failure, an operator or a reboot has ended or interrupted it.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.case.host.excuse.is_none() {
         observing::gather(turn, None);
@@ -54,20 +54,25 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         return turn.enter(incident, Phase::Releasing, "a reboot has stopped guests");
     }
     let drain = incident.drain.clone().unwrap_or_default();
-    match incident.phase {
-        Phase::Drained => keep_empty(turn, incident),
-        _ if !turn.case.host.is_healthy() => {
-            turn.wait("the host does not report reachable storage");
-        }
-        Phase::Degraded => consider(turn, incident, &drain),
-        _ => empty(turn, incident, &drain),
+    if incident.phase == Phase::Drained {
+        keep_empty(turn, incident);
+    } else if !turn.case.host.is_healthy() {
+        turn.wait("the host does not report reachable storage");
+    } else if incident.phase == Phase::Degraded {
+        consider(turn, incident, &drain);
+    } else {
+        empty(turn, incident, &drain);
     }
 }
 
 /// Turns the drain into a failover.
 fn interrupt(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let verdict = Some(turn.finding.verdict).filter(|it| it.is_failure());
-    incident.verdict = verdict.unwrap_or(Verdict::Unknown);
+    let verdict = turn.finding.verdict;
+    incident.verdict = if verdict.is_failure() {
+        verdict
+    } else {
+        Verdict::Unknown
+    };
     let message = format!("{}: {}", incident.verdict, turn.finding.evidence);
     turn.log(EventKind::Opened, message);
     turn.fail_again(incident, "the host has failed during its drain");
@@ -98,14 +103,11 @@ pub(crate) fn end(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 
 /// The `degraded` phase: starts the drain if the mode, the other hosts and their capacity allow it.
 fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
-    let Some(mode) = turn
-        .case
-        .policy
-        .drain_mode
-        .map(|it| it.min(turn.case.mode()))
-    else {
+    let Some(drain_mode) = turn.case.policy.drain_mode else {
         return end(turn, incident, "not started, since drain_mode is off");
     };
+    // The cluster's own mode is the upper limit.
+    let mode = drain_mode.min(turn.case.mode());
     if !turn.case.host.is_degraded(&drain.paths, turn.timer) {
         return end(turn, incident, "not started, since the path works again");
     }
@@ -119,71 +121,89 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     {
         return turn.wait("too few other hosts report a stable path");
     }
-    let is_busy = |it: &Incident| it.cluster == incident.cluster && it.phase == Phase::Draining;
+    let is_busy =
+        |other: &Incident| other.cluster == incident.cluster && other.phase == Phase::Draining;
     if turn.other_incidents.values().any(is_busy) {
         return turn.wait("another host of the cluster is being drained");
     }
-    let id = incident.id;
     let Some(report) = drain_plan::check(turn, false) else {
+        // The earlier needs stay while the checks are repeated.
         turn.needs.clone_from(&incident.needs);
         return;
     };
-    let is_excess = is_excess(turn, incident);
-    let objection =
-        objection(&report).or((is_excess && mode == Mode::Observe).then(|| EXCESS.to_owned()));
-    match (objection, mode) {
-        (Some(why), Mode::Observe) => {
-            turn.wait(format!("auto mode would not drain the host: {why}"));
-        }
-        (Some(why), _) => {
-            let message = format!("the degraded host is not drained: {why}");
-            turn.need(NeedCode::DrainStalled, message);
-        }
-        (None, Mode::Observe) => {
-            incident.drain.get_or_insert_default().would_start_at = Some(turn.timer.now);
-            turn.log(EventKind::WouldDrain, "auto mode would drain the host now");
-        }
-        (None, _) if (is_excess || mode == Mode::Approve) && turn.case.approver().is_none() => {
-            let why = is_excess.then(|| format!(", since {EXCESS}"));
-            let why = why.unwrap_or_default();
-            let message = format!("the drain needs approval{why}; run `compute-ha approve {id}`");
-            turn.need(NeedCode::Approval, message);
-        }
-        (None, _) if turn.may_act() => {
-            incident.drain.get_or_insert_default().started_at = Some(turn.timer.now);
-            let why = "the other hosts have the path, and room";
-            turn.enter(incident, Phase::Draining, why);
-        }
-        (None, _) => turn.report_suspension(),
+    if mode == Mode::Observe {
+        predict_start(turn, incident, &report);
+    } else {
+        try_start(turn, incident, &report, mode);
     }
+}
+
+/// Journals what `auto` mode would do with the degraded host.
+fn predict_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport) {
+    if let Some(why) = objection(report) {
+        turn.wait(format!("auto mode would not drain the host: {why}"));
+    } else if is_excess(turn, incident) {
+        turn.wait(format!("auto mode would not drain the host: {EXCESS}"));
+    } else {
+        incident.drain.get_or_insert_default().would_start_at = Some(turn.timer.now);
+        turn.log(EventKind::WouldDrain, "auto mode would drain the host now");
+    }
+}
+
+/// Starts the drain of a degraded host, or raises the need that prevents it.
+fn try_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport, mode: Mode) {
+    if let Some(why) = objection(report) {
+        let message = format!("the degraded host is not drained: {why}");
+        return turn.need(NeedCode::DrainStalled, message);
+    }
+    let is_excess = is_excess(turn, incident);
+    let needs_approval = is_excess || mode == Mode::Approve;
+    if needs_approval && turn.case.approver().is_none() {
+        let id = incident.id;
+        let why = if is_excess {
+            format!(", since {EXCESS}")
+        } else {
+            String::new()
+        };
+        let message = format!("the drain needs approval{why}; run `compute-ha approve {id}`");
+        return turn.need(NeedCode::Approval, message);
+    }
+    if !turn.may_act() {
+        return turn.report_suspension();
+    }
+    incident.drain.get_or_insert_default().started_at = Some(turn.timer.now);
+    let why = "the other hosts have the path, and room";
+    turn.enter(incident, Phase::Draining, why);
 }
 
 /// Whether one more drained host would exceed the limit for failed hosts, which drained ones count towards.
 fn is_excess(turn: &Turn<'_>, incident: &Incident) -> bool {
-    let is_drained = |it: &&Incident| it.cluster == incident.cluster && it.phase == Phase::Drained;
+    let is_drained =
+        |other: &&Incident| other.cluster == incident.cluster && other.phase == Phase::Drained;
     let drained = turn.other_incidents.values().filter(is_drained).count();
     // The size of the cluster omits hosts in maintenance.
-    let (peers, policy) = (&turn.case.peers, &turn.case.policy);
-    drained + peers.failed >= policy.failures_allowed(peers.cluster_size + drained)
+    let cluster_size = turn.case.peers.cluster_size + drained;
+    drained + turn.case.peers.failed >= turn.case.policy.failures_allowed(cluster_size)
 }
 
 /// Returns why the decider does not start this drain by itself.
 fn objection(report: &DrainReport) -> Option<String> {
-    let lacks_room = report
-        .instances
-        .iter()
-        .any(|it| it.state == InstanceState::NoCapacity);
-    let unknown = report.unknown_capacity.as_ref();
-    report
-        .problem
-        .clone()
-        .or(report.warning.clone())
-        .or(unknown.map(|why| format!("the free capacity is unknown: {why}")))
-        .or(lacks_room.then(|| "the other hosts have no room for its instances".to_owned()))
+    if let Some(why) = report.problem.as_ref().or(report.warning.as_ref()) {
+        return Some(why.clone());
+    }
+    if let Some(why) = &report.unknown_capacity {
+        return Some(format!("the free capacity is unknown: {why}"));
+    }
+    let mut prospects = report.instances.iter();
+    if prospects.any(|prospect| prospect.state == InstanceState::NoCapacity) {
+        return Some("the other hosts have no room for its instances".to_owned());
+    }
+    None
 }
 
 /// The `draining` phase: closes the host to new instances, moves the others, and starts its maintenance.
 fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
+    // Only a drain that no operator has ordered ends by itself.
     if drain.by.is_none()
         && drain
             .paths
@@ -205,7 +225,11 @@ fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     }
     let is_empty = migrating::advance(turn, incident, drain.moves_stopped);
     let drain = incident.drain.get_or_insert_default();
-    (drain.was_disabled, drain.is_empty) = (true, is_empty.unwrap_or(drain.is_empty));
+    drain.was_disabled = true;
+    // Without a recent survey, the last result stands, but it cannot complete the drain.
+    if let Some(is_empty) = is_empty {
+        drain.is_empty = is_empty;
+    }
     if is_empty == Some(true) && turn.case.host.is_in_maintenance() {
         drain.drained_at = Some(turn.timer.now);
         let why = format!(
@@ -228,13 +252,13 @@ fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
         .memory
         .guests
         .as_ref()
-        .map_or(incident.phase_since, |it| it.at);
+        .map_or(incident.phase_since, |list| list.at);
     if turn.timer.age(listed_at) >= REVIEW_INTERVAL {
         turn.read(Action::ListGuests, Pace::Routine(REVIEW_INTERVAL));
     }
     let list = turn.guests_since(incident.phase_since);
-    let mut guests = list.iter().flat_map(|it| &it.guests);
-    if guests.any(|it| it.is_current && it.is_active()) {
+    let mut guests = list.iter().flat_map(|list| &list.guests);
+    if guests.any(|guest| guest.is_current && guest.is_active()) {
         incident.drain.get_or_insert_default().is_empty = false;
         turn.enter(incident, Phase::Draining, "a guest has started on the host");
     } else if !turn.case.host.is_healthy() {
@@ -244,16 +268,18 @@ fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Names the instances that stayed on a drained host, and that their owners try to start while it is down.
 fn report_starts(turn: &mut Turn<'_>, incident: &Incident) {
-    if !incident.any_instance(|it| it.state == InstanceState::OptedOut) {
+    if !incident.any_instance(|instance| instance.state == InstanceState::OptedOut) {
         return;
     }
     turn.poll_survey(Pace::Routine(REVIEW_INTERVAL));
-    let starting = turn
-        .host_instances()
-        .into_iter()
-        .flat_map(HostInstances::residents);
-    let starting = starting.filter(|it| it.is_starting() || it.vm_state == "active");
-    let names = Vec::from_iter(starting.map(|it| it.name.as_str()));
+    let Some(host_instances) = turn.host_instances() else {
+        return;
+    };
+    let names: Vec<&str> = host_instances
+        .residents()
+        .filter(|server| server.is_starting() || server.vm_state == "active")
+        .map(|server| server.name.as_str())
+        .collect();
     if !names.is_empty() {
         let message = format!(
             "{}: started by the owner, but the drained host is down; bring the host back",

@@ -50,22 +50,19 @@ pub(crate) fn advance(
     moves_stopped: bool,
 ) -> Option<bool> {
     evacuating::take_answers(turn, incident);
-    let is_empty = turn.fresh_host_instances().map(|host_instances| {
+    let mut is_empty = None;
+    if let Some(host_instances) = turn.fresh_host_instances() {
         follow(turn, incident, host_instances, moves_stopped);
         halt_on_error(incident, host_instances);
         request(turn, incident, host_instances);
-        let is_arriving = |row: &Migration| match host_instances.server(&row.instance) {
-            Some(server) => server.task_state.is_some() && !host_instances.is_here(server),
-            None => !turn.memory.surveyed.contains(&row.instance),
-        };
-        let is_awaited = host_instances.open_arrivals().any(is_arriving);
-        if is_awaited {
+        let has_arrival = has_arrival(turn, host_instances);
+        if has_arrival {
             turn.wait("a migration to the host is in progress");
         }
-        incident.instances.values().all(Instance::is_settled)
-            && !host_instances.own_guests().any(Guest::is_active)
-            && !is_awaited
-    });
+        let has_no_guest = incident.instances.values().all(Instance::is_settled)
+            && !host_instances.own_guests().any(Guest::is_active);
+        is_empty = Some(has_no_guest && !has_arrival);
+    }
     let quiet_for = turn.timer.age(incident.changed_at());
     let pace = Pace::Urgent(backoff(quiet_for).min(seconds(9)));
     ledger::survey(turn, Some(incident), pace);
@@ -78,7 +75,7 @@ pub(crate) fn advance(
 /// Completes the cold migration of a drain that has ended or was interrupted, since the instance's owner cannot start
 /// it until then. Returns whether one is still in progress.
 pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    let is_cold = |one: &Instance| one.is_cold && one.is_in_flight();
+    let is_cold = |instance: &Instance| instance.is_cold && instance.is_in_flight();
     if !incident.any_instance(is_cold) {
         return false;
     }
@@ -89,21 +86,34 @@ pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
     incident.any_instance(is_cold)
 }
 
+/// Whether a migration to the host may be in progress. Nova leaves some records open, so the instance has to agree.
+fn has_arrival(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> bool {
+    host_instances
+        .open_arrivals()
+        .any(|row| match host_instances.server(&row.instance) {
+            Some(server) => server.task_state.is_some() && !host_instances.is_here(server),
+            // Only a read by its ID shows that the instance was deleted.
+            None => !turn.memory.surveyed.contains(&row.instance),
+        })
+}
+
 /// Halts the drain if one of its migrations has left an instance in error, since the next may do the same.
 fn halt_on_error(incident: &mut Incident, host_instances: HostInstances<'_>) {
-    let is_broken = |(id, one): (&String, &Instance)| {
-        let server = host_instances.server(id)?;
-        (one.requested_at.is_some() && !one.is_settled() && server.is_idle_in_error())
-            .then_some(server)
-    };
-    let Some(server) = incident.instances.iter().find_map(is_broken) else {
+    let broken = incident
+        .instances
+        .iter()
+        .filter(|(_, instance)| instance.requested_at.is_some() && !instance.is_settled())
+        .filter_map(|(id, _)| host_instances.server(id))
+        .find(|server| server.is_idle_in_error());
+    let Some(server) = broken else {
         return;
     };
-    let (id, name, host) = (&server.id, &server.name, &incident.host);
+    let Server { id, name, .. } = server;
+    let host = &incident.host;
     let cause = server
         .fault
         .as_ref()
-        .map_or(String::new(), |it| format!(" ({it})"));
+        .map_or(String::new(), |fault| format!(" ({fault})"));
     incident.drain.get_or_insert_default().halt.get_or_insert_with(|| format!(
         "the drain has stopped, since a migration left {name} in error{cause}; see `openstack server event list {id}` and \
          nova-compute's log on {host}. If the guest runs only where Nova has it, run `openstack server set --state active \
@@ -117,14 +127,18 @@ pub(crate) fn retry_all(turn: &mut Turn<'_>, incident: &mut Incident) {
         // The operator knows of the earlier attempts, so they do not halt the drain again.
         let state = instance.state;
         let has_begun = instance.is_in_flight() || state == State::Migrated;
-        instance.requested_at.take_if(|_| !has_begun);
+        if !has_begun {
+            instance.requested_at = None;
+        }
         if matches!(state, State::Refused | State::Failed | State::NoCapacity) {
-            (instance.refusals, instance.failures) = (0, 0);
+            instance.refusals = 0;
+            instance.failures = 0;
             instances::apply(turn, id, instance, Some((State::Planned, String::new())));
         }
     }
 }
 
+/// Updates each instance from the survey, and plans those that can be migrated.
 fn follow(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -137,15 +151,17 @@ fn follow(
     }
     follow_requests(turn, incident, host_instances);
     for server in host_instances.residents() {
-        let instance = incident.instances.get_mut(&server.id);
-        let is_open = |it: &&mut Instance| !it.is_in_flight() && it.state != State::Refused;
-        let Some(instance) = instance.filter(is_open) else {
+        let Some(instance) = incident.instances.get_mut(&server.id) else {
             continue;
         };
-        let outcome = host_instances.drain_outcome(server, moves_stopped);
-        let is_delayed = outcome.0 == State::Planned && !instance.may_migrate(timer);
-        let change = Some(outcome).filter(|_| !is_delayed);
-        instances::apply(turn, &server.id, instance, change);
+        if instance.is_in_flight() || instance.state == State::Refused {
+            continue;
+        }
+        let (state, detail) = host_instances.drain_outcome(server, moves_stopped);
+        let is_delayed = state == State::Planned && !instance.may_migrate(timer);
+        if !is_delayed {
+            instances::apply(turn, &server.id, instance, Some((state, detail)));
+        }
     }
 }
 
@@ -157,12 +173,18 @@ fn follow_requests(
 ) {
     let mut unconfirmed = Vec::new();
     for (id, instance) in &mut incident.instances {
-        let change = match host_instances.server(id).filter(|it| it.host.is_some()) {
+        let change = match host_instances
+            .server(id)
+            .filter(|server| server.host.is_some())
+        {
             None if instance.is_settled() || !turn.memory.surveyed.contains(id) => None,
             None => Some((State::Deleted, String::new())),
             Some(server) if !host_instances.is_here(server) => {
+                // Confirm only the drain's own cold migration, and never an owner's resize.
                 let is_own = instance.is_in_flight() && instance.is_cold;
-                unconfirmed.extend((is_own && server.vm_state == "resized").then(|| id.clone()));
+                if is_own && server.vm_state == "resized" {
+                    unconfirmed.push(id.clone());
+                }
                 instance.follow_elsewhere(server)
             }
             Some(server) if instance.is_in_flight() => {
@@ -181,10 +203,13 @@ fn follow_requests(
 impl Instance {
     /// Whether no failed attempt delays the next.
     fn may_migrate(&self, timer: Timer) -> bool {
-        !matches!(self.state, State::Failed | State::NoCapacity)
-            || self.failures <= RETRIES_MAX && timer.age(self.since) >= retry_pause(self.failures)
+        if !matches!(self.state, State::Failed | State::NoCapacity) {
+            return true;
+        }
+        self.failures <= RETRIES_MAX && timer.age(self.since) >= retry_pause(self.failures)
     }
 
+    /// Follows an instance that Nova has on another host.
     fn follow_elsewhere(&mut self, server: &Server) -> Option<Change> {
         let awaits_confirmation = self.is_cold && server.vm_state == "resized";
         if server.task_state.is_some() || awaits_confirmation {
@@ -198,6 +223,7 @@ impl Instance {
         })
     }
 
+    /// Follows a requested migration while Nova still has the instance on the host.
     fn follow_in_flight(
         &mut self,
         server: &Server,
@@ -207,8 +233,11 @@ impl Instance {
         let newest = host_instances.last_migration_of(&server.id);
         let Some(row) = newest.filter(|row| row.id > self.migration_floor) else {
             let is_lost = server.task_state.is_none() && timer.held(self.since) >= TRACE_TIMEOUT;
-            self.failures += u32::from(is_lost);
-            return is_lost.then(|| (State::Failed, "Nova has no trace of the request".to_owned()));
+            if !is_lost {
+                return None;
+            }
+            self.failures += 1;
+            return Some((State::Failed, "Nova has no trace of the request".to_owned()));
         };
         if row.destination.is_some() {
             self.target.clone_from(&row.destination);
@@ -218,56 +247,64 @@ impl Instance {
             return Some((State::Moving, String::new()));
         }
         self.failures += 1;
-        let (id, status) = (row.id, &row.status);
-        let state = if row.destination.is_some() || status == "cancelled" {
-            State::Failed
-        } else {
-            State::NoCapacity
-        };
-        let detail = match &row.destination {
-            Some(host) => format!("migration {id} to {host} is {status}"),
-            None if state == State::Failed => format!("migration {id} is {status}"),
-            None => format!("Nova found no host for migration {id}"),
-        };
-        Some((state, detail))
+        let Migration { id, status, .. } = row;
+        Some(match &row.destination {
+            Some(host) => (
+                State::Failed,
+                format!("migration {id} to {host} is {status}"),
+            ),
+            None if status == "cancelled" => (State::Failed, format!("migration {id} is {status}")),
+            None => (
+                State::NoCapacity,
+                format!("Nova found no host for migration {id}"),
+            ),
+        })
     }
 }
 
 /// Requests the next migration, unless one is running.
 fn request(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
-    let is_left = incident.any_instance(|it| !it.is_settled());
-    let is_halted = incident.drain.as_ref().is_some_and(|it| it.halt.is_some());
-    let is_busy = |it: &Instance| {
-        it.is_in_flight() || it.state == State::Failed && turn.timer.age(it.since) < ROLLBACK_TIME
+    let timer = turn.timer;
+    let is_finished = incident.instances.values().all(Instance::is_settled);
+    let is_halted = incident
+        .drain
+        .as_ref()
+        .is_some_and(|drain| drain.halt.is_some());
+    let is_busy = |instance: &Instance| {
+        let is_rolling_back =
+            instance.state == State::Failed && timer.age(instance.since) < ROLLBACK_TIME;
+        instance.is_in_flight() || is_rolling_back
     };
-    if !is_left || is_halted || incident.any_instance(is_busy) || !drain_plan::test_rights(turn) {
+    if is_finished || is_halted || incident.any_instance(is_busy) {
+        return;
+    }
+    if !drain_plan::test_rights(turn) {
         return;
     }
     if host_instances.preflight.is_none() {
         return turn.wait("the decider's rights have not been tested");
     }
     // The failover needs the capacity, and Nova's scheduler may not know yet that its host has failed.
-    let is_failing_over = turn.other_incidents.values().any(|it| {
-        it.phase < Phase::Evacuated
-            && it.needs.is_empty()
-            && turn.timer.age(it.phase_since) < FAILOVER_WAIT_MAX
+    let is_failing_over = turn.other_incidents.values().any(|other| {
+        other.phase < Phase::Evacuated
+            && other.needs.is_empty()
+            && timer.age(other.phase_since) < FAILOVER_WAIT_MAX
     });
     if is_failing_over {
         return turn.wait("another host is being failed over");
     }
+
     let ranks = ranks(host_instances.residents(), &turn.case.policy);
-    let mut servers = Vec::from_iter(host_instances.residents());
-    servers.sort_by_key(|it| ranks.get(it.id.as_str()));
+    let mut servers: Vec<&Server> = host_instances.residents().collect();
+    servers.sort_by_key(|server| ranks.get(server.id.as_str()));
     for server in servers {
         let target = placement::choose_target(turn, incident, &server.id, &[], &[], host_instances);
-        let timer = turn.timer;
-        let instance = incident.instances.get_mut(&server.id);
-        let is_due = |it: &&mut Instance| {
-            it.state == State::Planned && timer.age(it.since) >= retry_pause(it.refusals)
+        let Some(instance) = incident.instances.get_mut(&server.id) else {
+            continue;
         };
-        if let Some(instance) = instance.filter(is_due)
-            && migrate(turn, server, instance, host_instances, target)
-        {
+        let is_due = instance.state == State::Planned
+            && timer.age(instance.since) >= retry_pause(instance.refusals);
+        if is_due && migrate(turn, server, instance, host_instances, target) {
             return;
         }
     }
@@ -281,7 +318,8 @@ fn migrate(
     host_instances: HostInstances<'_>,
     target: Option<String>,
 ) -> bool {
-    let (id, now) = (&server.id, turn.timer.now);
+    let id = &server.id;
+    let now = turn.timer.now;
     let is_left_over =
         host_instances.open_migrations(server).next().is_none() && instance.failures > 0;
     let hold = match server.task() {
@@ -296,7 +334,7 @@ fn migrate(
     }
     let is_live = server.vm_state != "stopped";
     let survey = turn.memory.survey.as_ref();
-    if !is_live && survey.is_none_or(|it| turn.timer.age(it.at) >= COLD_SURVEY_AGE_MAX) {
+    if !is_live && survey.is_none_or(|survey| turn.timer.age(survey.at) >= COLD_SURVEY_AGE_MAX) {
         return false;
     }
     let live = if is_live { "live-" } else { "" };
@@ -307,7 +345,9 @@ fn migrate(
     };
     let is_sent = turn.act(action, format!("{live}migrating {}", server.label()));
     if is_sent {
-        (instance.state, instance.since, instance.is_cold) = (State::Requested, now, !is_live);
+        instance.state = State::Requested;
+        instance.since = now;
+        instance.is_cold = !is_live;
         instance.requested_at.get_or_insert(now);
         instance.migration_floor = host_instances.last_migration_of(id).map_or(0, |row| row.id);
     }
@@ -316,29 +356,52 @@ fn migrate(
 
 /// Notifies an operator once the drain can make no further progress by itself.
 fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
-    let left = Vec::from_iter(incident.instances.values().filter(|it| !it.is_settled()));
-    let halt = incident.drain.as_ref().and_then(|it| it.halt.clone());
-    if let Some(halt) = halt.filter(|_| !left.is_empty()) {
-        return turn.need(NeedCode::DrainStalled, halt);
+    let remaining: Vec<&Instance> = incident
+        .instances
+        .values()
+        .filter(|instance| !instance.is_settled())
+        .collect();
+    if !remaining.is_empty()
+        && let Some(drain) = &incident.drain
+        && let Some(halt) = &drain.halt
+    {
+        return turn.need(NeedCode::DrainStalled, halt.clone());
     }
-    let is_final = |it: &&Instance| {
-        matches!(it.state, State::Ineligible | State::Refused) || it.failures > RETRIES_MAX
+
+    let is_given_up = |instance: &&Instance| {
+        matches!(instance.state, State::Ineligible | State::Refused)
+            || instance.failures > RETRIES_MAX
     };
-    let is_stalled = if left.iter().any(|it| it.is_in_flight()) {
+    let is_stalled = if remaining.iter().any(|instance| instance.is_in_flight()) {
         quiet_for >= MOVING_MAX
     } else {
-        quiet_for >= STALLED_AFTER || !left.is_empty() && left.iter().all(is_final)
+        let is_hopeless = !remaining.is_empty() && remaining.iter().all(is_given_up);
+        is_hopeless || quiet_for >= STALLED_AFTER
     };
-    if !is_stalled || !turn.may_act() {
-        return;
+    if is_stalled && turn.may_act() {
+        let message = describe_stall(turn, &remaining);
+        turn.need(NeedCode::DrainStalled, message);
     }
-    let names = name_list(&Vec::from_iter(left.iter().map(|it| it.name.as_str())));
-    let message = match left.iter().find(|it| !it.detail.is_empty()) {
-        _ if turn.memory.survey().is_none() => "Nova does not list the host's instances".to_owned(),
-        _ if left.is_empty() => {
-            "a migration to the host is open, or its agent reports a guest that Nova does not have there".to_owned()
-        }
+}
+
+fn describe_stall(turn: &Turn<'_>, remaining: &[&Instance]) -> String {
+    if turn.memory.survey().is_none() {
+        return "Nova does not list the host's instances".to_owned();
+    }
+    if remaining.is_empty() {
+        let why = "a migration to the host is open, or its agent reports a guest that Nova does not have there";
+        return why.to_owned();
+    }
+    let names: Vec<&str> = remaining
+        .iter()
+        .map(|instance| instance.name.as_str())
+        .collect();
+    let names = name_list(&names);
+    match remaining
+        .iter()
+        .find(|instance| !instance.detail.is_empty())
+    {
         Some(first) => format!("{names}: not migrated ({}: {})", first.name, first.detail),
-None => format!("{names}: not migrated"), };
-    turn.need(NeedCode::DrainStalled, message);
+        None => format!("{names}: not migrated"),
+    }
 }
