@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
+use super::data::cloud::Crash;
 use super::data::commands::{Command, Order, Response};
 use super::data::explanation::{HostReport, Preview};
 use super::data::records::{HostRecord, Incident, Need, Write};
@@ -15,13 +18,13 @@ use super::host::{boots, observing, wanted};
 use super::incident::{drill, failed, orders, phases};
 use super::judge::case::Case;
 use super::judge::context::Context;
+use super::judge::grace;
 use super::judge::verdict;
 use super::memory::clock_jump;
 use super::memory::state::State;
 use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
 use super::survey::host_instances::{Fences, HostInstances};
 use super::turn::{Pace, Turn};
-use crate::judge::grace;
 
 /// How long `explain` waits for the listing of the host's instances and for the permission test.
 const EXPLAIN_WAIT: Duration = seconds(6);
@@ -36,6 +39,7 @@ pub(super) struct Output {
     pub(super) listing_interval: Duration,
 }
 
+/// Processes one host: updates its verdict, applies its commands, advances its incident, and stores the result.
 pub(super) fn run(
     context: &Context<'_>,
     state: &mut State,
@@ -43,25 +47,34 @@ pub(super) fn run(
     commands: &[&Command],
     output: &mut Output,
 ) {
+    // The turn works on a copy of the incident, so that only a changed one is written to the database.
     let before = state.stored.incidents.remove(name);
     let mut incident = before.clone();
     if let Some(incident) = &mut incident {
         clock_jump::clamp(incident, context.timer.now);
     }
-    let crashes = Vec::from_iter(state.new_crashes().filter(|one| one.host == name).cloned());
+    let new_crashes: Vec<Crash> = state
+        .new_crashes()
+        .filter(|crash| crash.host == name)
+        .cloned()
+        .collect();
     let running_twice = state.duplicates.on(name);
     let (memory, mut case) = context.prepare(state, name, incident.as_ref());
     clock_jump::clamp_ledger(&mut case.record.ledger, context.timer.now);
-    if let Some(drain) = incident.as_mut().and_then(|it| it.drain.as_mut()) {
-        case.record.has_maintenance |= std::mem::take(&mut drain.has_set_maintenance);
+    if let Some(incident) = &mut incident {
+        upgrade_maintenance_flag(incident, &mut case.record);
     }
+    // Hosts that were fenced earlier in this step count against the hourly limit too.
     case.decider
         .powered_off
         .extend(output.report.powered_off.iter().cloned());
     let is_inherited = incident
         .as_ref()
-        .is_some_and(|it| context.is_inherited(state, it));
-    let (preflight, hosting) = (memory.preflight(), case.host.hosting.clone());
+        .is_some_and(|incident| context.is_inherited(state, incident));
+
+    // `HostInstances` borrows these copies, because the turn may change the originals.
+    let preflight = memory.preflight();
+    let hosting = case.host.hosting.clone();
     let survey = memory.survey().cloned();
     let fences = Fences {
         records: &state.stored.hosts,
@@ -94,97 +107,144 @@ pub(super) fn run(
         needs: Vec::new(),
         listing_interval: output.listing_interval,
     };
+
     turn.refresh(incident.as_ref());
     observing::note_verdict(&mut turn, incident.as_ref());
     duplicates::track(&mut turn, incident.as_ref(), running_twice);
-    let next_id = turn.fleet.last_incident + 1;
-    if incident.is_none() {
-        incident =
-            phases::open(&mut turn, next_id).or_else(|| degradation::open(&mut turn, next_id));
-    }
-    if let Some(reboot) = boots::stopped_guests(&mut turn) {
-        phases::resume(&mut turn, &mut incident, next_id, reboot);
-    }
-    for command in commands.iter().filter(|command| !is_explain(command)) {
-        let response = apply_command(&mut turn, &mut incident, next_id, command);
-        output.responses.push((command.id, response));
-    }
-    turn.fleet.last_incident += u64::from(before.is_none() && incident.is_some());
+    open_and_apply_commands(&mut turn, &mut incident, commands, output);
     turn.refresh(incident.as_ref());
     advance(&mut turn, incident.as_mut());
-    // A request of this step would belong to an incident that has just closed.
-    let has_closed = incident.as_ref().is_some_and(|it| it.closed.is_some());
-    // After a reboot, libvirt may report the guests of the old boot as crashed.
-    if !has_closed && !turn.has_new_boot() {
-        let is_in_maintenance = turn.case.host.is_in_maintenance();
-        if turn.finding.verdict != Verdict::NotEvaluated || is_in_maintenance {
-            crashes::enter(&mut turn, incident.as_ref(), &crashes);
-        }
-        if turn.finding.verdict == Verdict::Healthy || is_in_maintenance {
-            crashes::advance(&mut turn, incident.as_ref());
-        }
-    }
+    handle_crashes(&mut turn, incident.as_ref(), &new_crashes);
     connections::send_queries(&mut turn);
     explain(&mut turn, incident.as_ref(), commands, output);
     let is_watched = summarize(&mut turn, incident.as_ref(), &mut output.report);
-
-    output
-        .report
-        .powered_off
-        .extend(turn.has_powered_off.then(|| name.to_owned()));
+    if turn.has_powered_off {
+        output.report.powered_off.insert(name.to_owned());
+    }
     output.listing_interval = turn.listing_interval;
-    let (case, memory, events, report) = (turn.case, turn.memory, turn.events, &mut output.report);
+
+    let Turn {
+        case,
+        memory,
+        events,
+        ..
+    } = turn;
     let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
     if is_watched && is_known {
         state.host_memories.insert(name.to_owned(), memory);
     } else if is_known && case.record.has_work() {
         state.unfinished.push(name.to_owned());
     }
-    let id = incident.as_ref().map(|one| one.id);
-    store(state, report, &case, before.as_ref(), incident);
-    journal(report, case, id, events);
+    let incident_id = incident.as_ref().map(|incident| incident.id);
+    store(state, &mut output.report, &case, before.as_ref(), incident);
+    journal(&mut output.report, case, incident_id, events);
+}
+
+/// Moves the mark of the decider's own maintenance from the drain, where release 0.4 stored it, to the host's record.
+fn upgrade_maintenance_flag(incident: &mut Incident, record: &mut HostRecord) {
+    if let Some(drain) = &mut incident.drain
+        && drain.has_set_maintenance
+    {
+        drain.has_set_maintenance = false;
+        record.has_maintenance = true;
+    }
+}
+
+/// Opens an incident if the host's state calls for one, and applies the operator's commands, which may also open one.
+fn open_and_apply_commands(
+    turn: &mut Turn<'_>,
+    incident: &mut Option<Incident>,
+    commands: &[&Command],
+    output: &mut Output,
+) {
+    let had_incident = incident.is_some();
+    let next_id = turn.fleet.last_incident + 1;
+    if !had_incident {
+        *incident = phases::open(turn, next_id).or_else(|| degradation::open(turn, next_id));
+    }
+    if let Some(reboot) = boots::stopped_guests(turn) {
+        phases::resume(turn, incident, next_id, reboot);
+    }
+    for command in commands.iter().filter(|command| !is_explain(command)) {
+        let response = apply_command(turn, incident, next_id, command);
+        output.responses.push((command.id, response));
+    }
+    if !had_incident && incident.is_some() {
+        turn.fleet.last_incident += 1;
+    }
+}
+
+/// Enters the host's newly crashed guests in its ledger, and restarts those that are due.
+fn handle_crashes(turn: &mut Turn<'_>, incident: Option<&Incident>, new_crashes: &[Crash]) {
+    // A request of this step would belong to an incident that has just closed.
+    if incident.is_some_and(|incident| incident.closed.is_some()) {
+        return;
+    }
+    // After a reboot, libvirt may report the guests of the old boot as crashed.
+    if turn.has_new_boot() {
+        return;
+    }
+    let is_in_maintenance = turn.case.host.is_in_maintenance();
+    if turn.finding.verdict != Verdict::NotEvaluated || is_in_maintenance {
+        crashes::enter(turn, incident, new_crashes);
+    }
+    if turn.finding.verdict == Verdict::Healthy || is_in_maintenance {
+        crashes::advance(turn, incident);
+    }
 }
 
 /// Adds the host to the report. Returns whether the host's `HostMemory` must be kept for the next step.
 fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Report) -> bool {
-    let (name, verdict, timer) = (&turn.case.name, turn.finding.verdict, turn.timer);
-    let is_open = incident.is_some_and(|one| one.closed.is_none());
+    let timer = turn.timer;
+    let is_expired = |since: &mut UtcTime| timer.age(*since) > drill::CHECKS_KEPT;
+    turn.memory.drill_since.take_if(is_expired);
+    turn.memory.planning_since.take_if(is_expired);
+
+    let name = &turn.case.name;
+    let memory = &turn.memory;
+    let verdict = turn.finding.verdict;
+    let is_open = incident.is_some_and(|incident| incident.closed.is_none());
     let is_troubled = is_open || verdict != Verdict::Healthy;
     if is_troubled {
         report.verdicts.push((name.clone(), verdict));
     }
-    for checks in [
-        &mut turn.memory.drill_since,
-        &mut turn.memory.planning_since,
-    ] {
-        checks.take_if(|since| timer.age(*since) > drill::CHECKS_KEPT);
+    for (id, sighting) in &memory.duplicates {
+        if sighting.is_journalled {
+            report.duplicates.insert(id.clone());
+        }
     }
-    let (memory, record) = (&turn.memory, &turn.case.record);
-    let checks = memory.explaining_since.or(memory.drill_since);
-    let is_checking = checks.or(memory.planning_since).is_some();
-    let is_waiting = record.has_work()
-        || turn.case.host.is_late()
-        || record.is_abandoned
-        || memory.booted_at.is_some()
-        || is_checking
-        || !memory.duplicates.is_empty();
-    let journalled = memory.duplicates.iter().filter(|(_, it)| it.is_journalled);
-    report
-        .duplicates
-        .extend(journalled.map(|(id, _)| id.clone()));
-    if is_troubled || is_waiting {
-        let witnesses = turn.case.peers.witnesses.iter().map(|one| &one.host);
-        report.relied_on.extend(witnesses.chain([name]).cloned());
+    let needs_evidence = is_troubled || is_waiting(turn);
+    if needs_evidence {
+        for witness in &turn.case.peers.witnesses {
+            report.relied_on.insert(witness.host.clone());
+        }
+        report.relied_on.insert(name.clone());
     }
-    report.is_time_critical |= is_time_critical(turn, incident);
-    if report.previews.len() < PREVIEWS_MAX {
-        report
-            .previews
-            .extend(incident.and_then(|one| preview(turn, one)));
+    if is_time_critical(turn, incident) {
+        report.is_time_critical = true;
     }
+    if report.previews.len() < PREVIEWS_MAX
+        && let Some(incident) = incident
+    {
+        report.previews.extend(preview(turn, incident));
+    }
+
     // The host's memory is dropped when its incident closes.
+    let has_closed = incident.is_some() && !is_open;
     let is_suspect = !memory.faulty_paths.is_empty() || memory.service_down_at.is_some();
-    (is_troubled || is_waiting || is_suspect) && (is_open || incident.is_none())
+    !has_closed && (needs_evidence || is_suspect)
+}
+
+/// Whether the next step has something to continue on this host, even if it is healthy and has no incident.
+fn is_waiting(turn: &Turn<'_>) -> bool {
+    let memory = &turn.memory;
+    let record = &turn.case.record;
+    let has_stored_work = record.has_work() || record.is_abandoned;
+    let awaits_agent = turn.case.host.is_late() || memory.booted_at.is_some();
+    let is_checking_for_command = memory.explaining_since.is_some()
+        || memory.drill_since.is_some()
+        || memory.planning_since.is_some();
+    has_stored_work || awaits_agent || is_checking_for_command || !memory.duplicates.is_empty()
 }
 
 /// Whether a verdict, the end of a grace period or the confirmation of a fence is imminent.
@@ -194,7 +254,7 @@ fn is_time_critical(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
     };
     match incident.phase {
         Phase::Failed => grace::grace(&turn.case, turn.finding.verdict)
-            .is_some_and(|it| it.remaining_seconds == 1),
+            .is_some_and(|grace| grace.remaining_seconds == 1),
         Phase::Fencing => turn.timer.age(incident.phase_since) < QUICK_FENCE,
         _ => false,
     }
@@ -213,15 +273,19 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
         phases::advance(turn, incident);
     }
     let mut needs = std::mem::take(&mut turn.needs);
-    needs.retain(|_| incident.closed.is_none());
+    if incident.closed.is_some() {
+        needs.clear();
+    }
     let waits = std::mem::take(&mut turn.waits);
     for reason in turn.memory.waits.update(waits, turn.timer.now) {
         turn.log(EventKind::Wait, format!("waiting: {reason}"));
     }
     // Ignore `cause` in the comparison, because a `Need` stored by an earlier release has none.
     let is_known = |need: &Need| {
-        let mut known = incident.needs.iter();
-        known.any(|it| it.code == need.code && it.message == need.message)
+        incident
+            .needs
+            .iter()
+            .any(|known| known.code == need.code && known.message == need.message)
     };
     for need in needs.iter().filter(|need| !is_known(need)) {
         let message = format!("{}: {}", need.code, need.message);
@@ -231,7 +295,10 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
 }
 
 fn preview(turn: &Turn<'_>, incident: &Incident) -> Option<Preview> {
-    (incident.phase == Phase::Failed && incident.closed.is_none()).then(|| Preview {
+    if incident.phase != Phase::Failed || incident.closed.is_some() {
+        return None;
+    }
+    Some(Preview {
         incident: incident.id,
         host: incident.host.clone(),
         at: turn.timer.now,
@@ -259,6 +326,7 @@ fn apply_command(
         }
         _ => {}
     }
+    // The journal shows the command before the entries that it causes.
     let position = turn.events.len();
     match orders::apply(turn, incident.as_mut(), command) {
         Ok(done) => {
@@ -285,10 +353,8 @@ fn explain(
         .unwrap_or(turn.timer.now);
     for command in commands.iter().filter(|command| is_explain(command)) {
         let is_unchecked = turn.case.impact.is_some_and(|impact| impact.is_unchecked);
-        if (turn.memory.survey.is_none() || is_unchecked)
-            && turn.service().is_some()
-            && turn.timer.age(since) < EXPLAIN_WAIT
-        {
+        let lacks_data = turn.memory.survey.is_none() || is_unchecked;
+        if lacks_data && turn.service().is_some() && turn.timer.age(since) < EXPLAIN_WAIT {
             turn.memory.explaining_since = Some(since);
             if is_unchecked {
                 turn.poll_rights();
@@ -330,17 +396,23 @@ fn store(
     }
     let Some(incident) = incident else { return };
     for (id, instance) in &incident.instances {
-        let known = before.and_then(|it| it.instances.get(id));
-        if known.is_none_or(|it| it.running_at.is_none()) {
+        // Each downtime is reported once, by the step that first finds the guest running.
+        let was_running = before
+            .and_then(|before| before.instances.get(id))
+            .is_some_and(|earlier| earlier.running_at.is_some());
+        if !was_running {
             report.downtimes.extend(incident.downtime(instance));
         }
     }
     let has_changed = before != Some(&incident);
     let write = Write::Incident(Box::new(incident));
-    report.writes.extend(has_changed.then(|| write.clone()));
+    if has_changed {
+        report.writes.push(write.clone());
+    }
     state.stored.apply(write);
 }
 
+/// Adds the turn's journal entries to the report. They share one copy of the case and its assessment.
 fn journal(
     report: &mut Report,
     case: Case,
@@ -350,15 +422,16 @@ fn journal(
     if events.is_empty() {
         return;
     }
-    let (at, host, assessment) = (case.at, case.name.clone(), case.assess());
+    let assessment = case.assess();
     let basis = Arc::new(Basis { case, assessment });
-    let event = |(kind, message)| Event {
-        at,
-        host: host.clone(),
-        incident,
-        kind,
-        message,
-        basis: Some(Arc::clone(&basis)),
-    };
-    report.events.extend(events.into_iter().map(event));
+    for (kind, message) in events {
+        report.events.push(Event {
+            at: basis.case.at,
+            host: basis.case.name.clone(),
+            incident,
+            kind,
+            message,
+            basis: Some(Arc::clone(&basis)),
+        });
+    }
 }

@@ -68,7 +68,10 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         listing_interval: IDLE_LISTING_INTERVAL,
     };
     state.started_at.get_or_insert(now);
-    let (fleet, mark) = (state.stored.fleet.clone(), state.requests.mark());
+    let fleet_before = state.stored.fleet.clone();
+    let last_old_request = state.requests.mark();
+
+    // Take in the new evidence and the replies to earlier steps.
     let to_process = HostsToProcess::find(facts, state.read_at);
     track_modes(policy, &mut state, &to_process.hosts, now);
     state
@@ -85,9 +88,12 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         .expire(policy.domain_grace, timer);
     let (rebooted, has_backlog) =
         boots::track_boots(policy, &mut state.stored, facts, &to_process.hosts, report);
+    // While boot IDs remain to be stored, the next step must see the same hosts again.
     if !has_backlog {
         state.read_at = Some(facts.decider.read_at);
     }
+
+    // Give a turn to each host that needs one. A host that has rebooted is never deferred.
     let mut agenda = agenda(policy, &state, facts, &to_process.hosts, now, &mut output);
     state.unfinished.clear();
     defer_surplus(&mut state, &mut agenda, &mut output.report);
@@ -110,6 +116,8 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
             host_step::run(&context, &mut state, name, commands, &mut output);
         }
     }
+
+    // The reads for the whole fleet come last, because the turns determine how soon some of them are due.
     list_services(&mut state, facts, timer, output.listing_interval);
     list_crashes(policy, &mut state, facts, timer);
     if let Some(search) = state.duplicates.due(timer) {
@@ -119,12 +127,12 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     ceph_witness::poll(&mut state, facts, timer);
 
     let mut report = output.report;
-    if state.stored.fleet != fleet {
+    if state.stored.fleet != fleet_before {
         report.writes.push(Write::Fleet(state.stored.fleet.clone()));
     }
     report.answers = merge(output.responses);
     Decision {
-        actions: state.requests.since(mark),
+        actions: state.requests.since(last_old_request),
         state,
         report,
     }
@@ -135,9 +143,9 @@ fn track_modes(policy: &Policy, state: &mut State, hosts: &[(&String, &Host)], n
     let auto_since = &mut state.stored.fleet.auto_since;
     auto_since.retain(|cluster, _| policy.mode_of(cluster) == Mode::Auto);
     // The clock may have been set back.
-    auto_since
-        .values_mut()
-        .for_each(|since| *since = now.min(*since));
+    for since in auto_since.values_mut() {
+        *since = now.min(*since);
+    }
     let mut seen = BTreeSet::new();
     for (_, host) in hosts {
         if seen.insert(host.cluster_key()) && policy.mode_of(&host.cluster) == Mode::Auto {
@@ -146,6 +154,7 @@ fn track_modes(policy: &Policy, state: &mut State, hosts: &[(&String, &Host)], n
     }
 }
 
+/// Journals a request's failure, and stores its result where the step will look for it.
 fn receive(
     policy: &Policy,
     state: &mut State,
@@ -154,12 +163,13 @@ fn receive(
     finished: Finished<&Outcome>,
     report: &mut Report,
 ) {
-    let (mark, at) = (state.requests.mark(), finished.at);
+    let mark = state.requests.mark();
+    let at = finished.at;
     let mut log = |kind, message| report.events.push(event(&request, at, kind, message));
     match &finished.result {
         Err(failure) if request.action.is_effect() && !has_taken_effect(state, &request) => {
-            let (name, kind) = (request.action.name(), failure.kind);
-            let message = format!("{name} failed ({kind}): {failure}");
+            let name = request.action.name();
+            let message = format!("{name} failed ({}): {failure}", failure.kind);
             log(EventKind::ActionFailed, message);
         }
         Ok(Outcome::Skipped(why)) => log(EventKind::Instance, why.clone()),
@@ -168,9 +178,10 @@ fn receive(
     match request.action {
         Action::ListServices => {
             let listing = finished.narrow(Outcome::try_as_services_ref);
-            return state
+            state
                 .services
                 .record(listing, &facts.hosts, policy.nova_report_interval);
+            return;
         }
         Action::ListCrashes => {
             let crashes = finished.narrow(Outcome::try_as_crashes_ref).result;
@@ -179,14 +190,20 @@ fn receive(
         }
         Action::ListDuplicates { known } => {
             let found = finished.narrow(Outcome::try_as_duplicates_ref).result;
-            return state.duplicates.record(found.ok(), known.is_none(), at);
+            state.duplicates.record(found.ok(), known.is_none(), at);
+            return;
         }
         Action::ListSessions { cluster, .. } => {
             let sessions = finished.narrow(Outcome::try_as_sessions_ref);
-            return ceph_witness::record(state, facts, &cluster, &sessions);
+            ceph_witness::record(state, facts, &cluster, &sessions);
+            return;
         }
-        Action::CheckDevices => return record_check(state, facts, &request, finished, report),
+        Action::CheckDevices => {
+            record_check(state, facts, &request, finished, report);
+            return;
+        }
         Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {
+            // Even a failed request may have changed the service, so the listings sent so far may be outdated.
             state.services.changed = mark;
             if matches!(request.action, Action::ForceDown { is_down: true, .. })
                 && finished.result.is_ok()
@@ -205,11 +222,14 @@ fn receive(
 /// Whether a failed `Disable` request has taken effect anyway. Nova disables a dead host's service immediately, but the
 /// request then times out while Nova waits for that host.
 fn has_taken_effect(state: &State, request: &Request) -> bool {
-    let known = state.services.of(&request.host).zip(request.incident);
-    known.is_some_and(|(listed, incident)| {
-        matches!(&request.action, Action::Disable { service, .. } if *service == listed.id)
-            && listed.is_disabled_for(incident)
-    })
+    if let Action::Disable { service, .. } = &request.action
+        && let Some(incident) = request.incident
+        && let Some(listed) = state.services.of(&request.host)
+    {
+        *service == listed.id && listed.is_disabled_for(incident)
+    } else {
+        false
+    }
 }
 
 fn event(request: &Request, at: UtcTime, kind: EventKind, message: String) -> Event {
@@ -232,28 +252,21 @@ fn agenda<'a>(
     now: UtcTime,
     output: &mut Output,
 ) -> BTreeMap<String, Vec<&'a Command>> {
-    let needs_turn = |(name, host): &&(&String, &Host)| {
-        let is_degraded = policy.drain_mode.is_some() && host.lost_paths().next().is_some();
-        host.is_compute
-            && (!host.is_healthy() || host.excuse.is_some() || is_degraded || host.is_late())
-            || state.fenced_or_abandoned.contains(*name)
-                && state
-                    .stored
-                    .hosts
-                    .get(*name)
-                    .is_some_and(|it| it.is_abandoned)
-    };
-    let names = to_process.iter().filter(needs_turn).map(|(name, _)| *name);
-    let names = names
+    let names: BTreeSet<&String> = to_process
+        .iter()
+        .filter(|(name, host)| shows_trouble(policy, host) || is_abandoned(state, name))
+        .map(|(name, _)| *name)
         .chain(state.host_memories.keys())
-        .chain(state.stored.incidents.keys());
-    let names = names
+        .chain(state.stored.incidents.keys())
         .chain(&state.services.evacuable)
-        .chain(&state.unfinished);
-    let names = names.chain(state.new_crashes().map(|crash| &crash.host));
-    let names = names.chain(state.duplicates.hosts());
-    let names = BTreeSet::from_iter(names).into_iter().cloned();
-    let mut agenda = BTreeMap::from_iter(names.map(|name| (name, Vec::new())));
+        .chain(&state.unfinished)
+        .chain(state.new_crashes().map(|crash| &crash.host))
+        .chain(state.duplicates.hosts())
+        .collect();
+    let mut agenda: BTreeMap<String, Vec<&Command>> = names
+        .into_iter()
+        .map(|name| (name.clone(), Vec::new()))
+        .collect();
     for command in &facts.commands {
         match orders::hosts(&command.order, policy, facts, &state.stored, now) {
             Err(why) => output.responses.push((command.id, Response::Refused(why))),
@@ -265,12 +278,36 @@ fn agenda<'a>(
             Ok(hosts) => {
                 for host in hosts {
                     let commands = agenda.entry(host).or_default();
-                    commands.extend((!commands.contains(&command)).then_some(command));
+                    // An approval may name one incident twice.
+                    if !commands.contains(&command) {
+                        commands.push(command);
+                    }
                 }
             }
         }
     }
     agenda
+}
+
+/// Whether the evidence about a compute host is a reason to give it a turn.
+fn shows_trouble(policy: &Policy, host: &Host) -> bool {
+    if !host.is_compute {
+        return false;
+    }
+    let may_be_failing = !host.is_healthy() || host.is_late();
+    let is_degraded = policy.drain_mode.is_some() && host.lost_paths().next().is_some();
+    may_be_failing || is_degraded || host.excuse.is_some()
+}
+
+/// Whether the host's last incident was abandoned. Such a host needs a turn even if it is healthy, to lose that mark.
+fn is_abandoned(state: &State, name: &str) -> bool {
+    // The index is much smaller than the map of all records.
+    state.fenced_or_abandoned.contains(name)
+        && state
+            .stored
+            .hosts
+            .get(name)
+            .is_some_and(|record| record.is_abandoned)
 }
 
 /// Limits the work of one step during a mass outage. Hosts are assessed in rotating batches, and a host that is
@@ -287,22 +324,24 @@ fn defer_surplus(
     state.rotation = (state.rotation + 1) % steps;
     let mut incidents = state.stored.incidents.iter().peekable();
     let mut host_memories = state.host_memories.iter().peekable();
-    let (all, mut kept) = (std::mem::take(agenda), Vec::new());
-    for (index, (name, commands)) in all.into_iter().enumerate() {
+    let mut kept = Vec::new();
+    for (index, (name, commands)) in std::mem::take(agenda).into_iter().enumerate() {
         let is_urgent = !commands.is_empty() || seek(&mut incidents, &name).is_some();
         if is_urgent || index / TURNS_MAX == state.rotation {
             kept.push((name, commands));
-        } else if let Some(verdict) = seek(&mut host_memories, &name).and_then(|it| it.verdict()) {
+        } else if let Some(memory) = seek(&mut host_memories, &name)
+            && let Some(verdict) = memory.verdict()
+        {
             report.verdicts.push((name, verdict));
         }
     }
-    *agenda = BTreeMap::from_iter(kept);
+    *agenda = kept.into_iter().collect();
 }
 
 fn list_services(state: &mut State, facts: &Facts, timer: Timer, interval: Duration) {
     let is_due = match &state.services.attempt {
         None => true,
-        Some((at, Some(_))) => timer.age(*at) >= interval.min(LISTING_RETRY),
+        Some((at, Some(_error))) => timer.age(*at) >= interval.min(LISTING_RETRY),
         Some((at, None)) => timer.age(*at) >= interval || !state.services.shows_own_changes(),
     };
     if facts.decider.has_nova && is_due {
@@ -319,44 +358,65 @@ fn list_crashes(policy: &Policy, state: &mut State, facts: &Facts, timer: Timer)
     }
 }
 
+/// Starts the checks of fence devices that are due, as far as `DEVICE_CHECKS_MAX` allows.
 fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
     for command in &facts.commands {
         if let Order::CheckDevices { hosts } = &command.order {
-            let known = hosts.iter().filter(|it| facts.devices.contains_key(*it));
+            let known = hosts
+                .iter()
+                .filter(|name| facts.devices.contains_key(*name));
             state.devices_to_check.extend(known.cloned());
             state.devices_idle_at = None;
         }
     }
-    let pending = state.requests.like(&Action::CheckDevices);
-    let pending = Vec::from_iter(pending.map(|request| request.host.clone()));
+    let pending: Vec<String> = state
+        .requests
+        .like(&Action::CheckDevices)
+        .map(|request| request.host.clone())
+        .collect();
     let free = DEVICE_CHECKS_MAX.saturating_sub(pending.len());
     if free == 0 || !timer.is_due(state.devices_idle_at, DEVICE_SEARCH_INTERVAL) {
         return;
     }
+
     let from = state.devices_searched_from.as_str();
     let rest = (Bound::Included(from), Bound::Unbounded);
     let mut hosts = facts.hosts.range::<str, _>(rest).peekable();
     let mut records = state.stored.hosts.range::<str, _>(rest).peekable();
-    let mut entries = facts.devices.range::<str, _>(rest);
-    let searched = entries.by_ref().take(DEVICE_SEARCH_HOSTS_MAX);
-    let due = searched.filter(|(name, devices)| {
-        let host = seek(&mut hosts, name).filter(|host| host.is_alive());
+    let mut unsearched = facts.devices.range::<str, _>(rest);
+    let mut due = Vec::new();
+    for (name, devices) in unsearched.by_ref().take(DEVICE_SEARCH_HOSTS_MAX) {
+        // A device is checked against a host that is known to run.
+        let Some(host) = seek(&mut hosts, name).filter(|host| host.is_alive()) else {
+            continue;
+        };
         let record = seek(&mut records, name);
-        let is_ordered = state.devices_to_check.contains(*name);
-        host.is_some_and(|host| {
-            is_ordered || record.is_none_or(|it| it.is_check_due(host, devices, timer))
-        }) && devices.all_levels().next().is_some()
-            && !pending.contains(name)
-            && !state.stored.incidents.contains_key(*name)
-    });
-    let due = Vec::from_iter(due.take(free));
+        let is_due = state.devices_to_check.contains(name)
+            || record.is_none_or(|record| record.is_check_due(host, devices, timer));
+        if !is_due || devices.all_levels().next().is_none() {
+            continue;
+        }
+        if pending.contains(name) || state.stored.incidents.contains_key(name) {
+            continue;
+        }
+        due.push(name);
+        if due.len() == free {
+            break;
+        }
+    }
+
+    // A search that has filled every slot may have left due hosts behind, so the next one covers the same batch.
     state.devices_idle_at = None;
     if due.len() < free {
-        let next = entries.next().map(|(name, _)| name.clone());
-        state.devices_idle_at = next.is_none().then_some(timer.now);
-        state.devices_searched_from = next.unwrap_or_default();
+        match unsearched.next() {
+            Some((name, _)) => state.devices_searched_from.clone_from(name),
+            None => {
+                state.devices_searched_from.clear();
+                state.devices_idle_at = Some(timer.now);
+            }
+        }
     }
-    for (name, _) in due {
+    for name in due {
         state.devices_to_check.remove(name);
         state
             .requests
@@ -372,11 +432,14 @@ fn record_check(
     report: &mut Report,
 ) {
     let name = &request.host;
-    let host = facts.hosts.get(name).filter(|host| host.is_alive());
-    let Some((host, devices)) = host.zip(facts.devices.get(name)) else {
+    // If the host has failed during the check, its device was right to report off.
+    let Some(host) = facts.hosts.get(name).filter(|host| host.is_alive()) else {
         return;
     };
-    let finished = finished.narrow(|it| it.try_as_devices_ref().cloned());
+    let Some(devices) = facts.devices.get(name) else {
+        return;
+    };
+    let finished = finished.narrow(|outcome| outcome.try_as_devices_ref().cloned());
     let checks = finished.result.unwrap_or_else(|failure| {
         let failed = |level: &String| LevelCheck {
             level: level.clone(),
@@ -390,8 +453,11 @@ fn record_check(
     });
     let record = state.stored.hosts.entry(name.clone()).or_default();
     let changes = record.record_check(facts, name, host, devices, &checks, finished.at);
-    let event = |change| event(request, finished.at, EventKind::Device, change);
-    report.events.extend(changes.into_iter().map(event));
+    for change in changes {
+        report
+            .events
+            .push(event(request, finished.at, EventKind::Device, change));
+    }
     report.write_host(name, record);
 }
 
@@ -399,6 +465,7 @@ fn record_check(
 fn merge(responses: Vec<(u64, Response)>) -> Vec<Answer> {
     let mut merged: BTreeMap<u64, Response> = BTreeMap::new();
     for (id, response) in responses {
+        // The command counts as done if it succeeded on any host.
         let response = match (merged.remove(&id), response) {
             (Some(Response::Done(first)), Response::Done(next) | Response::Refused(next))
             | (Some(Response::Refused(first)), Response::Done(next)) => {
@@ -408,6 +475,8 @@ fn merge(responses: Vec<(u64, Response)>) -> Vec<Answer> {
         };
         merged.insert(id, response);
     }
-    let answer = |(id, response)| Answer { id, response };
-    merged.into_iter().map(answer).collect()
+    merged
+        .into_iter()
+        .map(|(id, response)| Answer { id, response })
+        .collect()
 }

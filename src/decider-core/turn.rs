@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::data::actions::{Action, GuestList, Power, Request};
+use super::data::actions::{Action, GuestList, Power};
 use super::data::causes::Cause;
 use super::data::cloud::Service;
 use super::data::connections::ConnectionQuery;
@@ -133,10 +133,13 @@ impl<'a> Turn<'a> {
 
     pub(super) fn enter(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
         self.memory.phase_mark = self.requests.mark();
-        if (incident.phase, phase) != (Phase::Fenced, Phase::Evacuating) {
+        // A new phase does not act on earlier reads, except that the evacuation may use those of `fenced`.
+        let begins_evacuation = incident.phase == Phase::Fenced && phase == Phase::Evacuating;
+        if !begins_evacuation {
             self.memory.read_mark = self.memory.phase_mark;
         }
-        (incident.phase, incident.phase_since) = (phase, self.timer.now);
+        incident.phase = phase;
+        incident.phase_since = self.timer.now;
         self.memory.round = FenceRound::default();
         self.memory.settled_survey = None;
         self.memory.waits = Waits::default();
@@ -177,7 +180,9 @@ impl<'a> Turn<'a> {
                 self.report_power_off_limit();
                 return false;
             }
-            self.has_powered_off |= self.case.may_be_working();
+            if self.case.may_be_working() {
+                self.has_powered_off = true;
+            }
         }
         self.log(EventKind::Action, what);
         self.memory.begin_attempt(&action);
@@ -222,37 +227,44 @@ impl<'a> Turn<'a> {
             Pace::Routine(_) => ROUTINE_READS_MAX,
             Pace::Urgent(_) => URGENT_READS_MAX,
         };
-        let is_pending = |request: &Request| {
-            let is_other_level =
-                matches!(action, Action::PowerStatus { .. }) && request.action != action;
-            request.host == self.case.name && !is_other_level
-        };
-        let blocks = |(count, request)| count >= limit || is_pending(request);
-        if !(1..).zip(self.requests.like(&action)).any(blocks) {
-            self.send(action);
+        let is_power_status = matches!(action, Action::PowerStatus { .. });
+        let mut pending = 0;
+        for request in self.requests.like(&action) {
+            pending += 1;
+            // A fence level that hangs must not hold up the readings of the host's other levels.
+            let is_other_level = is_power_status && request.action != action;
+            let is_duplicate = request.host == self.case.name && !is_other_level;
+            if is_duplicate || pending >= limit {
+                return;
+            }
         }
+        self.send(action);
     }
 
     /// A request belongs to the host's incident, like its journal entry, even if that incident has not caused it.
     fn send(&mut self, action: Action) {
-        let incident = self.case.incident.as_ref().map(|it| it.id);
+        let incident = self.case.incident.as_ref().map(|incident| incident.id);
         self.requests
             .send(&self.case.name, incident, action, self.timer.now);
     }
 
+    /// Whether a read must be sent again at this pace. `last` is its latest result.
     pub(super) fn is_due<T>(&self, last: Option<&Finished<T>>, pace: Pace) -> bool {
-        last.is_none_or(|last| {
-            self.timer.age(last.at) >= pace.interval()
-                || matches!(pace, Pace::Urgent(_)) && last.id <= self.memory.read_mark
-        })
+        let Some(last) = last else {
+            return true;
+        };
+        let is_urgent = matches!(pace, Pace::Urgent(_));
+        let predates_phase = last.id <= self.memory.read_mark;
+        self.timer.age(last.at) >= pace.interval() || (is_urgent && predates_phase)
     }
 
     /// The result of a read that was sent after `HostMemory::read_mark` and answered within `age_max`.
     fn fresh<'r, T>(&self, read: Option<&'r Finished<T>>, age_max: Duration) -> Option<&'r T> {
-        let is_fresh = |read: &&Finished<T>| {
-            read.id > self.memory.read_mark && self.timer.age(read.at) <= age_max
-        };
-        read.filter(is_fresh)?.result.as_ref().ok()
+        let read = read?;
+        if read.id <= self.memory.read_mark || self.timer.age(read.at) > age_max {
+            return None;
+        }
+        read.result.as_ref().ok()
     }
 
     pub(super) fn poll_power(&mut self, level: &str, pace: Pace) {
@@ -299,7 +311,7 @@ impl<'a> Turn<'a> {
         mut instances: Vec<String>,
         traced: Vec<String>,
     ) {
-        let nova_host = self.service().map(|it| it.host.clone());
+        let nova_host = self.service().map(|service| service.host.clone());
         if nova_host.is_some() && self.is_due(self.memory.survey.as_ref(), pace) {
             instances.extend(self.memory.duplicates.keys().cloned());
             self.read(
@@ -321,13 +333,12 @@ impl<'a> Turn<'a> {
 
     /// The host's guests, if they were read recently and no earlier than `since`.
     pub(super) fn guests_since(&self, since: UtcTime) -> Option<&GuestList> {
+        let read = self.memory.guests.as_ref()?;
         let age_max = self.timer.age(since).min(NOVA_AGE_MAX);
-        let read = self
-            .memory
-            .guests
-            .as_ref()
-            .filter(|it| self.timer.age(it.sent_at) <= age_max);
-        read?.result.as_ref().ok()
+        if self.timer.age(read.sent_at) > age_max {
+            return None;
+        }
+        read.result.as_ref().ok()
     }
 
     /// The latest survey.
@@ -344,7 +355,9 @@ impl<'a> Turn<'a> {
     /// Periodically retests the permissions that the host's instances need.
     pub(super) fn poll_rights(&mut self) {
         let preflight = self.memory.preflight();
-        let mut rights = preflight.iter().flat_map(|it| it.rights.values());
+        let mut rights = preflight
+            .iter()
+            .flat_map(|preflight| preflight.rights.values());
         let interval = if self.case.impact.is_some_and(|impact| impact.is_unchecked) {
             URGENT_INTERVAL
         } else if rights.all(|access| *access == Access::Granted) {
@@ -360,8 +373,10 @@ impl<'a> Turn<'a> {
     /// Tests the permissions that the host's instances need, if the host has instances. A drill tests additional
     /// permissions, and does so even on an empty host.
     pub(super) fn check_rights(&mut self, is_drill: bool) {
-        let samples = self.host_instances().map(|it| it.samples(is_drill));
-        let samples = samples.unwrap_or_default();
+        let samples = self
+            .host_instances()
+            .map(|host_instances| host_instances.samples(is_drill))
+            .unwrap_or_default();
         if is_drill || !samples.is_empty() {
             self.read(Action::CheckRights { samples }, Pace::URGENT);
         }
@@ -369,11 +384,8 @@ impl<'a> Turn<'a> {
 
     /// Repeats an older test during the fence, since a service may have failed in the grace period. Nothing waits for it.
     pub(super) fn refresh_rights(&mut self) {
-        if self
-            .memory
-            .rights
-            .as_ref()
-            .is_some_and(|it| self.timer.age(it.at) >= DENIED_INTERVAL)
+        if let Some(test) = &self.memory.rights
+            && self.timer.age(test.at) >= DENIED_INTERVAL
         {
             self.check_rights(false);
         }
@@ -381,7 +393,7 @@ impl<'a> Turn<'a> {
 
     pub(super) fn are_rights_recent(&self) -> bool {
         let checked = self.memory.rights.as_ref();
-        checked.is_some_and(|it| self.timer.age(it.at) <= 2 * GRANTED_INTERVAL)
+        checked.is_some_and(|test| self.timer.age(test.at) <= 2 * GRANTED_INTERVAL)
     }
 
     pub(super) fn poll_services(&mut self, pace: Pace) {
@@ -398,8 +410,11 @@ impl<'a> Turn<'a> {
 
     /// Returns the host's service, if the listing is recent and shows all of the decider's changes.
     pub(super) fn fresh_service(&self) -> Option<&'a Service> {
-        let is_recent = self.services.listing?.is_recent(self.timer, NOVA_AGE_MAX);
-        self.service()
-            .filter(|_| is_recent && self.services.shows_own_changes())
+        let listing = self.services.listing?;
+        if listing.is_recent(self.timer, NOVA_AGE_MAX) && self.services.shows_own_changes() {
+            self.service()
+        } else {
+            None
+        }
     }
 }

@@ -32,19 +32,19 @@ fn assert_checks(base: (Change, Check), changes: &[(&str, Change, Check)]) {
     assert_outcomes(outcome, base, &expected, changes);
 }
 
-fn become_healthy(it: &mut Situation) {
-    it.case.host.heartbeat = Heartbeat::Alive;
-    it.case.host.storage = Storage::Reachable { since: NOW };
-    it.case.power = None;
+fn become_healthy(situation: &mut Situation) {
+    situation.case.host.heartbeat = Heartbeat::Alive;
+    situation.case.host.storage = Storage::Reachable { since: NOW };
+    situation.case.power = None;
 }
 
 /// No level is left in this round, so nothing is sent even if the check passes.
-fn exhaust_levels(it: &mut Situation) {
-    it.memory.round.failed.push("bmc".to_owned());
+fn exhaust_levels(situation: &mut Situation) {
+    situation.memory.round.failed.push("bmc".to_owned());
 }
 
-fn probe(it: &mut Situation, result: ProbeResult) {
-    it.case.host.probes.push(Probe {
+fn probe(situation: &mut Situation, result: ProbeResult) {
+    situation.case.host.probes.push(Probe {
         observer: "c2".to_owned(),
         result,
         answers_on_storage: false,
@@ -52,42 +52,51 @@ fn probe(it: &mut Situation, result: ProbeResult) {
 }
 
 /// The host was fenced, `vm` was evacuated, and the host is running again. Its service is still forced down.
-fn return_after_evacuation(it: &mut Situation) {
-    become_healthy(it);
-    it.incident.fenced_at = Some(NOW.before(90.0));
-    it.service("n1").is_forced_down = true;
-    it.server().host = Some("n2".to_owned());
-    it.migrates("evacuation", "completed", "n2");
-    it.instance().state = InstanceState::Recovered;
-    it.instance().destination = Some("n2".to_owned());
+fn return_after_evacuation(situation: &mut Situation) {
+    become_healthy(situation);
+    situation.incident.fenced_at = Some(NOW.before(90.0));
+    situation.service("n1").is_forced_down = true;
+    situation.server().host = Some("n2".to_owned());
+    situation.migrates("evacuation", "completed", "n2");
+    situation.instance().state = InstanceState::Recovered;
+    situation.instance().destination = Some("n2".to_owned());
 }
 
-fn clear_forced_down(it: &mut Situation) {
-    it.service("n1").is_forced_down = false;
+fn clear_forced_down(situation: &mut Situation) {
+    situation.service("n1").is_forced_down = false;
 }
 
 #[test]
 fn an_unconfirmed_fence_waits_for_gates_that_open_by_themselves() {
-    let lose_nova: Change = |it| it.case.nova.error = Some("connection refused".to_owned());
+    let lose_nova: Change =
+        |situation| situation.case.nova.error = Some("connection refused".to_owned());
     // Without a survey, the case's own impact applies.
     assert_checks(
-        (|it| it.server = None, Proceeds),
+        (|situation| situation.server = None, Proceeds),
         &[
             ("Nova unavailable", lose_nova, Waits),
-            ("stop file", |it| it.case.decider.is_stopped = true, Waits),
-            ("mass failure", |it| it.case.peers.failed = 6, REJUDGES),
+            (
+                "stop file",
+                |situation| situation.case.decider.is_stopped = true,
+                Waits,
+            ),
+            (
+                "mass failure",
+                |situation| situation.case.peers.failed = 6,
+                REJUDGES,
+            ),
         ],
     );
 }
 
 #[test]
 fn gates_apply_while_any_level_is_left() {
-    let base: Change = |it| {
-        it.case.peers.failed = 6;
-        exhaust_levels(it);
+    let base: Change = |situation| {
+        situation.case.peers.failed = 6;
+        exhaust_levels(situation);
     };
-    let add_storage_level: Change = |it| {
-        it.case.devices.storage = Some(StorageLevel::new("ceph", [].into(), [].into()));
+    let add_storage_level: Change = |situation| {
+        situation.case.devices.storage = Some(StorageLevel::new("ceph", [].into(), [].into()));
     };
     assert_checks(
         (base, Proceeds),
@@ -97,14 +106,15 @@ fn gates_apply_while_any_level_is_left() {
 
 #[test]
 fn a_healthy_host_is_fenced_only_by_a_drill_or_a_request_already_sent() {
-    let send: Change = |it| {
+    let send: Change = |situation| {
         let level = "bmc".to_owned();
-        it.memory
+        situation
+            .memory
             .attempts
             .insert(Action::PowerOff { level }, Attempt::Pending);
     };
-    let drill: Change = |it| {
-        it.incident.drill = Some(Drill {
+    let drill: Change = |situation| {
+        situation.incident.drill = Some(Drill {
             by: "ana".to_owned(),
             level: "bmc".to_owned(),
             instances: BTreeSet::new(),
@@ -119,32 +129,39 @@ fn a_healthy_host_is_fenced_only_by_a_drill_or_a_request_already_sent() {
 
 #[test]
 fn a_silent_host_without_a_verdict_stays_in_the_fencing_phase() {
-    let die_just_now: Change = |it| {
-        let (since, on_storage) = (NOW.before(1.0), true);
-        probe(it, ProbeResult::Down { since, on_storage });
-        it.case.decider.has_nova = false;
-        assert_eq!(it.case.assess().verdict, Verdict::FailedDead);
+    let die_just_now: Change = |situation| {
+        let down = ProbeResult::Down {
+            since: NOW.before(1.0),
+            on_storage: true,
+        };
+        probe(situation, down);
+        situation.case.decider.has_nova = false;
+        assert_eq!(situation.case.assess().verdict, Verdict::FailedDead);
     };
-    let excuse: Change = |it| it.case.host.excuse = Some(Excuse::Maintenance);
-    let revive: Change = |it| it.case.host.heartbeat = Heartbeat::Alive;
+    let excuse: Change = |situation| situation.case.host.excuse = Some(Excuse::Maintenance);
+    let revive: Change = |situation| situation.case.host.heartbeat = Heartbeat::Alive;
     assert_checks(
-        (|it| it.case.power = None, Waits),
+        (|situation| situation.case.power = None, Waits),
         &[
             ("no level left", exhaust_levels, Proceeds),
             ("in its grace period", die_just_now, Waits),
             ("in maintenance", excuse, REJUDGES),
             ("heartbeats", revive, REJUDGES),
-            ("pings", |it| probe(it, ProbeResult::Answers), REJUDGES),
+            (
+                "pings",
+                |situation| probe(situation, ProbeResult::Answers),
+                REJUDGES,
+            ),
         ],
     );
 }
 
 #[test]
 fn a_returned_host_is_fenced_again_only_if_it_may_run_an_evacuated_guest() {
-    let confirm: Change = |it| it.memory.confirmed_at = Some(NOW);
-    let skip_cleanup: Change = |it| it.migrations[0].status = "done".to_owned();
-    let request: Change = |it| it.instance().state = InstanceState::Requested;
-    let lose_reply: Change = |it| it.instance().state = InstanceState::Unanswered;
+    let confirm: Change = |situation| situation.memory.confirmed_at = Some(NOW);
+    let skip_cleanup: Change = |situation| situation.migrations[0].status = "done".to_owned();
+    let request: Change = |situation| situation.instance().state = InstanceState::Requested;
+    let lose_reply: Change = |situation| situation.instance().state = InstanceState::Unanswered;
     assert_checks(
         (return_after_evacuation, RELEASES),
         &[
@@ -159,32 +176,40 @@ fn a_returned_host_is_fenced_again_only_if_it_may_run_an_evacuated_guest() {
 
 #[test]
 fn a_guest_on_a_returned_host_counts_only_if_it_is_an_active_old_copy() {
-    let base: Change = |it| {
-        return_after_evacuation(it);
-        it.runs_on("n1");
+    let base: Change = |situation| {
+        return_after_evacuation(situation);
+        situation.runs_on("n1");
     };
-    let move_back: Change = |it| it.server().host = Some("n1".to_owned());
-    let stop: Change = |it| it.guests[0].state = GuestState::Stopped;
+    let move_back: Change = |situation| situation.server().host = Some("n1".to_owned());
+    let stop: Change = |situation| situation.guests[0].state = GuestState::Stopped;
     assert_checks(
         (base, Proceeds),
         &[
             ("returned to service", clear_forced_down, RELEASES),
             ("moved back", move_back, RELEASES),
-            ("old report", |it| it.guests[0].is_current = false, RELEASES),
+            (
+                "old report",
+                |situation| situation.guests[0].is_current = false,
+                RELEASES,
+            ),
             ("stopped", stop, RELEASES),
-            ("not moved", |it| it.instance().destination = None, RELEASES),
+            (
+                "not moved",
+                |situation| situation.instance().destination = None,
+                RELEASES,
+            ),
         ],
     );
 }
 
 #[test]
 fn a_host_that_the_decider_powered_on_in_vain_is_fenced_again() {
-    let base: Change = |it| {
-        return_after_evacuation(it);
-        it.incident.tried_return_at = Some(NOW.before(60.0));
-        it.case.host.storage = Storage::Unknown;
+    let base: Change = |situation| {
+        return_after_evacuation(situation);
+        situation.incident.tried_return_at = Some(NOW.before(60.0));
+        situation.case.host.storage = Storage::Unknown;
     };
-    let forget: Change = |it| it.incident.tried_return_at = None;
+    let forget: Change = |situation| situation.incident.tried_return_at = None;
     assert_checks(
         (base, Proceeds),
         &[
@@ -197,22 +222,26 @@ fn a_host_that_the_decider_powered_on_in_vain_is_fenced_again() {
 
 #[test]
 fn a_blocklisted_host_is_fenced_until_it_reboots_or_is_returned() {
-    let base: Change = |it| {
-        return_after_evacuation(it);
-        it.incident.blocklist = Some(Blocklist {
+    let base: Change = |situation| {
+        return_after_evacuation(situation);
+        situation.incident.blocklist = Some(Blocklist {
             boot_id: Some("first".to_owned()),
             ..Blocklist::default()
         });
     };
-    let reboot: Change = |it| it.case.host.boot_id = Some("second".to_owned());
-    let before_force_down: Change = |it| {
-        clear_forced_down(it);
-        it.incident.instances.clear();
+    let reboot: Change = |situation| situation.case.host.boot_id = Some("second".to_owned());
+    let before_force_down: Change = |situation| {
+        clear_forced_down(situation);
+        situation.incident.instances.clear();
     };
     assert_checks(
         (base, Proceeds),
         &[
-            ("unconfirmed", |it| it.incident.fenced_at = None, Proceeds),
+            (
+                "unconfirmed",
+                |situation| situation.incident.fenced_at = None,
+                Proceeds,
+            ),
             ("rebooted", reboot, RECOVERS),
             ("returned to service", clear_forced_down, RECOVERS),
             ("not forced down yet", before_force_down, Proceeds),
@@ -222,36 +251,55 @@ fn a_blocklisted_host_is_fenced_until_it_reboots_or_is_returned() {
 
 #[test]
 fn without_nova_only_the_agents_list_justifies_another_fence() {
-    fn list(it: &mut Situation) -> &mut GuestList {
-        it.memory.guests.as_mut().unwrap().result.as_mut().unwrap()
+    fn list(situation: &mut Situation) -> &mut GuestList {
+        situation
+            .memory
+            .guests
+            .as_mut()
+            .unwrap()
+            .result
+            .as_mut()
+            .unwrap()
     }
-    let base: Change = |it| {
-        return_after_evacuation(it);
-        it.runs_on("n1");
-        it.server = None;
-        it.case.nova.error = Some("connection refused".to_owned());
-        it.memory.guests = Some(answer(GuestList {
-            guests: it.guests.clone(),
+    let base: Change = |situation| {
+        return_after_evacuation(situation);
+        situation.runs_on("n1");
+        situation.server = None;
+        situation.case.nova.error = Some("connection refused".to_owned());
+        situation.memory.guests = Some(answer(GuestList {
+            guests: situation.guests.clone(),
             is_complete: true,
             interrupted: BTreeSet::new(),
         }));
     };
-    let hide_service: Change = |it| {
-        it.case.nova.error = None;
-        it.services.by_host.remove("n1");
+    let hide_service: Change = |situation| {
+        situation.case.nova.error = None;
+        situation.services.by_host.remove("n1");
     };
-    let request: Change = |it| {
-        it.instance().destination = None;
-        it.instance().state = InstanceState::Requested;
+    let request: Change = |situation| {
+        situation.instance().destination = None;
+        situation.instance().state = InstanceState::Requested;
     };
     assert_checks(
         (base, Proceeds),
         &[
-            ("Nova will answer", |it| it.case.nova.error = None, Waits),
+            (
+                "Nova will answer",
+                |situation| situation.case.nova.error = None,
+                Waits,
+            ),
             ("its cell is down", hide_service, Proceeds),
             ("evacuation requested", request, Proceeds),
-            ("incomplete list", |it| list(it).is_complete = false, Waits),
-            ("no guest", |it| list(it).guests.clear(), Waits),
+            (
+                "incomplete list",
+                |situation| list(situation).is_complete = false,
+                Waits,
+            ),
+            (
+                "no guest",
+                |situation| list(situation).guests.clear(),
+                Waits,
+            ),
         ],
     );
 }

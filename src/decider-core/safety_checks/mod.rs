@@ -124,7 +124,7 @@ impl Situation {
             guests: self.guests,
             polled_at: self.polled_at,
         });
-        self.memory.survey = survey.clone().map(|it| answer(Arc::new(it)));
+        self.memory.survey = survey.clone().map(|survey| answer(Arc::new(survey)));
         self.case.nova.listing = self.services.listing;
         self.case.nova.history = self.services.by_host.get("n1").cloned();
         let facts = Facts {
@@ -134,7 +134,8 @@ impl Situation {
             replies: Vec::new(),
             commands: Vec::new(),
         };
-        let (policy, hosting) = (Policy::default(), Hosting::default());
+        let policy = Policy::default();
+        let hosting = Hosting::default();
         let mut turn = Turn {
             finding: verdict::find(&self.case),
             timer: self.case.timer(),

@@ -30,49 +30,63 @@ fn assert_starts(base: (Change, Start), changes: &[(&str, Change, Start)]) {
     assert_outcomes(outcome, base, &expected, changes);
 }
 
-fn blocklist_only(it: &mut Situation) {
+fn blocklist_only(situation: &mut Situation) {
     let by = FencedBy::Storage("ceph".to_owned());
-    it.incident.fence = Some(Fence { at: NOW, by });
+    situation.incident.fence = Some(Fence { at: NOW, by });
 }
 
-fn list_n2(it: &mut Situation) {
-    it.polled_at.insert("n2".to_owned(), NOW);
+fn list_n2(situation: &mut Situation) {
+    situation.polled_at.insert("n2".to_owned(), NOW);
 }
 
-fn set_task(it: &mut Situation, task: &str) {
-    it.server().task_state = Some(task.to_owned());
+fn set_task(situation: &mut Situation, task: &str) {
+    situation.server().task_state = Some(task.to_owned());
 }
 
-fn record_a_past_fence_of_n2(it: &mut Situation) {
-    let (at, was_off) = (NOW.before(600.0), false);
-    let record = it.stored.hosts.entry("n2".to_owned()).or_default();
-    record.fences.push(PastFence { at, was_off });
+fn record_a_past_fence_of_n2(situation: &mut Situation) {
+    let record = situation.stored.hosts.entry("n2".to_owned()).or_default();
+    record.fences.push(PastFence {
+        at: NOW.before(600.0),
+        was_off: false,
+    });
 }
 
 #[test]
 fn a_guest_on_its_own_host_is_no_copy() {
     assert_starts(
-        (|it| it.runs_on("n1"), Allowed),
+        (|situation| situation.runs_on("n1"), Allowed),
         &[
-            ("copy on n2", |it| it.runs_on("n2"), Refused),
-            ("rebuilding", |it| set_task(it, "rebuilding"), Refused),
-            ("deleting", |it| set_task(it, "deleting"), Refused),
+            ("copy on n2", |situation| situation.runs_on("n2"), Refused),
+            (
+                "rebuilding",
+                |situation| set_task(situation, "rebuilding"),
+                Refused,
+            ),
+            (
+                "deleting",
+                |situation| set_task(situation, "deleting"),
+                Refused,
+            ),
         ],
     );
 }
 
 #[test]
 fn a_guest_left_on_the_old_host_is_a_copy_while_it_can_write() {
-    let base: Change = |it| {
-        it.server().host = Some("n2".to_owned());
-        it.runs_on("n1");
-        it.runs_on("n2");
+    let base: Change = |situation| {
+        situation.server().host = Some("n2".to_owned());
+        situation.runs_on("n1");
+        situation.runs_on("n2");
     };
-    let stop: Change = |it| it.guests[0].state = GuestState::Stopped;
+    let stop: Change = |situation| situation.guests[0].state = GuestState::Stopped;
     assert_starts(
         (base, Refused),
         &[
-            ("old report", |it| it.guests[0].is_current = false, Allowed),
+            (
+                "old report",
+                |situation| situation.guests[0].is_current = false,
+                Allowed,
+            ),
             ("stopped", stop, Allowed),
             ("blocklisted", blocklist_only, Allowed),
         ],
@@ -81,10 +95,10 @@ fn a_guest_left_on_the_old_host_is_a_copy_while_it_can_write() {
 
 #[test]
 fn an_open_live_migration_ends_only_with_its_source_host() {
-    let base: Change = |it| {
-        it.migrates("live-migration", "running", "n2");
-        set_task(it, "migrating");
-        list_n2(it);
+    let base: Change = |situation| {
+        situation.migrates("live-migration", "running", "n2");
+        set_task(situation, "migrating");
+        list_n2(situation);
     };
     assert_starts(
         (base, Allowed),
@@ -92,40 +106,48 @@ fn an_open_live_migration_ends_only_with_its_source_host() {
             ("source blocklisted and silent", blocklist_only, Allowed),
             (
                 "source still runs",
-                |it| {
-                    blocklist_only(it);
-                    it.case.host.heartbeat = Heartbeat::Alive;
+                |situation| {
+                    blocklist_only(situation);
+                    situation.case.host.heartbeat = Heartbeat::Alive;
                 },
                 Refused,
             ),
             (
                 "source may yet begin",
-                |it| {
-                    blocklist_only(it);
-                    it.migrations[0].status = "preparing".to_owned();
+                |situation| {
+                    blocklist_only(situation);
+                    situation.migrations[0].status = "preparing".to_owned();
                 },
                 Refused,
             ),
-            ("target unseen", |it| it.polled_at.clear(), Refused),
+            (
+                "target unseen",
+                |situation| situation.polled_at.clear(),
+                Refused,
+            ),
         ],
     );
 }
 
 #[test]
 fn only_an_evacuation_that_was_given_up_is_ignored() {
-    let base: Change = |it| {
-        it.migrates("evacuation", "accepted", "n2");
-        set_task(it, "rebuilding");
-        it.instance().given_up = 7;
+    let base: Change = |situation| {
+        situation.migrates("evacuation", "accepted", "n2");
+        set_task(situation, "rebuilding");
+        situation.instance().given_up = 7;
     };
-    let resize: Change = |it| {
-        it.migrations[0].kind = "resize".to_owned();
-        set_task(it, "resize_prep");
+    let resize: Change = |situation| {
+        situation.migrations[0].kind = "resize".to_owned();
+        set_task(situation, "resize_prep");
     };
     assert_starts(
         (base, Allowed),
         &[
-            ("a later one", |it| it.instance().given_up = 6, Refused),
+            (
+                "a later one",
+                |situation| situation.instance().given_up = 6,
+                Refused,
+            ),
             ("a resize", resize, Refused),
         ],
     );
@@ -133,20 +155,20 @@ fn only_an_evacuation_that_was_given_up_is_ignored() {
 
 #[test]
 fn the_target_of_a_failed_migration_must_list_its_guests_or_be_fenced() {
-    let base: Change = |it| {
-        it.migrates("live-migration", "error", "n2");
-        it.runs_on("n1");
+    let base: Change = |situation| {
+        situation.migrates("live-migration", "error", "n2");
+        situation.runs_on("n1");
     };
-    let fence: Change = |it| {
+    let fence: Change = |situation| {
         let by = FencedBy::Level("bmc".to_owned());
         let incident = Incident {
             host: "n2".to_owned(),
             fence: Some(Fence { at: NOW, by }),
             ..Incident::default()
         };
-        it.stored.incidents.insert("n2".to_owned(), incident);
+        situation.stored.incidents.insert("n2".to_owned(), incident);
     };
-    let hide_service: Change = |it| drop(it.services.by_host.remove("n2"));
+    let hide_service: Change = |situation| drop(situation.services.by_host.remove("n2"));
     assert_starts(
         (base, Refused),
         &[
@@ -159,12 +181,12 @@ fn the_target_of_a_failed_migration_must_list_its_guests_or_be_fenced() {
 
 #[test]
 fn a_target_without_an_agent_needs_a_rollback_that_nova_and_the_source_agree_on() {
-    let base: Change = |it| {
-        it.migrates("live-migration", "error", "n3");
-        it.runs_on("n1");
+    let base: Change = |situation| {
+        situation.migrates("live-migration", "error", "n3");
+        situation.runs_on("n1");
     };
-    let fail: Change = |it| it.server().vm_state = "error".to_owned();
-    let stop: Change = |it| it.guests[0].state = GuestState::Stopped;
+    let fail: Change = |situation| situation.server().vm_state = "error".to_owned();
+    let stop: Change = |situation| situation.guests[0].state = GuestState::Stopped;
     assert_starts(
         (base, Allowed),
         &[("in error", fail, Refused), ("stopped", stop, Refused)],
@@ -173,10 +195,13 @@ fn a_target_without_an_agent_needs_a_rollback_that_nova_and_the_source_agree_on(
 
 #[test]
 fn a_target_without_an_agent_is_empty_if_it_is_forced_down_or_removed() {
-    let force_down: Change = |it| it.service("n3").is_forced_down = true;
-    let remove: Change = |it| drop(it.services.by_host.remove("n3"));
+    let force_down: Change = |situation| situation.service("n3").is_forced_down = true;
+    let remove: Change = |situation| drop(situation.services.by_host.remove("n3"));
     assert_starts(
-        (|it| it.migrates("live-migration", "error", "n3"), Refused),
+        (
+            |situation| situation.migrates("live-migration", "error", "n3"),
+            Refused,
+        ),
         &[
             ("forced down", force_down, Allowed),
             ("removed", remove, Allowed),
@@ -186,18 +211,23 @@ fn a_target_without_an_agent_is_empty_if_it_is_forced_down_or_removed() {
 
 #[test]
 fn a_target_with_an_agent_is_empty_if_it_was_fenced_and_is_silent_and_forced_down() {
-    let base: Change = |it| {
-        it.migrates("live-migration", "error", "n2");
-        it.service("n2").is_forced_down = true;
-        it.agents.get_mut("n2").unwrap().heartbeat = Heartbeat::Silent { since: NOW };
-        record_a_past_fence_of_n2(it);
+    let base: Change = |situation| {
+        situation.migrates("live-migration", "error", "n2");
+        situation.service("n2").is_forced_down = true;
+        situation.agents.get_mut("n2").unwrap().heartbeat = Heartbeat::Silent { since: NOW };
+        record_a_past_fence_of_n2(situation);
     };
-    let revive: Change = |it| it.agents.get_mut("n2").unwrap().heartbeat = Heartbeat::Alive;
-    let clear: Change = |it| it.service("n2").is_forced_down = false;
+    let revive: Change =
+        |situation| situation.agents.get_mut("n2").unwrap().heartbeat = Heartbeat::Alive;
+    let clear: Change = |situation| situation.service("n2").is_forced_down = false;
     assert_starts(
         (base, Allowed),
         &[
-            ("never fenced", |it| it.stored.hosts.clear(), Refused),
+            (
+                "never fenced",
+                |situation| situation.stored.hosts.clear(),
+                Refused,
+            ),
             ("alive", revive, Refused),
             ("not forced down", clear, Refused),
         ],
@@ -213,13 +243,13 @@ fn an_instance_of_a_running_host_is_moved_only_without_a_copy_or_unfinished_work
                 .map_or(Allowed, |_| Refused)
         })
     };
-    let migrate: Change = |it| it.migrates("live-migration", "queued", "n2");
+    let migrate: Change = |situation| situation.migrates("live-migration", "queued", "n2");
     assert_outcomes(
         outcome,
-        |it| it.runs_on("n1"),
+        |situation| situation.runs_on("n1"),
         &Allowed,
         &[
-            ("copy on n2", |it| it.runs_on("n2"), Refused),
+            ("copy on n2", |situation| situation.runs_on("n2"), Refused),
             ("migrating", migrate, Refused),
         ],
     );
@@ -227,27 +257,33 @@ fn an_instance_of_a_running_host_is_moved_only_without_a_copy_or_unfinished_work
 
 #[test]
 fn an_old_list_of_the_target_counts_if_it_clearly_follows_the_migration() {
-    fn end(it: &mut Situation, seconds_ago: f64) {
-        it.migrations[0].updated_at = Some(NOW.before(seconds_ago));
+    fn end(situation: &mut Situation, seconds_ago: f64) {
+        situation.migrations[0].updated_at = Some(NOW.before(seconds_ago));
     }
-    fn fail(it: &mut Situation) {
-        it.server().vm_state = "error".to_owned();
+    fn fail(situation: &mut Situation) {
+        situation.server().vm_state = "error".to_owned();
     }
-    let base: Change = |it| {
-        it.migrates("live-migration", "error", "n2");
-        it.polled_at.insert("n2".to_owned(), NOW.before(500.0));
-        end(it, 600.0);
+    let base: Change = |situation| {
+        situation.migrates("live-migration", "error", "n2");
+        situation
+            .polled_at
+            .insert("n2".to_owned(), NOW.before(500.0));
+        end(situation, 600.0);
     };
     assert_starts(
         (base, Allowed),
         &[
-            ("within the skew", |it| end(it, 510.0), Refused),
+            (
+                "within the skew",
+                |situation| end(situation, 510.0),
+                Refused,
+            ),
             ("left in error", fail, Refused),
             (
                 "left in error days ago",
-                |it| {
-                    fail(it);
-                    end(it, 200_000.0);
+                |situation| {
+                    fail(situation);
+                    end(situation, 200_000.0);
                 },
                 Allowed,
             ),
