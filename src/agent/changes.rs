@@ -18,7 +18,7 @@ pub(super) struct Change {
     pub(super) meter: String,
     pub(super) resource_id: String,
     /// Description of the new state.
-    pub(super) now: String,
+    pub(super) description: String,
     /// Whether the new state is a fault.
     pub(super) is_bad: bool,
 }
@@ -40,45 +40,47 @@ struct Last {
 impl Changes {
     /// Returns the state changes in the samples of one polling round.
     pub(super) fn of_round(&mut self, samples: &[Sample]) -> Vec<Change> {
-        let mut found = self.of_events(samples);
-        let is_failure = |sample: &&Sample| sample.meter == meters::POLLSTER_FAILED;
-        if samples.iter().all(|sample| is_failure(&sample)) {
-            return found;
+        let mut changes = self.of_events(samples);
+        let is_failure = |sample: &Sample| sample.meter == meters::POLLSTER_FAILED;
+        if samples.iter().all(is_failure) {
+            return changes;
         }
         // A round with readings reports every current failure. A known failure that is missing from the round has
         // therefore ended.
-        let named: Vec<&str> = samples
+        let still_failing: Vec<&str> = samples
             .iter()
-            .filter(is_failure)
+            .filter(|sample| is_failure(sample))
             .map(|sample| sample.resource_id.as_str())
             .collect();
         self.last.retain(|(meter, resource_id), _| {
-            let has_recovered =
-                *meter == meters::POLLSTER_FAILED.name && !named.contains(&resource_id.as_str());
+            let has_recovered = *meter == meters::POLLSTER_FAILED.name
+                && !still_failing.contains(&resource_id.as_str());
             if has_recovered {
-                found.push(Change {
+                changes.push(Change {
                     meter: meter.clone(),
                     resource_id: resource_id.clone(),
-                    now: "recovered".to_owned(),
+                    description: "recovered".to_owned(),
                     is_bad: false,
                 });
             }
             !has_recovered
         });
-        found
+        changes
     }
 
     /// Returns the state changes in event-driven samples, which arrive between rounds.
     pub(super) fn of_events(&mut self, samples: &[Sample]) -> Vec<Change> {
-        let found = samples.iter().filter_map(|sample| self.change(sample));
-        found.collect()
+        samples
+            .iter()
+            .filter_map(|sample| self.change(sample))
+            .collect()
     }
 
     fn change(&mut self, sample: &Sample) -> Option<Change> {
         let Volume::Int(code) = sample.volume else {
             return None;
         };
-        let (now, is_bad) = describe(sample, code)?;
+        let (description, is_bad) = describe(sample, code)?;
         let meter = sample.meter.name.to_string();
         let key = (meter.clone(), sample.resource_id.clone());
         let before = self.last.get(&key).cloned();
@@ -88,16 +90,23 @@ impl Changes {
             None => is_bad || sample.meter == meters::STORAGE_CONNECTIVITY,
         };
         if self.last.len() < WATCHED_MAX || before.is_some() {
-            let mut logged = before.filter(|_| is_bad).unwrap_or_default().logged;
+            // A healthy sample clears the list, so that the next fault is logged again.
+            let mut logged = match before {
+                Some(last) if is_bad => last.logged,
+                _ => Vec::new(),
+            };
             if is_bad && !logged.contains(&code) {
                 logged.push(code);
             }
             self.last.insert(key, Last { code, logged });
         }
-        is_change.then(|| Change {
+        if !is_change {
+            return None;
+        }
+        Some(Change {
             meter,
             resource_id: sample.resource_id.clone(),
-            now,
+            description,
             is_bad,
         })
     }
@@ -108,10 +117,8 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
     let text = |key: &str| sample.metadata.get(key).and_then(Value::as_str);
     let one_or_zero = |healthy: &str, bad: &str| {
         let is_healthy = code == 1;
-        Some((
-            (if is_healthy { healthy } else { bad }).to_owned(),
-            !is_healthy,
-        ))
+        let description = if is_healthy { healthy } else { bad };
+        Some((description.to_owned(), !is_healthy))
     };
     match &*sample.meter.name {
         "storage_connectivity" => one_or_zero("reachable", "lost"),
@@ -125,8 +132,10 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
         "host.connectivity" => one_or_zero("reachable", "unreachable on every network"),
         meter @ ("storage_gateway.status" | "host_network.status") => {
             let status = GatewayStatus::from_code(code)?;
-            let address = text("address").filter(|_| meter == "storage_gateway.status");
-            let at = address.map_or_else(String::new, |address| format!(", at {address}"));
+            let at = match text("address") {
+                Some(address) if meter == "storage_gateway.status" => format!(", at {address}"),
+                _ => String::new(),
+            };
             let description = format!("{}{at}", text("error").unwrap_or(status.words()));
             Some((description, status != GatewayStatus::Answered))
         }
@@ -137,8 +146,11 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
         }
         "pollster.failed" => {
             let reason = FailReason::from_code(code)?;
-            let detailed = text("error").map(|error| format!("{reason}: {error}"));
-            Some((detailed.unwrap_or_else(|| reason.words().to_owned()), true))
+            let description = match text("error") {
+                Some(error) => format!("{reason}: {error}"),
+                None => reason.words().to_owned(),
+            };
+            Some((description, true))
         }
         _ => None,
     }
@@ -174,7 +186,7 @@ mod tests {
             changes.of_events(&own).is_empty(),
             "events do not signal recovery"
         );
-        assert_eq!(changes.of_round(&own)[0].now, "recovered");
+        assert_eq!(changes.of_round(&own)[0].description, "recovered");
     }
 
     #[test]
@@ -184,7 +196,7 @@ mod tests {
             changes
                 .of_round(samples)
                 .into_iter()
-                .map(|change| format!("{}: {}", change.resource_id, change.now))
+                .map(|change| format!("{}: {}", change.resource_id, change.description))
                 .collect()
         };
         let healthy = [
@@ -234,7 +246,7 @@ mod tests {
             changes
                 .of_round(samples)
                 .into_iter()
-                .map(|change| format!("{}: {}", change.resource_id, change.now))
+                .map(|change| format!("{}: {}", change.resource_id, change.description))
                 .collect()
         };
         let host = |name: &str, code| sample(meters::HOST_CONNECTIVITY, name, code);

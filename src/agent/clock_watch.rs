@@ -33,20 +33,24 @@ impl ClockWatch {
         let Some(tolerance) = self.tolerance else {
             return;
         };
-        let mut before = self.offset.lock();
-        let now = offset();
-        let by = now.abs_diff(*before);
-        if by > tolerance {
+        let mut last_offset = self.offset.lock();
+        let new_offset = offset();
+        let step = new_offset.abs_diff(*last_offset);
+        if step > tolerance {
             let epoch = state::next_epoch(emitter.epoch(), clock::utc(), Some(tolerance));
             emitter.begin(epoch);
             state::EPOCH.set(&[], epoch);
-            let direction = if now > *before { "forward" } else { "back" };
-            let seconds = by.as_secs();
+            let direction = if new_offset > *last_offset {
+                "forward"
+            } else {
+                "back"
+            };
+            let seconds = step.as_secs();
             tracing::warn!(
                 epoch,
                 "system clock stepped {direction} by {seconds} s; starting a new epoch"
             );
-            *before = now;
+            *last_offset = new_offset;
         }
     }
 }

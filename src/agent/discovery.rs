@@ -44,14 +44,21 @@ impl Discovery {
     /// Searches once. This reads files and waits for libvirt.
     pub(crate) fn search(&mut self, configuration: &Configuration) -> Search {
         let settings = &configuration.settings;
-        if !settings.storage_probes.storage_discovery
-            || interval_of(VERDICT, configuration).is_none()
-        {
+        let is_enabled = settings.storage_probes.storage_discovery
+            && interval_of(VERDICT, configuration).is_some();
+        if !is_enabled {
             return Search::default();
         }
         if interval_of(instances::NAME, configuration).is_some() {
             let wanted = &settings.libvirt;
-            self.libvirt.take_if(|(used, _)| used != wanted);
+            // A reload may have changed the libvirt settings, which needs a new connection.
+            if self
+                .libvirt
+                .as_ref()
+                .is_some_and(|(used, _)| used != wanted)
+            {
+                self.libvirt = None;
+            }
             let (_, link) = self.libvirt.get_or_insert_with(|| {
                 let link = LibvirtLink::new(
                     wanted.uri(),
@@ -72,12 +79,16 @@ impl Discovery {
 
 /// Returns the time until the next search.
 pub(super) fn interval(configuration: &Configuration) -> Duration {
-    interval_of(instances::NAME, configuration).map_or(INTERVAL_MAX, |it| it.min(INTERVAL_MAX))
+    interval_of(instances::NAME, configuration)
+        .map_or(INTERVAL_MAX, |interval| interval.min(INTERVAL_MAX))
 }
 
-fn interval_of(pollster: &str, configuration: &Configuration) -> Option<Duration> {
-    let sources = wanted(configuration).filter(|(_, it)| it.name() == pollster);
-    sources.map(|(source, _)| source.interval).min()
+/// Returns the shortest interval at which a source runs this pollster, or `None` if no source runs it.
+fn interval_of(name: &str, configuration: &Configuration) -> Option<Duration> {
+    wanted(configuration)
+        .filter(|(_, pollster)| pollster.name() == name)
+        .map(|(source, _)| source.interval)
+        .min()
 }
 
 /// Returns the configuration with these services added. A scheme that the operator has listed gets none.
@@ -88,9 +99,11 @@ pub(crate) fn with_services(configuration: &Configuration, services: &Services) 
         let entries = &mut Arc::make_mut(&mut settings.base)
             .compute
             .storage_server_address;
-        let listed = BTreeSet::from_iter(entries.iter().map(|name| ProbeKind::of(name)));
-        let is_added = |name: &&String| !listed.contains(&ProbeKind::of(name));
+        let listed_kinds: BTreeSet<ProbeKind> =
+            entries.iter().map(|name| ProbeKind::of(name)).collect();
+        let is_added = |name: &&String| !listed_kinds.contains(&ProbeKind::of(name));
         let unused = services.unused.iter().filter(is_added);
+        // Services in use come first, so that the limit drops the unused ones.
         let added = services.used.iter().filter(is_added).chain(unused.clone());
         entries.extend(added.take(SERVICES_MAX).cloned());
         settings.unused_services = unused.cloned().collect();

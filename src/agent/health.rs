@@ -79,7 +79,7 @@ impl AgentHealth {
     pub(super) fn publisher_ended(&self, path: &str, queue: &Arc<Queue>) {
         let mut publishers = self.publishers.lock();
         let running = publishers.entry(path.to_owned()).or_default();
-        running.retain(|one| !Arc::ptr_eq(&one.queue, queue));
+        running.retain(|publisher| !Arc::ptr_eq(&publisher.queue, queue));
         if running.is_empty() {
             publishers.remove(path);
             self.readiness().forget_publisher(path);
@@ -91,9 +91,11 @@ impl AgentHealth {
     fn measure(&self, is_ready: bool, now: Instant) {
         process_metrics::measure(is_ready);
         for (path, running) in self.publishers.lock().iter() {
-            let waiting: usize = running.iter().map(|one| one.queue.len()).sum();
+            let waiting: usize = running.iter().map(|publisher| publisher.queue.len()).sum();
             QUEUED.set(&[path], waiting);
-            let spool = running.iter().find_map(|one| one.spool.as_ref());
+            let spool = running
+                .iter()
+                .find_map(|publisher| publisher.spool.as_ref());
             SpoolView::show(spool.map(|spool| spool.view(now)), path);
         }
     }

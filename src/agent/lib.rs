@@ -112,6 +112,7 @@ pub(crate) fn reader(args: &ConfigArgs) -> Reader {
 
 /// Runs the agent until it receives a termination signal.
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
+    // Threads inherit capabilities, so this comes before the runtime starts any.
     let raw_sockets = RawSockets::give_up();
     let runtime = signals::runtime()?;
     let hangups = Hangups::listen(&runtime)?;
@@ -178,7 +179,7 @@ struct Running {
     /// The configuration as it was loaded, and the storage services that were discovered for it.
     configuration: Configuration,
     services: Services,
-    tasks: BTreeMap<Key, Handle>,
+    tasks: BTreeMap<TaskKey, TaskHandle>,
     publisher_handles: PublisherMap,
     announcement: Announcement,
     pollsters: Workers,
@@ -188,10 +189,10 @@ struct Running {
 }
 
 /// Source name and pollster name.
-type Key = (String, String);
+type TaskKey = (String, String);
 
 /// The handle through which a reload updates a task.
-struct Handle {
+struct TaskHandle {
     mailbox: Arc<Mailbox>,
     /// The context that the task's pollster was built from.
     context: Context,
@@ -228,8 +229,8 @@ impl Agent {
             stop: Stop::default(),
         });
         let mut savers = Workers::default();
-        save_changes(&mut savers, state.file, &common)?;
-        resolve(&common)?;
+        spawn_state_saver(&mut savers, state.file, &common)?;
+        spawn_name_resolver(&common)?;
         let agent = Agent {
             self_fencing: SelfFencing::start(&settings.self_fencing, &common)?,
             running: Mutex::new(Running {
@@ -261,13 +262,14 @@ impl Agent {
         let common = &self.common;
         let mut discovery = Discovery::new(common.memory.clone());
         loop {
+            // Search without the lock, so that a hung search cannot block a reload or the shutdown.
             let configuration = self.running.lock().configuration.clone();
             let services = discovery.search(&configuration).services;
             let mut running = self.running.lock();
             if services != running.services && !common.stop.is_set() {
                 tracing::info!(
-                    services = Vec::from_iter(services.used.clone()).join(", "),
-                    unused = Vec::from_iter(services.unused.clone()).join(", "),
+                    services = comma_separated(&services.used),
+                    unused = comma_separated(&services.unused),
                     "discovered storage changed"
                 );
                 running.services = services;
@@ -297,11 +299,10 @@ impl Agent {
         }
         let mut running = self.running.lock();
         let left = || deadline.saturating_duration_since(clock::now());
+        // Nothing is sent on this channel. Dropping `polling` tells the announcer that the pollsters have stopped.
         let (polling, polls) = mpsc::channel();
-        let (announcement, common) = (
-            std::mem::take(&mut running.announcement),
-            Arc::clone(&self.common),
-        );
+        let announcement = std::mem::take(&mut running.announcement);
+        let common = Arc::clone(&self.common);
         let host = running.publishers.settings.host.clone();
         // Announce from a separate thread, so that a hung pollster cannot delay the announcement.
         let mut announcer = Workers::default();
@@ -312,13 +313,12 @@ impl Agent {
         let mut busy = std::mem::take(&mut running.pollsters).join(left());
         drop(polling);
         busy.extend(announcer.join(left()));
+        // Close the queues only now, so that the last polls and the announcement are still published.
         for publisher_handle in running.publisher_handles.values() {
             publisher_handle.queue.close();
         }
-        let publishers = std::mem::take(&mut running.publishers.workers);
-        for workers in [publishers, std::mem::take(&mut running.savers)] {
-            busy.extend(workers.join(left()));
-        }
+        busy.extend(std::mem::take(&mut running.publishers.workers).join(left()));
+        busy.extend(std::mem::take(&mut running.savers).join(left()));
         if busy.is_empty() {
             tracing::info!("agent stopped");
         } else {
@@ -355,38 +355,53 @@ impl Agent {
             let key = (source.name.clone(), pollster.name().to_owned());
             let task_config = task_config(source, pollster, &reconciled, configuration);
             // Reuse a task that was asked to stop but has not yet exited.
-            match tasks
-                .get_mut(&key)
-                .filter(|handle| handle.mailbox.cancel_stop())
+            if let Some(handle) = tasks.get_mut(&key)
+                && handle.mailbox.cancel_stop()
             {
-                Some(handle) => {
-                    let context = self.context(&handle.mailbox, source, configuration);
-                    let settings = &configuration.settings;
-                    let is_same = handle.context.says_the_same(&context)
-                        && pollster.is_same_with(&handle.settings, settings);
-                    let pollster = (!is_same).then(|| pollster.build_with(&context, settings));
-                    (handle.context, handle.settings) = (context, Arc::clone(settings));
-                    handle.mailbox.change(task_config, pollster);
-                }
-                None => {
-                    let handle =
-                        self.start_task(pollsters, source, pollster, task_config, configuration)?;
-                    tasks.insert(key.clone(), handle);
-                }
+                self.update_task(handle, source, pollster, task_config, configuration);
+            } else {
+                let handle =
+                    self.start_task(pollsters, source, pollster, task_config, configuration)?;
+                tasks.insert(key.clone(), handle);
             }
             retained.insert(key);
         }
+        // Ask the other tasks to stop. Keep their handles until they have exited, so that a reload can reuse them.
         tasks.retain(|key, handle| retained.contains(key) || handle.mailbox.end());
-        let udp = reconciled
-            .values()
-            .filter_map(|it| Some((it.path.clone(), it.endpoints.clone()?)));
-        common.udp_publishers.set(udp.collect());
+        let udp_publishers = reconciled.values().filter_map(|publisher| {
+            let endpoints = publisher.endpoints.clone()?;
+            Some((publisher.path.clone(), endpoints))
+        });
+        common.udp_publishers.set(udp_publishers.collect());
         *announcement = plan_announcement(configuration, &reconciled);
         *publisher_handles = reconciled;
         if let Some(self_fencing) = &self.self_fencing {
             self_fencing.reconcile(&configuration.pipeline, &configuration.settings);
         }
         Ok(())
+    }
+
+    /// Sends a running task its new configuration, and a new pollster if the pollster's settings have changed.
+    fn update_task(
+        &self,
+        handle: &mut TaskHandle,
+        source: &Source,
+        pollster: PollsterEntry<'_>,
+        task_config: TaskConfig,
+        configuration: &Configuration,
+    ) {
+        let context = self.context(&handle.mailbox, source, configuration);
+        let settings = &configuration.settings;
+        let is_unchanged = handle.context.says_the_same(&context)
+            && pollster.is_same_with(&handle.settings, settings);
+        let new_pollster = if is_unchanged {
+            None
+        } else {
+            Some(pollster.build_with(&context, settings))
+        };
+        handle.context = context;
+        handle.settings = Arc::clone(settings);
+        handle.mailbox.change(task_config, new_pollster);
     }
 
     fn start_task(
@@ -396,10 +411,11 @@ impl Agent {
         pollster: PollsterEntry<'_>,
         task_config: TaskConfig,
         configuration: &Configuration,
-    ) -> Result<Handle, DaemonError> {
+    ) -> Result<TaskHandle, DaemonError> {
         let mailbox = Mailbox::new(&self.common.stop);
         let context = self.context(&mailbox, source, configuration);
-        let (name, interval) = (pollster.name(), task_config.interval);
+        let name = pollster.name();
+        let interval = task_config.interval;
         let jitter_key = (&configuration.settings.host, &source.name);
         let rounds = Rounds::begin(&source.name, name);
         let now = clock::now();
@@ -407,6 +423,11 @@ impl Agent {
         readiness.expect_pollster(rounds.labels(), interval, now);
         drop(readiness);
         let settings = Arc::clone(&configuration.settings);
+        let self_fencing = if name == VERDICT {
+            self.self_fencing.clone()
+        } else {
+            None
+        };
         let task = Task {
             pollster: pollster.build_with(&context, &settings),
             rounds,
@@ -414,7 +435,7 @@ impl Agent {
             schedule: Schedule::new(now, interval, jitter_key),
             mailbox: Arc::clone(&mailbox),
             common: Arc::clone(&self.common),
-            self_fencing: self.self_fencing.clone().filter(|_| name == VERDICT),
+            self_fencing,
         };
         let is_urgent = pollster.is_urgent();
         pollsters.spawn(format!("poll {name}"), move || {
@@ -423,7 +444,7 @@ impl Agent {
             }
             task.run();
         })?;
-        Ok(Handle {
+        Ok(TaskHandle {
             mailbox,
             context,
             settings,
@@ -438,7 +459,7 @@ impl Agent {
     ) -> Context {
         Context {
             bell: mailbox.bell(),
-            self_fencing: self.self_fencing.as_ref().map(|it| it.total),
+            self_fencing: self.self_fencing.as_ref().map(|fencing| fencing.total),
             ..context(
                 configuration,
                 source,
@@ -485,7 +506,7 @@ pub(crate) fn context(
 
 /// Starts the thread that resolves gateway host names. A resolver can hang for minutes, so neither polling nor shutdown
 /// waits for this thread.
-fn resolve(common: &Arc<Common>) -> Result<(), DaemonError> {
+fn spawn_name_resolver(common: &Arc<Common>) -> Result<(), DaemonError> {
     let common = Arc::clone(common);
     Workers::default().spawn("names".into(), move || {
         loop {
@@ -497,7 +518,8 @@ fn resolve(common: &Arc<Common>) -> Result<(), DaemonError> {
     })
 }
 
-fn save_changes(
+/// Starts the thread that saves the state file. If saving is disabled, reports the reason in `/readyz` instead.
+fn spawn_state_saver(
     workers: &mut Workers,
     file: Result<PathBuf, String>,
     common: &Arc<Common>,
@@ -517,6 +539,11 @@ fn save_changes(
     })
 }
 
+fn comma_separated(names: &BTreeSet<String>) -> String {
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    names.join(", ")
+}
+
 fn signing(configuration: &Configuration, secret: &Secret) -> Signing {
     let source = &configuration.settings.sample_source;
     Signing::new(source, secret.clone()).proving(configuration.keys.own.clone())
@@ -529,9 +556,9 @@ pub(crate) fn wanted(
     let Configuration {
         settings, pipeline, ..
     } = configuration;
-    let of =
-        move |source| active(source, pipeline, settings).map(move |pollster| (source, pollster));
-    pipeline.sources.iter().flat_map(of)
+    pipeline.sources.iter().flat_map(move |source| {
+        active(source, pipeline, settings).map(move |pollster| (source, pollster))
+    })
 }
 
 /// Prepares the shutdown announcement. It is sent once to each publisher of the sources that select the shutdown meter.
@@ -543,6 +570,7 @@ fn plan_announcement(
         pollster.name() == host_info::NAME && selects(&source.meters, &meters::SHUTDOWN)
     });
     let sinks: BTreeSet<&String> = sources.flat_map(|(source, _)| &source.sinks).collect();
+    // Several sinks may use the same destination, which needs the announcement only once.
     let by_path: BTreeMap<_, _> = publisher_handles
         .iter()
         .filter(|((sink, _), _)| sinks.contains(sink))
@@ -561,15 +589,15 @@ fn task_config(
     publisher_handles: &PublisherMap,
     configuration: &Configuration,
 ) -> TaskConfig {
-    let of_source = publisher_handles
+    let publisher_handles = publisher_handles
         .iter()
-        .filter(|((sink, _), _)| source.sinks.contains(sink));
+        .filter(|((sink, _), _)| source.sinks.contains(sink))
+        .map(|(_, publisher_handle)| Arc::clone(publisher_handle))
+        .collect();
     TaskConfig {
         interval: pollster.interval(source),
         meters: source.meters.clone(),
         settings: Arc::clone(&configuration.settings),
-        publisher_handles: of_source
-            .map(|(_, publisher_handle)| Arc::clone(publisher_handle))
-            .collect(),
+        publisher_handles,
     }
 }

@@ -20,26 +20,36 @@ pub(super) struct NfsServers(BTreeSet<String>);
 impl NfsServers {
     /// Updates the set of servers from the samples of an instance poll or of a batch of events.
     pub(super) fn update(&mut self, samples: &[Sample]) {
-        if samples.iter().any(|it| it.meter == meters::INSTANCE_ROUND) {
+        // A complete round lists every instance, so it replaces the set. Events only add to it.
+        if samples
+            .iter()
+            .any(|sample| sample.meter == meters::INSTANCE_ROUND)
+        {
             self.0.clear();
         }
-        let disks = samples.iter().flat_map(|sample| texts(sample, "disks"));
-        let servers = disks.filter_map(|disk| disk.strip_prefix(NFS)?.split_once(":/"));
-        self.0.extend(servers.map(|(server, _)| server.to_owned()));
+        for disk in samples.iter().flat_map(|sample| texts(sample, "disks")) {
+            if let Some(source) = disk.strip_prefix(NFS)
+                && let Some((server, _export)) = source.split_once(":/")
+            {
+                self.0.insert(server.to_owned());
+            }
+        }
     }
 
     /// Replaces the individual NFS servers in `lost_storage` with `nfs:`, which matches all NFS storage. Does nothing
     /// if every disk names its server by a canonical IP address or by a name listed in `lost_storage`.
     pub(super) fn widen(&self, samples: &mut [Sample]) {
         for sample in samples {
-            let (servers, mut lost): (BTreeSet<&str>, BTreeSet<&str>) = texts(sample, LOST_STORAGE)
-                .partition(|entry| entry.starts_with(NFS) && entry.ends_with(':'));
+            // An entry for a single server has the form `nfs:SERVER:`.
+            let (lost_servers, mut lost): (BTreeSet<&str>, BTreeSet<&str>) =
+                texts(sample, LOST_STORAGE)
+                    .partition(|entry| entry.starts_with(NFS) && entry.ends_with(':'));
             let is_comparable = |server: &String| {
                 let bare = server.trim_matches(['[', ']']);
                 let is_address = bare.parse().is_ok_and(|ip: IpAddr| ip.to_string() == bare);
-                is_address || servers.contains(&*format!("{NFS}{server}:"))
+                is_address || lost_servers.contains(&*format!("{NFS}{server}:"))
             };
-            if servers.is_empty() || self.0.iter().all(is_comparable) {
+            if lost_servers.is_empty() || self.0.iter().all(is_comparable) {
                 continue;
             }
             lost.insert(NFS);
@@ -85,7 +95,7 @@ mod tests {
             ]);
             let mut verdict = [sample(meters::STORAGE_CONNECTIVITY, LOST_STORAGE, lost)];
             servers.widen(&mut verdict);
-            let widened = Vec::from_iter(texts(&verdict[0], LOST_STORAGE));
+            let widened: Vec<_> = texts(&verdict[0], LOST_STORAGE).collect();
             assert_eq!(widened.join(" "), expected, "{disks}");
         }
     }

@@ -157,11 +157,13 @@ fn poll_all(
     memory: &SharedMemory,
     stop: &Stop,
 ) -> Result<Vec<RoundReport>, DaemonError> {
-    let (mut pending, mut limit) = (Vec::new(), ROUND_WAIT_MIN);
+    let mut pending = Vec::new();
+    let mut limit = ROUND_WAIT_MIN;
     for (source, pollster) in wanted(configuration) {
         limit = limit.max(source.interval);
         let context = context(configuration, source, memory, stop);
         let settings = &configuration.settings;
+        // A single round has no earlier probe results, so the storage pollster must wait for its services and paths.
         let mut built = match pollster.name() {
             VERDICT => Box::new(StoragePollster::with_settings(&context, settings).one_shot()),
             _ => pollster.build_with(&context, settings),
@@ -189,6 +191,7 @@ fn poll_all(
     Ok(reports.collect())
 }
 
+/// Waits for a round's report. Returns `None` at the deadline or after a termination signal.
 fn wait(answer: &Receiver<RoundReport>, deadline: Instant, stop: &Stop) -> Option<RoundReport> {
     loop {
         match answer.recv_timeout(STOP_CHECK_INTERVAL) {
@@ -201,12 +204,15 @@ fn wait(answer: &Receiver<RoundReport>, deadline: Instant, stop: &Stop) -> Optio
 impl RoundReport {
     fn of(samples: Vec<Sample>, took: Duration, log: Vec<String>) -> Self {
         let has_failed = |sample: &Sample| sample.meter == meters::POLLSTER_FAILED;
+        let outcome = if samples.is_empty() {
+            Outcome::Nothing
+        } else if samples.iter().any(has_failed) {
+            Outcome::Failed
+        } else {
+            Outcome::Read
+        };
         RoundReport {
-            outcome: match (samples.is_empty(), samples.iter().any(has_failed)) {
-                (true, _) => Outcome::Nothing,
-                (false, true) => Outcome::Failed,
-                (false, false) => Outcome::Read,
-            },
+            outcome,
             seconds: Some(took.as_secs_f64()),
             readings: samples.iter().map(ReadingReport::of).collect(),
             log,
@@ -229,9 +235,11 @@ impl RoundReport {
 
 impl ReadingReport {
     fn of(sample: &Sample) -> Self {
-        let reason = (sample.meter == meters::POLLSTER_FAILED)
-            .then(|| sample.metadata.get("reason").and_then(Value::as_str))
-            .flatten();
+        let reason = if sample.meter == meters::POLLSTER_FAILED {
+            sample.metadata.get("reason").and_then(Value::as_str)
+        } else {
+            None
+        };
         let error = sample.metadata.get("error").and_then(Value::as_str);
         ReadingReport {
             meter: sample.meter.name.to_string(),
@@ -241,6 +249,20 @@ impl ReadingReport {
             reason: reason.map(str::to_owned),
             error: error.map(str::to_owned),
         }
+    }
+
+    /// Formats the reading as a line of the table.
+    fn line(&self) -> String {
+        let ReadingReport {
+            meter, resource_id, ..
+        } = self;
+        let volume = format!("{} {}", self.volume, self.unit);
+        let cause = match (&self.reason, &self.error) {
+            (Some(reason), Some(error)) => format!("{reason}: {error}"),
+            (Some(cause), None) | (None, Some(cause)) => cause.clone(),
+            (None, None) => String::new(),
+        };
+        format!("{meter} = {}  {resource_id}  {cause}", volume.trim_end())
     }
 }
 
@@ -270,12 +292,13 @@ fn publish(
         let Some(source) = sources.iter().find(|source| source.name == round.source) else {
             continue;
         };
-        let serves_source =
-            |sender: &&mut (&String, CommandPublishers)| source.sinks.contains(sender.0);
+
         emitter.emit(round.interval, round.samples.clone(), |readings| {
             let batch = Batch::from(readings);
-            for (_, sender) in senders.iter_mut().filter(serves_source) {
-                sender.send(&batch, stop);
+            for (sink, sender) in &mut senders {
+                if source.sinks.contains(*sink) {
+                    sender.send(&batch, stop);
+                }
             }
         });
     }
@@ -299,25 +322,29 @@ impl Report {
             let took = round
                 .seconds
                 .map_or("-".to_owned(), |took| format!("{took:.3} s"));
-            let (source, pollster) = (&round.source, &round.pollster);
+            let RoundReport {
+                source, pollster, ..
+            } = round;
             let line = format!("{source} / {pollster}  {took}  {}", round.status_text());
             let _ = writeln!(text, "{}", line.trim_end());
             for reading in &round.readings {
-                let volume = format!("{} {}", reading.volume, reading.unit);
-                let (meter, volume) = (&reading.meter, volume.trim_end());
-                let reason = [&reading.reason, &reading.error].into_iter().flatten();
-                let reason = Vec::from_iter(reason.map(String::as_str)).join(": ");
-                let line = format!("{meter} = {volume}  {}  {reason}", reading.resource_id);
-                let _ = writeln!(text, "    {}", line.trim_end());
+                let _ = writeln!(text, "    {}", reading.line().trim_end());
             }
             for line in &round.log {
                 let _ = writeln!(text, "    log: {line}");
             }
         }
-        for sender in &self.published {
-            let (path, sent, failed) = (&sender.path, sender.sent, sender.failed);
-            let trouble = sender.trouble.iter().map(|trouble| format!(": {trouble}"));
-            let trouble: String = trouble.collect();
+        for Published {
+            path,
+            sent,
+            failed,
+            trouble,
+        } in &self.published
+        {
+            let trouble = match trouble {
+                Some(trouble) => format!(": {trouble}"),
+                None => String::new(),
+            };
             let _ = writeln!(text, "{path}: {sent} sent, {failed} failed{trouble}");
         }
         text
@@ -325,20 +352,22 @@ impl Report {
 
     /// Returns an error if a pollster failed or timed out, or if a reading was not sent.
     fn verdict(&self) -> Result<(), DaemonError> {
-        let is_bad =
-            |round: &&RoundReport| matches!(round.outcome, Outcome::Failed | Outcome::Unfinished);
-        let bad = self.rounds.iter().filter(is_bad);
-        let bad = Vec::from_iter(bad.map(|round| round.pollster.as_str())).join(", ");
-        if !bad.is_empty() {
-            let why = format!("these pollsters failed or timed out: {bad}");
+        let failed_pollsters: Vec<&str> = self
+            .rounds
+            .iter()
+            .filter(|round| matches!(round.outcome, Outcome::Failed | Outcome::Unfinished))
+            .map(|round| round.pollster.as_str())
+            .collect();
+        if !failed_pollsters.is_empty() {
+            let names = failed_pollsters.join(", ");
+            let why = format!("these pollsters failed or timed out: {names}");
             return Err(DaemonError::failed("polling", why));
         }
-        match self.published.iter().map(|sender| sender.failed).sum() {
-            0_usize => Ok(()),
-            unsent => {
-                let why = format!("{unsent} readings were not sent");
-                Err(DaemonError::failed("publishing", why))
-            }
+        let unsent: usize = self.published.iter().map(|sender| sender.failed).sum();
+        if unsent > 0 {
+            let why = format!("{unsent} readings were not sent");
+            return Err(DaemonError::failed("publishing", why));
         }
+        Ok(())
     }
 }

@@ -32,20 +32,20 @@ pub fn load(
         problems.extend(add_hosts(settings, &mut pipeline)?);
     }
     let gateways = settings.compute.storage_server_address.len();
-    let (of, option) = ("(gateways", "[compute] storage_server_address");
+    let option = "[compute] storage_server_address";
     let probes_storage = |source| {
-        pollsters_of(source, settings).any(|it| it.name() == meters::STORAGE_CONNECTIVITY.name)
+        pollsters_of(source, settings)
+            .any(|pollster| pollster.name() == meters::STORAGE_CONNECTIVITY.name)
     };
-    if gateways == 0
-        && !settings.storage_probes.storage_discovery
-        && settings.storage_probes.storage_paths.is_empty()
-        && pipeline.sources.iter().any(probes_storage)
-    {
+    let has_storage_targets = gateways > 0
+        || settings.storage_probes.storage_discovery
+        || !settings.storage_probes.storage_paths.is_empty();
+    if !has_storage_targets && pipeline.sources.iter().any(probes_storage) {
         let message = "no storage gateways are configured, so this node cannot detect a storage outage; \
                        list their addresses here, or set storage_discovery";
         problems.push(Problem::new(Severity::Warning, message).about(option));
     }
-    problems.extend(too_many_probes(settings, gateways, of, option));
+    problems.extend(too_many_probes(settings, gateways, "(gateways", option));
     let (pipeline, non_fatal) = settle(pipeline, problems).map_err(DaemonError::Config)?;
     warnings.extend(non_fatal);
     let mut publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
@@ -57,7 +57,8 @@ pub fn load(
 
 /// Adds the hosts in `hosts_file` to the resources of every source that runs external probes.
 fn add_hosts(settings: &Settings, pipeline: &mut Pipeline) -> Result<Vec<Problem>, DaemonError> {
-    let (mut file_hosts, mut problems) = (List::default(), Vec::new());
+    let mut file_hosts = List::default();
+    let mut problems = Vec::new();
     if let Some(path) = &settings.central.hosts_file {
         let file = files::read(path)?;
         problems = file_hosts.read_file(&file.path, &file.text);
@@ -97,17 +98,15 @@ pub(crate) fn print_hosts(source: &Source, settings: &Settings) -> Result<(), Da
     if !probes_hosts(source, settings) {
         return Ok(());
     }
-    let targets = source
-        .resources
-        .iter()
-        .map(|url| HostAddress::from_url(url));
-    for HostAddress {
-        host,
-        network,
-        address,
-    } in targets.flatten()
-    {
-        output::print_line!("  probes {host} on {network}: {address}")?;
+    for url in &source.resources {
+        if let Ok(HostAddress {
+            host,
+            network,
+            address,
+        }) = HostAddress::from_url(url)
+        {
+            output::print_line!("  probes {host} on {network}: {address}")?;
+        }
     }
     Ok(())
 }
@@ -116,7 +115,8 @@ fn probes_hosts(source: &Source, settings: &Settings) -> bool {
     pollsters_of(source, settings).any(|entry| entry.name() == NAME)
 }
 
-/// Returns an error for `option` if polling this many addresses would exceed `PROBES_MAX`.
+/// Returns an error for `option` if polling this many addresses would exceed `PROBES_MAX`. `of` names the addresses in
+/// the message, and opens the parenthesis that the message closes.
 fn too_many_probes(
     settings: &Settings,
     addresses: usize,
@@ -124,8 +124,11 @@ fn too_many_probes(
     option: &str,
 ) -> Option<Problem> {
     let probes = addresses * usize::from(settings.compute.ping_count);
+    if probes <= PROBES_MAX {
+        return None;
+    }
     let message = format!(
         "found {probes} probes per round {of} times ping_count), expected at most {PROBES_MAX}"
     );
-    (probes > PROBES_MAX).then(|| Problem::new(Severity::Error, message).about(option))
+    Some(Problem::new(Severity::Error, message).about(option))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ha_app::{DaemonError, check_config, output};
-use ha_config::pipeline::Pipeline;
+use ha_config::pipeline::{Pipeline, Source};
 use ha_config::{SetOption, Settings};
 
 use super::self_fencing;
@@ -24,35 +24,15 @@ pub(crate) fn print(
 /// Prints the sources, pollsters and publishers that the agent would run.
 pub fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(), DaemonError> {
     let compute = &settings.compute;
-    let (host, state_path) = (&settings.host, settings.state_path.display());
+    let host = &settings.host;
+    let state_path = settings.state_path.display();
     output::print_line!("host {host}, state in {state_path}")?;
     match compute.storage_server_address.as_slice() {
         [] => output::print_line!("gateways none")?,
         gateways => output::print_line!("gateways {}", gateways.join(", "))?,
     }
     for source in &pipeline.sources {
-        let (name, interval, sinks) = (&source.name, source.interval, source.sinks.join(", "));
-        output::print_line!("source {name} every {interval:?} to {sinks}")?;
-        let pollsters: Vec<_> = active(source, pipeline, settings).collect();
-        let runs = |names: &[&str]| {
-            pollsters
-                .iter()
-                .any(|pollster| names.contains(&pollster.name()))
-        };
-        for pollster in &pollsters {
-            output::print_line!("  pollster {}", pollster.name())?;
-            print_command(*pollster, settings, source.interval)?;
-        }
-        pipeline_file::print_hosts(source, settings)?;
-        if runs(&[VERDICT, crate::pollsters::hosts::NAME]) {
-            let timeout = ha_config::effective_timeout(source.interval, compute);
-            let (count, apart) = (compute.ping_count, compute.ping_interval);
-            output::print_line!("  {count} probes, {apart:?} apart, timeout {timeout:?}")?;
-        }
-        if runs(&libvirt::POLLSTERS) {
-            let (uri, timeout) = (settings.libvirt.uri(), settings.libvirt.libvirt_timeout);
-            output::print_line!("  queries libvirt at {uri}, timeout {timeout:?}")?;
-        }
+        print_source(source, settings, pipeline)?;
     }
     for sink in &pipeline.sinks {
         for publisher in &sink.publishers {
@@ -64,6 +44,41 @@ pub fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(), Daemon
     }
     if let Some(address) = settings.agent.http_listen {
         output::print_line!("serves /healthz, /readyz and /metrics on {address}")?;
+    }
+    Ok(())
+}
+
+/// Prints a source, its pollsters and the settings that they use.
+fn print_source(
+    source: &Source,
+    settings: &Settings,
+    pipeline: &Pipeline,
+) -> Result<(), DaemonError> {
+    let Source { name, interval, .. } = source;
+    let sinks = source.sinks.join(", ");
+    output::print_line!("source {name} every {interval:?} to {sinks}")?;
+    let pollsters: Vec<_> = active(source, pipeline, settings).collect();
+    for pollster in &pollsters {
+        output::print_line!("  pollster {}", pollster.name())?;
+        print_command(*pollster, settings, source.interval)?;
+    }
+    pipeline_file::print_hosts(source, settings)?;
+
+    let runs_any = |names: &[&str]| {
+        pollsters
+            .iter()
+            .any(|pollster| names.contains(&pollster.name()))
+    };
+    if runs_any(&[VERDICT, crate::pollsters::hosts::NAME]) {
+        let timeout = ha_config::effective_timeout(source.interval, &settings.compute);
+        let count = settings.compute.ping_count;
+        let spacing = settings.compute.ping_interval;
+        output::print_line!("  {count} probes, {spacing:?} apart, timeout {timeout:?}")?;
+    }
+    if runs_any(&libvirt::POLLSTERS) {
+        let uri = settings.libvirt.uri();
+        let timeout = settings.libvirt.libvirt_timeout;
+        output::print_line!("  queries libvirt at {uri}, timeout {timeout:?}")?;
     }
     Ok(())
 }
@@ -86,7 +101,8 @@ fn print_command(
         PollsterEntry::BuiltIn(_) => return Ok(()),
     };
     let effective = configured.min(interval);
-    let (program, arguments) = (&command.program, command.arguments.len());
+    let program = &command.program;
+    let arguments = command.arguments.len();
     output::print_line!(
         "    runs {program} with {arguments} arguments, killed after {effective:?}"
     )?;

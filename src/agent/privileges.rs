@@ -13,15 +13,19 @@ pub struct RawSockets(rustix::io::Result<Option<&'static str>>);
 impl RawSockets {
     /// Drops `CAP_NET_RAW` if it is not needed. Other capabilities are unchanged.
     pub fn give_up() -> Self {
-        RawSockets(match thread::capabilities(None) {
-            Ok(sets) if !sets.permitted.contains(CapabilitySet::NET_RAW) => Ok(None),
-            _ if !socket::needs_no_privilege() => Ok(Some(
+        let lacks_capability = thread::capabilities(None)
+            .is_ok_and(|sets| !sets.permitted.contains(CapabilitySet::NET_RAW));
+        if lacks_capability {
+            return RawSockets(Ok(None));
+        }
+        if !socket::needs_no_privilege() {
+            return RawSockets(Ok(Some(
                 "keeping CAP_NET_RAW: net.ipv4.ping_group_range does not allow unprivileged ICMP sockets for \
                  this process",
-            )),
-            _ => without(CapabilitySet::NET_RAW)
-                .map(|()| Some("dropped CAP_NET_RAW: unprivileged ICMP sockets are available")),
-        })
+            )));
+        }
+        let message = "dropped CAP_NET_RAW: unprivileged ICMP sockets are available";
+        RawSockets(drop_capabilities(CapabilitySet::NET_RAW).map(|()| Some(message)))
     }
 
     /// Logs the outcome. Call this once logging is initialized.
@@ -37,18 +41,14 @@ impl RawSockets {
 }
 
 /// Removes capabilities from all capability sets of this thread. The kernel updates the ambient set automatically.
-fn without(capabilities: CapabilitySet) -> rustix::io::Result<()> {
+fn drop_capabilities(capabilities: CapabilitySet) -> rustix::io::Result<()> {
     // Removing the capability from the bounding set stops root from regaining it through exec. This needs
     // `CAP_SETPCAP`. A failure is ignored, because a non-root user could regain the capability only by running a
     // privileged program.
     let _ = thread::remove_capability_from_bounding_set(capabilities);
     let mut sets = thread::capabilities(None)?;
-    for set in [
-        &mut sets.effective,
-        &mut sets.permitted,
-        &mut sets.inheritable,
-    ] {
-        set.remove(capabilities);
-    }
+    sets.effective.remove(capabilities);
+    sets.permitted.remove(capabilities);
+    sets.inheritable.remove(capabilities);
     thread::set_capabilities(None, sets)
 }

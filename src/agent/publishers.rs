@@ -114,6 +114,7 @@ impl Publishers {
         self.workers.spawn(format!("publish {path}"), move || {
             common.realtime.begin();
             work();
+            // If the agent is not stopping, a reload has removed this publisher.
             if !common.stop.is_set() {
                 common.health.publisher_ended(&path, &queue);
             }
@@ -129,7 +130,8 @@ impl Publishers {
         queue: Arc<Queue>,
         endpoints: Endpoints,
     ) -> Result<Work, DaemonError> {
-        let (health, signing) = (Arc::clone(&self.common.health), &self.common.signing);
+        let health = Arc::clone(&self.common.health);
+        let signing = &self.common.signing;
         Ok(match publisher {
             Publisher::Udp(to) => {
                 let publisher = UdpPublisher::to(to, signing);
@@ -201,7 +203,8 @@ fn publish_loop(
     endpoints: &Endpoints,
 ) {
     while let Some(polls) = queue.pop_together(publisher.linger()) {
-        let (outcome, now) = (publisher.publish_polls(&polls), clock::now());
+        let outcome = publisher.publish_polls(&polls);
+        let now = clock::now();
         endpoints.set(publisher.endpoints());
         outcome.record(path, now);
         health.readiness().published(path, &outcome, now);

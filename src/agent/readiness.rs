@@ -51,8 +51,9 @@ struct Since {
 #[derive(Debug)]
 struct PollsterFacts {
     started: Instant,
-    /// The polling interval, and the time at which the last round ended or the interval was set.
-    expected: (Duration, Instant),
+    interval: Duration,
+    /// When the last round ended or the interval was set.
+    last_progress: Instant,
     has_ended_a_round: bool,
     failing: BTreeMap<FailReason, Failing>,
 }
@@ -92,7 +93,8 @@ impl Readiness {
     ) {
         let facts = PollsterFacts {
             started: now,
-            expected: (interval, now),
+            interval,
+            last_progress: now,
             has_ended_a_round: false,
             failing: BTreeMap::new(),
         };
@@ -103,7 +105,8 @@ impl Readiness {
     /// Changes a pollster's expected interval, starting at `now`.
     pub fn retimed(&mut self, labels: [&str; 2], interval: Duration, now: Instant) {
         if let Some(facts) = self.pollsters.get_mut(&labels.map(str::to_owned).into()) {
-            facts.expected = (interval, now);
+            facts.interval = interval;
+            facts.last_progress = now;
         }
     }
 
@@ -123,14 +126,17 @@ impl Readiness {
             return;
         };
         facts.has_ended_a_round = true;
-        facts.expected.1 = now;
+        facts.last_progress = now;
+        // A reason that is absent from this round is forgotten, so only consecutive rounds count.
         let before = std::mem::take(&mut facts.failing);
         for reason in failures.filter(|reason| makes_unready(*reason)) {
-            let before = before.get(&reason);
-            let (since, rounds) = before.map_or((now, 0), |before| (before.since, before.rounds));
+            let (since, earlier_rounds) = match before.get(&reason) {
+                Some(earlier) => (earlier.since, earlier.rounds),
+                None => (now, 0),
+            };
             let failing = facts.failing.entry(reason).or_insert(Failing {
                 since,
-                rounds: rounds.saturating_add(1),
+                rounds: earlier_rounds.saturating_add(1),
                 readings: 0,
             });
             failing.readings += 1;
@@ -222,16 +228,17 @@ impl Readiness {
 
     /// Returns one message for each pollster that has stopped completing rounds.
     pub fn stuck(&self, now: Instant) -> Vec<String> {
-        let stuck = self.pollsters.iter().filter_map(|((source, name), facts)| {
-            let (interval, last) = facts.expected;
-            let silent = now.saturating_duration_since(last);
-            let is_stuck = silent > (interval * STUCK_AFTER).max(STUCK_MIN);
-            let silent = silent.as_secs();
-            is_stuck.then(|| {
-                format!("{name} of source {source} has not completed a poll for {silent} s")
-            })
-        });
-        stuck.collect()
+        let mut messages = Vec::new();
+        for ((source, name), facts) in &self.pollsters {
+            let silent = now.saturating_duration_since(facts.last_progress);
+            if silent > (facts.interval * STUCK_AFTER).max(STUCK_MIN) {
+                let seconds = silent.as_secs();
+                messages.push(format!(
+                    "{name} of source {source} has not completed a poll for {seconds} s"
+                ));
+            }
+        }
+        messages
     }
 
     /// Returns one message for each readiness failure, with its cause and duration.
@@ -267,7 +274,8 @@ impl PollsterFacts {
         }
         for (reason, failing) in &self.failing {
             if failing.rounds >= FAILED_ROUNDS {
-                let (lasted, missing) = (secs(now, failing.since), failing.readings);
+                let lasted = secs(now, failing.since);
+                let missing = failing.readings;
                 let words = reason.words();
                 troubles.push(format!(
                     "{name}: {reason} for {lasted} s, {missing} failed in the last poll: {words}"
@@ -292,17 +300,20 @@ impl PublisherFacts {
 
     fn report(&self, path: &str, now: Instant, troubles: &mut Vec<String>) {
         for (trouble, (Since { at, why }, last)) in &self.0 {
-            let (lasted, ago) = (secs(now, *at), secs(now, *last));
+            let lasted = secs(now, *at);
             let what = match trouble {
                 Disconnected => format!("{path} has no connection to the message broker"),
                 Blocked => format!("the message broker has blocked {path}"),
                 Unsent => format!("{path} has failed to send"),
                 Refused => format!("destination {path} has been unreachable"),
                 Full => {
-                    let text = format!(
-                        "the queue of publisher {path} overflowed {ago} s ago: readings were dropped"
-                    );
-                    troubles.extend((ago < FULL_FOR.as_secs()).then_some(text));
+                    // An overflow has no end, so it is reported for a fixed time after the latest one.
+                    let ago = secs(now, *last);
+                    if ago < FULL_FOR.as_secs() {
+                        troubles.push(format!(
+                            "the queue of publisher {path} overflowed {ago} s ago: readings were dropped"
+                        ));
+                    }
                     continue;
                 }
             };

@@ -31,44 +31,77 @@ metrics! {
 /// Updates the gauges from a pollster's round. `None` removes the series of a stopped pollster.
 pub(super) fn show(source: &str, pollster: &str, round: Option<&[Sample]>) {
     let samples = round.unwrap_or_default();
-    let of = |meter: Meter| samples.iter().filter(move |sample| sample.meter == meter);
-    let newest = |meter| of(meter).next().map(|sample| sample.volume.as_f64());
-    let by_gateway = |meter, unit: f64| -> Vec<(&str, f64)> {
-        let series = of(meter).filter_map(|sample| {
-            let gateway = sample.metadata.get("gateway").and_then(Value::as_str)?;
-            Some((gateway, sample.volume.as_f64() / unit))
-        });
-        series.collect()
-    };
-    if pollster == storage::VERDICT {
-        STORAGE.show(&[source], newest(meters::STORAGE_CONNECTIVITY));
-        GATEWAY_STATUS.show_all(source, &by_gateway(meters::GATEWAY_STATUS, 1.0));
-        GATEWAY_LOSS.show_all(source, &by_gateway(meters::GATEWAY_LOSS_RATIO, 1.0));
-        GATEWAY_RTT.show_all(source, &by_gateway(meters::GATEWAY_RTT, 1e6));
-    } else if pollster == libvirt::hypervisor::NAME {
-        // An empty round means that a libvirt request is still pending, so keep the last value.
-        if round.is_none_or(|samples| !samples.is_empty()) {
-            HYPERVISOR.show(&[source], newest(meters::HYPERVISOR_CONNECTIVITY));
+    match pollster {
+        storage::VERDICT => show_storage(source, samples),
+        libvirt::hypervisor::NAME => {
+            // An empty round means that a libvirt request is still pending, so keep the last value.
+            let is_pending = round.is_some() && samples.is_empty();
+            if !is_pending {
+                let volume = first_volume(samples, meters::HYPERVISOR_CONNECTIVITY);
+                HYPERVISOR.show(&[source], volume);
+            }
         }
-    } else if pollster == libvirt::instances::NAME {
-        let is_complete = newest(meters::INSTANCE_ROUND).is_some();
-        let states = INSTANCE_STATES.iter().filter(|_| is_complete);
-        let counts = states.map(|state| {
-            let has_state = |code| instance_state_name(code) == Some(state);
-            let matching = of(meters::INSTANCE_STATE)
-                .filter(|sample| matches!(sample.volume, Volume::Int(code) if has_state(code)));
-            (*state, matching.count() as f64)
-        });
-        INSTANCES.show_all(source, &counts.collect::<Vec<_>>());
-    } else if pollster == hosts::NAME {
-        let states = [("answering", 1), ("silent", 0)].into_iter();
-        let counts = states.filter(|_| round.is_some()).map(|(state, volume)| {
-            let matching =
-                of(meters::HOST_CONNECTIVITY).filter(|sample| sample.volume == Volume::Int(volume));
-            (state, matching.count() as f64)
-        });
-        HOSTS.show_all(source, &counts.collect::<Vec<_>>());
+        libvirt::instances::NAME => INSTANCES.show_all(source, &instances_by_state(samples)),
+        hosts::NAME => {
+            let counts = round.map(hosts_by_state).unwrap_or_default();
+            HOSTS.show_all(source, &counts);
+        }
+        _ => {}
     }
+}
+
+fn show_storage(source: &str, samples: &[Sample]) {
+    let by_gateway = |meter, divisor: f64| -> Vec<(&str, f64)> {
+        samples_of(samples, meter)
+            .filter_map(|sample| {
+                let gateway = sample.metadata.get("gateway").and_then(Value::as_str)?;
+                Some((gateway, sample.volume.as_f64() / divisor))
+            })
+            .collect()
+    };
+    STORAGE.show(
+        &[source],
+        first_volume(samples, meters::STORAGE_CONNECTIVITY),
+    );
+    GATEWAY_STATUS.show_all(source, &by_gateway(meters::GATEWAY_STATUS, 1.0));
+    GATEWAY_LOSS.show_all(source, &by_gateway(meters::GATEWAY_LOSS_RATIO, 1.0));
+    // The meter is in microseconds, and the gauge in seconds.
+    GATEWAY_RTT.show_all(source, &by_gateway(meters::GATEWAY_RTT, 1e6));
+}
+
+/// Counts the instances in each state. Returns nothing unless the round is complete.
+fn instances_by_state(samples: &[Sample]) -> Vec<(&'static str, f64)> {
+    if first_volume(samples, meters::INSTANCE_ROUND).is_none() {
+        return Vec::new();
+    }
+    let count = |state: &str| {
+        let has_state = |code| instance_state_name(code) == Some(state);
+        samples_of(samples, meters::INSTANCE_STATE)
+            .filter(|sample| matches!(sample.volume, Volume::Int(code) if has_state(code)))
+            .count() as f64
+    };
+    INSTANCE_STATES
+        .iter()
+        .map(|state| (*state, count(state)))
+        .collect()
+}
+
+fn hosts_by_state(samples: &[Sample]) -> Vec<(&'static str, f64)> {
+    let count = |volume| {
+        samples_of(samples, meters::HOST_CONNECTIVITY)
+            .filter(|sample| sample.volume == Volume::Int(volume))
+            .count() as f64
+    };
+    vec![("answering", count(1)), ("silent", count(0))]
+}
+
+fn samples_of(samples: &[Sample], meter: Meter) -> impl Iterator<Item = &Sample> {
+    samples.iter().filter(move |sample| sample.meter == meter)
+}
+
+fn first_volume(samples: &[Sample], meter: Meter) -> Option<f64> {
+    let sample = samples_of(samples, meter).next()?;
+    Some(sample.volume.as_f64())
 }
 
 #[cfg(test)]

@@ -73,7 +73,8 @@ impl Rounds {
         AGE.restart(&labels, now);
         DURATION.observe(&labels, took);
         LATENESS.observe(&labels, late);
-        ROUNDS_FAILED.add(&labels, failures(samples).next().is_some());
+        let has_failed = failures(samples).next().is_some();
+        ROUNDS_FAILED.add(&labels, has_failed);
         readings::show(source, pollster, Some(samples));
         tracing::debug!(
             source,
@@ -124,12 +125,17 @@ impl Rounds {
 
     fn log(&self, changes: Vec<Change>) {
         for change in changes {
-            let (source, now) = (&self.source, change.now);
-            let (meter, resource) = (change.meter, change.resource_id);
-            if change.is_bad {
-                tracing::warn!(source, meter, resource, "{now}");
+            let source = &self.source;
+            let Change {
+                meter,
+                resource_id: resource,
+                description,
+                is_bad,
+            } = change;
+            if is_bad {
+                tracing::warn!(source, meter, resource, "{description}");
             } else {
-                tracing::info!(source, meter, resource, "{now}");
+                tracing::info!(source, meter, resource, "{description}");
             }
         }
     }

@@ -83,8 +83,11 @@ pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
 pub(crate) fn peek(state_path: &Path) -> SharedMemory {
     let path = state_path.join(FILE);
     let found = within("state-peek", DISK_LIMIT, move || read(&path));
-    let saved = found.flatten().ok().flatten();
-    SharedMemory::restore(saved.unwrap_or_default().gateways)
+    let saved = match found.flatten() {
+        Ok(Some(saved)) => saved,
+        Ok(None) | Err(_) => Saved::default(),
+    };
+    SharedMemory::restore(saved.gateways)
 }
 
 /// Returns the state file's path, and a summary of its contents or the read error. Blocks if the disk hangs.
@@ -108,24 +111,26 @@ pub(super) fn save_changes(
     stop: &Stop,
     on_saved: impl Fn(Result<(), String>),
 ) {
-    let mut seen = 0;
-    let mut known = epoch();
+    let mut saved_version = 0;
+    let mut known_epoch = epoch();
     let mut is_stopping = false;
     while !is_stopping {
+        // After a stop request, the rest of the loop still runs once and saves the last changes.
         is_stopping = stop.wait_until(clock::now() + SAVE_PERIOD);
         let epoch = epoch();
-        if epoch != known {
+        if epoch != known_epoch {
             // No snapshot has this version, so the whole state is rewritten.
-            (known, seen) = (epoch, u64::MAX);
+            saved_version = u64::MAX;
+            known_epoch = epoch;
         }
-        let Some((version, gateways)) = memory.snapshot_since(seen) else {
+        let Some((version, gateways)) = memory.snapshot_since(saved_version) else {
             continue;
         };
         let saved = save(path, &Saved { epoch, gateways });
         let saved = saved.map_err(|error| format!("failed to save {}: {error}", path.display()));
         match &saved {
             Ok(()) => {
-                seen = version;
+                saved_version = version;
                 SAVES.inc(&["done"]);
             }
             Err(why) => {
@@ -203,6 +208,7 @@ fn save(path: &Path, saved: &Saved) -> io::Result<()> {
     file.write_all(saved.encode()?.as_bytes())?;
     file.sync_all()?;
     fs::rename(&draft, path)?;
+    // The rename survives a crash only once the directory is synced too.
     match path.parent() {
         Some(directory) => File::open(directory)?.sync_all(),
         None => Ok(()),
@@ -311,7 +317,8 @@ mod tests {
     fn saved_storage_paths_survive_a_restart_in_format_version_2() {
         let text = r#"{"version": 2, "epoch": 1, "gateways":
             {"paths": {"path:/mnt/a": {"mount_point": "/mnt", "disks": ["nfs:filer:/a"]}}}}"#;
-        let (old, new) = (text.parse::<serde_json::Value>().unwrap(), upgraded(text));
+        let old: serde_json::Value = text.parse().unwrap();
+        let new = upgraded(text);
         assert_eq!(new["version"], 2);
         assert_eq!(new["gateways"]["paths"], old["gateways"]["paths"]);
     }

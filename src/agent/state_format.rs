@@ -53,8 +53,11 @@ impl Saved {
             )
         };
         let json: serde_json::Value = serde_json::from_str(text).map_err(corrupt)?;
+        // Check the version first, so that a newer file with another layout is not mistaken for a corrupt one.
         let version = json.get("version").and_then(serde_json::Value::as_u64);
-        if let Some(version) = version.filter(|version| *version > VERSION) {
+        if let Some(version) = version
+            && version > VERSION
+        {
             let message = format!(
                 "agent.json has format version {version}, but this release supports up to {VERSION}; upgrade the agent"
             );
@@ -67,6 +70,7 @@ impl Saved {
             mut snapshot,
             names,
         } = gateways;
+        // Convert format 1, which had one address per name.
         for (name, address) in names {
             snapshot
                 .memory

@@ -36,8 +36,9 @@ pub(super) fn annotate(
     let Ok(mut routes) = Routes::open() else {
         return;
     };
-    let gateways = samples.iter().filter_map(unanswered_gateway);
-    let networks: Vec<_> = gateways
+    let networks: Vec<_> = samples
+        .iter()
+        .filter_map(unanswered_gateway)
         .filter_map(|gateway| probe_network(&mut routes, gateway, settings, memory))
         .collect();
     let mut paths = BTreeSet::new();
@@ -74,6 +75,7 @@ fn unanswered_gateway(sample: &Sample) -> Option<IpAddr> {
     if !is_ping(sample.metadata.get("gateway")?.as_str()?) {
         return None;
     }
+    // Only a gateway that is configured by name has `address`. Otherwise its name is the address.
     let mut keys = ["address", "gateway"].into_iter();
     keys.find_map(|key| sample.metadata.get(key)?.as_str()?.parse().ok())
 }
@@ -88,8 +90,12 @@ fn probe_network(
     let pinned = settings.storage_interface.as_deref();
     let (interface, source) = routes.egress(gateway, settings.source_for(gateway), pinned)?;
     let best = memory.best_route(&gateway_key(gateway, settings));
-    let known = best
-        .map(|best| best.subnet)
-        .filter(|it| it.contains(source));
-    (interface != LOOPBACK).then(|| (interface, known.unwrap_or_else(|| subnet_of(source))))
+    if interface == LOOPBACK {
+        return None;
+    }
+    let subnet = match best {
+        Some(best) if best.subnet.contains(source) => best.subnet,
+        _ => subnet_of(source),
+    };
+    Some((interface, subnet))
 }

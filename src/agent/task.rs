@@ -75,6 +75,7 @@ impl Mailbox {
     pub(super) fn change(&self, task_config: TaskConfig, pollster: Option<Box<dyn Pollster>>) {
         let mut slot = self.slot.lock();
         slot.task_config = Some(task_config);
+        // An update without a pollster must not discard one that is still pending.
         slot.pollster = pollster.or(slot.pollster.take());
         drop(slot);
         self.ring();
@@ -129,7 +130,7 @@ pub(super) struct Task {
 impl Task {
     /// Polls until the agent shuts down or a reload stops the task.
     pub(super) fn run(mut self) {
-        let mut last = None;
+        let mut last_due = None;
         let mut next_pollster = None;
         loop {
             let on_exit = || self.common.health.pollster_stopped(self.rounds.labels());
@@ -138,7 +139,7 @@ impl Task {
             };
             next_pollster = pollster.or(next_pollster);
             if let Some(task_config) = task_config {
-                self.apply(task_config, last);
+                self.apply(task_config, last_due);
             }
             match self.wait() {
                 Woken::Stop => return,
@@ -150,15 +151,17 @@ impl Task {
             }
             // Switch to the new pollster only now, so that the old pollster keeps receiving events until the round
             // starts. The old pollster is dropped after the round.
-            let before = next_pollster
+            let old_pollster = next_pollster
                 .take()
                 .map(|next| std::mem::replace(&mut self.pollster, next));
-            if let (Some(_), Some(self_fencing)) = (&before, &self.self_fencing) {
+            if old_pollster.is_some()
+                && let Some(self_fencing) = &self.self_fencing
+            {
                 self_fencing.storage_targets_changed();
             }
             let due = self.schedule.due;
             self.round(due);
-            last = Some(due);
+            last_due = Some(due);
             let missed = self.schedule.advance(clock::now());
             if missed > 0 {
                 self.rounds.missed(missed);
@@ -170,13 +173,14 @@ impl Task {
     }
 
     /// Applies a new configuration. The next round is never postponed.
-    fn apply(&mut self, task_config: TaskConfig, last: Option<Instant>) {
-        let (interval, now) = (task_config.interval, clock::now());
+    fn apply(&mut self, task_config: TaskConfig, last_due: Option<Instant>) {
+        let interval = task_config.interval;
+        let now = clock::now();
         if interval != self.task_config.interval {
             let mut readiness = self.common.health.readiness();
             readiness.retimed(self.rounds.labels(), interval, now);
             drop(readiness);
-            self.schedule.change(now, last, interval);
+            self.schedule.change(now, last_due, interval);
         }
         self.task_config = task_config;
     }
@@ -209,7 +213,8 @@ impl Task {
         self.pollster.record(self.rounds.labels());
         // With discovery, an empty node may have no storage to probe yet.
         let discovers = self.task_config.settings.storage_probes.storage_discovery;
-        let faults = failures(&samples).filter(|it| !discovers || *it != FailReason::NotConfigured);
+        let faults =
+            failures(&samples).filter(|reason| !discovers || *reason != FailReason::NotConfigured);
         self.common
             .health
             .readiness()
@@ -228,10 +233,11 @@ impl Task {
 
     fn deliver(&self, mut samples: Vec<Sample>) {
         let common = &self.common;
-        match self.rounds.labels() {
-            [_, VERDICT] => {
-                let (publishers, settings) =
-                    (common.udp_publishers.get(), &self.task_config.settings);
+        let [_source, pollster] = self.rounds.labels();
+        match pollster {
+            VERDICT => {
+                let publishers = common.udp_publishers.get();
+                let settings = &self.task_config.settings;
                 storage_paths::annotate(
                     &mut samples,
                     &publishers,
@@ -240,12 +246,13 @@ impl Task {
                 );
                 common.nfs_servers.lock().widen(&mut samples);
             }
-            [_, instances::NAME] => {
+            instances::NAME => {
                 common.running_instances.lock().update(&samples);
                 common.nfs_servers.lock().update(&samples);
             }
             _ => {}
         }
+        // Filter only now, because the steps above need all samples, whichever of them the source publishes.
         samples.retain(|sample| wants(&self.task_config.meters, sample));
         if samples.is_empty() {
             return;

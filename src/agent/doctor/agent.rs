@@ -40,30 +40,41 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 /// Returns one finding per problem in the agent's `/readyz`. If there are no such problems, returns a single finding
 /// that reports whether the agent is running.
 fn readiness(node: &Node) -> Vec<Diagnosis> {
-    let listens = node.settings().agent.http_listen;
-    let answer = listens.map(|address| (address, ready::readiness_problems(address)));
-    vec![match (answer, node.user(Check::Agent)) {
-        (Some((_, Ok(lines))), _) if !lines.is_empty() => {
-            return lines.iter().map(|it| unready(it)).collect();
+    let listen_address = node.settings().agent.http_listen;
+    let response = listen_address.map(|address| (address, ready::readiness_problems(address)));
+    let user = node.user(Check::Agent);
+    let diagnosis = match response {
+        Some((_, Ok(problems))) if !problems.is_empty() => {
+            return problems.iter().map(|line| unready(line)).collect();
         }
-        (Some((address, Ok(_))), Ok(user)) if user.pid.is_none() => Code::agent_elsewhere.found(
-            format!("an agent is ready at {address}, but it does not use this state_path"),
-        ),
-        (Some((_, Ok(_))), Ok(user)) => Code::agent_ready.found(format!("{user} is ready")),
-        (Some((address, Ok(_))), Err(_)) => {
-            Code::agent_ready.found(format!("an agent is ready at {address}"))
-        }
-        (_, Err(unchecked)) => *unchecked,
-        (_, Ok(user)) if user.pid.is_none() => {
-            Code::agent_not_running.found("no agent is running with this state_path")
-        }
-        (Some((address, Err(error))), Ok(user)) => Code::agent_unchecked.found(format!(
-            "{user} is running, but the readiness request to {address} failed: {error}"
-        )),
-        (None, Ok(user)) => {
-            Code::agent_running.found(format!("{user} is running; /readyz is disabled"))
-        }
-    }]
+        Some((address, Ok(_))) => match user {
+            Ok(user) if user.pid.is_none() => Code::agent_elsewhere.found(format!(
+                "an agent is ready at {address}, but it does not use this state_path"
+            )),
+            Ok(user) => Code::agent_ready.found(format!("{user} is ready")),
+            Err(_) => Code::agent_ready.found(format!("an agent is ready at {address}")),
+        },
+        // Without a response, only the lock file shows whether an agent is running.
+        Some((address, Err(error))) => match user {
+            Ok(user) if user.pid.is_none() => not_running(),
+            Ok(user) => Code::agent_unchecked.found(format!(
+                "{user} is running, but the readiness request to {address} failed: {error}"
+            )),
+            Err(unchecked) => *unchecked,
+        },
+        None => match user {
+            Ok(user) if user.pid.is_none() => not_running(),
+            Ok(user) => {
+                Code::agent_running.found(format!("{user} is running; /readyz is disabled"))
+            }
+            Err(unchecked) => *unchecked,
+        },
+    };
+    vec![diagnosis]
+}
+
+fn not_running() -> Diagnosis {
+    Code::agent_not_running.found("no agent is running with this state_path")
 }
 
 /// Reports a line of `/readyz`. If the line has the documented field with a reason code, that code gives the advice.
@@ -72,7 +83,10 @@ fn unready(line: &str) -> Diagnosis {
     let field = line
         .split_once(": ")
         .and_then(|(_, rest)| rest.split(' ').next());
-    match FailReason::ALL.iter().find(|it| Some(it.as_str()) == field) {
+    match FailReason::ALL
+        .iter()
+        .find(|reason| Some(reason.as_str()) == field)
+    {
         Some(reason) => diagnosis.advising(reason.advice()),
         None => diagnosis,
     }
@@ -82,13 +96,16 @@ fn unready(line: &str) -> Diagnosis {
 fn pinged(node: &Node) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     if node.source_of(&[VERDICT]).is_some() {
-        let configured = node.settings().compute.storage_server_address.iter();
-        addresses.extend(configured.flat_map(|gateway| node.memory.addresses_of(gateway)));
+        for gateway in &node.settings().compute.storage_server_address {
+            addresses.extend(node.memory.addresses_of(gateway));
+        }
     }
     if let Some(source) = node.source_of(&[hosts::NAME]) {
-        let targets = source.resources.iter();
-        let targets = targets.filter_map(|url| HostAddress::from_url(url).ok());
-        addresses.extend(targets.map(|target| target.address));
+        for url in &source.resources {
+            if let Ok(target) = HostAddress::from_url(url) {
+                addresses.push(target.address);
+            }
+        }
     }
     addresses
 }
@@ -121,8 +138,10 @@ fn permission(node: &Node, family: Family) -> Diagnosis {
 fn kind_for(user: &AgentUser) -> Option<SocketKind> {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ping_group_range").unwrap_or_default();
     let mut ends = range.split_whitespace().filter_map(|end| end.parse().ok());
-    let range = ends.next().zip(ends.next());
-    if range.is_some_and(|(first, last)| user.is_in_group(first..=last)) {
+    if let Some(first) = ends.next()
+        && let Some(last) = ends.next()
+        && user.is_in_group(first..=last)
+    {
         return Some(SocketKind::Datagram);
     }
     user.has(NET_RAW).then_some(SocketKind::Raw)
@@ -140,6 +159,7 @@ fn buffer(node: &Node, addresses: usize) -> Option<Diagnosis> {
         Ok(user) => user,
         Err(unchecked) => return Some(*unchecked),
     };
+    // With `CAP_NET_ADMIN`, `net.core.rmem_max` does not apply. The kernel doubles the requested size.
     let granted = if user.has(NET_ADMIN) {
         Ok(RECEIVE_BUFFER * 2)
     } else {

@@ -45,15 +45,20 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 
 /// Returns the IPv4 addresses of the UDP destinations, except loopback. ICMPv6 has no timestamp request.
 fn collectors(node: &Node) -> BTreeSet<Ipv4Addr> {
-    let addresses = node.publishers().into_iter().filter_map(|publisher| {
-        let Publisher::Udp(target) = publisher else {
-            return None;
-        };
-        let found = resolve(&target.host, target.port).ok()?;
-        found.iter().find_map(|address| match address.ip() {
-            IpAddr::V4(address) if !address.is_loopback() => Some(address),
-            _ => None,
-        })
-    });
-    addresses.take(HOSTS_MAX).collect()
+    node.publishers()
+        .into_iter()
+        .filter_map(remote_ipv4_address)
+        .take(HOSTS_MAX)
+        .collect()
+}
+
+fn remote_ipv4_address(publisher: &Publisher) -> Option<Ipv4Addr> {
+    let Publisher::Udp(target) = publisher else {
+        return None;
+    };
+    let addresses = resolve(&target.host, target.port).ok()?;
+    addresses.iter().find_map(|address| match address.ip() {
+        IpAddr::V4(address) if !address.is_loopback() => Some(address),
+        _ => None,
+    })
 }

@@ -26,18 +26,20 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     };
     let context = crate::context(&node.configuration, source, &node.memory, &node.stop);
     let mut pollster = StoragePollster::new(&context).thorough();
-    let late = Err(FailReason::TimersLate);
-    let mut rounds = (0..ROUNDS_MAX).map(|_| pollster.round());
-    let round = rounds.find(|round| *round != late).unwrap_or(late);
-
-    let ping_verdict = round.as_ref().map_err(|reason| *reason);
-    let ping_verdict = ping_verdict.and_then(|verdicts| pollster.ping_verdict(verdicts));
+    let round = poll_until_on_time(&mut pollster);
+    let ping_verdict = match &round {
+        Ok(verdicts) => pollster.ping_verdict(verdicts),
+        Err(reason) => Err(*reason),
+    };
     let verdicts = round.unwrap_or_default();
 
     let gateways = || pollster.gateways().iter().zip(&verdicts);
-    let paths = gateways().filter_map(|(name, it)| Some(path(node, it.address?).about(name)));
-    findings.extend(paths);
-    findings.extend(gateways().map(|(name, it)| gateway(node, name, it).about(name)));
+    findings.extend(gateways().filter_map(|(name, verdict)| {
+        let address = verdict.address?;
+        Some(route_finding(node, address).about(name))
+    }));
+    findings
+        .extend(gateways().map(|(name, verdict)| gateway_finding(node, name, verdict).about(name)));
     let reports = probes::run(node, &context);
     findings.extend(reports.iter().map(probes::finding));
     let quorum = node.settings().compute.storage_quorum;
@@ -50,19 +52,32 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     let discovers = node.configuration.settings.storage_probes.storage_discovery;
     findings.add(match verdict {
         Err(FailReason::NotConfigured) if discovers => nothing_found(&node.discovery_misses),
-        _ => storage(&verdict, &rule),
+        _ => storage_finding(&verdict, &rule),
     });
+}
+
+/// Returns the first round whose timers were not late, out of at most [`ROUNDS_MAX`].
+fn poll_until_on_time(pollster: &mut StoragePollster) -> Result<Vec<GatewayVerdict>, FailReason> {
+    for _ in 0..ROUNDS_MAX {
+        let round = pollster.round();
+        if round != Err(FailReason::TimersLate) {
+            return round;
+        }
+    }
+    Err(FailReason::TimersLate)
 }
 
 /// Returns the finding for a node on which discovery has nothing to probe, such as an empty one.
 fn nothing_found(misses: &[String]) -> Diagnosis {
     let found = "discovery found no shared storage that responds in the instances' disks, Nova's instance \
                  directory or Ceph's configuration";
-    Code::storage_undiscovered.found([&[found.to_owned()], misses].concat().join("; "))
+    let mut parts = vec![found.to_owned()];
+    parts.extend_from_slice(misses);
+    Code::storage_undiscovered.found(parts.join("; "))
 }
 
 /// Returns the finding for one gateway's ping result.
-fn gateway(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Diagnosis {
+fn gateway_finding(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Diagnosis {
     let result = match gateway_verdict.verdict {
         Ok(result) => result,
         Err(reason) => {
@@ -110,13 +125,16 @@ fn gateway(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Diagnos
 }
 
 fn quorum_rule(gateways: &[GatewayVerdict], quorum: Quorum) -> String {
-    let known = gateways.iter().filter(|gateway| gateway.has_answered);
-    let known = known.count();
+    // A gateway that has never answered is excluded from the quorum.
+    let known = gateways
+        .iter()
+        .filter(|gateway| gateway.has_answered)
+        .count();
     let needed = quorum.needed(known);
     format!("{needed} of {known} gateways must answer (storage_quorum = {quorum})")
 }
 
-fn storage(verdict: &Result<Storage, FailReason>, rule: &str) -> Diagnosis {
+fn storage_finding(verdict: &Result<Storage, FailReason>, rule: &str) -> Diagnosis {
     match verdict {
         Ok(Storage::Reachable) => Code::storage_reachable.found(format!("reachable: {rule}")),
         Ok(Storage::Lost(_)) => Code::storage_unreachable.found(format!("lost: {rule}")),
@@ -130,7 +148,7 @@ fn storage(verdict: &Result<Storage, FailReason>, rule: &str) -> Diagnosis {
 }
 
 /// Compares the route to a gateway with the best route seen so far.
-fn path(node: &Node, gateway: IpAddr) -> Diagnosis {
+fn route_finding(node: &Node, gateway: IpAddr) -> Diagnosis {
     let found = storage::check_route(gateway, &node.settings().compute, &node.memory);
     let (path, best) = match found {
         Ok(found) => found,
@@ -140,7 +158,7 @@ fn path(node: &Node, gateway: IpAddr) -> Diagnosis {
                 .filling("GATEWAY", gateway);
         }
     };
-    let now = interface_name(path).unwrap_or("none".to_owned());
+    let interface = interface_name(path).unwrap_or("none".to_owned());
     let is_legacy = node.memory.legacy_interface(gateway).is_some();
     let before = match best {
         Some(best) => format!(
@@ -151,16 +169,14 @@ fn path(node: &Node, gateway: IpAddr) -> Diagnosis {
         None if is_legacy => "it answered before the upgrade".to_owned(),
         None => "it has never answered with the current settings".to_owned(),
     };
-    let how = path.route.map_or("", |route| route.directness.words());
-    let compared = best
-        .zip(path.route)
-        .map(|(best, route)| best.compare(&route));
+    let route_kind = path.route.map_or("", |route| route.directness.words());
+    let compared = best.and_then(|best| path.route.map(|route| best.compare(&route)));
     let problem = match (path.state, compared) {
         (PathState::Usable, None | Some(Compared::Better | Compared::Same)) => {
-            return Code::route_ok.found(format!("via {now}, {how}"));
+            return Code::route_ok.found(format!("via {interface}, {route_kind}"));
         }
-        (PathState::Usable | PathState::Elsewhere, _) => format!("via {now}, {how}"),
-        (PathState::LinkDown, _) => format!("{now} has no link"),
+        (PathState::Usable | PathState::Elsewhere, _) => format!("via {interface}, {route_kind}"),
+        (PathState::LinkDown, _) => format!("{interface} has no link"),
         (PathState::NoRoute, _) => "no route to the gateway".to_owned(),
         (PathState::NoInterface, _) => "storage_interface does not exist".to_owned(),
         (PathState::NoAddress, _) => {

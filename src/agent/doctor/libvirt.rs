@@ -21,12 +21,15 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 
     // Connect as the agent's user. Root bypasses polkit and file modes, so a connection as root would not prove that
     // the agent can connect.
-    let user = node.user.as_ref().ok();
-    let as_agent = user.and_then(|user| {
-        user.run_as(|| connect(node, &user.to_string(), findings))
-            .ok()
-    });
-    as_agent.unwrap_or_else(|| connect(node, "the current user", findings));
+    if let Ok(user) = &node.user
+        && user
+            .run_as(|| connect(node, &user.to_string(), findings))
+            .is_ok()
+    {
+        return;
+    }
+    // The agent's user is unknown, or this process may not switch to it.
+    connect(node, "the current user", findings);
 }
 
 fn connect(node: &Node, user: &str, findings: &Findings) {
@@ -40,7 +43,8 @@ fn connect(node: &Node, user: &str, findings: &Findings) {
                 counted(instances.len(), "instance")
             );
             findings.add(Code::libvirt_ok.found(found).about(settings.uri()));
-            return findings.extend(suggest_probes(node, &mut link));
+            findings.extend(suggest_probes(node, &mut link));
+            return;
         }
         Err(reason) => reason,
     };

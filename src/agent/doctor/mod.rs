@@ -116,8 +116,9 @@ impl Node {
 
     /// Returns the pipeline's publishers, deduplicated by path.
     fn publishers(&self) -> Vec<&Publisher> {
-        let sinks = self.configuration.pipeline.sinks.iter();
-        let mut publishers: Vec<&Publisher> = sinks.flat_map(|sink| &sink.publishers).collect();
+        let sinks = &self.configuration.pipeline.sinks;
+        let mut publishers: Vec<&Publisher> =
+            sinks.iter().flat_map(|sink| &sink.publishers).collect();
         publishers.sort_by_key(|publisher| publisher.path());
         publishers.dedup_by_key(|publisher| publisher.path());
         publishers

@@ -23,8 +23,8 @@ const COMMON_MTUS: [u32; 8] = [9000, 8950, 4000, 1500, 1450, 1400, 1280, 576];
 struct Target {
     name: String,
     address: IpAddr,
-    /// The index and name of the outgoing interface.
-    interface: (u32, String),
+    interface_index: u32,
+    interface_name: String,
     mtu: u32,
 }
 
@@ -34,14 +34,16 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     let answering = match pings::answering(probe_targets(&targets)) {
         Ok(answering) => answering,
         Err(reason) => {
-            return findings.add(
+            findings.add(
                 Code::mtu_unchecked
                     .found(reason.words())
                     .advising(pings::advice(reason)),
             );
+            return;
         }
     };
 
+    // A lost large ping says something about the MTU only if the host answers small ones.
     let mut by_mtu: BTreeMap<u32, Vec<Target>> = BTreeMap::new();
     for target in targets {
         if answering.contains(&target.address) {
@@ -55,30 +57,36 @@ pub(super) fn check(node: &Node, findings: &Findings) {
         }
     }
     for (mtu, targets) in &by_mtu {
-        for some in targets.chunks(AT_ONCE) {
-            let largest = largest(some, *mtu);
-            let largest = |target: &Target| largest.get(&target.address).copied();
-            findings.extend(
-                some.iter()
-                    .map(|target| finding(target, largest(target)).about(&target.name)),
-            );
+        for batch in targets.chunks(AT_ONCE) {
+            let sizes = largest_sizes(batch, *mtu);
+            findings.extend(batch.iter().map(|target| {
+                let largest = sizes.get(&target.address).copied();
+                finding(target, largest).about(&target.name)
+            }));
         }
     }
 }
 
 /// Returns the largest packet size that reaches each target: `mtu`, or a common size below it.
-fn largest(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
+fn largest_sizes(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
     let passed = passing(targets, mtu);
     let has_failures = passed.len() < targets.len();
-    let sizes = COMMON_MTUS.iter().copied();
-    let sizes = sizes.filter(|size| has_failures && *size < mtu);
+    // Smaller sizes are tried only if the full MTU has failed for some target.
+    let sizes = COMMON_MTUS
+        .iter()
+        .copied()
+        .filter(|size| has_failures && *size < mtu);
     std::thread::scope(|scope| {
         let threads: Vec<_> = sizes
             .map(|size| scope.spawn(move || (size, passing(targets, size))))
             .collect();
         let mut largest = BTreeMap::new();
         // Insert in ascending order of size, so that the largest one wins.
-        for (size, passed) in threads.into_iter().rev().filter_map(|one| one.join().ok()) {
+        for (size, passed) in threads
+            .into_iter()
+            .rev()
+            .filter_map(|thread| thread.join().ok())
+        {
             largest.extend(passed.into_iter().map(|address| (address, size)));
         }
         largest.extend(passed.into_iter().map(|address| (address, mtu)));
@@ -87,7 +95,8 @@ fn largest(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
 }
 
 fn finding(target: &Target, largest: Option<u32>) -> Diagnosis {
-    let (address, interface, mtu) = (target.address, &target.interface.1, target.mtu);
+    let Target { address, mtu, .. } = *target;
+    let interface = &target.interface_name;
     let Some(largest) = largest else {
         let why = "the host answers small pings, but none of 576 bytes or more";
         return Code::mtu_only_small_pings
@@ -119,15 +128,18 @@ fn finding(target: &Target, largest: Option<u32>) -> Diagnosis {
 /// small pings have already shown that this process may ping.
 fn passing(targets: &[Target], packet_bytes: u32) -> BTreeSet<IpAddr> {
     let answers = answers(Some(packet_bytes), pings::PLAN, probe_targets(targets), &[]);
-    let results = targets.iter().zip(answers);
-    let passed = results.filter(|(_, answer)| *answer == Some(true));
-    passed.map(|(target, _)| target.address).collect()
+    targets
+        .iter()
+        .zip(answers)
+        .filter(|(_, answer)| *answer == Some(true))
+        .map(|(target, _)| target.address)
+        .collect()
 }
 
 fn probe_targets(targets: &[Target]) -> Vec<ProbeTarget> {
     let probe_target = |target: &Target| ProbeTarget {
         address: target.address,
-        interface: target.interface.0,
+        interface: target.interface_index,
         is_well: true,
     };
     targets.iter().map(probe_target).collect()
@@ -138,15 +150,21 @@ fn probe_targets(targets: &[Target]) -> Vec<ProbeTarget> {
 fn targets(node: &Node) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     let mut add = |name: &str, address: IpAddr, path: Option<LocalPath>| {
-        if let Some(path) = path
-            && let (Some(index), Some(mtu)) = (path.interface, path.mtu)
+        let is_new = targets.iter().all(|target| target.address != address);
+        if is_new
+            && let Some(path) = path
+            && let LocalPath {
+                interface: Some(index),
+                mtu: Some(mtu),
+                ..
+            } = path
             && index != LOOPBACK
-            && targets.iter().all(|target| target.address != address)
         {
             targets.push(Target {
                 name: name.to_owned(),
                 address,
-                interface: (index, interface_name(path).unwrap_or_default()),
+                interface_index: index,
+                interface_name: interface_name(path).unwrap_or_default(),
                 mtu: mtu.min(PACKET_BYTES_MAX),
             });
         }
@@ -156,8 +174,11 @@ fn targets(node: &Node) -> Vec<Target> {
             add(gateway, address, gateways::path_to(node, address));
         }
     }
-    let members = node.settings().broker.members.iter();
-    let members: Vec<_> = members
+    let members: Vec<_> = node
+        .settings()
+        .broker
+        .members
+        .iter()
         .map(|member| (member.host.as_str(), member.port))
         .collect();
     let receivers = node

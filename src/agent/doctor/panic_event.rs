@@ -16,7 +16,7 @@ pub(super) fn check(_: &Node, findings: &Findings) {
 fn examine(sys: &Path) -> Option<Diagnosis> {
     let read = |name: &str| {
         fs::read_to_string(sys.join(name))
-            .map(|it| it.trim().to_owned())
+            .map(|text| text.trim().to_owned())
             .ok()
     };
     // The first appears when the driver has found a BMC. The second is the firmware's record of one.
@@ -24,8 +24,8 @@ fn examine(sys: &Path) -> Option<Diagnosis> {
     if !has_driver && !sys.join("firmware/dmi/entries/38-0").exists() {
         return None;
     }
-    let is_enabled =
-        read("module/ipmi_msghandler/parameters/panic_op").is_some_and(|it| it != "none");
+    let is_enabled = read("module/ipmi_msghandler/parameters/panic_op")
+        .is_some_and(|operation| operation != "none");
     let kdump_comes_first = read("kernel/kexec_crash_loaded").as_deref() == Some("1")
         && read("module/kernel/parameters/crash_kexec_post_notifiers").as_deref() != Some("Y");
     let code = if !has_driver {

@@ -24,23 +24,28 @@ pub(super) fn answering(probe_targets: Vec<ProbeTarget>) -> Result<BTreeSet<IpAd
         .iter()
         .map(|probe_target| probe_target.address)
         .collect();
-    let findings = prober::probe(PLAN, probe_targets, &[]);
-    let mut faults = findings.tallies.iter().map(|tally| tally.fault);
-    match faults.next().flatten() {
-        Some(reason) if faults.all(|fault| fault.is_some()) => Err(reason),
-        _ => Ok(answered(addresses.into_iter(), &findings)),
+    let results = prober::probe(PLAN, probe_targets, &[]);
+    // A local fault is an error only if it affects every target.
+    if let Some(first) = results.tallies.first()
+        && let Some(reason) = first.fault
+        && results.tallies.iter().all(|tally| tally.fault.is_some())
+    {
+        return Err(reason);
     }
+    Ok(answered(addresses.into_iter(), &results))
 }
 
 /// Returns the addresses that answered, counting late replies. `addresses` must be in the order of the probe targets.
 pub(super) fn answered(
     addresses: impl Iterator<Item = IpAddr>,
-    findings: &ProbeResults,
+    results: &ProbeResults,
 ) -> BTreeSet<IpAddr> {
     let has_answered = |tally: &ProbeTally| tally.answered + tally.too_late > 0;
-    let tallies = addresses.zip(&findings.tallies);
-    let answered = tallies.filter(|(_, tally)| has_answered(tally));
-    answered.map(|(address, _)| address).collect()
+    addresses
+        .zip(&results.tallies)
+        .filter(|(_, tally)| has_answered(tally))
+        .map(|(address, _)| address)
+        .collect()
 }
 
 /// Returns the advice for a probe that could not be sent. The agent may have permissions that the current user lacks.

@@ -13,24 +13,31 @@ use crate::pollsters::storage::probes::verdict::ProbeReport;
 /// Runs every probe once, as the agent's user if possible: root can read files that the agent cannot.
 pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {
     let settings = &node.configuration.settings;
-    let once = || Probes::new(context, &settings.storage_probes, &settings.unused_services).once();
-    let as_agent = node.user.as_ref().ok().map(|user| user.run_as(once));
-    as_agent.and_then(Result::ok).unwrap_or_else(once)
+    let probe_once =
+        || Probes::new(context, &settings.storage_probes, &settings.unused_services).once();
+    if let Ok(user) = &node.user
+        && let Ok(reports) = user.run_as(probe_once)
+    {
+        return reports;
+    }
+    probe_once()
 }
 
 /// Returns the storage that backs the entries of `storage_paths`. Paths that the agent has never read are probed first.
 pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
     let settings = &node.configuration.settings.storage_probes;
-    let storage = |path: &String| {
+    let mut disks = Vec::new();
+    for path in &settings.storage_paths {
         let name = format!("{}{path}", ProbeKind::Path.prefix());
-        let read = || match io_probe::read(path.as_ref(), settings.storage_probe_timeout) {
-            ReadResult::Done(_, location) => Some(location),
-            _ => None,
-        };
-        node.memory.path_location(&name).or_else(read)
-    };
-    let locations = settings.storage_paths.iter().filter_map(storage);
-    locations.flat_map(|location| location.disks).collect()
+        if let Some(location) = node.memory.path_location(&name) {
+            disks.extend(location.disks);
+        } else if let ReadResult::Done(_, location) =
+            io_probe::read(path.as_ref(), settings.storage_probe_timeout)
+        {
+            disks.extend(location.disks);
+        }
+    }
+    disks
 }
 
 /// The finding for one service or path.

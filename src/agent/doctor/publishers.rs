@@ -31,6 +31,7 @@ const ICMP_ERROR_TIMEOUT_AFTER_PING: Duration = Duration::from_millis(200);
 /// Maximum recursion depth when resolving an interface to its underlying devices. Interfaces can be deeply stacked,
 /// such as a VLAN on a bridge on a VLAN on a bond.
 const DEVICE_DEPTH_MAX: usize = 8;
+
 /// Runs the publisher, broker and path redundancy checks.
 pub(super) fn check(node: &Node, findings: &Findings) {
     let publishers = node.publishers();
@@ -43,24 +44,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
         findings.extend(members);
         link = working;
     }
-    let routes: Vec<PublisherRoute> = std::thread::scope(|scope| {
-        let pending = publishers.iter().map(|publisher| {
-            let link = link.as_ref();
-            scope.spawn(move || match publisher {
-                Publisher::Udp(target) => udp(target),
-                Publisher::Notifier(target) => notifier(node, target, link),
-            })
-        });
-        let pending: Vec<_> = pending.collect();
-        let answers = pending.into_iter().zip(&publishers);
-        let routes = answers.filter_map(|(answer, publisher)| {
-            let (interfaces, found) = answer.join().ok()?;
-            findings.extend(found);
-            let path = publisher.path().to_owned();
-            Some(PublisherRoute { path, interfaces })
-        });
-        routes.collect()
-    });
+    let routes = check_destinations(node, &publishers, link.as_ref(), findings);
     if let Some(link) = link {
         node.runtime.block_on(link.close());
     }
@@ -70,6 +54,33 @@ pub(super) fn check(node: &Node, findings: &Findings) {
         &storage,
         &physical_devices(&routes),
     ));
+}
+
+/// Checks all destinations in parallel, because each may wait seconds for an ICMP error. Returns their routes.
+fn check_destinations(
+    node: &Node,
+    publishers: &[&Publisher],
+    link: Option<&BrokerLink>,
+    findings: &Findings,
+) -> Vec<PublisherRoute> {
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for publisher in publishers {
+            threads.push(scope.spawn(move || match publisher {
+                Publisher::Udp(target) => udp(target),
+                Publisher::Notifier(target) => notifier(node, target, link),
+            }));
+        }
+        let mut routes = Vec::new();
+        for (thread, publisher) in threads.into_iter().zip(publishers) {
+            if let Ok((interfaces, diagnoses)) = thread.join() {
+                findings.extend(diagnoses);
+                let path = publisher.path().to_owned();
+                routes.push(PublisherRoute { path, interfaces });
+            }
+        }
+        routes
+    })
 }
 
 /// The outgoing interfaces for a destination, and the findings about it.
@@ -159,8 +170,7 @@ fn await_icmp_error(socket: &UdpSocket, until: Instant) -> io::Result<()> {
 
 /// Checks a RabbitMQ publisher and its topic's queue.
 fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> DestinationResult {
-    let members = node.settings().broker.members.iter();
-    let addresses = members.filter_map(|member| {
+    let addresses = node.settings().broker.members.iter().filter_map(|member| {
         let addresses = resolve(&member.host, member.port).ok()?;
         addresses.first().copied()
     });
@@ -173,7 +183,7 @@ fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> 
         let finding = Code::publisher_no_broker.found(words).about(&target.path);
         return (interfaces, vec![finding]);
     };
-    let names = Vec::from_iter(interfaces.iter().cloned()).join(", ");
+    let names = interfaces.iter().cloned().collect::<Vec<_>>().join(", ");
     let by = format!("via {names} to {}", link.member());
     let pending = broker::check_queue(link, &target.topic);
 
@@ -192,16 +202,17 @@ pub(super) fn path_to(address: IpAddr) -> Option<LocalPath> {
 
 /// Maps each outgoing interface to its physical devices, such as the NIC below a VLAN.
 fn physical_devices(routes: &[PublisherRoute]) -> BTreeMap<String, BTreeSet<String>> {
-    let interfaces = routes.iter().flat_map(|route| &route.interfaces);
-    let below = |name: &String| {
+    let mut by_interface = BTreeMap::new();
+    for name in routes.iter().flat_map(|route| &route.interfaces) {
         let mut devices = BTreeSet::new();
         devices_below(name, DEVICE_DEPTH_MAX, &mut devices);
-        (name.clone(), devices)
-    };
-    interfaces.map(below).collect()
+        by_interface.insert(name.clone(), devices);
+    }
+    by_interface
 }
 
 fn devices_below(name: &str, depth: usize, devices: &mut BTreeSet<String>) {
+    // In sysfs, a stacked interface has a link `lower_NAME` to each device directly below it.
     let entries = fs::read_dir(Path::new("/sys/class/net").join(name));
     let lower: Vec<String> = entries
         .into_iter()
@@ -220,8 +231,12 @@ fn devices_below(name: &str, depth: usize, devices: &mut BTreeSet<String>) {
 
 /// Returns the interfaces of the routes to the storage gateways.
 fn storage_interfaces(node: &Node) -> BTreeSet<String> {
-    let gateways = node.settings().compute.storage_server_address.iter();
-    let addresses = gateways.flat_map(|gateway| node.memory.addresses_of(gateway));
-    let paths = addresses.filter_map(|address| gateways::path_to(node, address));
-    paths.filter_map(interface_name).collect()
+    node.settings()
+        .compute
+        .storage_server_address
+        .iter()
+        .flat_map(|gateway| node.memory.addresses_of(gateway))
+        .filter_map(|address| gateways::path_to(node, address))
+        .filter_map(interface_name)
+        .collect()
 }

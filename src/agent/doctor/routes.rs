@@ -28,8 +28,11 @@ pub(super) fn check_redundancy(
     storage: &BTreeSet<String>,
     physical_devices: &BTreeMap<String, BTreeSet<String>>,
 ) -> Option<Diagnosis> {
-    let routable = routes.iter().filter(|route| !route.interfaces.is_empty());
-    let paths: Vec<String> = routable.map(|route| route.path.clone()).collect();
+    let paths: Vec<String> = routes
+        .iter()
+        .filter(|route| !route.interfaces.is_empty())
+        .map(|route| route.path.clone())
+        .collect();
     if paths.is_empty() {
         return None;
     }
@@ -79,14 +82,15 @@ fn shared_device<'c>(
     interfaces: &[&str],
     physical_devices: &'c BTreeMap<String, BTreeSet<String>>,
 ) -> Option<&'c str> {
-    let below: Option<Vec<_>> = interfaces
-        .iter()
-        .map(|name| physical_devices.get(*name))
-        .collect();
-    let devices: BTreeSet<&String> = below?.into_iter().flatten().collect();
-    let mut devices = devices.into_iter();
-    let first = devices.next()?;
-    devices.next().is_none().then_some(first)
+    let mut devices = BTreeSet::new();
+    for name in interfaces {
+        devices.extend(physical_devices.get(*name)?);
+    }
+    if devices.len() == 1 {
+        devices.pop_first().map(String::as_str)
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

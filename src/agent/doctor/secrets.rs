@@ -24,8 +24,10 @@ fn secret(node: &Node) -> Diagnosis {
     if node.settings().publisher.telemetry_secret.is_some() {
         return Code::secret_set.found("[publisher] telemetry_secret is set");
     }
-    let mut publishers = node.publishers().into_iter();
-    let remote = publishers.find(|publisher| !is_local(publisher));
+    let remote = node
+        .publishers()
+        .into_iter()
+        .find(|publisher| !is_local(publisher));
     let own =
         "[publisher] telemetry_secret is not set: this host signs with a locally generated secret";
     match remote {

@@ -40,16 +40,23 @@ pub(super) fn check(node: &Node, findings: &Findings) {
             "the disk did not respond within {} s",
             DISK_TIMEOUT.as_secs()
         );
-        return findings.add(Code::state_disk_hung.found(found).about(&name));
+        findings.add(Code::state_disk_hung.found(found).about(&name));
+        return;
     };
-    diagnoses.extend(node.user(Check::State).err().map(|it| *it));
-    findings.extend(diagnoses.into_iter().map(|it| it.about(&name)));
+    if let Err(unchecked) = node.user(Check::State) {
+        diagnoses.push(*unchecked);
+    }
+    findings.extend(
+        diagnoses
+            .into_iter()
+            .map(|diagnosis| diagnosis.about(&name)),
+    );
     findings.extend(spools(node));
 }
 
 fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis> {
-    let found = match fs::metadata(directory) {
-        Ok(found) => found,
+    let metadata = match fs::metadata(directory) {
+        Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let missing = Code::state_missing.found("the directory does not exist yet");
             return vec![missing.filling("DIRECTORY", directory.display())];
@@ -60,7 +67,7 @@ fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis>
     let system = statvfs(directory);
     let is_read_only = system.is_ok_and(|system| system.flags().contains(FsFlags::ST_RDONLY));
     if let Some(user) = user {
-        findings.push(if user.may(MAKE_FILES, &found) && !is_read_only {
+        findings.push(if user.may(MAKE_FILES, &metadata) && !is_read_only {
             Code::state_writable.found(format!("writable by {user}"))
         } else {
             Code::state_read_only.found(format!("not writable by {user}"))
@@ -78,9 +85,9 @@ fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis>
 /// Checks that the agent can read and parse its state file.
 fn file(directory: &Path, user: Option<&AgentUser>) -> Diagnosis {
     let (path, saved) = state::check(directory);
-    let found = fs::metadata(&path);
-    if let (Ok(found), Some(user)) = (&found, user)
-        && !user.may(READ, found)
+    if let Ok(metadata) = fs::metadata(&path)
+        && let Some(user) = user
+        && !user.may(READ, &metadata)
     {
         let found = format!("{} is not readable by {user}", path.display());
         return Code::state_file_unreadable.found(found);
@@ -124,13 +131,18 @@ fn network(directory: &Path) -> Option<Diagnosis> {
 /// Checks the disk spool of each RabbitMQ publisher that has the `queue` delivery policy.
 fn spools(node: &Node) -> Vec<Diagnosis> {
     let capacity = node.settings().publisher_notifier.spool_bytes();
-    let publishers = node.publishers().into_iter().filter(|_| capacity > 0);
-    let spooled = publishers.filter_map(|publisher| match publisher {
-        Publisher::Notifier(target) if matches!(target.policy, DeliveryPolicy::Queue(_)) => {
-            Some(publisher.path())
-        }
-        _ => None,
-    });
+    if capacity == 0 {
+        return Vec::new();
+    }
+    let spooled = node
+        .publishers()
+        .into_iter()
+        .filter_map(|publisher| match publisher {
+            Publisher::Notifier(target) if matches!(target.policy, DeliveryPolicy::Queue(_)) => {
+                Some(publisher.path())
+            }
+            _ => None,
+        });
     let state_path = &node.settings().state_path;
     spooled
         .map(|path| spool(folder_of(state_path, path), capacity).about(path))
@@ -146,7 +158,8 @@ fn spool(directory: PathBuf, capacity: u64) -> Diagnosis {
         Ok(Err(error)) => return Code::spool_unchecked.found(error.to_string()),
         Err(_) => return Code::spool_disk_hung.found("the disk is not responding"),
     };
-    let (waiting, capacity_mib) = (bytes.div_ceil(MIB), capacity / MIB);
+    let waiting = bytes.div_ceil(MIB);
+    let capacity_mib = capacity / MIB;
     let found =
         format!("{waiting} of {capacity_mib} MiB used by readings waiting for the message broker");
     if damaged > 0 {

@@ -18,31 +18,38 @@ pub(super) fn suggest(
     configured: &[String],
     on_paths: &[String],
 ) -> Vec<Diagnosis> {
-    let uncovered = disks.iter().filter(|(disk, _)| !on_paths.contains(disk));
-    let findings = uncovered.filter_map(|(disk, servers)| {
-        let advice = advice(disk, servers, configured)?;
-        let found = "instances use this storage, but no service or path probe would detect a hang";
-        Some(
-            Code::storage_unprobed
-                .found(found)
-                .about(disk)
-                .advising(advice),
-        )
-    });
-    findings.collect()
+    let mut findings = Vec::new();
+    for (disk, servers) in disks {
+        if !on_paths.contains(disk)
+            && let Some(advice) = advice(disk, servers, configured)
+        {
+            let found =
+                "instances use this storage, but no service or path probe would detect a hang";
+            findings.push(
+                Code::storage_unprobed
+                    .found(found)
+                    .about(disk)
+                    .advising(advice),
+            );
+        }
+    }
+    findings
 }
 
+/// Returns how to add a probe for this storage, or `None` if it has one or none can be suggested.
 fn advice(disk: &str, servers: &BTreeSet<String>, configured: &[String]) -> Option<String> {
     let (scheme, source) = disk.split_once(':')?;
     let export_host = source.split_once(":/").map(|(host, _)| host);
     let is_unknown_kind = disk.starts_with(UNKNOWN_DISK) && !UNTRACED.contains(&disk);
+    if scheme == "glusterfs" || is_unknown_kind {
+        // No service probe speaks the protocol of such storage.
+        return Some("add a device or file on it to `[compute] storage_paths`".to_owned());
+    }
+    // `fallback` is suggested as the server if libvirt names none.
     let (kind, fallback) = match scheme {
         "rbd" => (ProbeKind::Ceph, "MON_HOST (from ceph.conf)"),
         "iscsi" => (ProbeKind::Iscsi, "PORTAL (from `iscsiadm -m session`)"),
         "nfs" => (ProbeKind::Nfs, export_host?),
-        _ if scheme == "glusterfs" || is_unknown_kind => {
-            return Some("add a device or file on it to `[compute] storage_paths`".to_owned());
-        }
         _ => return None,
     };
     let is_address = |host: &str| address(host).is_some();
@@ -50,14 +57,21 @@ fn advice(disk: &str, servers: &BTreeSet<String>, configured: &[String]) -> Opti
     let may_be_same = |host: &str| {
         host.eq_ignore_ascii_case(fallback) || is_address(host) != is_address(fallback)
     };
-    let mut probes = configured.iter().filter(|name| ProbeKind::of(name) == kind);
-    if probes.any(|name| kind != ProbeKind::Nfs || server(name).is_some_and(may_be_same)) {
+    // Any Ceph or iSCSI probe counts, but an NFS probe only if it may be for this server.
+    let is_probed = configured
+        .iter()
+        .filter(|name| ProbeKind::of(name) == kind)
+        .any(|name| kind != ProbeKind::Nfs || server(name).is_some_and(may_be_same));
+    if is_probed {
         return None;
     }
-    let hosts = servers.iter().map(String::as_str);
-    let hosts = hosts.chain(servers.is_empty().then_some(fallback));
-    let entries = Vec::from_iter(hosts.map(|host| format!("{}{host}", kind.prefix())));
-    let entries = entries.join(", ");
+    let probe_name = |host: &str| format!("{}{host}", kind.prefix());
+    let entries = if servers.is_empty() {
+        probe_name(fallback)
+    } else {
+        let names: Vec<String> = servers.iter().map(|host| probe_name(host)).collect();
+        names.join(", ")
+    };
     Some(format!(
         "append to `[compute] storage_server_address`: {entries}"
     ))

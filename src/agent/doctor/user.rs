@@ -88,10 +88,12 @@ impl AgentUser {
         // These calls affect only the new thread and any threads that it starts. The other checks keep their
         // privileges.
         let switched = || {
-            let (uid, gid) = (thread::Uid::from_raw(self.uid), Gid::from_raw(self.gid));
+            let uid = thread::Uid::from_raw(self.uid);
+            let gid = Gid::from_raw(self.gid);
             let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
             thread::set_thread_groups(&groups)?;
             thread::set_thread_res_gid(gid, gid, gid)?;
+            // Change the user last, because that gives up the right to change the groups.
             thread::set_thread_res_uid(uid, uid, uid)?;
             Ok(task())
         };
@@ -102,12 +104,15 @@ impl AgentUser {
     /// Whether the user has the `wanted` permission bits on a file or directory, by owner, group and mode. ACLs are
     /// ignored.
     pub(super) fn may(&self, wanted: u32, file: &Metadata) -> bool {
-        let mode = match file.uid() {
-            uid if uid == self.uid => file.mode() >> 6,
-            _ if self.groups.contains(&file.gid()) => file.mode() >> 3,
-            _ => file.mode(),
+        // A mode has three bits each for the owner, the group and others, from high to low.
+        let granted = if file.uid() == self.uid {
+            file.mode() >> 6
+        } else if self.groups.contains(&file.gid()) {
+            file.mode() >> 3
+        } else {
+            file.mode()
         };
-        self.has(DAC_OVERRIDE) || mode & wanted == wanted
+        self.has(DAC_OVERRIDE) || (granted & wanted) == wanted
     }
 
     /// Whether the user belongs to a group in this range of IDs.

@@ -75,7 +75,10 @@ impl ReportHosts {
     /// Resolves host names and expires old replies. Call this only while storage is not lost, because resolving can
     /// block.
     pub(super) fn prepare(&mut self, destinations: &[ReportDestination]) {
-        let hosts: BTreeSet<&String> = destinations.iter().flat_map(|to| &to.hosts).collect();
+        let hosts: BTreeSet<&String> = destinations
+            .iter()
+            .flat_map(|destination| &destination.hosts)
+            .collect();
         self.addresses.retain(|host, _| hosts.contains(host));
         for host in hosts {
             // A name that no longer resolves keeps its previous addresses.
@@ -97,21 +100,27 @@ impl ReportHosts {
         is_disconnected: impl Fn(&str) -> bool,
     ) -> Vec<HostReach> {
         let pinged = self.ping();
-        let of_host = |host: &String| {
+        // An address without a result, as after a void round, is unknown and never lost.
+        let address_reach = |address: &IpAddr| match pinged.get(address) {
+            Some(reach) => *reach,
+            None => Some(Observation::Unknown),
+        };
+        let host_reach = |host: &String| {
             let addresses = self.addresses.get(host).into_iter().flatten();
-            let reach = |address| *pinged.get(address).unwrap_or(&Some(Observation::Unknown));
-            reachability::any_of(&addresses.map(reach).collect::<Vec<_>>())
+            let reaches: Vec<HostReach> = addresses.map(address_reach).collect();
+            reachability::any_of(&reaches)
         };
-        let of = |to: &ReportDestination| {
-            if to.has_connection && !is_disconnected(&to.path) {
-                Some(Observation::Reachable)
-            } else {
-                reachability::any_of(&to.hosts.iter().map(of_host).collect::<Vec<_>>())
+        let destination_reach = |destination: &ReportDestination| {
+            if destination.has_connection && !is_disconnected(&destination.path) {
+                return Some(Observation::Reachable);
             }
+            let reaches: Vec<HostReach> = destination.hosts.iter().map(host_reach).collect();
+            reachability::any_of(&reaches)
         };
-        destinations.iter().map(of).collect()
+        destinations.iter().map(destination_reach).collect()
     }
 
+    /// Pings every remote address. Returns no results if routes cannot be looked up or the round is void.
     fn ping(&mut self) -> BTreeMap<IpAddr, HostReach> {
         let Ok(mut routes) = Routes::open() else {
             return BTreeMap::new();
@@ -122,10 +131,10 @@ impl ReportHosts {
             Some(Attempt::new(path.state, address, Ok(path)))
         });
         let is_local = |path: LocalPath| path.interface == Some(LOOPBACK);
-        let (local, mut others): (Vec<_>, Vec<_>) =
+        let (local, mut remote): (Vec<_>, Vec<_>) =
             attempts.partition(|attempt| attempt.path.is_ok_and(is_local));
         let void = probe(
-            &mut others,
+            &mut remote,
             |_| true,
             |targets| prober::probe(PLAN, targets, &[]),
         );
@@ -137,8 +146,8 @@ impl ReportHosts {
             .iter()
             .map(|attempt| (attempt.address, None))
             .collect();
-        for attempt in others {
-            let (address, tally) = (attempt.address, attempt.tally);
+        for attempt in remote {
+            let Attempt { address, tally, .. } = attempt;
             let is_silent = tally.is_some_and(|tally| tally.answered == 0);
             let evidence = PingEvidence {
                 path: attempt.target,
@@ -176,7 +185,8 @@ mod tests {
         ];
         let mut hosts = ReportHosts::default();
         hosts.prepare(&destinations);
-        let (reachable, unknown) = (Some(Observation::Reachable), Some(Observation::Unknown));
+        let reachable = Some(Observation::Reachable);
+        let unknown = Some(Observation::Unknown);
         let connected = [None, reachable, unknown];
         assert_eq!(hosts.check(&destinations, |_| false), connected);
         assert_eq!(hosts.check(&destinations, |_| true), [None, None, unknown]);

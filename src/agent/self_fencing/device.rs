@@ -67,6 +67,7 @@ pub(super) fn start(device: &Path) -> io::Result<File> {
 pub(super) fn stop(mut file: File, device: &Path) -> bool {
     let is_written = file.write_all(b"V").is_ok();
     drop(file);
+    // The write also succeeds if the driver refuses to stop, so check the result in sysfs.
     is_written && !inspect(device).is_ok_and(|info| info.is_running || !info.can_be_stopped)
 }
 
@@ -118,12 +119,8 @@ fn describe_ipmi(module: &Path) -> Option<WatchdogInfo> {
 }
 
 fn attribute(directory: &Path, name: &str) -> Option<String> {
-    Some(
-        fs::read_to_string(directory.join(name))
-            .ok()?
-            .trim()
-            .to_owned(),
-    )
+    let text = fs::read_to_string(directory.join(name)).ok()?;
+    Some(text.trim().to_owned())
 }
 
 fn number(directory: &Path, name: &str) -> Option<u32> {

@@ -114,9 +114,13 @@ impl Judge {
             Some(since) if now - since < self.reset_after => FencingState::Counting,
             Some(_) => FencingState::CountingDown,
         };
-        match (std::mem::replace(&mut self.state, state), state) {
-            (before, now) if before == now => None,
+        let previous = std::mem::replace(&mut self.state, state);
+        if previous == state {
+            return None;
+        }
+        match (previous, state) {
             (_, FencingState::CountingDown) => Some(Step::Open),
+            // This includes a return to `Counting`, when a gap between probes has restarted the timer.
             (FencingState::CountingDown, _) => Some(Step::Cancel { was_open: true }),
             (_, FencingState::Watching) => Some(Step::Cancel { was_open: false }),
             (_, FencingState::Counting) => Some(Step::Count),
@@ -130,20 +134,29 @@ impl Judge {
 
     /// Returns the time since which both storage and all publishers have been lost.
     fn all_lost_since(&self, now: Instant) -> Option<Instant> {
-        let storage = lost_since(self.storage, now)?;
-        let publishers = lost_since(self.publishers, now)?;
-        let apart = publishers.saturating_duration_since(self.storage_last_reachable?);
-        (apart <= APART_MAX).then(|| storage.max(publishers))
+        let storage_lost_at = lost_since(self.storage, now)?;
+        let publishers_lost_at = lost_since(self.publishers, now)?;
+        // Storage that was never reachable with the current settings may just be misconfigured.
+        let storage_reachable_at = self.storage_last_reachable?;
+        // A node that has reported its storage outage for this long was deliberately left running.
+        if publishers_lost_at.saturating_duration_since(storage_reachable_at) > APART_MAX {
+            return None;
+        }
+        Some(storage_lost_at.max(publishers_lost_at))
     }
 }
 
+/// Returns the loss after a probe. A lost probe continues an unexpired loss, and any other result ends it.
 fn loss_after(
     before: Option<Loss>,
     finding: Observation,
     now: Instant,
     valid_for: Duration,
 ) -> Option<Loss> {
-    (finding == Observation::Lost).then(|| Loss {
+    if finding != Observation::Lost {
+        return None;
+    }
+    Some(Loss {
         since: lost_since(before, now).unwrap_or(now),
         until: now + valid_for,
     })
@@ -319,8 +332,10 @@ mod tests {
         #[test]
         fn watchdog_is_open_exactly_after_continuous_isolation(events in events()) {
             let Case { mut judge, mut now } = Case::new();
-            let (mut storage, mut publishers) = (vec![(now, Reachable)], Vec::new());
-            let (mut was_reachable, mut is_open) = (true, false);
+            let mut storage = vec![(now, Reachable)];
+            let mut publishers = Vec::new();
+            let mut was_reachable = true;
+            let mut is_open = false;
             for (wait, event) in events {
                 now += Duration::from_millis(wait);
                 match event {

@@ -72,9 +72,15 @@ pub(super) struct SelfFencing {
     destinations: Shared<Vec<ReportDestination>>,
     /// Wakes the thread that probes the destinations.
     wake_flag: AtomicBool,
-    /// The two conditions for readiness: the configuration permits a reset, and every destination can be monitored.
-    conditions: Mutex<(bool, bool)>,
+    conditions: Mutex<ReadyConditions>,
     common: Arc<Common>,
+}
+
+/// Self-fencing is ready if both conditions hold.
+#[derive(Default)]
+struct ReadyConditions {
+    configuration_permits_reset: bool,
+    monitors_all_destinations: bool,
 }
 
 /// State of the watchdog device. Opening it starts the countdown, which resets the machine. Closing it stops the
@@ -108,7 +114,8 @@ impl SelfFencing {
         }
         let total = settings.reset_after + watchdog_info.timeout;
         STAGE.set(&[], 0_u32);
-        let (name, seconds) = (device.display(), total.as_secs());
+        let name = device.display();
+        let seconds = total.as_secs();
         tracing::info!(device = %name, seconds, "self-fencing enabled: this node resets after {seconds} s without storage and without any reachable collector or broker");
         if !watchdog_info.can_be_stopped {
             tracing::warn!(device = %name, "the watchdog cannot be stopped once started (nowayout); a recovery during its countdown will not cancel the reset");
@@ -136,7 +143,9 @@ impl SelfFencing {
     /// Applies a new configuration.
     pub(super) fn reconcile(&self, pipeline: &Pipeline, settings: &Settings) {
         let obstacle = obstacle(pipeline, settings);
-        self.update_conditions(|conditions| conditions.0 = obstacle.is_none());
+        self.update_conditions(|conditions| {
+            conditions.configuration_permits_reset = obstacle.is_none();
+        });
         match obstacle {
             Some(why) => unusable(why, &self.common.health),
             None => self.common.health.readiness().self_fencing(None),
@@ -150,7 +159,8 @@ impl SelfFencing {
 
     /// Records a completed round of the storage pollster, which runs every `interval`.
     pub(super) fn storage(&self, samples: &[Sample], interval: Duration) {
-        let (finding, now) = (finding(samples), clock::now());
+        let finding = storage_observation(samples);
+        let now = clock::now();
         let mut judge = self.judge.lock();
         let was_alarmed = judge.is_alarmed(now);
         // Keep the result valid for two intervals, because the next round starts after one interval and may take
@@ -165,6 +175,7 @@ impl SelfFencing {
 
     /// Records a skipped storage round.
     pub(super) fn storage_missed(&self) {
+        // A round without a verdict is inconclusive, which cancels a pending reset.
         self.storage(&[], Duration::ZERO);
     }
 
@@ -179,8 +190,10 @@ impl SelfFencing {
         self.close(Watchdog::Done);
     }
 
+    /// Probes the destinations and acts on the results until the agent stops.
     fn watch(&self) {
-        let (mut hosts, mut unmonitored) = (ReportHosts::default(), None::<Vec<String>>);
+        let mut hosts = ReportHosts::default();
+        let mut unmonitored: Option<Vec<String>> = None;
         loop {
             // Run the pending action first, because resolving and probing can block.
             self.act();
@@ -204,15 +217,19 @@ impl SelfFencing {
             let has_unmonitored = unmonitored
                 .as_ref()
                 .is_some_and(|unmonitored| !unmonitored.is_empty());
-            let next = now
-                + if is_alarmed {
-                    ALARMED_INTERVAL
-                } else if has_unmonitored {
-                    UNCERTAIN_INTERVAL
-                } else {
-                    IDLE_INTERVAL
-                };
-            if self.common.stop.wait_until_or(next, &self.wake_flag) == Woken::Stop {
+            let interval = if is_alarmed {
+                ALARMED_INTERVAL
+            } else if has_unmonitored {
+                UNCERTAIN_INTERVAL
+            } else {
+                IDLE_INTERVAL
+            };
+            if self
+                .common
+                .stop
+                .wait_until_or(now + interval, &self.wake_flag)
+                == Woken::Stop
+            {
                 return;
             }
         }
@@ -292,16 +309,23 @@ impl SelfFencing {
     ) {
         let is_known =
             |reach: &HostReach| matches!(reach, Some(Observation::Reachable | Observation::Lost));
-        let has_any = reaches.iter().any(is_known);
-        let is_unmonitored = |reach: &HostReach| !is_known(reach) && (!has_any || reach.is_some());
+        let has_known = reaches.iter().any(is_known);
+        let is_unmonitored = |reach: &HostReach| match reach {
+            Some(Observation::Reachable | Observation::Lost) => false,
+            Some(Observation::Unknown) => true,
+            // A local destination is ignored as long as a remote one can be monitored.
+            None => !has_known,
+        };
         let unmonitored: Vec<String> = destinations
             .iter()
             .zip(reaches)
             .filter(|(_, reach)| is_unmonitored(reach))
-            .map(|(to, _)| to.path.clone())
+            .map(|(destination, _)| destination.path.clone())
             .collect();
         if logged.as_ref() != Some(&unmonitored) && !destinations.is_empty() {
-            self.update_conditions(|conditions| conditions.1 = unmonitored.is_empty());
+            self.update_conditions(|conditions| {
+                conditions.monitors_all_destinations = unmonitored.is_empty();
+            });
             if unmonitored.is_empty() {
                 tracing::info!("self-fencing can monitor all publisher destinations");
             } else {
@@ -314,10 +338,12 @@ impl SelfFencing {
         }
     }
 
-    fn update_conditions(&self, change: impl FnOnce(&mut (bool, bool))) {
+    fn update_conditions(&self, change: impl FnOnce(&mut ReadyConditions)) {
         let mut conditions = self.conditions.lock();
         change(&mut conditions);
-        READY.set(&[], conditions.0 && conditions.1);
+        let is_ready =
+            conditions.configuration_permits_reset && conditions.monitors_all_destinations;
+        READY.set(&[], is_ready);
     }
 }
 
@@ -344,10 +370,13 @@ fn obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
             INTERVAL_MAX.as_secs()
         ));
     }
-    destinations(pipeline, settings)
+    let is_all_local = destinations(pipeline, settings)
         .iter()
-        .all(ReportDestination::is_loopback)
-        .then(|| "all publishers send to the local host".to_owned())
+        .all(ReportDestination::is_loopback);
+    if is_all_local {
+        return Some("all publishers send to the local host".to_owned());
+    }
+    None
 }
 
 /// Describes when the node would reset itself, or why it would not; `None` if self-fencing is not configured.
@@ -380,7 +409,7 @@ pub(crate) fn plan(pipeline: &Pipeline, settings: &Settings) -> Option<Result<St
 }
 
 /// Extracts the storage verdict from a round's samples.
-fn finding(samples: &[Sample]) -> Observation {
+fn storage_observation(samples: &[Sample]) -> Observation {
     let verdict = samples
         .iter()
         .find(|sample| sample.meter == meters::STORAGE_CONNECTIVITY);

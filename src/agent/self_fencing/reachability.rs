@@ -31,18 +31,24 @@ pub(super) struct PingEvidence {
 /// arrives on another interface. An ICMP error that a filter may have sent does not count as a loss.
 pub(super) fn host(evidence: &PingEvidence, count: u16) -> Observation {
     let tally = evidence.tally.unwrap_or_default();
-    let refusals = tally.prohibited + tally.time_exceeded + tally.path_error;
-    let is_path_down = match evidence.tally {
-        None => !evidence.path.can_send(),
-        Some(_) if tally.local_path > 0 => true,
-        Some(_) if tally.sent < u32::from(count) => false,
-        Some(_) => evidence.path == PathState::LinkDown || evidence.next_hop_is_silent,
-    };
     if tally.answered + tally.too_late > 0 {
-        Observation::Reachable
-    } else if !evidence.answered_before || tally.fault.is_some() || refusals > 0 {
-        Observation::Unknown
-    } else if is_path_down {
+        return Observation::Reachable;
+    }
+    // Silence proves nothing if the host never answered, this node failed to send, or a filter may be in the way.
+    let refusals = tally.prohibited + tally.time_exceeded + tally.path_error;
+    if !evidence.answered_before || tally.fault.is_some() || refusals > 0 {
+        return Observation::Unknown;
+    }
+    let is_path_down = if evidence.tally.is_none() {
+        !evidence.path.can_send()
+    } else if tally.local_path > 0 {
+        // The link, address or route disappeared while the pings were being sent.
+        true
+    } else {
+        let sent_all = tally.sent >= u32::from(count);
+        sent_all && (evidence.path == PathState::LinkDown || evidence.next_hop_is_silent)
+    };
+    if is_path_down {
         Observation::Lost
     } else {
         Observation::Unknown
@@ -56,8 +62,10 @@ pub(super) fn any_of(reaches: &[HostReach]) -> HostReach {
         Some(Observation::Reachable)
     } else if reaches.is_empty() || reaches.contains(&Some(Observation::Unknown)) {
         Some(Observation::Unknown)
+    } else if reaches.contains(&Some(Observation::Lost)) {
+        Some(Observation::Lost)
     } else {
-        reaches.iter().copied().flatten().next()
+        None
     }
 }
 
@@ -96,7 +104,10 @@ mod tests {
         assert_eq!(seen(|_| {}, never), Unknown);
         assert_eq!(seen(|tally| tally.unreachable = 3, SILENT), Lost);
         assert_eq!(seen(|tally| tally.sent = 2, SILENT), Unknown);
-        let cut = |tally: &mut ProbeTally| (tally.sent, tally.local_path) = (1, 2);
+        let cut = |tally: &mut ProbeTally| {
+            tally.sent = 1;
+            tally.local_path = 2;
+        };
         assert_eq!((seen(cut, SILENT), seen(cut, never)), (Lost, Unknown));
         let fault = |tally: &mut ProbeTally| tally.fault = Some(FailReason::OutputBlocked);
         assert_eq!(seen(fault, SILENT), Unknown);

@@ -37,11 +37,13 @@ impl RunningInstances {
             return;
         };
         for state in states {
-            match state.volume {
-                // Running, blocked, paused, shutting down or suspended to memory.
-                Volume::Int(1..=4 | 7) => running.insert(state.resource_id.clone()),
-                _ => running.remove(&state.resource_id),
-            };
+            // Running, blocked, paused, shutting down or suspended to memory.
+            let is_running = matches!(state.volume, Volume::Int(1..=4 | 7));
+            if is_running {
+                running.insert(state.resource_id.clone());
+            } else {
+                running.remove(&state.resource_id);
+            }
         }
     }
 

@@ -49,7 +49,9 @@ impl Announcement {
         let metadata = &mut sample.metadata;
         metadata.insert("reason".to_owned(), reason.as_str().into());
         let running = common.running_instances.lock().count();
-        if let Some(count) = running.filter(|_| self.counts_instances) {
+        if self.counts_instances
+            && let Some(count) = running
+        {
             metadata.insert("running_instances".to_owned(), count.into());
         }
         let batch = Batch::from([common.emitter.emit_last(INTERVAL, sample)]);
@@ -57,15 +59,14 @@ impl Announcement {
             publisher_handle.push(Arc::clone(&batch), &common.health);
         }
         for _ in 0..REPEATS {
+            // The copies are spaced so that one loss burst cannot drop them all.
             #[allow(clippy::disallowed_methods)]
-            // spaced so that one loss burst cannot drop every copy
             std::thread::sleep(REPEAT_SPACING);
-            for publisher_handle in self
-                .publisher_handles
-                .iter()
-                .filter(|it| it.endpoints.is_some())
-            {
-                publisher_handle.push(Arc::clone(&batch), &common.health);
+            for publisher_handle in &self.publisher_handles {
+                let is_udp = publisher_handle.endpoints.is_some();
+                if is_udp {
+                    publisher_handle.push(Arc::clone(&batch), &common.health);
+                }
             }
         }
     }
