@@ -5,8 +5,6 @@
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use ha_app::files;
-use ha_config::Account;
 use ha_db::Database;
 use ha_decider::evidence;
 use ha_decider::journal::{Journal, JournalError, RunningDecider};
@@ -28,13 +26,8 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         .fence_devices_file
         .as_deref()
         .is_some_and(Path::exists);
-    // Only the decider's account may ask for a new coverage report.
-    let decider_connection = files::connection_of(&controller.args, Account::Decider);
-    let connection = decider_connection
-        .as_ref()
-        .unwrap_or(&controller.settings.database.connection);
     let result = controller.runtime.block_on(async {
-        let journal = Journal::new(connection)?;
+        let journal = controller.decider_journal()?;
         let result = examine(controller, &journal, has_devices, findings).await;
         journal.close().await;
         result

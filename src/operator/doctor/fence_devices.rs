@@ -111,7 +111,7 @@ fn outdated_hosts(
 
 /// Asks the leader to check these hosts now. If the request fails, its next regular check finds the same.
 async fn request_check(controller: &Controller, hosts: Vec<String>) {
-    let Ok(journal) = Journal::new(&controller.settings.database.connection) else {
+    let Ok(journal) = controller.decider_journal() else {
         return;
     };
     let request = async {

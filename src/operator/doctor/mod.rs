@@ -24,10 +24,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use ha_app::{ConfigArgs, DaemonError, Format, check_config, signals};
-use ha_config::AllSettings;
-use ha_config::{Draft, Scope, SetOption};
+use ha_app::{ConfigArgs, DaemonError, Format, check_config, files, signals};
+use ha_config::{Account, AllSettings, Draft, Scope, SetOption};
 use ha_db::Database;
+use ha_db::error::StoreError;
+use ha_decider::journal::Journal;
 use ha_doctor::ntp::check_ntp;
 use ha_doctor::runner::{Group, examine};
 use ha_doctor::{Code, Subject, report};
@@ -67,6 +68,13 @@ struct Controller {
 }
 
 impl Controller {
+    /// Opens the journal with the decider's account, if its file is readable. No other account may give the leader an
+    /// order, such as to check devices or coverage again.
+    fn decider_journal(&self) -> Result<Journal, StoreError> {
+        let own = files::connection_of(&self.args, Account::Decider);
+        Journal::new(own.as_ref().unwrap_or(&self.settings.database.connection))
+    }
+
     /// Whether the decider may act or has a credential.
     fn has_decider(&self) -> bool {
         let decider = &self.settings.decider;
