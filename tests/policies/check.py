@@ -16,7 +16,7 @@ import yaml
 from oslo_config import cfg
 from oslo_policy import policy
 
-PACKAGING = Path(__file__).resolve().parents[2] / "packaging"
+POLICIES = Path(__file__).resolve().parents[2] / "packaging/policies"
 RELEASES = ["2023.1", "2023.2", "2024.1", "2024.2", "2025.1", "2025.2", "2026.1", "2026.2"]
 # The package, the module with its rules, its major version in the newest release, and the oldest release for our file.
 SERVICES = {
@@ -72,7 +72,7 @@ def differences(defaults, ours):
 def main():
     cache, problems, checked = Path(sys.argv[1]), [], 0
     for service, (package, module, newest, oldest) in SERVICES.items():
-        ours = yaml.safe_load((PACKAGING / f"{service}-policy.yaml").read_text())
+        ours = yaml.safe_load((POLICIES / f"{service}-policy.yaml").read_text())
         for age, release in enumerate(reversed(RELEASES[RELEASES.index(oldest):])):
             defaults = default_rules(download(cache, package, newest - age), module)
             problems += [f"{service} {release}: the file {text}" for text in differences(defaults, ours)]

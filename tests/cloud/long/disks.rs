@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use super::rights::assert_each_missing_rule_is_reported;
 use crate::lab::{Lab, items, wait_for};
 
-const BARBICAN_POLICY: &str = include_str!("../../../packaging/barbican-policy.yaml");
+const BARBICAN_POLICY: &str = include_str!("../../../packaging/policies/barbican-policy.yaml");
 
 fn use_local_disks(lab: &Lab, node: &str) {
     lab.append(node, "nova/nova.conf", "[libvirt]\nimages_type = qcow2\n");

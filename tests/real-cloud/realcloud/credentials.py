@@ -17,7 +17,7 @@ POLICIES = ["nova", "placement", "cinder", "neutron", "glance"]
 def install_policies(lab: Lab, is_wanted: bool) -> None:
     """The services read their policy files again when these change."""
     for service in POLICIES:
-        text = (PROJECT / f"packaging/{service}-policy.yaml").read_text() if is_wanted else "{}\n"
+        text = (PROJECT / f"packaging/policies/{service}-policy.yaml").read_text() if is_wanted else "{}\n"
         write(lab.root(CONTROL_PLANE) / f"etc/{service}/policy.yaml", text)
 
 

@@ -22,7 +22,7 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     // Glance lists no images for the role `evacuator`.
     let expected = ["capacity_unknown", "marks_unread", "nobody_told"];
     assert_eq!(findings(&report), expected);
-    let policy = include_str!("../../../../packaging/placement-policy.yaml");
+    let policy = include_str!("../../../../packaging/policies/placement-policy.yaml");
     fs::write(lab.path("etc/policy.yaml"), policy).unwrap();
 
     // The disk file and all its parent directories must be on a local disk, so /dev/shm cannot be used.
