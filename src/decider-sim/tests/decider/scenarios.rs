@@ -8,27 +8,36 @@ use ha_decider_core::{Ending, Gate, InstanceState, NeedCode, Verdict};
 use ha_decider_sim::scenario::{Outcome, Scenario};
 use ha_decider_sim::world::trace::starts_with_words;
 
-/// Defines one test for each group of scenario files that share a name prefix.
+/// Defines one test for each folder of scenario files.
 macro_rules! groups {
     ($($group:ident)+) => {
         const GROUPS: &[&str] = &[$(stringify!($group)),+];
         $(#[test]
         fn $group() {
-            check(concat!(stringify!($group), "-"));
+            check(stringify!($group));
         })+
     };
 }
 
 groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve queue duplicate witness repair lost);
 
-/// The paths of all scenarios whose file name starts with this text.
-fn named(prefix: &str) -> Vec<PathBuf> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/scenarios");
-    let entries = fs::read_dir(directory).unwrap();
-    let mut paths = Vec::from_iter(entries.map(|entry| entry.unwrap().path()));
-    paths.retain(|path| name(path).starts_with(prefix) && path.extension().unwrap() == "txt");
+fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/scenarios")
+}
+
+/// The paths of all scenarios in a folder and its subfolders.
+fn scenarios_in(folder: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            paths.extend(scenarios_in(&path));
+        } else if path.extension() == Some("txt".as_ref()) {
+            paths.push(path);
+        }
+    }
     paths.sort();
-    assert!(!paths.is_empty(), "no scenario is named {prefix}*.txt");
+    assert!(!paths.is_empty(), "no scenario is in {}", folder.display());
     paths
 }
 
@@ -40,9 +49,9 @@ fn load(path: &Path) -> Scenario {
     Scenario::load(path).unwrap_or_else(|error| panic!("{}: {error}", name(path)))
 }
 
-fn check(prefix: &str) {
+fn check(group: &str) {
     let mut failures = Vec::new();
-    for path in named(prefix) {
+    for path in scenarios_in(&directory().join(group)) {
         let scenario = load(&path);
         let Outcome { mut problems, log } = scenario.run();
         if problems.is_empty() && log != scenario.log {
@@ -61,9 +70,9 @@ fn check(prefix: &str) {
 
 #[test]
 fn every_scenario_file_has_a_test_group_an_intent_and_an_expectation() {
-    for path in named("") {
+    for path in scenarios_in(&directory()) {
+        let group = name(path.parent().unwrap());
         let (name, scenario) = (name(&path), load(&path));
-        let group = name.split('-').next().unwrap();
         assert!(GROUPS.contains(&group), "{name} is never run");
         assert!(
             scenario.head.starts_with("# "),
@@ -75,7 +84,7 @@ fn every_scenario_file_has_a_test_group_an_intent_and_an_expectation() {
 
 #[test]
 fn scenarios_cover_every_verdict_row_gate_and_state() {
-    let scenarios = Vec::from_iter(named("").iter().map(|path| load(path)));
+    let scenarios = Vec::from_iter(scenarios_in(&directory()).iter().map(|path| load(path)));
     let lines = scenarios.iter().flat_map(|scenario| &scenario.expectations);
     let positive = lines.filter(|line| !line.starts_with("never "));
     let expected = Vec::from_iter(positive.filter_map(|line| line.splitn(3, ' ').nth(2)));
