@@ -15,7 +15,7 @@
 )]
 
 #[allow(dead_code)] // only the tests modify the fleet
-#[path = "../tests/system/coverage/fleet.rs"]
+#[path = "../tests/system/decider/coverage/fleet.rs"]
 mod fleet;
 #[path = "../tests/support/mod.rs"]
 mod support;

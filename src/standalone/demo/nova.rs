@@ -1,7 +1,7 @@
 //! Serves the parts of Keystone, Nova and Placement that the decider uses, from the simulated cloud.
 //!
-//! The checks in `tests/system/openstack/failover.rs` run against both this simulation and a real Nova. The simulation
-//! accepts any login.
+//! The checks in `tests/system/decider/openstack/failover.rs` run against both this simulation and a real Nova. The
+//! simulation accepts any login.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -8,7 +8,7 @@ use ha_fence::DevicesFile;
 use serde_json::json;
 
 use super::Site;
-use crate::decide::evidence::fleet::Fleet;
+use crate::decider::decide::evidence::fleet::Fleet;
 use crate::support::fence_devices::{PASSWORD, Protocol, SimulatedBmc, USERNAME};
 use crate::support::store::Scratch;
 use crate::support::{program, run_unchecked, write_private};

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use super::dashboard::get;
 use super::served::Served;
-use crate::decide::evidence::fleet::{Fleet, GATEWAY};
+use crate::decider::decide::evidence::fleet::{Fleet, GATEWAY};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{program, run};
 

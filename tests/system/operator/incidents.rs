@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
 use super::served::Served;
-use crate::journal::cloud::Cloud;
+use crate::decider::journal::cloud::Cloud;
 use crate::support::process::Process;
 use crate::support::site::{Daemon, Site, reading, signed};
 use crate::support::store::{EPOCH, Scratch, on_each_engine, reading_of};

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::{Value as Json, json};
 
 use super::served::Served;
-use crate::decide::evidence::fleet::Fleet;
+use crate::decider::decide::evidence::fleet::Fleet;
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{program, run};
 

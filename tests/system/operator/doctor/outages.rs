@@ -11,7 +11,7 @@ use ha_model::Secret;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::coverage::fleet::{Fleet, host_name};
+use crate::decider::coverage::fleet::{Fleet, host_name};
 use crate::support::ceph::Ceph;
 use crate::support::doctor_table::assert_leads_with;
 use crate::support::fence_devices::{Behaviour, Protocol, SimulatedBmc, write_devices_file};

@@ -120,7 +120,7 @@ async fn notifications_include_remedy_commands_and_omit_short_observed_outages()
     assert_contains(text(mail), &advice);
     assert_contains(text(body), &advice);
 
-    let guide = include_str!("../../../docs/guide/notifications.md");
+    let guide = include_str!("../../../../docs/guide/notifications.md");
     let example = guide.split("```json").nth(1).unwrap().split("```").next();
     let example: Value = serde_json::from_str(example.unwrap()).unwrap();
     let keys = |it: &Value| Vec::from_iter(it.as_object().unwrap().keys().cloned());

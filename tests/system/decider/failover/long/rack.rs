@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use crate::failover::region::{Region, STEP_LIMIT, Setup};
+use crate::decider::failover::region::{Region, STEP_LIMIT, Setup};
 use crate::support::fence_devices::Behaviour;
 use crate::support::process::Process;
 use crate::support::{wait_within, wall_clock};

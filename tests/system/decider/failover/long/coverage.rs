@@ -8,8 +8,8 @@ use serde_json::{Value as Json, json};
 use tempfile::NamedTempFile;
 
 use super::with_options;
-use crate::failover::hardware::domains;
-use crate::failover::region::{Region, STEP_LIMIT};
+use crate::decider::failover::hardware::domains;
+use crate::decider::failover::region::{Region, STEP_LIMIT};
 use crate::support::wait_within;
 
 #[test]
@@ -22,7 +22,7 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     // Glance lists no images for the role `evacuator`.
     let expected = ["capacity_unknown", "marks_unread", "nobody_told"];
     assert_eq!(findings(&report), expected);
-    let policy = include_str!("../../../../packaging/policies/placement-policy.yaml");
+    let policy = include_str!("../../../../../packaging/policies/placement-policy.yaml");
     fs::write(lab.path("etc/policy.yaml"), policy).unwrap();
 
     // The disk file and all its parent directories must be on a local disk, so /dev/shm cannot be used.

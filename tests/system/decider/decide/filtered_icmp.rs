@@ -2,8 +2,8 @@
 //! real fence agents.
 
 mod long {
-    use crate::failover::hardware::NODES;
-    use crate::failover::region::{Region, Setup};
+    use crate::decider::failover::hardware::NODES;
+    use crate::decider::failover::region::{Region, Setup};
     use crate::support::ceph::{Ceph, PORT_V2};
     use crate::support::cloud::{AGENT, Cloud, problem, words};
     use crate::support::query;

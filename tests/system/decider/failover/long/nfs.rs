@@ -9,8 +9,8 @@ use std::time::Duration;
 use ha_support::clock;
 use serde_json::Value as Json;
 
-use crate::failover::hardware::NODES;
-use crate::failover::region::{Region, STEP_LIMIT, Setup};
+use crate::decider::failover::hardware::NODES;
+use crate::decider::failover::region::{Region, STEP_LIMIT, Setup};
 use crate::support::cloud::{AGENT, Cloud};
 use crate::support::nfs_machine::{FILES, NfsMachine};
 use crate::support::{program, run_unchecked, wait_within, wall_clock};

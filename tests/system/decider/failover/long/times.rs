@@ -6,7 +6,7 @@
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use crate::failover::region::{Region, STEP_LIMIT, Setup};
+use crate::decider::failover::region::{Region, STEP_LIMIT, Setup};
 use crate::support::{wait_within, wall_clock};
 
 /// How many clouds run at once. Each takes about 1 GB of memory and mostly waits.

@@ -8,7 +8,7 @@ use std::{fs, thread};
 
 use serde_json::{Value as Json, json};
 
-use crate::failover::region::{Region, STEP_LIMIT, Setup};
+use crate::decider::failover::region::{Region, STEP_LIMIT, Setup};
 use crate::support::{wait_within, wall_clock};
 
 const INSTANCES: usize = 100;

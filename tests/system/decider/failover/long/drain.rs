@@ -1,7 +1,7 @@
 //! Tests the cold migrations of a drain, which the real cloud cannot run because its hosts have no SSH.
 
 use super::stop;
-use crate::failover::region::{Region, Setup};
+use crate::decider::failover::region::{Region, Setup};
 
 #[test]
 fn stopped_instances_are_migrated_and_confirmed_on_request() {

@@ -11,8 +11,8 @@ mod long {
 
     use ha_support::clock;
 
-    use crate::failover::hardware::NODES;
-    use crate::failover::region::{Region, STEP_LIMIT, Setup};
+    use crate::decider::failover::hardware::NODES;
+    use crate::decider::failover::region::{Region, STEP_LIMIT, Setup};
     use crate::support::cloud::{AGENT, COLLECTOR};
     use crate::support::site::Lock;
     use crate::support::{query, run, sqlite3, wait_within};

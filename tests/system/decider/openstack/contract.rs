@@ -16,7 +16,7 @@ use super::{UNUSED_ID, assert_fails, client};
 use crate::support::LIMIT;
 use crate::support::openstack::{OpenStack, Request};
 
-const PLACEMENT_POLICY: &str = include_str!("../../../packaging/policies/placement-policy.yaml");
+const PLACEMENT_POLICY: &str = include_str!("../../../../packaging/policies/placement-policy.yaml");
 
 #[tokio::test]
 async fn evacuator_role_allows_failover_and_nothing_else() {

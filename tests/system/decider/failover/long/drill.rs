@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value as Json;
 
-use crate::failover::region::{Region, Setup};
+use crate::decider::failover::region::{Region, Setup};
 use crate::support::fence_devices::Behaviour;
 use crate::support::run_unchecked;
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::failover::region::{Region, Setup};
+use crate::decider::failover::region::{Region, Setup};
 use crate::support::fence_devices::Behaviour;
 
 #[test]

@@ -1,0 +1,8 @@
+//! The decider around its core: the daemon, its journal, OpenStack, notifications, coverage and whole failovers.
+
+pub(crate) mod coverage;
+pub(crate) mod decide;
+mod failover;
+pub(crate) mod journal;
+mod notify;
+mod openstack;
