@@ -18,7 +18,7 @@ mod support;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use support::lab::{AgentConfig, Family, Lab, verdict};
+use support::one_node::{AgentConfig, Family, OneNode, verdict};
 use support::{query, wait_for};
 
 const CUTS: usize = 100;
@@ -49,7 +49,7 @@ fn main() {
 }
 
 fn cuts(count: usize) -> Vec<f64> {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let _agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
     (0..count).map(|number| cut(&lab, number)).collect()
@@ -57,7 +57,7 @@ fn cuts(count: usize) -> Vec<f64> {
 
 /// Cuts the link once storage is reachable, waits for the stored 0 and restores the link. Returns the latency in
 /// seconds.
-fn cut(lab: &Lab, number: usize) -> f64 {
+fn cut(lab: &OneNode, number: usize) -> f64 {
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
     std::thread::sleep(Duration::from_millis(
         RandomState::new().hash_one(number) % 1000,

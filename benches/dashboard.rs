@@ -23,8 +23,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ha_model::Volume;
+use support::loopback::{Loopback, reading, signed};
 use support::process::{Process, ticks};
-use support::site::{Site, reading, signed};
 use support::{program, query, run, wait_within};
 
 const HOSTS: usize = 10_000;
@@ -41,7 +41,7 @@ const HOST: &str = "z-bench";
 fn main() {
     let hosts = std::env::args().find_map(|argument| argument.parse().ok());
     let hosts: usize = hosts.unwrap_or(HOSTS);
-    let site = Site::new();
+    let site = Loopback::new();
     let config = site.collector_config("");
     let text = fs::read_to_string(&config).unwrap();
     // Use the shipped default, which downsamples history.
@@ -56,7 +56,7 @@ fn main() {
         Process::start(&mut command, &site.path(&format!("{log}.log")))
     };
     let _collector = start("ceilometer-collector-ha", &[]);
-    site.wait_for_health(support::site::Daemon::Collector);
+    site.wait_for_health(support::loopback::Daemon::Collector);
     let all = hosts.to_string();
     let fleet = ["--hosts", &all, "--instances", "50", "--for", "180"];
     let trouble = ["--cut", "40", "--silent", "2", "--double", "1"];

@@ -19,7 +19,7 @@ mod support;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use support::cloud::{AGENT, Cloud, missing_hosts};
+use support::namespace_fleet::{AGENT, NamespaceFleet, missing_hosts};
 
 const NODES: usize = 5;
 const LIMIT_SECONDS: f64 = 7.0;
@@ -40,7 +40,7 @@ fn main() {
 }
 
 fn deaths(controllers: usize, runs: usize) -> Vec<f64> {
-    let mut cloud = Cloud::new(NODES, controllers).start();
+    let mut cloud = NamespaceFleet::new(NODES, controllers).start();
     let death = |run: usize| {
         let node = format!("node-{}", 1 + run % NODES);
         let phase = RandomState::new().hash_one(run) % 1000;

@@ -22,9 +22,9 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use support::loopback::{Daemon, Loopback};
 use support::mariadb::Server;
 use support::process::{Process, ticks};
-use support::site::{Daemon, Site};
 use support::{program, run, wait_within};
 
 /// The kernel counts CPU time in hundredths of a second.
@@ -40,7 +40,7 @@ fn main() {
     let [hosts, seconds, interval]: [u64; 3] =
         [1000, 60, 1].map(|default| numbers.next().unwrap_or(default));
 
-    let site = Site::new();
+    let site = Loopback::new();
     let server = has("mariadb").then(|| Server::start_with(&["--innodb-buffer-pool-size=256M"]));
     let mut lines = format!(
         "[decider]\nhttp_listen = {}\n[database]\nhistory_interval = 30\n",
@@ -85,7 +85,7 @@ fn main() {
     }
 }
 
-fn wait_for_verdict(site: &Site, verdict: &str, hosts: u64) {
+fn wait_for_verdict(site: &Loopback, verdict: &str, hosts: u64) {
     let series = format!("decider_hosts{{verdict=\"{verdict}\"}}");
     wait_within(SETTLE_LIMIT, &series, || {
         match site.metric(Daemon::Decider, &series) {
@@ -95,7 +95,7 @@ fn wait_for_verdict(site: &Site, verdict: &str, hosts: u64) {
     });
 }
 
-fn measure(label: &str, site: &Site, decider: &Process, seconds: u64) {
+fn measure(label: &str, site: &Loopback, decider: &Process, seconds: u64) {
     let read = || {
         let scrape = site.scrape(Daemon::Decider);
         let value = |series: &str| -> f64 {

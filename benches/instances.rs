@@ -36,8 +36,8 @@ use ha_agent::pollsters::libvirt::sys::LibvirtConnection;
 use ha_agent::pollsters::storage_memory::SharedMemory;
 use support::guest::Guest;
 use support::hypervisor::Hypervisor;
+use support::loopback::{Loopback, SECRET};
 use support::process::{Process, ticks};
-use support::site::{SECRET, Site};
 use support::{query, wait_for, wall_clock};
 use virt::connect::Connect;
 
@@ -158,7 +158,7 @@ fn median(mut took: Vec<Duration>) -> Duration {
 /// Measures the time from starting `virsh` to the commit of the resulting reading. The polling interval is one hour, so
 /// only the event can trigger that reading.
 fn events(node: &Hypervisor) {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let sources = source(3600, "instance.*");
     let _agent = agent(&site, &node.read_only_uri(), &sources);
@@ -204,7 +204,7 @@ fn idle_usage(node: &Hypervisor) {
         "", "resident", "private", "CPU"
     );
     let uri = node.read_only_uri();
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let gateways = source(
         1,
@@ -280,7 +280,7 @@ fn source(interval: u32, meters: &str) -> String {
 }
 
 /// Starts the site's agent with the given pipeline sources and libvirt URI.
-fn agent(site: &Site, uri: &str, sources: &str) -> Process {
+fn agent(site: &Loopback, uri: &str, sources: &str) -> Process {
     let config = site.agent_config();
     let text = fs::read_to_string(&config).unwrap();
     let line = format!("[compute]\nlibvirt_uri = {uri}\n");

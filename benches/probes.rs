@@ -23,7 +23,7 @@ use std::{env, fs};
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 use support::ceph::Ceph;
-use support::lab::{AgentConfig, Lab, verdict};
+use support::one_node::{AgentConfig, OneNode, verdict};
 use support::process::Process;
 use support::storage_servers::{HangingMount, Iscsi, Nfs};
 use support::{program, run, volumes};
@@ -39,7 +39,7 @@ const ENTRIES: [&str; 5] = [
 
 fn main() {
     let seconds: u64 = env::args().find_map(|word| word.parse().ok()).unwrap_or(60);
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _mount = HangingMount::at(&lab.path("mnt"));
     let nfs = Nfs::start(&lab.network("gw1"));
     let target = Iscsi::start(&lab.network("gw1"));

@@ -31,8 +31,8 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use support::loopback::{Daemon, Loopback};
 use support::process::{Process, ticks};
-use support::site::{Daemon, Site};
 use support::{program, run};
 
 /// Long enough for every host to report its instances.
@@ -108,7 +108,7 @@ fn measure(process: &Process, hosts: u32, seconds: u32) -> Cost {
 
 /// Returns the collector's cost with the system allocator, and the number of samples stored during the measurement.
 fn collector(hosts: u32, seconds: u32, instances: u32, history_interval: u32) -> (Cost, u64) {
-    let site = Site::new();
+    let site = Loopback::new();
     let lines = format!("[database]\nhistory_interval = {history_interval}");
     let collector = site.collector_with(&lines);
     let arguments = format!("simulate-fleet --hosts {hosts} --instances {instances} --for 86400");
@@ -141,7 +141,7 @@ fn prometheus(hosts: u32, seconds: u32) -> Cost {
             thread::spawn(move || export(&stream));
         }
     });
-    let site = Site::new();
+    let site = Loopback::new();
     let first = Ipv4Addr::new(127, 64, 0, 1).to_bits();
     let target = |number| format!("'{}:{EXPORTER_PORT}'", Ipv4Addr::from_bits(first + number));
     let targets = Vec::from_iter((0..hosts).map(target)).join(", ");

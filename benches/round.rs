@@ -24,7 +24,7 @@ use ha_agent::pollsters::ping::prober;
 use ha_agent::pollsters::ping::round::{Plan, ProbeTarget};
 use ha_agent::pollsters::ping::routes::Routes;
 use nix::sys::resource::{UsageWho, getrusage};
-use support::lab::Lab;
+use support::one_node::OneNode;
 
 const RUNS: usize = 5;
 const PLAN: Plan = Plan {
@@ -62,7 +62,7 @@ fn main() {
 
 /// Times rounds with one live gateway and 0, 1 or 16 dead ones.
 fn dead_gateways() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     lab.silence("gw1", true);
     let dead: Vec<String> = (101..117).map(|last| format!("10.77.1.{last}")).collect();
     for address in &dead {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use crate::support::disk::fill;
+use crate::support::loopback::{Lock, Loopback};
 use crate::support::mariadb::{Cluster, Server};
 use crate::support::rabbitmq;
-use crate::support::site::{Lock, Site};
 
 /// Duration of each injected fault.
 const FAULT: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ pub(super) enum Backend {
 }
 
 impl Backend {
-    pub(super) fn start(name: &str, site: &Site) -> Self {
+    pub(super) fn start(name: &str, site: &Loopback) -> Self {
         match name {
             "mariadb" => {
                 fs::create_dir_all(site.path("disk")).unwrap();
@@ -40,7 +40,7 @@ impl Backend {
         }
     }
 
-    pub(super) fn connection(&self, site: &Site) -> String {
+    pub(super) fn connection(&self, site: &Loopback) -> String {
         match self {
             Backend::Sqlite | Backend::Rabbitmq(_) => {
                 format!("sqlite:///{}", site.path("ha.sqlite").display())
@@ -60,7 +60,7 @@ impl Backend {
     }
 
     /// Runs a query that yields one number.
-    pub(super) fn number(&self, site: &Site, sql: &str) -> u64 {
+    pub(super) fn number(&self, site: &Loopback, sql: &str) -> u64 {
         match self {
             Backend::Sqlite | Backend::Rabbitmq(_) => site.number(sql),
             Backend::Mariadb(server) => server.number(sql),
@@ -69,7 +69,7 @@ impl Backend {
     }
 
     /// Makes the database unavailable, and returns when it is available again.
-    pub(super) fn interrupt(&mut self, site: &Site, length: Duration) {
+    pub(super) fn interrupt(&mut self, site: &Loopback, length: Duration) {
         match self {
             Backend::Sqlite | Backend::Rabbitmq(_) => {
                 let lock = Lock::hold(&site.database());
@@ -106,7 +106,7 @@ impl Backend {
 }
 
 /// Injects the faults in sequence, with a pause before each.
-pub(super) fn inject_faults(backend: &mut Backend, site: &Site, pause: Duration) {
+pub(super) fn inject_faults(backend: &mut Backend, site: &Loopback, pause: Duration) {
     sleep(pause);
     let server = backend.kill();
     sleep(pause);

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use crate::backend::Backend;
 use crate::support::disk::Disk;
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::{Process, ticks};
-use crate::support::site::{Daemon, Site};
 use crate::support::{program, run};
 
 pub(super) const COLLECTOR: &str = "ceilometer-collector-ha";
@@ -28,13 +28,13 @@ pub(super) struct Controllers {
     _viewer: Process,
     pub(super) backend: Backend,
     _disk: Option<Disk>,
-    pub(super) sites: Vec<Site>,
+    pub(super) sites: Vec<Loopback>,
     config: PathBuf,
 }
 
 impl Controllers {
     pub(super) fn start(backend: &str, collectors: usize, has_small_disk: bool) -> Self {
-        let sites = Vec::from_iter((0..collectors).map(|_| Site::new()));
+        let sites = Vec::from_iter((0..collectors).map(|_| Loopback::new()));
         let site = &sites[0];
         let disk = has_small_disk.then(|| Disk::of(DISK_BYTES, &site.path("disk")));
         let backend = Backend::start(backend, site);
@@ -87,7 +87,7 @@ impl Controllers {
 
     /// Starts a simulated fleet in which every host sends to every collector.
     pub(super) fn start_fleet(&self, options: &str) -> Process {
-        let to_site = |site: &Site| format!(" --publisher {}?format=compact", site.url());
+        let to_site = |site: &Loopback| format!(" --publisher {}?format=compact", site.url());
         let publishers: String = match self.backend {
             Backend::Rabbitmq(_) => " --publisher notifier://".to_owned(),
             _ => self.sites.iter().map(to_site).collect(),

@@ -13,10 +13,10 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::Run;
 use crate::controllers::{COLLECTOR, command, with_cores};
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::mariadb::Server;
 use crate::support::process::Process;
 use crate::support::run;
-use crate::support::site::{Daemon, Site};
 
 const CONTROLLERS: usize = 3;
 const FIRST_PORT: usize = 4953;
@@ -38,7 +38,7 @@ const NOT_UP: &str =
 
 pub(super) fn measure(fleet: Run, is_lossy: bool, has_outage: bool) {
     isolate_network(is_lossy);
-    let sites = Vec::from_iter((0..CONTROLLERS).map(|_| Site::new()));
+    let sites = Vec::from_iter((0..CONTROLLERS).map(|_| Loopback::new()));
     let directory = sites[0].path("database");
     fs::create_dir_all(&directory).unwrap();
     let mut server = Server::start_in(&directory, &SERVER);
@@ -146,7 +146,7 @@ fn isolate_network(is_lossy: bool) {
     }
 }
 
-fn print_state(when: &str, sites: &[Site], collectors: &[Process], deciders: &[Process]) {
+fn print_state(when: &str, sites: &[Loopback], collectors: &[Process], deciders: &[Process]) {
     let memory = |processes: &[Process]| {
         processes
             .iter()

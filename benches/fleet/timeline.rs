@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::support::site::{Daemon, Site, series_value};
+use crate::support::loopback::{Daemon, Loopback, series_value};
 
 const LINES: u32 = 6;
 
@@ -16,7 +16,7 @@ const SERIES: [&str; 5] = [
 ];
 
 /// Prints rates per second at regular intervals, and returns after `length`. The run began `offset` ago.
-pub(super) fn print(sites: &[Site], length: Duration, offset: Duration) {
+pub(super) fn print(sites: &[Loopback], length: Duration, offset: Duration) {
     let began = Instant::now();
     let (mut before, mut before_at) = (counters(sites), began);
     for elapsed in (1..=LINES).map(|line| length * line / LINES) {
@@ -33,7 +33,7 @@ pub(super) fn print(sites: &[Site], length: Duration, offset: Duration) {
     }
 }
 
-fn counters(sites: &[Site]) -> [f64; SERIES.len()] {
+fn counters(sites: &[Loopback]) -> [f64; SERIES.len()] {
     let texts = Vec::from_iter(sites.iter().map(|site| site.scrape(Daemon::Collector)));
     SERIES.map(|series| {
         texts

@@ -13,7 +13,7 @@ use ha_wire::Signing;
 use crate::SharedCloud;
 use crate::cloud::{Cloud, Network};
 use crate::samples;
-use crate::support::site::{SECRET, Site};
+use crate::support::loopback::{Loopback, SECRET};
 
 pub(crate) const OBSERVERS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const FIRST_OBSERVER_NUMBER: u8 = 101;
@@ -42,7 +42,7 @@ struct Agent {
 }
 
 impl Agents {
-    pub(crate) fn start(site: &Site, cloud: &SharedCloud) -> Agents {
+    pub(crate) fn start(site: &Loopback, cloud: &SharedCloud) -> Agents {
         let nodes: Vec<Agent> = cloud
             .lock()
             .hosts
@@ -84,7 +84,7 @@ impl Drop for Agents {
 }
 
 impl Agent {
-    fn new(site: &Site, name: &str, number: u8) -> Agent {
+    fn new(site: &Loopback, name: &str, number: u8) -> Agent {
         let path = site.url();
         let socket = UdpSocket::bind((Network::Management.address(number), 0)).unwrap();
         socket.connect(path.trim_start_matches("udp://")).unwrap();

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use crate::agents::OBSERVERS;
 use crate::devices::Devices;
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::mariadb::{DATABASE, PASSWORD, Server, USER};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, Site};
 use crate::support::{program, run, write_private};
 
 const COLLECTOR: &str = "ceilometer-collector-ha";
@@ -41,7 +41,7 @@ pub(crate) struct Controller {
 }
 
 impl Controller {
-    pub(crate) fn start(site: &Site, devices: &Devices, clouds_yaml: &str) -> Controller {
+    pub(crate) fn start(site: &Loopback, devices: &Devices, clouds_yaml: &str) -> Controller {
         let database = Server::start_with(&SERVER_OPTIONS);
         write_private(&site.path("decider_url"), add_decider_account(&database));
         write_private(&site.path("clouds.yaml"), clouds_yaml);
@@ -95,7 +95,7 @@ fn add_decider_account(database: &Server) -> String {
 }
 
 /// The configuration's lines, beginning in the section `[collector]`.
-fn options(site: &Site, database: &Server, devices: &Devices) -> String {
+fn options(site: &Loopback, database: &Server, devices: &Devices) -> String {
     let mut lines = vec![
         format!("observers = {}", OBSERVERS.join(", ")),
         "[database]".to_owned(),

@@ -14,7 +14,7 @@ use crate::controller::Controller;
 use crate::costs::{Costs, Counters};
 use crate::devices::Devices;
 use crate::openstack::OpenStack;
-use crate::support::site::Site;
+use crate::support::loopback::Loopback;
 use crate::support::wait_within;
 
 /// How long the idle cloud is measured. It ends before the next coverage report, which a failover postpones too.
@@ -52,7 +52,7 @@ struct Region {
     openstack: OpenStack,
     devices: Devices,
     cloud: SharedCloud,
-    _site: Site,
+    _site: Loopback,
 }
 
 impl Outage {
@@ -111,7 +111,7 @@ impl Outage {
 impl Region {
     /// Starts everything, and waits until the decider has checked all devices and published its coverage report.
     fn start(guests_per_host: usize) -> Region {
-        let site = Site::new();
+        let site = Loopback::new();
         let cloud = Cloud::new(guests_per_host);
         let devices = Devices::install(&site.path("devices"), &cloud);
         let cloud = SharedCloud::new(Mutex::new(cloud));

@@ -5,7 +5,7 @@ use std::fs;
 use crate::install::assert_unit_is_hardened;
 use crate::support::fence_devices::{Protocol, SimulatedBmc, write_devices_file};
 use crate::support::host::{self, Host};
-use crate::support::lab::Lab;
+use crate::support::one_node::OneNode;
 use crate::support::wait_until;
 
 const DECIDER: &str = "compute-ha-decider";
@@ -27,7 +27,7 @@ fn wait_for_finding(host: &Host, words: &str) {
 
 #[test]
 fn only_the_decider_reads_credentials_and_fence_agents_run_sandboxed() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let host = Host::boot(&lab, "node", "compute-1");
     let [ipmi, redfish] = [Protocol::Ipmi, Protocol::Redfish].map(|protocol| {
         SimulatedBmc::start_with(protocol, UUID, |program| lab.command("node", program))

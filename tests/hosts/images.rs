@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::support::host::built;
-use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
+use crate::support::one_node::{AgentConfig, Family, HOST, OneNode, verdict};
 use crate::support::{run, run_unchecked, wait_until};
 use serde_json::Value;
 
@@ -77,7 +77,7 @@ impl Podman {
     }
 
     /// Returns a command that runs an image in a lab network namespace, with the lab's directory mounted.
-    fn run(&self, lab: &Lab, namespace: &str, options: &[&str], image: &str) -> Command {
+    fn run(&self, lab: &OneNode, namespace: &str, options: &[&str], image: &str) -> Command {
         let folder = lab.folder.path().display();
         let mut command = self.command(Some(&lab.network(namespace)));
         command
@@ -103,7 +103,7 @@ impl Drop for Podman {
 
 #[test]
 fn images_build_and_monitor_a_node_without_root() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let podman = Podman::new(lab.path("podman"));
     for target in ["agent", "collector", "commands", "decider"] {
         podman.build(target);

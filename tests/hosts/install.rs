@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::host::{self, Host, built};
-use crate::support::lab::{Family, Lab, SECRET, gateway_status, verdict};
+use crate::support::one_node::{Family, OneNode, SECRET, gateway_status, verdict};
 use crate::support::publishing::accepted;
 use crate::support::{query, rabbitmq, relay, releases, run, run_unchecked, wait_until};
 use serde_json::{Value, json};
@@ -29,13 +29,13 @@ const NODE: &str = "compute-1";
 struct Deployment {
     node: Host,
     controller: Host,
-    lab: Lab,
+    lab: OneNode,
 }
 
 impl Deployment {
     /// Boots two hosts without any of the packages.
     fn bare() -> Self {
-        let lab = Lab::new();
+        let lab = OneNode::new();
         let (node, controller) = std::thread::scope(|scope| {
             let node = scope.spawn(|| Host::boot(&lab, "node", NODE));
             let controller = Host::boot(&lab, "ctl", "controller");

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::support::host::{self, Host};
-use crate::support::lab::{AgentConfig, Family, Lab, SECRET};
+use crate::support::one_node::{AgentConfig, Family, OneNode, SECRET};
 use crate::support::{mariadb, relay, run, wait_within};
 
 const CONTROLLERS: [&str; 3] = ["controller-1", "controller-2", "controller-3"];
@@ -39,7 +39,7 @@ esac
 
 #[test]
 fn collector_fails_over_when_its_host_loses_power() {
-    let mut lab = Lab::new();
+    let mut lab = OneNode::new();
     for (name, last) in CONTROLLERS.iter().zip(["21", "22", "23"]) {
         lab.join(name, last);
     }
@@ -95,7 +95,7 @@ fn collector_fails_over_when_its_host_loses_power() {
 }
 
 /// Boots a controller, adds it to the cluster and prepares it as described in docs/guide/pacemaker.md.
-fn controller(lab: &Lab, name: &str) -> Host {
+fn controller(lab: &OneNode, name: &str) -> Host {
     let host = Host::boot(lab, name, name);
     fs::write(host.file("/etc/corosync/corosync.conf"), corosync()).unwrap();
     let fence = host.file("/usr/sbin/fence_test");

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::support::host::{Host, built};
-use crate::support::lab::{Lab, verdict};
+use crate::support::one_node::{OneNode, verdict};
 use crate::support::{run, wait_until};
 
 const COMMON: &str = "ceilometer-ha-common";
@@ -106,7 +106,7 @@ fn packages_have_the_expected_files_and_dependencies() {
 
 #[test]
 fn installed_services_store_readings_and_removal_keeps_the_database() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let host = Host::boot(&lab, "node", "compute-1");
     host.apt("install libvirt0");
     // dpkg installed the host's libraries, so rpm cannot see them and needs `--nodeps`.

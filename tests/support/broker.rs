@@ -13,8 +13,8 @@ use lapin::{
 };
 use tokio::runtime::Runtime;
 
+use super::loopback::SECRET;
 use super::rabbitmq::Server;
-use super::site::SECRET;
 
 /// The topic of the HA pipeline.
 pub const TOPIC: &str = "metering_ha";

@@ -1,6 +1,7 @@
 //! A small real Ceph cluster with cephx: monitors and, optionally, one OSD that keeps its data in memory.
 //!
-//! Each daemon runs in a network namespace, given as a path such as `Lab::network` returns, and uses the standard ports.
+//! Each daemon runs in a network namespace, given as a path such as `OneNode::network` returns, and uses the standard
+//! ports.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};

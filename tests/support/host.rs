@@ -14,7 +14,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use super::lab::Lab;
+use super::one_node::OneNode;
 use super::process::Process;
 use super::{run, run_unchecked, wait_within};
 
@@ -81,7 +81,7 @@ struct Root(PathBuf);
 
 impl Host {
     /// Boots a host with this name in a network namespace of the lab.
-    pub fn boot(lab: &Lab, namespace: &str, name: &str) -> Self {
+    pub fn boot(lab: &OneNode, namespace: &str, name: &str) -> Self {
         let folder = lab.path(name);
         let root = Root::mount(&folder);
         fs::write(root.0.join("etc/hostname"), format!("{name}\n")).expect("name the host");

@@ -1,7 +1,7 @@
 //! A small virtual machine with the kernel's NFS client and server, which this machine's own kernel may lack.
 //!
 //! It runs in software emulation on this machine's root file system, and takes over the addresses of one machine of a
-//! [`Cloud`]. That machine's cables remain, so the cloud's faults apply.
+//! [`NamespaceFleet`]. That machine's cables remain, so the cloud's faults apply.
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -13,7 +13,7 @@ use std::time::Duration;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
-use super::cloud::Cloud;
+use super::namespace_fleet::NamespaceFleet;
 use super::process::Process;
 use super::{run, wait_within};
 
@@ -23,7 +23,7 @@ pub const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/nfs-guest")
 /// Timeout for the boot and for each command.
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// The interfaces of a [`Cloud`]'s machine. They become `eth0` and `eth1`.
+/// The interfaces of a [`NamespaceFleet`]'s machine. They become `eth0` and `eth1`.
 const INTERFACES: [&str; 2] = ["st", "mg"];
 
 pub struct NfsMachine {
@@ -35,7 +35,7 @@ pub struct NfsMachine {
 
 impl NfsMachine {
     /// Powers the virtual machine on. It has no address until [`NfsMachine::take_over`].
-    pub fn start(cloud: &Cloud, machine: &str) -> Self {
+    pub fn start(cloud: &NamespaceFleet, machine: &str) -> Self {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/fetch-nfs-guest");
         run(&mut Command::new(script));
 
@@ -77,7 +77,7 @@ impl NfsMachine {
     }
 
     /// Moves the machine's addresses, which end in `number`, into the virtual machine.
-    pub fn take_over(&self, cloud: &Cloud, machine: &str, number: usize) {
+    pub fn take_over(&self, cloud: &NamespaceFleet, machine: &str, number: usize) {
         self.run(&format!("hostname {machine}; ip link set lo up"));
         for (index, name) in INTERFACES.iter().enumerate() {
             let network = index + 1;

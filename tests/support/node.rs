@@ -8,8 +8,8 @@ use std::process::Command;
 
 use ha_model::FailReason;
 
+use super::loopback::{Daemon, HOST, Loopback, SECRET};
 use super::process::Process;
-use super::site::{Daemon, HOST, SECRET, Site};
 use super::{program, query, wait_until};
 
 /// The pollsters that run every second and must never wait for libvirt.
@@ -22,7 +22,7 @@ pub const HOUR: f64 = 3600.0;
 
 /// A collector, and the configuration of an agent that uses the libvirt at `uri`.
 pub struct Node {
-    pub site: Site,
+    pub site: Loopback,
     uri: String,
     /// The libvirt timeout in seconds.
     timeout: f64,
@@ -34,7 +34,7 @@ impl Node {
     /// Starts the collector. The agent will poll libvirt's connectivity every 0.5 s, and the instances every
     /// `instances` seconds.
     pub fn new(uri: &str, timeout: f64, instances: f64) -> Self {
-        let site = Site::new();
+        let site = Loopback::new();
         let node = Node {
             _collector: site.collector(),
             site,

@@ -16,7 +16,7 @@ use ha_transport::publisher::amqp::{self, NotifierPublisher};
 use ha_transport::publisher::queue::Queue;
 use ha_wire::Signing;
 
-use super::site::{HOST, SECRET, reading};
+use super::loopback::{HOST, SECRET, reading};
 use super::wait_until;
 
 /// The topic that the publisher sends to.

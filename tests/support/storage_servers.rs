@@ -1,6 +1,6 @@
 //! Real storage for probes and guests: NFS-Ganesha, the iSCSI target tgt, and a FUSE mount that can hang.
 //!
-//! A server runs in a network namespace, given as a path such as `Lab::network` returns. It listens on the standard
+//! A server runs in a network namespace, given as a path such as `OneNode::network` returns. It listens on the standard
 //! port of all addresses there, and has a private `/run`.
 
 use std::fs::{self, File};

@@ -11,7 +11,7 @@ use ha_wire::keys::HostKey;
 use crate::support::diagnostics::DiagnosticReport;
 use crate::support::disk::Disk;
 use crate::support::hypervisor::Hypervisor;
-use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
+use crate::support::one_node::{AgentConfig, Family, HOST, OneNode, verdict};
 use crate::support::process::Process;
 use crate::support::{program, run, run_unchecked, wait_for};
 
@@ -19,13 +19,13 @@ use crate::support::{program, run, run_unchecked, wait_for};
 const NOBODY: u32 = 65534;
 
 /// Runs `--check` on the lab's node.
-fn check(lab: &Lab, config: &Path) -> DiagnosticReport {
+fn check(lab: &OneNode, config: &Path) -> DiagnosticReport {
     let mut command = lab.command("node", &program("ceilometer-polling-ha"));
     DiagnosticReport::by(command.arg("--check").arg("--config-file").arg(config))
 }
 
 /// Runs `--check` with the wall clock shifted by `offset`.
-fn check_at(lab: &Lab, config: &Path, offset: &str) -> DiagnosticReport {
+fn check_at(lab: &OneNode, config: &Path, offset: &str) -> DiagnosticReport {
     let library = run(Command::new("sh").args(["-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"]));
     let mut command = lab.command("node", "env".as_ref());
     command
@@ -49,7 +49,7 @@ fn publishers(urls: &[&str]) -> Vec<String> {
 
 #[test]
 fn check_passes_on_a_healthy_node_and_reports_each_network_fault() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let both = publishers(&["udp://10.77.2.1:4953", "udp://10.77.1.254:4953"]);
     let wanted = AgentConfig {
@@ -295,7 +295,7 @@ fn check_passes_on_a_healthy_node_and_reports_each_network_fault() {
 }
 
 /// Starts an agent as `nobody` without capabilities, with `state` as its state directory.
-fn unprivileged_agent(lab: &Lab, config: &Path, state: &Path) -> Process {
+fn unprivileged_agent(lab: &OneNode, config: &Path, state: &Path) -> Process {
     fs::set_permissions(lab.folder.path(), Permissions::from_mode(0o755)).unwrap();
     chown(state, Some(NOBODY), Some(NOBODY)).unwrap();
     let mut command = lab.command("node", "setpriv".as_ref());
@@ -316,7 +316,7 @@ fn unprivileged_agent(lab: &Lab, config: &Path, state: &Path) -> Process {
 
 #[test]
 fn check_run_as_root_reports_permissions_that_the_agent_lacks() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let state = lab.path("agent");
     let _disk = Disk::of(8 << 20, &state);
     let config = lab.agent_config(&AgentConfig::new(&Family::V4.gateways()));

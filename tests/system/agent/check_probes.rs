@@ -3,11 +3,11 @@
 use std::fs;
 
 use crate::support::diagnostics::DiagnosticReport;
-use crate::support::lab::{AgentConfig, Lab};
+use crate::support::one_node::{AgentConfig, OneNode};
 use crate::support::storage_servers::Iscsi;
 use crate::support::{program, run_unchecked};
 
-fn check(lab: &Lab, config: &AgentConfig) -> DiagnosticReport {
+fn check(lab: &OneNode, config: &AgentConfig) -> DiagnosticReport {
     let mut command = lab.command("node", &program("ceilometer-polling-ha"));
     command.arg("--check").arg("--config-file");
     DiagnosticReport::by(command.arg(lab.agent_config(config)))
@@ -15,7 +15,7 @@ fn check(lab: &Lab, config: &AgentConfig) -> DiagnosticReport {
 
 #[test]
 fn check_and_once_report_each_storage_service_and_path() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _target = Iscsi::start(&lab.network("gw1"));
     let local = program("ceilometer-polling-ha").display().to_string();
     fs::write(lab.path("empty"), "").unwrap();
@@ -55,7 +55,7 @@ fn check_and_once_report_each_storage_service_and_path() {
 
 #[test]
 fn check_suggests_storage_probes_for_instance_disks() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let network = |protocol: &str, name: &str, hosts: &str| {
         format!("type='network'><source protocol='{protocol}' name='{name}'>{hosts}</source>")
     };

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::support::diagnostics::DiagnosticReport;
-use crate::support::lab::{AgentConfig, Lab, gateway_status, verdict};
+use crate::support::one_node::{AgentConfig, OneNode, gateway_status, verdict};
 use crate::support::process::Process;
 use crate::support::{program, query, run, volumes, wait_for, wait_for_value};
 
@@ -15,14 +15,14 @@ const UNIT: &str = include_str!("../../../packaging/systemd/ceilometer-polling-h
 const FIRST: &str = "ceph://10.77.1.11:3300";
 const SECOND: &str = "ceph://10.77.1.12:3300";
 
-fn write(lab: &Lab, name: &str, text: &str) {
+fn write(lab: &OneNode, name: &str, text: &str) {
     let path = lab.path(name);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
 }
 
 /// Configures a node. Unless `disk` is empty, it has a guest with that disk.
-fn configure(lab: &Lab, disk: &str, lines: &str) {
+fn configure(lab: &OneNode, disk: &str, lines: &str) {
     let guest = format!(
         "<domain type='test'><name>guest</name><uuid>00000000-0000-4000-8000-000000000001</uuid>\
          <memory>8192</memory><os><type>hvm</type></os>\
@@ -41,18 +41,18 @@ fn configure(lab: &Lab, disk: &str, lines: &str) {
     });
 }
 
-fn agent(lab: &Lab) -> Command {
+fn agent(lab: &OneNode) -> Command {
     let mut command = lab.command("node", &program("ceilometer-polling-ha"));
     command.env("RUNTIME_DIRECTORY", lab.folder.path());
     command.arg("--config-file").arg(lab.path("agent.conf"));
     command
 }
 
-fn check(lab: &Lab) -> DiagnosticReport {
+fn check(lab: &OneNode) -> DiagnosticReport {
     DiagnosticReport::by(agent(lab).arg("--check"))
 }
 
-fn monitor(lab: &Lab, namespace: &str, port: &str) -> Process {
+fn monitor(lab: &OneNode, namespace: &str, port: &str) -> Process {
     let mut command = lab.command(namespace, "busybox".as_ref());
     command.args(["nc", "-ll", "-p", port, "-e", "printf", r"ceph v2\n\0\0"]);
     let process = Process::start(&mut command, &lab.path(&format!("{namespace}.log")));
@@ -65,7 +65,7 @@ fn monitor(lab: &Lab, namespace: &str, port: &str) -> Process {
 }
 
 /// Runs the unit's commands that make the excerpts, with the lab's directory as the root and the runtime directory.
-fn make_excerpts(lab: &Lab) {
+fn make_excerpts(lab: &OneNode) {
     let root = lab.folder.path().to_str().unwrap();
     let lines = UNIT.lines();
     for script in lines.filter_map(|line| line.strip_prefix("ExecStartPre=-+/bin/sh -c ")) {
@@ -80,7 +80,7 @@ fn make_excerpts(lab: &Lab) {
 
 #[test]
 fn unit_copies_the_monitors_of_the_cluster_that_nova_names_and_no_secret() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     configure(&lab, "", "");
     let path = lab.path("etc/ceph/az1.conf");
     let nova_conf = format!(
@@ -111,7 +111,7 @@ fn unit_copies_the_monitors_of_the_cluster_that_nova_names_and_no_secret() {
 
 #[test]
 fn monitor_responds_on_either_port_whether_the_other_is_closed_or_filtered() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     configure(&lab, "", "");
     write(
         &lab,
@@ -128,7 +128,7 @@ fn monitor_responds_on_either_port_whether_the_other_is_closed_or_filtered() {
 
 #[test]
 fn empty_node_without_storage_only_warns_and_probes_cinders_clusters() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     configure(&lab, "", "");
     write(
         &lab,
@@ -162,7 +162,7 @@ fn empty_node_without_storage_only_warns_and_probes_cinders_clusters() {
 
 #[test]
 fn only_the_cluster_of_a_guests_volume_can_be_a_storage_loss() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let volume = "type='network'><source protocol='rbd' name='volumes/a'><host name='10.77.1.11' port='6789'/></source>";
     configure(
         &lab,
@@ -188,7 +188,7 @@ fn only_the_cluster_of_a_guests_volume_can_be_a_storage_loss() {
 
 #[test]
 fn container_mounts_lead_to_the_nfs_server_of_a_guest_and_of_novas_directory() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
     write(
         &lab,

@@ -15,7 +15,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::support::lab::{AgentConfig, HOST, Lab};
+use crate::support::one_node::{AgentConfig, HOST, OneNode};
 use crate::support::process::Process;
 use crate::support::{program, query, run, run_unchecked, status, wait_for, wait_for_value};
 
@@ -24,7 +24,7 @@ const UNAVAILABLE: &str = "unknown:unavailable";
 
 /// A node whose agent receives the host's mounts and unmounts in a namespace of its own, as under its systemd unit.
 struct Node {
-    lab: Lab,
+    lab: OneNode,
     /// A shared mount, since the machine's root may be private.
     state: PathBuf,
     instances: PathBuf,
@@ -32,7 +32,7 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let lab = Lab::new();
+        let lab = OneNode::new();
         let state = lab.path("nova");
         let instances = state.join("instances");
         let own_directory = lab.path("filer:/nova").join(UUID);
@@ -134,7 +134,7 @@ struct Decider {
 }
 
 impl Decider {
-    fn of(lab: &Lab) -> Self {
+    fn of(lab: &OneNode) -> Self {
         let runtime = Runtime::new().unwrap();
         let url = Secret::new(format!("sqlite:///{}", lab.database().display()));
         let loaded = ha_config::load(Purpose::Everything, &[], &[], "ctl", true).unwrap();

@@ -24,8 +24,8 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use tempfile::TempDir;
 
+use crate::support::loopback::{Daemon, HOST, Loopback, SECRET};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, SECRET, Site};
 use crate::support::{program, query, run, wait_for, wait_until};
 
 /// Plug-in timeout: long enough for a shell to start on a busy machine, but short enough to keep the tests fast.
@@ -633,7 +633,7 @@ fn with_name(command: &Path, code: &str, scripts: &ScriptDir) -> PathBuf {
 
 // ------------------------------------------------------------------ in the agent
 
-fn agent_files(site: &Site, plugins: &str, sources: &str) -> PathBuf {
+fn agent_files(site: &Loopback, plugins: &str, sources: &str) -> PathBuf {
     let (config, pipeline) = (site.path("agent.conf"), site.path("pipeline_ha.yaml"));
     fs::write(
         &pipeline,
@@ -665,7 +665,7 @@ fn source(name: &str, interval: f64, meters: &str) -> String {
     )
 }
 
-fn samples_of(site: &Site, meter: &str) -> u64 {
+fn samples_of(site: &Loopback, meter: &str) -> u64 {
     site.number(&format!(
         "SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = '{meter}'"
     ))
@@ -674,7 +674,7 @@ fn samples_of(site: &Site, meter: &str) -> u64 {
 #[test]
 fn misbehaving_plugins_do_not_delay_other_pollsters() {
     let _guard = serialize();
-    let site = Site::new();
+    let site = Loopback::new();
     let scripts = ScriptDir::new();
     let sleeper = sleep_marker("misbehave");
     let mut plugins = "timeout = 1\n".to_owned();
@@ -780,7 +780,7 @@ fn misbehaving_plugins_do_not_delay_other_pollsters() {
 #[test]
 fn plugins_die_when_the_agent_stops_or_is_killed() {
     let _guard = serialize();
-    let site = Site::new();
+    let site = Loopback::new();
     let scripts = ScriptDir::new();
     let sleeper = sleep_marker("takes along");
     let command = scripts.script("hangs", &format!("exec sleep {sleeper}"));
@@ -813,7 +813,7 @@ fn plugins_die_when_the_agent_stops_or_is_killed() {
 #[test]
 fn plugins_do_not_inherit_a_non_root_agents_capabilities() {
     let _guard = serialize();
-    let site = Site::new();
+    let site = Loopback::new();
     let scripts = ScriptDir::new();
     let command = scripts.script(
         "caps",
@@ -857,7 +857,7 @@ echo \"{\\\"meter\\\": \\\"caps\\\", \\\"type\\\": \\\"gauge\\\", \\\"unit\\\": 
 #[test]
 fn check_config_lists_plugins_with_their_effective_timeout() {
     let _guard = serialize();
-    let site = Site::new();
+    let site = Loopback::new();
     let plugins = "pollster = slow nagios /opt/check -p hunter2\npollster = unused json /opt/other";
     let sources = source("own", 2.0, "slow, slow.*");
     let config = agent_files(&site, plugins, &sources);

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use ha_support::clock;
 
+use crate::support::loopback::{HOST, Loopback};
 use crate::support::process::Process;
 use crate::support::publishing::accepted;
-use crate::support::site::{HOST, Site};
 use crate::support::{mariadb, program, rabbitmq, run, wait_until};
 
 /// The default number of kills.
@@ -33,7 +33,7 @@ enum Victim {
 
 /// All components that a reading passes through.
 struct Deployment {
-    site: Site,
+    site: Loopback,
     broker: rabbitmq::Server,
     database: mariadb::Server,
     agent: Option<Process>,
@@ -43,7 +43,7 @@ struct Deployment {
 impl Deployment {
     fn start() -> Self {
         let mut deployment = Deployment {
-            site: Site::new(),
+            site: Loopback::new(),
             broker: rabbitmq::Server::start(),
             database: mariadb::Server::start(),
             agent: None,

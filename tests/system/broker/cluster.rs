@@ -2,9 +2,9 @@
 
 use ha_config::pipeline::DeliveryPolicy;
 
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::publishing::{Publishing, TOPIC};
 use crate::support::rabbitmq::{Server, url_of_cluster};
-use crate::support::site::{Daemon, Site};
 use crate::support::wait_until;
 
 const QUORUM: &str = "rabbit_quorum_queue = true";
@@ -14,7 +14,7 @@ fn killing_a_cluster_node_loses_no_readings() {
     let mut members = Server::start_cluster();
     let running = members[0].eval("length(rabbit_nodes:all_running())");
     assert_eq!(running, "3");
-    let (url, site) = (url_of_cluster(&members), Site::new());
+    let (url, site) = (url_of_cluster(&members), Loopback::new());
     let _collector = site.collector_with(&format!(
         "topics = {TOPIC}\n[DEFAULT]\ntransport_url = {url}\n[oslo_messaging_rabbit]\n{QUORUM}"
     ));

@@ -12,10 +12,10 @@ use tokio::sync::watch;
 
 use crate::ceilometer::run_script;
 use crate::support::broker::{Client, EXCHANGE, TOPIC, body};
+use crate::support::loopback::{Daemon, Loopback, reading};
 use crate::support::process::Process;
 use crate::support::publishing::{self, Publishing, QUEUE};
 use crate::support::rabbitmq::{Server, USER, VHOST};
-use crate::support::site::{Daemon, Site, reading};
 use crate::support::{wait_for, wait_until};
 
 const QUORUM: &str = "rabbit_quorum_queue = true";
@@ -33,13 +33,13 @@ fn broker_lines(url: &str, options: &str) -> String {
     format!("[DEFAULT]\ntransport_url = {url}\n[oslo_messaging_rabbit]\n{options}\n")
 }
 
-fn collector(site: &Site, url: &str, options: &str) -> Process {
+fn collector(site: &Loopback, url: &str, options: &str) -> Process {
     let collector = site.collector_with(&broker_lines(url, options));
     wait_until_consuming(site, &collector);
     collector
 }
 
-fn wait_until_consuming(site: &Site, collector: &Process) {
+fn wait_until_consuming(site: &Loopback, collector: &Process) {
     let series = format!("broker_connected{{topic=\"{TOPIC}\"}}");
     wait_until("the collector to consume", || {
         (site.metric(Daemon::Collector, &series) == 1)
@@ -49,7 +49,7 @@ fn wait_until_consuming(site: &Site, collector: &Process) {
 }
 
 /// Whether the host has a current state, which proves that its readings arrived through the live queue.
-fn has_state(site: &Site, host: &str) -> bool {
+fn has_state(site: &Loopback, host: &str) -> bool {
     site.number(&format!(
         "SELECT count(*) FROM ha_present WHERE host = '{host}'"
     )) > 0
@@ -82,7 +82,7 @@ fn ceilometer_can_publish_with_any_queue_type_if_the_collector_declared_first() 
         (QUORUM, "?rabbit_quorum_queue=true"),
         (DURABLE, ""),
     ] {
-        let site = Site::new();
+        let site = Loopback::new();
         let collector = collector(&site, &url, our_options);
         let sent = run_script(
             "notify.py",
@@ -100,7 +100,7 @@ fn ceilometer_can_publish_with_any_queue_type_if_the_collector_declared_first() 
 
 #[test]
 fn the_fallback_exchange_interoperates_with_a_shared_exchange_created_later() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let (url, client) = (server.url(), Client::of(&server));
     let collector = collector(&site, &url, DURABLE);
     let mut early = publish_one(&url, DURABLE);
@@ -216,8 +216,8 @@ mod long {
     use std::process::Command;
 
     use super::*;
+    use crate::support::loopback::HOST;
     use crate::support::program;
-    use crate::support::site::HOST;
 
     #[test]
     fn rabbitmq_4_3_defaults_need_no_configuration() {
@@ -228,7 +228,7 @@ mod long {
         let (url, client) = (server.url(), Client::of(&server));
         for options in ["", DURABLE, QUORUM] {
             let mut publishing = publish_one(&url, options);
-            let site = Site::new();
+            let site = Loopback::new();
             let collector = collector(&site, &url, options);
             publishing.push(1);
             site.wait_for_samples("n", 2);
@@ -271,7 +271,7 @@ mod long {
     /// A function that returns the path of a program, by name, in one particular version.
     type Version = fn(&str) -> PathBuf;
 
-    fn start_collector(site: &Site, version: Version, lines: &str) -> Process {
+    fn start_collector(site: &Loopback, version: Version, lines: &str) -> Process {
         let mut command = Command::new(version("ceilometer-collector-ha"));
         command
             .arg("--config-file")
@@ -282,7 +282,7 @@ mod long {
         process
     }
 
-    fn start_agent(site: &Site, version: Version, lines: &str) -> Process {
+    fn start_agent(site: &Loopback, version: Version, lines: &str) -> Process {
         let (config, pipeline) = (site.agent_config(), site.path("pipeline_ha.yaml"));
         let text = fs::read_to_string(&pipeline).unwrap();
         fs::write(pipeline, text.replace(&site.url(), "notifier://")).unwrap();
@@ -309,7 +309,7 @@ mod long {
             // version goes first.
             pairs.rotate_left(is_agent_first.into());
             for (agent_version, collector_version) in pairs {
-                let site = Site::new();
+                let site = Loopback::new();
                 let early = is_agent_first.then(|| {
                     let agent = start_agent(&site, agent_version, &lines);
                     site.wait_for_health(Daemon::Agent);

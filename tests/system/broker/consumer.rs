@@ -9,28 +9,28 @@ use lapin::options::QueueDeclareOptions;
 use nix::sys::signal::Signal;
 
 use crate::support::broker::{Client, TOPIC, body, body_with};
+use crate::support::loopback::{Daemon, Lock, Loopback, SECRET, reading, signed};
 use crate::support::process::Process;
 use crate::support::rabbitmq::{Server, USER, VHOST};
-use crate::support::site::{Daemon, Lock, SECRET, Site, reading, signed};
 use crate::support::{program, query, run, wait_for, wait_until};
 
 /// Starts a collector that consumes from this broker.
-fn collector(site: &Site, server: &Server, lines: &str) -> Process {
+fn collector(site: &Loopback, server: &Server, lines: &str) -> Process {
     let url = server.url();
     site.collector_with(&format!("{lines}\n[DEFAULT]\ntransport_url = {url}"))
 }
 
-fn of_topic(site: &Site, name: &str) -> u64 {
+fn of_topic(site: &Loopback, name: &str) -> u64 {
     site.metric(Daemon::Collector, &format!("{name}{{topic=\"{TOPIC}\"}}"))
 }
 
-fn wait_until_consuming(site: &Site) {
+fn wait_until_consuming(site: &Loopback) {
     wait_for("the topic to be consumed", || {
         (of_topic(site, "broker_connected") == 1).then_some(())
     });
 }
 
-fn wait_until_not_consuming(site: &Site) {
+fn wait_until_not_consuming(site: &Loopback) {
     wait_for("the topic not to be consumed", || {
         (of_topic(site, "broker_connected") == 0).then_some(())
     });
@@ -44,11 +44,11 @@ fn quarantine() -> String {
     format!("{TOPIC}.quarantine")
 }
 
-fn samples(site: &Site) -> u64 {
+fn samples(site: &Loopback) -> u64 {
     site.number("SELECT count(*) FROM sample")
 }
 
-fn wait_until_stored(site: &Site, count: u64) {
+fn wait_until_stored(site: &Loopback, count: u64) {
     wait_until("all to be stored", || match samples(site) {
         stored if stored == count => Ok(()),
         stored => Err(format!("{stored} of {count} samples")),
@@ -56,7 +56,7 @@ fn wait_until_stored(site: &Site, count: u64) {
 }
 
 /// Waits for the collector's metrics, which count an acknowledgement only after it was sent.
-fn wait_until_acks_counted(site: &Site) {
+fn wait_until_acks_counted(site: &Loopback) {
     wait_for("all answers to be counted", || {
         (of_topic(site, "deliveries_unacknowledged") == 0).then_some(())
     });
@@ -95,7 +95,7 @@ fn goldens() -> (Vec<Vec<u8>>, BTreeSet<String>) {
 
 #[test]
 fn recorded_ceilometer_messages_are_stored_or_quarantined() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     let _collector = collector(&site, &server, "");
     wait_until_consuming(&site);
@@ -142,7 +142,7 @@ fn current_ceilometer_samples_are_stored_as_history() {
         "rabbit://{USER}:plain-password@127.0.0.1:{}/{VHOST}",
         server.port()
     );
-    let site = Site::new();
+    let site = Loopback::new();
     let secret = crate::ceilometer::secret();
     let _collector = site.collector_with(&format!(
         "[DEFAULT]\ntransport_url = {url}\n[publisher]\ntelemetry_secret = {}",
@@ -169,7 +169,7 @@ fn current_ceilometer_samples_are_stored_as_history() {
 
 #[test]
 fn acks_wait_for_the_commit_and_prefetch_is_respected() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     let _collector = collector(&site, &server, "prefetch = 5");
     wait_until_consuming(&site);
@@ -200,7 +200,7 @@ fn acks_wait_for_the_commit_and_prefetch_is_respected() {
 
 #[test]
 fn invalid_body_is_quarantined_once_and_its_valid_messages_are_stored() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     let running = collector(&site, &server, "");
     wait_until_consuming(&site);
@@ -245,7 +245,7 @@ fn invalid_body_is_quarantined_once_and_its_valid_messages_are_stored() {
 #[test]
 fn a_collector_that_is_killed_loses_nothing_and_stores_nothing_twice() {
     const COUNT: u64 = 3000;
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     let running = collector(&site, &server, "batch_size = 40");
     wait_until_consuming(&site);
@@ -272,7 +272,7 @@ fn a_collector_that_is_killed_loses_nothing_and_stores_nothing_twice() {
 fn two_collectors_share_the_work_and_store_everything_once() {
     const COUNT: u64 = 2000;
     let server = Server::start();
-    let (site, other) = (Site::new(), Site::new());
+    let (site, other) = (Loopback::new(), Loopback::new());
     let client = Client::of(&server);
     let _one = collector(&site, &server, "prefetch = 4");
     let database = site.database();
@@ -297,7 +297,7 @@ fn two_collectors_share_the_work_and_store_everything_once() {
 #[test]
 fn shutdown_acknowledges_stored_deliveries_and_requeues_the_rest() {
     const COUNT: u64 = 4000;
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     let running = collector(&site, &server, "prefetch = 4");
     wait_until_consuming(&site);
@@ -334,7 +334,7 @@ fn shutdown_acknowledges_stored_deliveries_and_requeues_the_rest() {
 }
 
 /// Whether `/readyz` reports the topic as not consumed, with this text.
-fn is_unready(site: &Site, expected: &str) -> bool {
+fn is_unready(site: &Loopback, expected: &str) -> bool {
     let (code, text) = site.get(Daemon::Collector, "/readyz").expect("an answer");
     code == 503
         && text.contains(&format!("topic {TOPIC} has not been consumed"))
@@ -342,13 +342,13 @@ fn is_unready(site: &Site, expected: &str) -> bool {
 }
 
 /// Sends a reading over UDP, bypassing the broker, and waits until it is stored.
-fn store_by_udp(site: &Site, seq: u64) {
+fn store_by_udp(site: &Loopback, seq: u64) {
     site.store_one(&reading("node-udp", seq));
 }
 
 #[test]
 fn broker_outages_do_not_affect_udp_and_the_consumer_reconnects() {
-    let (mut server, site) = (Server::start(), Site::new());
+    let (mut server, site) = (Server::start(), Loopback::new());
     server.stop();
     let running = collector(&site, &server, "");
     store_by_udp(&site, 1);
@@ -400,7 +400,7 @@ fn broker_outages_do_not_affect_udp_and_the_consumer_reconnects() {
 
 #[test]
 fn hung_broker_is_detected_and_blocks_neither_udp_nor_shutdown() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let running = collector(&site, &server, "");
     wait_until_consuming(&site);
     server.signal(Signal::SIGSTOP);
@@ -416,7 +416,7 @@ fn hung_broker_is_detected_and_blocks_neither_udp_nor_shutdown() {
 
 #[test]
 fn a_queue_that_was_deleted_is_declared_again() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     let running = collector(&site, &server, "");
     wait_until_consuming(&site);
@@ -436,7 +436,7 @@ fn a_queue_that_was_deleted_is_declared_again() {
 
 #[test]
 fn existing_queue_with_other_properties_is_used_unchanged() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     client.declare(QueueDeclareOptions {
         durable: true,
@@ -459,7 +459,7 @@ fn existing_queue_with_other_properties_is_used_unchanged() {
 #[test]
 fn history_backlog_does_not_delay_the_current_state() {
     const BACKLOG: u64 = 12_000;
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     let _collector = collector(&site, &server, "");
     wait_until_consuming(&site);
@@ -480,7 +480,7 @@ fn history_backlog_does_not_delay_the_current_state() {
 
 #[test]
 fn messages_queued_before_startup_do_not_update_the_current_state() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     let first = collector(&site, &server, "");
     wait_until_consuming(&site);
@@ -504,7 +504,7 @@ fn messages_queued_before_startup_do_not_update_the_current_state() {
 /// Replays the notifications that Nova published while an instance moved across three hosts; see src/wire/nova.rs.
 #[test]
 fn nova_notifications_become_events_and_still_reach_other_listeners() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let client = Client::of(&server);
     let ceilometers = "notifications.info";
     client.declare_at("nova", ceilometers, QueueDeclareOptions::default());

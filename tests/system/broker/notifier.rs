@@ -18,9 +18,9 @@ use lapin::types::{AMQPValue, FieldTable};
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::publishing::{PATH, Publishing, QUEUE, TOPIC};
 use crate::support::rabbitmq::{START_LIMIT, Server};
-use crate::support::site::{Daemon, Site};
 use crate::support::{wait_until, wait_within};
 
 const DURABLE: &str = "amqp_durable_queues = true";
@@ -551,7 +551,7 @@ fn shutdown_sends_queued_readings_and_ends_within_the_drain_limit() {
 // --- in the agent
 
 /// Configures an agent with this broker and these publishers, and returns the configuration's path.
-fn agent_files(site: &Site, server: &Server, publishers: &[&str]) -> std::path::PathBuf {
+fn agent_files(site: &Loopback, server: &Server, publishers: &[&str]) -> std::path::PathBuf {
     let config = site.agent_config();
     let mut text = fs::read_to_string(&config).unwrap();
     write!(text, "[DEFAULT]\ntransport_url = {}\n", server.url()).unwrap();
@@ -560,7 +560,7 @@ fn agent_files(site: &Site, server: &Server, publishers: &[&str]) -> std::path::
     config
 }
 
-fn write_pipeline(site: &Site, publishers: &[&str]) {
+fn write_pipeline(site: &Loopback, publishers: &[&str]) {
     let publishers: Vec<String> = publishers.iter().map(|url| format!("'{url}'")).collect();
     let text = format!(
         "sources:\n    - {{name: ha_source, interval: 0.5, meters: [storage_connectivity, compute.heartbeat], sinks: [ha_sink]}}\nsinks:\n    - {{name: ha_sink, publishers: [{}]}}\n",
@@ -569,7 +569,7 @@ fn write_pipeline(site: &Site, publishers: &[&str]) {
     fs::write(site.path("pipeline_ha.yaml"), text).unwrap();
 }
 
-fn start_agent(site: &Site, config: &std::path::Path) -> crate::support::process::Process {
+fn start_agent(site: &Loopback, config: &std::path::Path) -> crate::support::process::Process {
     let mut command = std::process::Command::new(crate::support::program("ceilometer-polling-ha"));
     let agent = crate::support::process::Process::start(
         command.arg("--config-file").arg(config),
@@ -579,13 +579,13 @@ fn start_agent(site: &Site, config: &std::path::Path) -> crate::support::process
     agent
 }
 
-fn heartbeats(site: &Site) -> u64 {
+fn heartbeats(site: &Loopback) -> u64 {
     site.number("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'compute.heartbeat'")
 }
 
 #[test]
 fn hung_broker_is_logged_and_does_not_delay_polling_udp_or_shutdown() {
-    let (site, server) = (Site::new(), Server::start());
+    let (site, server) = (Loopback::new(), Server::start());
     let _collector = site.collector();
     let config = agent_files(&site, &server, &[&site.url(), "notifier://?policy=queue"]);
     let agent = start_agent(&site, &config);
@@ -628,7 +628,7 @@ fn hung_broker_is_logged_and_does_not_delay_polling_udp_or_shutdown() {
 
 #[test]
 fn reload_adds_changes_and_removes_a_notifier_publisher() {
-    let (site, mut server) = (Site::new(), Server::start());
+    let (site, mut server) = (Loopback::new(), Server::start());
     let _collector = site.collector();
     let config = agent_files(&site, &server, &[&site.url()]);
     let agent = start_agent(&site, &config);

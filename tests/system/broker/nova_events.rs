@@ -7,8 +7,8 @@ use lapin::options::QueueDeclareOptions;
 use serde_json::{Value, json};
 
 use crate::support::broker::Client;
+use crate::support::loopback::Loopback;
 use crate::support::rabbitmq::Server;
-use crate::support::site::Site;
 use crate::support::{program, run, wait_for_value};
 
 #[test]
@@ -55,7 +55,7 @@ fn events_describe_reverted_migrations_failed_attempts_and_service_changes() {
         (service("service.delete", true, true, None), "the compute service of n3 was deleted"),
     ];
 
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     let url = server.url();
     let collector = site.collector_with(&format!(
         "notifier = no\nnotification_topics = notifications\n[DEFAULT]\ntransport_url = {url}-other\nnova_control_exchange = east\n\

@@ -8,12 +8,12 @@ use std::time::Duration;
 use ha_support::clock;
 use nix::sys::signal::Signal;
 
+use crate::support::loopback::{Lock, Loopback, SECRET};
 use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
-use crate::support::site::{Lock, SECRET, Site};
 use crate::support::{program, query, wait_until};
 
-fn agent(site: &Site, server: &Server, host: &str) -> Process {
+fn agent(site: &Loopback, server: &Server, host: &str) -> Process {
     let pipeline = "sources:\n  - {name: s, interval: 1, meters: [compute.heartbeat], sinks: [k]}\n\
                     sinks:\n  - {name: k, publishers: ['notifier://?policy=drop']}\n";
     fs::write(site.path("pipeline_ha.yaml"), pipeline).unwrap();
@@ -33,7 +33,7 @@ fn agent(site: &Site, server: &Server, host: &str) -> Process {
 /// Waits until hosts `a` and `b` have the expected heartbeat verdicts and at least `seconds` have passed. Fails if a
 /// host is reported as silent in the meantime, unless that is its expected verdict.
 #[track_caller]
-fn wait_for(site: &Site, expected: [&str; 2], seconds: u64) {
+fn wait_for(site: &Loopback, expected: [&str; 2], seconds: u64) {
     let until = clock::now() + Duration::from_secs(seconds);
     let sql = "SELECT coalesce(reason, verdict) AS state FROM ha_present \
                WHERE meter = 'compute.heartbeat' ORDER BY host";
@@ -50,7 +50,7 @@ fn wait_for(site: &Site, expected: [&str; 2], seconds: u64) {
 
 #[test]
 fn no_host_is_reported_silent_when_the_broker_or_a_consumer_hangs() {
-    let (server, site, other) = (Server::start(), Site::new(), Site::new());
+    let (server, site, other) = (Server::start(), Loopback::new(), Loopback::new());
     let lines = format!(
         "[database]\nconnection = sqlite:///{}\n[DEFAULT]\ntransport_url = {}\n",
         site.database().display(),

@@ -15,9 +15,9 @@ use lapin::options::BasicGetOptions;
 use serde_json::Value as Json;
 
 use crate::support::disk::Disk;
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
-use crate::support::site::{Daemon, Site};
 use crate::support::{run, wait_until};
 
 const QUEUE: &str = "metering_ha.sample";
@@ -33,7 +33,7 @@ struct Consumed {
 }
 
 /// Configures an agent that publishes over UDP and to RabbitMQ, with a disk spool.
-fn configure(site: &Site, server: &Server) -> PathBuf {
+fn configure(site: &Loopback, server: &Server) -> PathBuf {
     let config = site.agent_config();
     let mut text = fs::read_to_string(&config).unwrap();
     write!(text, "[DEFAULT]\ntransport_url = {}\n", server.url()).unwrap();
@@ -50,7 +50,7 @@ fn configure(site: &Site, server: &Server) -> PathBuf {
     config
 }
 
-fn start(site: &Site, config: &Path) -> Process {
+fn start(site: &Loopback, config: &Path) -> Process {
     let mut command = Command::new(crate::support::program("ceilometer-polling-ha"));
     let agent = Process::start(
         command.arg("--config-file").arg(config),
@@ -60,18 +60,18 @@ fn start(site: &Site, config: &Path) -> Process {
     agent
 }
 
-fn of_path(site: &Site, name: &str) -> u64 {
+fn of_path(site: &Loopback, name: &str) -> u64 {
     site.metric(Daemon::Agent, &format!("{name}{{publisher=\"{PATH}\"}}"))
 }
 
-fn lost(site: &Site, reason: &str) -> u64 {
+fn lost(site: &Loopback, reason: &str) -> u64 {
     let series =
         format!("publisher_spool_lost_readings_total{{publisher=\"{PATH}\",reason=\"{reason}\"}}");
     site.metric(Daemon::Agent, &series)
 }
 
 /// Waits until a metric of the agent's RabbitMQ publisher satisfies `condition`.
-fn wait_for_metric(site: &Site, name: &str, condition: impl Fn(u64) -> bool) -> u64 {
+fn wait_for_metric(site: &Loopback, name: &str, condition: impl Fn(u64) -> bool) -> u64 {
     wait_until(name, || match of_path(site, name) {
         value if condition(value) => Ok(value),
         value => Err(format!("{value}")),
@@ -79,7 +79,7 @@ fn wait_for_metric(site: &Site, name: &str, condition: impl Fn(u64) -> bool) -> 
 }
 
 /// The readings in a stopped agent's spool, read from a copy.
-fn spooled(site: &Site) -> Vec<ReadingId> {
+fn spooled(site: &Loopback) -> Vec<ReadingId> {
     let dir = folder_of(&site.path("agent"), PATH);
     let copy = tempfile::tempdir().unwrap();
     for entry in fs::read_dir(dir).unwrap() {
@@ -137,12 +137,12 @@ fn consume(server: &Server) -> Vec<Consumed> {
     })
 }
 
-fn heartbeats(site: &Site) -> u64 {
+fn heartbeats(site: &Loopback) -> u64 {
     site.number("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'compute.heartbeat'")
 }
 
 /// Waits until four more heartbeats have arrived over UDP.
-fn wait_for_udp(site: &Site) {
+fn wait_for_udp(site: &Loopback) {
     let before = heartbeats(site);
     wait_until("readings over UDP", || match heartbeats(site) - before {
         4.. => Ok(()),
@@ -166,7 +166,7 @@ fn wait_for_live(server: &Server) {
 
 #[test]
 fn spooled_readings_survive_kills_and_arrive_once_in_order() {
-    let (site, mut server) = (Site::new(), Server::start());
+    let (site, mut server) = (Loopback::new(), Server::start());
     let _collector = site.collector();
     let config = configure(&site, &server);
     server.stop();
@@ -219,7 +219,7 @@ fn spooled_readings_survive_kills_and_arrive_once_in_order() {
 
 #[test]
 fn shutdown_spools_pending_readings_without_waiting_for_the_broker() {
-    let (site, mut server) = (Site::new(), Server::start());
+    let (site, mut server) = (Loopback::new(), Server::start());
     let config = configure(&site, &server);
     server.stop();
     let agent = start(&site, &config);
@@ -237,7 +237,7 @@ fn shutdown_spools_pending_readings_without_waiting_for_the_broker() {
 
 #[test]
 fn frozen_or_full_disk_does_not_delay_live_readings_and_the_spool_recovers() {
-    let (site, mut server) = (Site::new(), Server::start());
+    let (site, mut server) = (Loopback::new(), Server::start());
     let mut disk = Disk::of(16 << 20, &site.path("agent"));
     let _collector = site.collector();
     let config = configure(&site, &server);
@@ -298,7 +298,7 @@ fn frozen_or_full_disk_does_not_delay_live_readings_and_the_spool_recovers() {
 
 #[test]
 fn read_only_disk_is_logged_and_delays_no_live_readings() {
-    let (site, server) = (Site::new(), Server::start());
+    let (site, server) = (Loopback::new(), Server::start());
     let disk = Disk::at(&site.path("agent"));
     let _collector = site.collector();
     let config = configure(&site, &server);

@@ -7,16 +7,16 @@ use std::process::Command;
 use serde_json::Value as Json;
 
 use crate::support::broker::Client;
+use crate::support::loopback::Loopback;
 use crate::support::process::Process;
 use crate::support::publishing::QUEUE;
 use crate::support::rabbitmq::Server;
 use crate::support::releases::{fixture, fixture_path, releases_with};
-use crate::support::site::Site;
 use crate::support::{program, run, wait_until};
 
 /// Starts an agent on a copy of the spool. The agent's clock is set to `time`, because it would otherwise discard the
 /// readings as more than a day old.
-fn start_agent(site: &Site, server: &Server, spool: &Path, time: &str) -> Process {
+fn start_agent(site: &Loopback, server: &Server, spool: &Path, time: &str) -> Process {
     let config = site.agent_config();
     let pipeline = site.path("pipeline_ha.yaml");
     let text = fs::read_to_string(&pipeline).unwrap();
@@ -65,7 +65,7 @@ fn spools_written_by_earlier_releases_are_delivered_completely() {
             .map(|it| serde_json::from_str(it).unwrap())
             .collect();
         let time = expected.last().unwrap()["timestamp"].as_str().unwrap();
-        let site = Site::new();
+        let site = Loopback::new();
         let agent = start_agent(&site, &server, &fixture_path(release, "spool"), time);
         let mut delivered = Vec::new();
         for reading in &expected {

@@ -9,13 +9,13 @@ use ha_model::Secret;
 use ha_wire::{Verifier, Via};
 use nix::sys::signal::Signal;
 
+use crate::support::loopback::{Daemon, HOST, Loopback, SECRET};
 use crate::support::mariadb::Server;
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, SECRET, Site};
 use crate::support::{program, run, run_unchecked, wait_for, wait_until};
 
 /// Starts the site's agent with the compact format, publishing to `url`.
-fn agent(site: &Site, url: &str) -> Process {
+fn agent(site: &Loopback, url: &str) -> Process {
     let (config, pipeline) = (site.agent_config(), site.path("pipeline_ha.yaml"));
     let text = fs::read_to_string(&pipeline).unwrap();
     let compact = format!("{url}?format=compact");
@@ -25,13 +25,13 @@ fn agent(site: &Site, url: &str) -> Process {
     Process::start(command, &site.path("agent.log"))
 }
 
-fn rounds(site: &Site) -> u64 {
+fn rounds(site: &Loopback) -> u64 {
     site.number("SELECT rounds FROM ha_present WHERE meter = 'storage_connectivity'")
 }
 
 #[test]
 fn an_agent_sends_its_polls_in_one_frame() {
-    let site = Site::new();
+    let site = Loopback::new();
     let socket = UdpSocket::bind((site.ip, 0)).unwrap();
     let limit = Some(Duration::from_secs(30));
     socket.set_read_timeout(limit).unwrap();
@@ -51,7 +51,7 @@ fn an_agent_sends_its_polls_in_one_frame() {
 
 #[test]
 fn unchanged_host_stays_current_after_collector_restart_and_silence_is_detected() {
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector();
     let agent = agent(&site, &site.url());
     site.wait_for_agent(0);
@@ -80,7 +80,7 @@ fn unchanged_host_stays_current_after_collector_restart_and_silence_is_detected(
 
 #[test]
 fn repeated_frames_are_refused_once_the_secret_has_changed() {
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector();
     let _agent = agent(&site, &site.url());
     site.wait_for_agent(0);
@@ -95,7 +95,7 @@ fn repeated_frames_are_refused_once_the_secret_has_changed() {
 
 /// Simulates a small fleet with each kind of fault. Returns the collector and a function that builds the command to
 /// verify the stored data.
-fn simulate(site: &Site, lines: &str) -> (Process, impl Fn() -> Command + use<>) {
+fn simulate(site: &Loopback, lines: &str) -> (Process, impl Fn() -> Command + use<>) {
     let (config, manifest) = (site.collector_config(lines), site.path("sent.json"));
     let command = move |name: &str, arguments: &str| {
         let mut command = Command::new(program(name));
@@ -127,7 +127,7 @@ fn simulate(site: &Site, lines: &str) -> (Process, impl Fn() -> Command + use<>)
 
 #[test]
 fn a_simulated_fleet_is_stored_with_its_history_on_sqlite() {
-    let site = Site::new();
+    let site = Loopback::new();
     let (collector, verify) = simulate(&site, "");
     assert!(collector.terminate().success());
     let delete = "DELETE FROM sample WHERE resource_id IN \
@@ -140,7 +140,7 @@ fn a_simulated_fleet_is_stored_with_its_history_on_sqlite() {
 
 #[test]
 fn a_simulated_fleet_is_stored_with_its_history_on_mariadb() {
-    let (site, server) = (Site::new(), Server::start());
+    let (site, server) = (Loopback::new(), Server::start());
     let lines = format!("[database]\nconnection = {}", server.url());
     let (_collector, _) = simulate(&site, &lines);
     assert_eq!(site.metric(Daemon::Collector, "store_errors_total"), 0);

@@ -10,12 +10,12 @@ use ha_support::clock;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
+use crate::support::loopback::{Daemon, EPOCH, HOST, Lock, Loopback, reading, signed};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, EPOCH, HOST, Lock, Site, reading, signed};
 use crate::support::store::block;
 use crate::support::{program, query, run, run_unchecked, sqlite3, wait_for, wait_until};
 
-fn compute_ha(site: &Site, arguments: &[&str]) -> Output {
+fn compute_ha(site: &Loopback, arguments: &[&str]) -> Output {
     let mut command = Command::new(program("compute-ha"));
     let config = site.path("collector.conf");
     run_unchecked(command.args(arguments).arg("--config-file").arg(config))
@@ -32,7 +32,7 @@ fn outcome(output: &Output) -> (i32, String, String) {
 }
 
 /// Runs SQL on the collector's database, usually to simulate the passing of time.
-fn execute(site: &Site, sql: &str) {
+fn execute(site: &Loopback, sql: &str) {
     run(sqlite3(&site.database()).arg(sql));
 }
 
@@ -43,7 +43,7 @@ const BEAT: &str = "    - name: beat
 
 #[test]
 fn duplicate_host_name_makes_the_state_unknown_until_it_is_resolved() {
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector();
     let first = site.agent();
     site.wait_for_agent(0);
@@ -119,7 +119,7 @@ fn later(at: UtcTime, seconds: f64) -> UtcTime {
 }
 
 /// A host's storage state as a decider reads it, using the documented query.
-fn read(site: &Site, host: &str) -> Json {
+fn read(site: &Loopback, host: &str) -> Json {
     let rows = query(&site.database(), block("present").unwrap());
     let row = rows.into_iter().find(|row| row["host"] == host);
     row.unwrap_or_default()
@@ -141,7 +141,7 @@ fn each_second(host: &str, seq: u64, volume: i64) -> Reading {
 }
 
 /// Waits until the documented query returns this verdict for a host, calling `on_poll` before each attempt.
-fn wait_for_verdict(site: &Site, host: &str, verdict: &str, mut on_poll: impl FnMut()) {
+fn wait_for_verdict(site: &Loopback, host: &str, verdict: &str, mut on_poll: impl FnMut()) {
     wait_until("a verdict", || {
         on_poll();
         match read(site, host) {
@@ -153,7 +153,7 @@ fn wait_for_verdict(site: &Site, host: &str, verdict: &str, mut on_poll: impl Fn
 
 /// Sends new storage readings for a host until its verdict matches them. Returns the last reading.
 fn report_until_verdict(
-    site: &Site,
+    site: &Loopback,
     host: &str,
     from: u64,
     volume: i64,
@@ -172,10 +172,10 @@ fn report_until_verdict(
 /// Kills an agent while the collector can't store its last readings. `hold` stalls the collector and returns a function
 /// that resumes it.
 fn kill_agent_during_stall(
-    hold: impl for<'a> FnOnce(&'a Site, &'a Process) -> Box<dyn FnOnce() + 'a>,
+    hold: impl for<'a> FnOnce(&'a Loopback, &'a Process) -> Box<dyn FnOnce() + 'a>,
 ) {
     const DEAD_SECONDS: f64 = 4.0;
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector();
     let agent = site.agent();
     site.wait_for_agent(0);
@@ -229,7 +229,7 @@ fn agent_killed_while_the_database_is_locked_is_not_shown_as_up() {
 
 #[test]
 fn age_of_a_delayed_reading_includes_its_transit_time() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let last = report_until_verdict(&site, "node-1", 1, 1, || {});
     let Identity { seq, .. } = last.identity;
@@ -261,7 +261,7 @@ fn age_of_a_delayed_reading_includes_its_transit_time() {
 /// The test simulates the passing of time by editing timestamps in the tables.
 #[test]
 fn declared_interval_is_capped_at_one_minute() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let mut daily = reading("node-1", 1);
     let interval = ("interval".to_owned(), Value::from(86_400.0));
@@ -283,7 +283,7 @@ fn declared_interval_is_capped_at_one_minute() {
 
 #[test]
 fn setting_the_database_clock_back_keeps_dead_hosts_unknown_and_live_hosts_up() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let _agent = site.agent();
     site.wait_for_agent(0);
@@ -315,7 +315,7 @@ fn setting_the_database_clock_back_keeps_dead_hosts_unknown_and_live_hosts_up() 
 
 #[test]
 fn instance_on_two_hosts_is_a_conflict_unless_it_is_migrating() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let report = |host: &str, first: u64, state: i64, reason: &str| {
         for (seq, meter, about, volume) in [
@@ -360,7 +360,7 @@ fn instance_on_two_hosts_is_a_conflict_unless_it_is_migrating() {
 
 #[test]
 fn forget_removes_a_silent_host_until_it_reports_again() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     for (host, seq) in [("node-7", 1), ("node-8", 1)] {
         site.store_one(&reading(host, seq));
@@ -433,7 +433,7 @@ fn evil(seq: u64) -> Reading {
     evil
 }
 
-fn quarantined(site: &Site) -> Vec<Json> {
+fn quarantined(site: &Loopback) -> Vec<Json> {
     let (code, out, _) = outcome(&compute_ha(
         site,
         &["quarantine", "list", "--format", "json"],
@@ -444,7 +444,7 @@ fn quarantined(site: &Site) -> Vec<Json> {
 
 #[test]
 fn quarantine_list_show_and_purge_work_and_escape_control_characters() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let (code, out, _) = outcome(&compute_ha(&site, &["quarantine", "list"]));
     assert_eq!((code, out.as_str()), (0, "The quarantine is empty.\n"));

@@ -15,10 +15,10 @@ mod intake {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
 
-    use crate::support::process::Process;
-    use crate::support::site::{
-        Daemon, EPOCH, HOST, SECRET, Site, goldens, reading, signed, signed_with,
+    use crate::support::loopback::{
+        Daemon, EPOCH, HOST, Loopback, SECRET, goldens, reading, signed, signed_with,
     };
+    use crate::support::process::Process;
     use crate::support::{query, wait_for, wait_for_value, wait_until};
 
     /// Golden messages with invalid timestamps, which are refused before storage.
@@ -28,7 +28,7 @@ mod intake {
 
     #[test]
     fn each_recorded_datagram_signed_with_the_configured_secret_is_stored_once() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let goldens = goldens();
         let mut expected = BTreeSet::new();
@@ -157,7 +157,7 @@ mod intake {
     /// Invariant 4: an unsigned or wrongly signed message never reaches a table, and doesn't affect valid ones.
     #[test]
     fn only_authentic_messages_are_stored() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let mut good = 0;
         let mut next_good = || {
@@ -222,7 +222,7 @@ mod intake {
     }
 
     /// Sends datagrams in chunks that fit the receive buffer, waiting for each chunk to be read.
-    fn send_all<'a>(site: &Site, datagrams: impl IntoIterator<Item = &'a Vec<u8>>) {
+    fn send_all<'a>(site: &Loopback, datagrams: impl IntoIterator<Item = &'a Vec<u8>>) {
         let (received, dropped) = site.datagrams();
         let mut sent = received + dropped;
         for datagram in datagrams {
@@ -262,7 +262,7 @@ mod intake {
     #[test]
     fn logging_of_forged_datagrams_is_rate_limited() {
         const FORGED: u64 = 5000;
-        let site = Site::new();
+        let site = Loopback::new();
         let collector = site.collector();
         let began = clock::now();
         let datagrams: Vec<Vec<u8>> = (1..=FORGED).map(|seq| forged("evil", seq)).collect();
@@ -294,7 +294,7 @@ mod intake {
 
     #[test]
     fn reading_is_stored_without_waiting_for_more_input() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         for seq in 1..=3 {
             let mut heartbeat = reading(HOST, 2 * seq);
@@ -373,7 +373,7 @@ mod intake {
         /// Maximum growth of the collector's memory. It should grow only slightly: the memory needed for a datagram is
         /// bounded by the datagram's size, and only the few authentic messages are queued.
         const GROWTH_MAX_KB: u64 = 8 * 1024;
-        let site = Site::new();
+        let site = Loopback::new();
         let collector = site.collector();
         site.store_one(&reading("good", 1));
         let before = collector.status("VmRSS");
@@ -425,7 +425,7 @@ mod intake {
     fn flood_is_stored_exactly_once_and_every_datagram_is_counted() {
         const OBSERVERS: u64 = 100;
         const EACH: u64 = 100;
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         // Send each reading over two paths, interleaving the observers: 20,000 datagrams.
         let mut sent = 0;
@@ -467,7 +467,7 @@ mod intake {
 
     #[test]
     fn kernel_drops_are_counted() {
-        let site = Site::new();
+        let site = Loopback::new();
         let collector = site.collector();
         let buffer = site.metric(Daemon::Collector, "receive_buffer_bytes");
         let datagram = noise(60_000);
@@ -499,8 +499,10 @@ mod lifecycle {
     use ha_support::clock;
     use nix::sys::signal::Signal;
 
+    use crate::support::loopback::{
+        Daemon, HOST, Lock, Loopback, SECRET, reading, signed, signed_with,
+    };
     use crate::support::process::Process;
-    use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed, signed_with};
     use crate::support::{wait_for, wait_for_value, wait_until};
 
     /// The extra time allowed for shutdown beyond the drain limit on a busy machine.
@@ -515,7 +517,7 @@ mod lifecycle {
     }
 
     /// Asserts that the agent's readings are stored without a gap in their sequence numbers.
-    fn assert_no_gap(site: &Site) {
+    fn assert_no_gap(site: &Loopback) {
         let gaps = format!(
             "SELECT (SELECT max(seq) FROM ha_observer WHERE observer = '{HOST}') - (SELECT count(*) FROM sample s JOIN resource r ON r.internal_id = s.resource_id WHERE r.resource_id LIKE '{HOST}%')"
         );
@@ -523,7 +525,7 @@ mod lifecycle {
     }
 
     /// Waits until the agent has completed `count` polling rounds since it started.
-    fn wait_for_rounds(site: &Site, count: u64) {
+    fn wait_for_rounds(site: &Loopback, count: u64) {
         let rounds = "rounds_total{pollster=\"storage_connectivity\",source=\"ha_source\"}";
         wait_for("rounds", || {
             (site.metric(Daemon::Agent, rounds) >= count).then_some(())
@@ -532,7 +534,7 @@ mod lifecycle {
 
     #[test]
     fn killed_agent_restarts_in_a_new_epoch() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let mut epoch = 0;
         for _ in 0..3 {
@@ -550,7 +552,7 @@ mod lifecycle {
     #[test]
     fn killing_the_collector_while_storing_leaves_the_database_intact() {
         const READINGS: u64 = 10_000;
-        let site = Site::new();
+        let site = Loopback::new();
         // Use small batches, so that the kill interrupts the writing.
         let collector = site.collector_with("batch_size = 20");
         let _agent = site.agent();
@@ -591,7 +593,7 @@ mod lifecycle {
 
     #[test]
     fn agent_sends_pending_readings_on_sigterm() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let agent = site.agent();
         site.wait_for_agent(0);
@@ -610,7 +612,7 @@ mod lifecycle {
     fn collector_stores_pending_readings_on_sigterm() {
         const QUEUED: u64 = 3000;
         const IN_THE_SOCKET: u64 = 1000;
-        let site = Site::new();
+        let site = Loopback::new();
         let collector = site.collector();
         site.store_one(&reading("queued", 1));
         let lock = Lock::hold(&site.database());
@@ -641,7 +643,7 @@ mod lifecycle {
 
     #[test]
     fn collector_exits_on_sigterm_despite_a_locked_database() {
-        let site = Site::new();
+        let site = Loopback::new();
         let collector = site.collector();
         let _lock = Lock::hold(&site.database());
         site.send(&signed(&reading("lost", 1)));
@@ -660,7 +662,7 @@ mod lifecycle {
 
     #[test]
     fn agent_keeps_sending_until_a_collector_is_available() {
-        let site = Site::new();
+        let site = Loopback::new();
         let agent = site.agent();
         wait_for_rounds(&site, 4);
         let refused = format!("publisher_refused_total{{publisher=\"{}\"}}", site.url());
@@ -684,7 +686,7 @@ mod lifecycle {
 
     #[test]
     fn a_collector_without_an_agent_is_healthy() {
-        let site = Site::new();
+        let site = Loopback::new();
         let collector = site.collector();
         for path in ["/healthz", "/readyz"] {
             wait_for_value(path, &200, || site.get(Daemon::Collector, path).unwrap().0);
@@ -696,7 +698,7 @@ mod lifecycle {
     #[test]
     fn a_locked_database_delays_readings_and_loses_none() {
         const HELD_UP: u64 = 500;
-        let site = Site::new();
+        let site = Loopback::new();
         let collector = site.collector();
         let _agent = site.agent();
         site.wait_for_agent(0);
@@ -755,8 +757,8 @@ mod standalone {
     use nix::sys::signal::{Signal, kill};
     use nix::unistd::Pid;
 
+    use crate::support::loopback::{Daemon, Loopback};
     use crate::support::process::Process;
-    use crate::support::site::{Daemon, Site};
     use crate::support::{program, wait_for, wait_until};
 
     fn shipped(name: &str) -> PathBuf {
@@ -765,14 +767,14 @@ mod standalone {
 
     /// Environment overrides that give the shipped configuration a private directory and ports, so that it can run
     /// concurrently with other tests.
-    fn environment(site: &Site) -> Vec<(&'static str, String)> {
+    fn environment(site: &Loopback) -> Vec<(&'static str, String)> {
         let mut environment = site.environment();
         let state = site.path("collector").display().to_string();
         environment.push(("OS_DEFAULT__STATE_PATH", state));
         environment
     }
 
-    fn command(site: &Site) -> Command {
+    fn command(site: &Loopback) -> Command {
         let mut command = Command::new(program("ceilometer-ha-standalone"));
         command
             .args([
@@ -793,7 +795,7 @@ mod standalone {
 
     #[test]
     fn shipped_configuration_shows_both_gateways_as_reachable() {
-        let site = Site::new();
+        let site = Loopback::new();
         let standalone = Process::start(&mut command(&site), &site.path("standalone.out"));
         wait_until("a table", || {
             let log = standalone.log();
@@ -815,7 +817,7 @@ mod standalone {
 
     #[test]
     fn terminal_shows_only_the_table_and_the_log_goes_to_a_file() {
-        let site = Site::new();
+        let site = Loopback::new();
         let (screen, pid_file) = (site.path("screen"), site.path("pid"));
         let line = format!(
             "echo $$ >{} && exec {} --config-file {}",
@@ -864,7 +866,7 @@ mod standalone {
     /// Monitoring must continue when the status display fails.
     #[test]
     fn standalone_keeps_running_when_stdout_is_closed() {
-        let site = Site::new();
+        let site = Loopback::new();
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let mut command = command(&site);
@@ -891,8 +893,8 @@ mod command_line {
     use std::path::{Path, PathBuf};
     use std::process::{Command, Output};
 
+    use crate::support::loopback::{Daemon, Loopback, reading};
     use crate::support::process::Process;
-    use crate::support::site::{Daemon, Site, reading};
     use crate::support::{program, query, run, run_unchecked, wait_for};
 
     const DAEMONS: [&str; 3] = [
@@ -915,14 +917,14 @@ mod command_line {
     }
 
     /// The agent's configuration file with the collector's section appended.
-    fn config_of_both(site: &Site) -> PathBuf {
+    fn config_of_both(site: &Loopback) -> PathBuf {
         let [agent, collector] = [site.agent_config(), site.collector_config("")]
             .map(|path| fs::read_to_string(path).unwrap());
         let (_, section) = collector.split_once("[collector]").unwrap();
         let both = site.path("both.conf");
         // Use a secret that is strong enough to cause no warning.
         let text = format!("{agent}[collector]{section}")
-            .replace(crate::support::site::SECRET, "b6f2a87f5e9c41d6ac0b3d27");
+            .replace(crate::support::loopback::SECRET, "b6f2a87f5e9c41d6ac0b3d27");
         fs::write(&both, text).unwrap();
         both
     }
@@ -980,7 +982,7 @@ mod command_line {
                 "{text}"
             );
         }
-        let site = Site::new();
+        let site = Loopback::new();
         let config = site.agent_config();
         fs::remove_file(site.path("pipeline_ha.yaml")).unwrap();
         let output = call("ceilometer-polling-ha", &[], &config);
@@ -990,7 +992,7 @@ mod command_line {
 
     #[test]
     fn invalid_options_are_reported_with_their_line_numbers() {
-        let site = Site::new();
+        let site = Loopback::new();
         let config = site.path("wrong.conf");
         fs::write(&config, "[DEFAULT]\nverbose = perhaps\n[compute]\nping_count = four\n[collector]\nudp_port = 70000\n[database]\nconnection = sqlite:////x\n").unwrap();
         for arguments in [vec![], vec!["--check-config"]] {
@@ -1015,7 +1017,7 @@ mod command_line {
 
     #[test]
     fn missing_database_exits_with_1_and_suggests_dbsync() {
-        let site = Site::new();
+        let site = Loopback::new();
         let config = site.collector_config("");
         let status = || call("compute-ha", &["status"], &config);
         let output = status();
@@ -1040,7 +1042,7 @@ mod command_line {
 
     #[test]
     fn check_config_exits_with_0_and_changes_nothing() {
-        let site = Site::new();
+        let site = Loopback::new();
         let both = config_of_both(&site);
         let of_daemons = DAEMONS.map(|name| (name, vec!["--check-config"]));
         let of_commands = [
@@ -1056,7 +1058,7 @@ mod command_line {
                 !stdout(&output).is_empty(),
                 "{name} prints the effective configuration"
             );
-            assert!(!stdout(&output).contains(crate::support::site::SECRET));
+            assert!(!stdout(&output).contains(crate::support::loopback::SECRET));
         }
         assert!(
             !site.path("agent").exists(),
@@ -1066,7 +1068,7 @@ mod command_line {
 
     #[test]
     fn dbsync_is_idempotent_and_refuses_a_newer_schema() {
-        let site = Site::new();
+        let site = Loopback::new();
         let config = site.collector_config("");
         let dbsync = || call("ceilometer-collector-ha", &["dbsync"], &config);
         let first = dbsync();
@@ -1108,7 +1110,7 @@ mod command_line {
 
     #[test]
     fn status_watch_shows_new_hosts_and_exits_with_0_on_sigterm() {
-        let site = Site::new();
+        let site = Loopback::new();
         let config = site.collector_config("");
         let mut command = Command::new(program("compute-ha"));
         command
@@ -1131,7 +1133,7 @@ mod command_line {
     fn the_log_goes_to_stderr_and_to_a_file_as_configured() {
         for (use_stderr, with_file) in [(true, true), (false, true), (true, false), (false, false)]
         {
-            let site = Site::new();
+            let site = Loopback::new();
             let mut command = Command::new(program("ceilometer-collector-ha"));
             command
                 .arg("--config-file")
@@ -1162,7 +1164,7 @@ mod command_line {
 
     #[test]
     fn closed_stdout_exits_with_0_and_no_error() {
-        let site = Site::new();
+        let site = Loopback::new();
         let both = config_of_both(&site);
         let mut calls = calls().split_off(DAEMONS.len());
         // These commands would fail, because there are no hosts and no keys.
@@ -1193,7 +1195,7 @@ mod command_line {
 
     #[test]
     fn closed_stderr_does_not_change_the_exit_code() {
-        let site = Site::new();
+        let site = Loopback::new();
         let config = site.collector_config("no_such_option = 1");
         for (args, code) in [
             (vec!["--check-config"], 0),

@@ -1,8 +1,8 @@
 //! Exports samples to a real Gnocchi, authenticated by a real Keystone.
 
 use crate::support::gnocchi::{Gnocchi, USER};
+use crate::support::loopback::{Daemon, Loopback, reading, signed};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, Site, reading, signed};
 use crate::support::{LIMIT, wait_within};
 
 /// The number of samples of `node-1` in Gnocchi.
@@ -15,7 +15,7 @@ fn samples_in(gnocchi: &Gnocchi) -> f64 {
 }
 
 /// Starts a collector that exports to Gnocchi. If `url` is empty, the collector looks up Gnocchi in Keystone's catalog.
-fn collector(site: &Site, gnocchi: &Gnocchi, url: &str) -> Process {
+fn collector(site: &Loopback, gnocchi: &Gnocchi, url: &str) -> Process {
     let [user, password] = USER;
     site.collector_with(&format!(
         "[DEFAULT]\nmeter_dispatchers = gnocchi\n\
@@ -28,7 +28,7 @@ fn collector(site: &Site, gnocchi: &Gnocchi, url: &str) -> Process {
 
 #[test]
 fn export_resumes_after_a_gnocchi_outage_and_token_expiry() {
-    let site = Site::new();
+    let site = Loopback::new();
     let mut gnocchi = Gnocchi::start(site.ip);
     gnocchi.register();
     let collector = collector(&site, &gnocchi, "");
@@ -91,7 +91,7 @@ mod long {
     #[test]
     fn shared_meters_are_created_as_ceilometer_defines_them() {
         const UUID: &str = "b0000000-0000-4000-8000-000000000001";
-        let site = Site::new();
+        let site = Loopback::new();
         let gnocchi = Gnocchi::start_with_token_lifetime(site.ip, 3600);
         let defined = as_ceilometer(&gnocchi, "upgrade");
         let collector = collector(&site, &gnocchi, &gnocchi.url());

@@ -9,14 +9,14 @@ use ha_support::clock;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
-use crate::support::site::{Daemon, Site};
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::{program, run, run_unchecked, sqlite3, wait_for};
 
 const OLD: &str = "sample.recorded_at < datetime('now', '-10 minutes')";
 const DELETED: &str = "expired_rows_total{table=\"sample\"}";
 
 /// Creates the collector's database and stores these readings in it.
-fn store(site: &Site, batch: &[Received]) {
+fn store(site: &Loopback, batch: &[Received]) {
     fs::create_dir_all(site.database().parent().unwrap()).unwrap();
     let url = Secret::new(format!("sqlite:///{}", site.database().display()));
     let runtime = tokio::runtime::Builder::new_current_thread();
@@ -30,7 +30,7 @@ fn store(site: &Site, batch: &[Received]) {
 }
 
 /// Adds `count` samples that were recorded an hour ago.
-fn add_old(site: &Site, count: u32) {
+fn add_old(site: &Loopback, count: u32) {
     let sql = format!(
         "INSERT INTO resource (internal_id, resource_id) VALUES (1000, 'old');
          INSERT INTO meter (id, name) VALUES (1000, 'old');
@@ -76,14 +76,14 @@ fn retention_config(seconds: u32) -> String {
     format!("[database]\nmetering_time_to_live = {seconds}")
 }
 
-fn collector(site: &Site, arguments: &[&str], lines: &str) -> Output {
+fn collector(site: &Loopback, arguments: &[&str], lines: &str) -> Output {
     let config = site.collector_config(lines);
     let mut command = Command::new(program("ceilometer-collector-ha"));
     run_unchecked(command.arg("--config-file").arg(config).args(arguments))
 }
 
 /// Runs `compute-ha` with these arguments.
-fn compute_ha(site: &Site, arguments: &[&str]) -> Output {
+fn compute_ha(site: &Loopback, arguments: &[&str]) -> Output {
     let mut command = Command::new(program("compute-ha"));
     run_unchecked(
         command
@@ -94,7 +94,7 @@ fn compute_ha(site: &Site, arguments: &[&str]) -> Output {
 }
 
 #[track_caller]
-fn compute_ha_stdout(site: &Site, arguments: &[&str]) -> String {
+fn compute_ha_stdout(site: &Loopback, arguments: &[&str]) -> String {
     let output = compute_ha(site, arguments);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
@@ -103,7 +103,7 @@ fn compute_ha_stdout(site: &Site, arguments: &[&str]) -> String {
 
 #[test]
 fn reload_applies_a_new_retention_period() {
-    let site = Site::new();
+    let site = Loopback::new();
     store(&site, &[reading("node-1", 1)]);
     add_old(&site, 2500);
     let process = site.collector_with(&retention_config(7200));
@@ -135,7 +135,7 @@ fn reload_applies_a_new_retention_period() {
 
 #[test]
 fn long_retention_pass_delays_neither_database_writes_nor_shutdown() {
-    let site = Site::new();
+    let site = Loopback::new();
     store(&site, &[]);
     add_old(&site, 200_000);
     let process = site.collector_with(&retention_config(600));
@@ -145,8 +145,8 @@ fn long_retention_pass_delays_neither_database_writes_nor_shutdown() {
     });
     let sent = 40;
     for seq in 1..=sent {
-        let reading = crate::support::site::reading("node-1", seq);
-        site.send(&crate::support::site::signed(&reading));
+        let reading = crate::support::loopback::reading("node-1", seq);
+        site.send(&crate::support::loopback::signed(&reading));
     }
     wait_for("new readings to be stored", || {
         (site.readings("stored") == sent).then_some(())
@@ -174,7 +174,7 @@ fn count_expired_sql() -> String {
 
 #[test]
 fn expire_command_reports_the_deleted_rows() {
-    let site = Site::new();
+    let site = Loopback::new();
     store(&site, &[reading("node-1", 1)]);
     add_old(&site, 2500);
 
@@ -224,7 +224,7 @@ fn expire_command_reports_the_deleted_rows() {
 
 #[test]
 fn history_output_matches_the_ceilometer_client() {
-    let site = Site::new();
+    let site = Loopback::new();
     site.collector_config("");
     let mut batch: Vec<Received> = (1..=8).map(|seq| reading("node-1", seq)).collect();
     batch.push(reading("node-\u{1b}[2J", 1));
@@ -320,7 +320,7 @@ fn history_output_matches_the_ceilometer_client() {
 
 #[test]
 fn piping_samples_into_head_is_not_an_error() {
-    let site = Site::new();
+    let site = Loopback::new();
     let config = site.collector_config("");
     let batch: Vec<Received> = (1..=3000).map(|seq| reading("node-1", seq)).collect();
     store(&site, &batch);

@@ -11,8 +11,8 @@ use ha_wire::keys::HostKey;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
+use crate::support::loopback::{Daemon, HOST, Loopback, SECRET, reading, signed};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, SECRET, Site, reading, signed};
 use crate::support::{program, run_unchecked, wait_for};
 
 const BEAT: &str = "    - name: beat
@@ -20,14 +20,14 @@ const BEAT: &str = "    - name: beat
       meters: [compute.heartbeat]
       sinks: [ha_sink]";
 
-fn command(site: &Site, arguments: &[&str]) -> Output {
+fn command(site: &Loopback, arguments: &[&str]) -> Output {
     let mut command = Command::new(program("compute-ha"));
     let config = site.path("collector.conf");
     run_unchecked(command.args(arguments).arg("--config-file").arg(config))
 }
 
 #[track_caller]
-fn run_ok(site: &Site, arguments: &[&str]) -> String {
+fn run_ok(site: &Loopback, arguments: &[&str]) -> String {
     let output = command(site, arguments);
     let text = String::from_utf8(output.stdout).unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -36,7 +36,7 @@ fn run_ok(site: &Site, arguments: &[&str]) -> String {
 }
 
 #[track_caller]
-fn refused(site: &Site, arguments: &[&str], expected: &str) {
+fn refused(site: &Loopback, arguments: &[&str], expected: &str) {
     let output = command(site, arguments);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(
@@ -46,7 +46,7 @@ fn refused(site: &Site, arguments: &[&str], expected: &str) {
 }
 
 #[track_caller]
-fn reload(site: &Site, collector: &Process) {
+fn reload(site: &Loopback, collector: &Process) {
     let reloads = || {
         site.metric(
             Daemon::Collector,
@@ -58,11 +58,11 @@ fn reload(site: &Site, collector: &Process) {
     wait_for("a reload", || (reloads() > before).then_some(()));
 }
 
-fn listed(site: &Site) -> Json {
+fn listed(site: &Loopback) -> Json {
     serde_json::from_str(&run_ok(site, &["key", "list", "--format", "json"])).unwrap()
 }
 
-fn has_used(site: &Site, number: u64) -> bool {
+fn has_used(site: &Loopback, number: u64) -> bool {
     let listed = listed(site);
     let mut uses = listed["hosts"].as_array().unwrap().iter();
     uses.any(|one| one["host"] == HOST && one["number"] == number)
@@ -70,7 +70,7 @@ fn has_used(site: &Site, number: u64) -> bool {
 
 #[test]
 fn host_keys_can_be_issued_rotated_and_retired() {
-    let site = Site::new();
+    let site = Loopback::new();
     let keys = site.path("host_keys");
     site.collector_config(&format!("host_keys_file = {}", keys.display()));
     refused(&site, &["key", "issue", HOST], "host_keys");
@@ -169,7 +169,7 @@ fn host_keys_can_be_issued_rotated_and_retired() {
 fn rearranged_signed_sample_cannot_forge_a_hosts_reading() {
     const LOST: &str = "SELECT count(*) FROM sample JOIN resource ON resource.internal_id = sample.resource_id \
         WHERE resource.resource_id LIKE 'node%' AND sample.volume = 0";
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     site.store_one(&reading("node-9", 1));
     let time = clock::utc().to_string();
@@ -221,7 +221,7 @@ fn rearranged_signed_sample_cannot_forge_a_hosts_reading() {
 
 #[test]
 fn agent_refuses_a_host_name_that_is_not_unique() {
-    let site = Site::new();
+    let site = Loopback::new();
     let check = |program_name: &str, config| {
         let mut command = Command::new(program(program_name));
         command
@@ -241,7 +241,7 @@ fn agent_refuses_a_host_name_that_is_not_unique() {
 
 #[test]
 fn unusable_host_keys_file_is_refused_with_the_reason() {
-    let site = Site::new();
+    let site = Loopback::new();
     let keys = site.path("host_keys");
     let config = site.collector_config(&format!("host_keys_file = {}", keys.display()));
     let check = || {

@@ -11,21 +11,21 @@ use ha_model::{Reading, UtcTime, Value, meters};
 use ha_support::clock;
 use nix::sys::signal::Signal;
 
+use crate::support::loopback::{Daemon, Lock, Loopback, SECRET, reading, signed, signed_with};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, Lock, SECRET, Site, reading, signed, signed_with};
 use crate::support::{program, query, run, run_unchecked, sqlite3, wait_until};
 
 /// Simulated hosts that report whenever the test polls their state.
 struct Fleet {
     /// The collectors that the hosts can report to.
-    to: Vec<Site>,
+    to: Vec<Loopback>,
     beats: u64,
     /// How far the hosts' clocks are behind, in seconds.
     behind: i64,
 }
 
 impl Fleet {
-    fn new(site: Site) -> Self {
+    fn new(site: Loopback) -> Self {
         Fleet {
             to: vec![site],
             beats: 0,
@@ -110,7 +110,7 @@ const UP: [(&str, &str); 3] = [("a", "up"), ("b", "up"), ("c", "up")];
 /// With only two hosts, only the missing collector heartbeat can reveal that the collector has failed.
 #[test]
 fn no_host_is_reported_silent_while_the_collector_is_paused_or_blocked() {
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector();
     let mut fleet = Fleet::new(site);
     let both = (&["a", "b"][..], 0);
@@ -130,7 +130,7 @@ fn no_host_is_reported_silent_while_the_collector_is_paused_or_blocked() {
 
 #[test]
 fn simultaneous_silence_of_all_hosts_is_reported_as_collector_deaf() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let mut fleet = Fleet::new(site);
     fleet.wait((&["a", "b", "c"], 0), &UP, &[]);
@@ -159,7 +159,7 @@ fn simultaneous_silence_of_all_hosts_is_reported_as_collector_deaf() {
 
 /// Starts two collectors on one database. `name` is the host name of the second collector.
 fn two_collectors(name: &str) -> (Fleet, Process, Process) {
-    let (first, second) = (Site::new(), Site::new());
+    let (first, second) = (Loopback::new(), Loopback::new());
     let one = first.collector();
     let database = first.database();
     let lines = format!(
@@ -248,7 +248,7 @@ fn hosts_are_not_silent_if_one_of_two_collectors_with_the_same_name_dies() {
 
 #[test]
 fn wrong_collector_clock_is_reported_and_no_host_is_reported_silent() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let mut fleet = Fleet::new(site);
     let both = (&["a", "b"][..], 0);
@@ -273,7 +273,7 @@ fn wrong_collector_clock_is_reported_and_no_host_is_reported_silent() {
 
 /// Sends readings of a host and waits until they are stored.
 #[track_caller]
-fn store(site: &Site, host: &str, numbers: std::ops::RangeInclusive<u64>) {
+fn store(site: &Loopback, host: &str, numbers: std::ops::RangeInclusive<u64>) {
     for seq in numbers.clone() {
         site.send(&signed(&reading(host, seq)));
     }
@@ -289,7 +289,7 @@ fn store(site: &Site, host: &str, numbers: std::ops::RangeInclusive<u64>) {
     });
 }
 
-fn is_stored(site: &Site, host: &str, seq: u64) -> bool {
+fn is_stored(site: &Loopback, host: &str, seq: u64) -> bool {
     let sql = format!("SELECT count(*) AS n FROM sample WHERE message_id = '{host}-{seq}'");
     // Retry, because a query can fail between the file's replacement and the collector's next batch. During that time,
     // the old write-ahead log is still next to the new file.
@@ -303,7 +303,7 @@ fn is_stored(site: &Site, host: &str, seq: u64) -> bool {
 /// After a backup is restored, readings stored since the backup are gone, and new readings go into the restored file.
 #[test]
 fn collector_writes_to_the_new_database_after_a_replacement() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let (file, backup) = (site.database(), site.path("collector/backup"));
     store(&site, "node-1", 1..=20);
@@ -327,7 +327,7 @@ fn collector_writes_to_the_new_database_after_a_replacement() {
 
 #[test]
 fn the_http_endpoints_appear_once_their_address_can_be_bound() {
-    let site = Site::new();
+    let site = Loopback::new();
     let occupant = std::net::TcpListener::bind(site.http_address(Daemon::Agent)).unwrap();
     let agent = site.custom_agent(
         "node-1",

@@ -8,15 +8,15 @@ use ha_model::{Meter, Reading, Value, Volume, meters};
 use ha_support::clock;
 use serde_json::{Value as Json, json};
 
-use crate::support::cloud::{missing_hosts, problem, problems, since, words};
+use crate::support::loopback::{Daemon, EPOCH, Loopback, SECRET, reading, signed, signed_with};
+use crate::support::namespace_fleet::{missing_hosts, problem, problems, since, words};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, EPOCH, SECRET, Site, reading, signed, signed_with};
 use crate::support::store::block;
 use crate::support::{program, query, run, run_unchecked, sqlite3, wait_for, wait_until};
 
 /// A collector, and hosts that report whenever the status is polled.
 struct Fleet {
-    site: Site,
+    site: Loopback,
     _collector: Process,
     seq: u64,
     /// The hosts that report, with their secrets.
@@ -27,7 +27,7 @@ struct Fleet {
 
 impl Fleet {
     fn start(hosts: &[&'static str]) -> Self {
-        let site = Site::new();
+        let site = Loopback::new();
         let mut fleet = Fleet {
             _collector: site.collector(),
             site,

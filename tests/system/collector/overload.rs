@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 
 use ha_model::{Reading, Secret, Value};
 
-use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed};
+use crate::support::loopback::{Daemon, HOST, Lock, Loopback, SECRET, reading, signed};
 use crate::support::{wait_for, wait_for_value, wait_until};
 
 /// The queue capacity available to a single sender address; see docs/reference/limits.md.
@@ -14,7 +14,7 @@ const WAITING: u64 = 20_000 / 5 * 4;
 const BATCH: u64 = 1000;
 
 /// Sends readings packed into datagrams, waiting for each chunk to be accepted so that none is lost in transit.
-fn send(site: &Site, readings: &[Reading]) {
+fn send(site: &Loopback, readings: &[Reading]) {
     let secret = Secret::new(SECRET);
     let before = site.messages("accepted");
     let mut sent = 0;
@@ -43,13 +43,13 @@ fn send(site: &Site, readings: &[Reading]) {
     });
 }
 
-fn dropped(site: &Site, reason: &str) -> u64 {
+fn dropped(site: &Loopback, reason: &str) -> u64 {
     let series = format!("messages_dropped_total{{reason=\"{reason}\"}}");
     site.metric(Daemon::Collector, &series)
 }
 
 /// Waits until the queue is empty and every accepted message is accounted for.
-fn wait_until_settled(site: &Site) {
+fn wait_until_settled(site: &Loopback) {
     wait_until("all to be stored or counted", || {
         let accepted = site.messages("accepted");
         let stored = site.readings("stored") + site.readings("duplicate");
@@ -65,7 +65,7 @@ fn wait_until_settled(site: &Site) {
 fn overload_stores_newest_states_first_and_counts_lost_history() {
     const OBSERVERS: u64 = 300;
     const EACH: u64 = 100;
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector_with(&format!("batch_size = {BATCH}"));
     let lock = Lock::hold(&site.database());
     let rounds = (1..=EACH).flat_map(|seq| {
@@ -98,7 +98,7 @@ fn overload_stores_newest_states_first_and_counts_lost_history() {
 
 #[test]
 fn current_state_is_updated_without_waiting_for_the_batch_timeout() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector_with("batch_timeout = 4");
     site.send(&signed(&reading("patient", 1)));
     let states = "SELECT count(*) FROM ha_state WHERE observer = 'patient'";
@@ -129,7 +129,7 @@ fn costly() -> Vec<u8> {
 fn floods_do_not_make_other_hosts_silent() {
     const POLLS: u64 = 20;
     const AT_ONCE: u64 = 1000;
-    let site = Site::new();
+    let site = Loopback::new();
     // Use small batches: a debug build takes a second to store a default batch of new resources.
     let _collector = site.collector_with("batch_size = 100");
     let agent = site.agent();
@@ -172,7 +172,7 @@ fn large_messages_stay_within_the_memory_limit() {
     /// Maximum growth of the collector's memory. It allows for two queue budgets of 64 MiB, two batches of 16 MiB (one
     /// being stored, one ready), their database rows, and the datagrams in flight.
     const GROWTH_MAX_KB: u64 = 280_000;
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector();
     let _lock = Lock::hold(&site.database());
     let before = collector.status("VmHWM");

@@ -4,9 +4,9 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
+use crate::support::loopback::{Daemon, Loopback, series_value};
 use crate::support::mariadb::Server;
 use crate::support::process::Process;
-use crate::support::site::{Daemon, Site, series_value};
 use crate::support::{program, run, wait_for, wait_until};
 
 const STORAGE_UP: &str = "ha_present WHERE meter = 'storage_connectivity' AND verdict = 'up'";
@@ -15,12 +15,12 @@ struct Controllers {
     _fleet: Process,
     collectors: Vec<Process>,
     server: Server,
-    sites: [Site; 2],
+    sites: [Loopback; 2],
 }
 
 impl Controllers {
     fn start(hosts: u64) -> Self {
-        let (sites, server) = ([Site::new(), Site::new()], Server::start());
+        let (sites, server) = ([Loopback::new(), Loopback::new()], Server::start());
         let lines = |number: usize| {
             let database = format!(
                 "[database]\nhistory_interval = 30\nconnection = {}",
@@ -113,7 +113,7 @@ fn state_becomes_current_again_after_an_overload_and_after_an_outage() {
     controllers.wait_until_settled(HOSTS);
 
     // The server stalls for longer than the readings are valid, and again as soon as it has committed something.
-    let commit_age = |site: &Site| {
+    let commit_age = |site: &Loopback| {
         series_value::<f64>(&site.scrape(Daemon::Collector), "commit_age_seconds").unwrap()
     };
     for _ in 0..3 {

@@ -6,13 +6,13 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
+use crate::support::loopback::{Daemon, Loopback, SECRET, reading, signed, signed_with};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, SECRET, Site, reading, signed, signed_with};
 use crate::support::{program, run_unchecked, wait_for};
 
 const NEW: &str = "4be1c07a95d3f268e0a7b1c94d5f8e23";
 
-fn reload(site: &Site, daemon: Daemon, process: &Process) {
+fn reload(site: &Loopback, daemon: Daemon, process: &Process) {
     let reloads = || site.metric(daemon, "config_reloads_total{result=\"applied\"}");
     let before = reloads();
     process.signal(Signal::SIGHUP);
@@ -21,7 +21,7 @@ fn reload(site: &Site, daemon: Daemon, process: &Process) {
 
 #[test]
 fn rotation_refuses_no_readings_and_the_old_secret_is_refused_afterwards() {
-    let site = Site::new();
+    let site = Loopback::new();
     let (collector, agent) = (site.collector(), site.agent());
     let secondary_uses = || site.metric(Daemon::Collector, "secondary_secret_messages_total");
     let wait_for_readings = || {
@@ -74,7 +74,7 @@ fn rotation_refuses_no_readings_and_the_old_secret_is_refused_afterwards() {
 
 #[test]
 fn listen_command_accepts_the_secondary_secret() {
-    let site = Site::new();
+    let site = Loopback::new();
     let config = site.collector_config(&format!("secondary_secret = {NEW}"));
     let address = site.url().replace("udp://", "");
     let mut command = Command::new(program("compute-ha"));
@@ -87,7 +87,7 @@ fn listen_command_accepts_the_secondary_secret() {
 
 #[test]
 fn secondary_secret_is_validated_and_never_printed() {
-    let site = Site::new();
+    let site = Loopback::new();
     for (secret, code, expected) in [
         ("changeme123", 2, "publicly known"),
         ("q7Zx9", 0, "only 5 characters"),

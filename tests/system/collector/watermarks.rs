@@ -3,15 +3,15 @@
 use std::fs;
 use std::process::Command;
 
+use crate::support::loopback::{Daemon, HOST, Loopback};
 use crate::support::mariadb::{Cluster, Server};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, Site};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{program, run, wait_for_value, wait_until};
 
 const STORAGE: &str = "FROM ha_present WHERE meter = 'storage_connectivity'";
 
-pub(super) fn command(name: &str, site: &Site, arguments: &str) -> Command {
+pub(super) fn command(name: &str, site: &Loopback, arguments: &str) -> Command {
     let mut command = Command::new(program(name));
     command.args(arguments.split_whitespace());
     command
@@ -21,7 +21,7 @@ pub(super) fn command(name: &str, site: &Site, arguments: &str) -> Command {
 }
 
 /// Starts a collector with the default history on a new database.
-fn collector(site: &Site, url: &str, name: &str) -> Process {
+fn collector(site: &Loopback, url: &str, name: &str) -> Process {
     let lines =
         format!("[DEFAULT]\nhost = {name}\n[database]\nhistory_interval = 30\nconnection = {url}");
     site.collector_config(&lines);
@@ -29,7 +29,7 @@ fn collector(site: &Site, url: &str, name: &str) -> Process {
     site.collector_with(&lines)
 }
 
-fn compact_agent(site: &Site) -> Process {
+fn compact_agent(site: &Loopback) -> Process {
     let (config, pipeline) = (site.agent_config(), site.path("pipeline_ha.yaml"));
     let text = fs::read_to_string(&pipeline).unwrap();
     fs::write(
@@ -58,7 +58,7 @@ pub(super) fn wait_for_row(scratch: &Scratch, query: &str) -> String {
 
 on_each_engine! {
     async fn an_unchanged_host_stays_current_without_being_stored(scratch: Scratch) {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = collector(&site, scratch.url.expose(), "controller");
         let agent = compact_agent(&site);
         // The stored reading is long overdue, and the states that release 0.1 and the query `paths` read are current.
@@ -87,7 +87,7 @@ on_each_engine! {
 }
 
 /// Starts a fleet with an observer that sends to these collectors, and waits until it is registered.
-fn fleet(sites: &[Site], server: &Server, hosts: u64) -> Process {
+fn fleet(sites: &[Loopback], server: &Server, hosts: u64) -> Process {
     let publishers = sites
         .iter()
         .map(|it| format!(" --publisher {}?format=compact", it.url()));
@@ -115,7 +115,7 @@ fn wait_until_registered(server: &Server, paths: u64) {
 
 #[test]
 fn the_probes_of_a_forgotten_host_return_on_mariadb() {
-    let (server, sites) = (Server::start(), [Site::new()]);
+    let (server, sites) = (Server::start(), [Loopback::new()]);
     let _collector = collector(&sites[0], &server.url(), "controller");
     let _fleet = fleet(&sites, &server, 3);
     let probes = "SELECT count(*) FROM ha_state WHERE resource_id LIKE 'simulated-00001%' AND observer <> 'simulated-00001'";
@@ -131,7 +131,7 @@ fn the_probes_of_a_forgotten_host_return_on_mariadb() {
 
 #[test]
 fn the_views_look_up_single_hosts_by_key_on_mariadb() {
-    let (server, sites) = (Server::start(), [Site::new()]);
+    let (server, sites) = (Server::start(), [Loopback::new()]);
     let _collector = collector(&sites[0], &server.url(), "controller");
     let _fleet = fleet(&sites, &server, 30);
     server.sql(
@@ -173,7 +173,7 @@ fn the_views_look_up_single_hosts_by_key_on_mariadb() {
 #[test]
 fn unchanged_hosts_are_quiet_again_after_the_writer_is_killed_on_galera() {
     const HOSTS: u64 = 6;
-    let (mut cluster, sites) = (Cluster::start(), [Site::new(), Site::new()]);
+    let (mut cluster, sites) = (Cluster::start(), [Loopback::new(), Loopback::new()]);
     let url = cluster.url(&[0, 1, 2]);
     let _collectors = [0, 1].map(|it| collector(&sites[it], &url, &format!("ctl-{it}")));
     let _fleet = fleet(&sites, &cluster.nodes[2], HOSTS);

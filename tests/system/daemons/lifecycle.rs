@@ -18,20 +18,20 @@ use nix::sys::signal::Signal;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
 use crate::support::disk::Disk;
+use crate::support::loopback::{Daemon, HOST, Lock, Loopback, SECRET, reading, signed};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed};
 use crate::support::{program, run, wait_for, wait_until};
 
 /// Maximum shutdown time: the drain timeout, the log flush timeout, and a second of margin.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(7);
 
-fn agent(site: &Site) -> Command {
+fn agent(site: &Loopback) -> Command {
     let mut command = Command::new(program("ceilometer-polling-ha"));
     command.arg("--config-file").arg(site.agent_config());
     command
 }
 
-fn collector(site: &Site) -> Command {
+fn collector(site: &Loopback) -> Command {
     let mut command = Command::new(program("ceilometer-collector-ha"));
     command.arg("--config-file").arg(site.collector_config(""));
     command
@@ -50,7 +50,7 @@ fn with_clock<'c>(command: &'c mut Command, offset: &Path) -> &'c mut Command {
 /// A node boots with its clock a day ahead, and the clock is corrected shortly afterwards.
 #[test]
 fn agent_starts_a_new_epoch_when_its_clock_is_corrected() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let offset = site.path("offset");
     fs::write(&offset, "+86400\n").unwrap();
@@ -67,7 +67,7 @@ fn agent_starts_a_new_epoch_when_its_clock_is_corrected() {
 /// A running node whose NTP has failed must not look like a dead node.
 #[test]
 fn host_with_a_skewed_clock_is_not_reported_as_silent() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let offset = site.path("offset");
     fs::write(&offset, "+0\n").unwrap();
@@ -112,7 +112,7 @@ fn with_strong_secret(command: &mut Command) -> &mut Command {
 
 /// Asserts that the agent keeps publishing readings and has missed no poll.
 #[track_caller]
-fn assert_polling_continues(site: &Site) {
+fn assert_polling_continues(site: &Loopback) {
     let sent = "readings_published_total";
     let url = site.url();
     let series = format!("{sent}{{publisher=\"{url}\",result=\"sent\"}}");
@@ -132,7 +132,7 @@ fn assert_polling_continues(site: &Site) {
 }
 
 /// Returns the number of log lines dropped for this destination.
-fn lines_lost(site: &Site, destination: &str) -> u64 {
+fn lines_lost(site: &Loopback, destination: &str) -> u64 {
     let series = format!("log_lines_lost_total{{destination=\"{destination}\"}}");
     site.metric(Daemon::Agent, &series)
 }
@@ -150,7 +150,7 @@ mod log {
     use super::*;
 
     /// Adds pipeline sources that log thousands of lines per second, in addition to the source under test.
-    fn flood(site: &Site) {
+    fn flood(site: &Loopback) {
         let path = site.path("pipeline_ha.yaml");
         let text = fs::read_to_string(&path).unwrap();
         let mut noise = String::new();
@@ -175,7 +175,7 @@ mod log {
 
     #[test]
     fn full_stderr_pipe_does_not_delay_polling_and_dropped_lines_are_reported() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let mut command = agent(&site);
         flood(&site);
@@ -201,7 +201,7 @@ mod log {
 
     #[test]
     fn startup_warning_to_a_full_stderr_pipe_does_not_block_startup() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let (_reader, writer) = std::io::pipe().unwrap();
         fcntl(writer.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
@@ -227,7 +227,7 @@ mod log {
 
     #[test]
     fn log_file_survives_rotation_by_rename_and_truncation() {
-        let site = Site::new();
+        let site = Loopback::new();
         let (log, moved) = (site.path("logs/agent.log"), site.path("logs/agent.log.1"));
         let mut command = agent(&site);
         with_strong_secret(&mut command)
@@ -259,7 +259,7 @@ mod log {
 
     #[test]
     fn agent_runs_and_retries_when_the_log_file_cannot_be_opened() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         fs::write(site.path("file"), "").unwrap();
         let mut command = agent(&site);
@@ -279,7 +279,7 @@ mod log {
 
     #[test]
     fn json_logging_writes_one_object_per_line() {
-        let site = Site::new();
+        let site = Loopback::new();
         let mut command = agent(&site);
         with_strong_secret(&mut command).env("OS_DEFAULT__USE_JSON", "true");
         let agent = Process::start(&mut command, &site.path("err"));
@@ -299,7 +299,7 @@ mod log {
 
     #[test]
     fn stderr_lines_have_a_priority_prefix_only_under_the_journal() {
-        let site = Site::new();
+        let site = Loopback::new();
         let path = site.path("err");
         let file = File::create(&path).unwrap().metadata().unwrap();
         for (inode, head) in [(file.st_ino(), "<6>agent "), (0, "20")] {
@@ -362,7 +362,7 @@ mod log {
 
     #[test]
     fn journal_receives_structured_fields_and_never_delays_polling() {
-        let site = Site::new();
+        let site = Loopback::new();
         let journal = listen(&site.path("journal"));
         let mut command = with_sockets_of(site.folder.path(), &agent(&site));
         with_strong_secret(&mut command)
@@ -402,7 +402,7 @@ mod log {
 
     #[test]
     fn syslog_stall_or_restart_does_not_delay_polling_or_lose_lines() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let syslog = listen(&site.path("syslog"));
         let mut command = with_sockets_of(site.folder.path(), &agent(&site));
@@ -466,7 +466,7 @@ mod disk {
 
     #[test]
     fn frozen_disk_does_not_block_polling_shutdown_or_startup() {
-        let site = Site::new();
+        let site = Loopback::new();
         let mut disk = Disk::at(&site.path("agent"));
         let _collector = site.collector();
         let logs = |name: &str| site.path("agent").join(name);
@@ -517,7 +517,7 @@ mod disk {
 
     #[test]
     fn collector_loses_no_received_readings_while_its_disk_is_frozen() {
-        let site = Site::new();
+        let site = Loopback::new();
         let mut disk = Disk::at(&site.path("collector"));
         let log = site.path("collector/collector.log");
         let mut command = collector(&site);
@@ -556,7 +556,7 @@ mod systemd {
     }
 
     impl Manager {
-        fn new(site: &Site) -> Self {
+        fn new(site: &Loopback) -> Self {
             let socket = UnixDatagram::bind(site.path("notify")).unwrap();
             socket
                 .set_read_timeout(Some(crate::support::LIMIT))
@@ -564,7 +564,7 @@ mod systemd {
             Manager { socket }
         }
 
-        fn start(&self, site: &Site, mut command: Command) -> Process {
+        fn start(&self, site: &Loopback, mut command: Command) -> Process {
             command
                 .env("NOTIFY_SOCKET", site.path("notify"))
                 .env("WATCHDOG_USEC", "1000000");
@@ -621,7 +621,7 @@ mod systemd {
 
     #[test]
     fn collector_reports_ready_and_keeps_pinging_watchdog_while_database_is_locked() {
-        let site = Site::new();
+        let site = Loopback::new();
         let manager = Manager::new(&site);
         let collector = manager.start(&site, collector(&site));
         manager.wait_for("READY=1\nSTATUS=running");
@@ -645,7 +645,7 @@ mod systemd {
     /// are buffered.
     #[test]
     fn socket_in_systemd_fd_store_keeps_port_and_datagrams_across_a_restart() {
-        let site = Site::new();
+        let site = Loopback::new();
         let manager = Manager::new(&site);
         let first = manager.start(&site, collector(&site));
         let kept = manager.keep_socket();
@@ -675,7 +675,7 @@ mod systemd {
 
     #[test]
     fn collector_that_cannot_bind_does_not_notify_readiness() {
-        let site = Site::new();
+        let site = Loopback::new();
         let first = site.collector();
         let manager = Manager::new(&site);
         let mut command = collector(&site);
@@ -690,7 +690,7 @@ mod systemd {
     /// Steps the agent's wall clock back by a day. Watchdog pings, polling and log rotation must be unaffected.
     #[test]
     fn clock_step_does_not_stop_watchdog_pings_or_polling() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let (manager, log) = (Manager::new(&site), site.path("agent.file"));
         let offset = site.path("offset");
@@ -728,9 +728,9 @@ mod process {
 
     #[test]
     fn second_daemon_is_rejected_until_the_first_has_died() {
-        let site = Site::new();
+        let site = Loopback::new();
         for (daemon, make) in [
-            (Daemon::Collector, collector as fn(&Site) -> Command),
+            (Daemon::Collector, collector as fn(&Loopback) -> Command),
             (Daemon::Agent, agent),
         ] {
             let first = Process::start(&mut make(&site), &site.path("first"));
@@ -760,7 +760,7 @@ mod process {
 
     #[test]
     fn created_files_are_inaccessible_to_other_users_regardless_of_umask() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _ = (site.agent_config(), site.collector_config(""));
         let state = site.path("state/both");
         let config = site.path("both.conf");
@@ -811,7 +811,7 @@ mod process {
 
     #[test]
     fn memory_locking_does_not_inflate_resident_size() {
-        let site = Site::new();
+        let site = Loopback::new();
         let mut resident = Vec::new();
         for is_locked in [true, false] {
             let mut command = agent(&site);
@@ -830,7 +830,7 @@ mod process {
 
     /// Wraps the command so that it runs as the user `nobody`. It keeps only the capabilities needed to ping and to
     /// read the test's files.
-    fn as_nobody(site: &Site, limit: &str, command: &Command) -> Command {
+    fn as_nobody(site: &Loopback, limit: &str, command: &Command) -> Command {
         let state = site.path("agent");
         fs::create_dir_all(&state).unwrap();
         run(Command::new("chown").args(["-R", "nobody"]).arg(&state));
@@ -855,7 +855,7 @@ mod process {
 
     #[test]
     fn agent_runs_without_permission_to_lock_memory() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let mut command = as_nobody(&site, "--memlock=8388608", &agent(&site));
         let agent = Process::start(&mut command, &site.path("err"));
@@ -872,7 +872,7 @@ mod process {
         let pattern = fs::read_to_string("/proc/sys/kernel/core_pattern").unwrap();
         let leaves_a_file = !pattern.starts_with(['|', '/']);
         for is_allowed in [false, true] {
-            let site = Site::new();
+            let site = Loopback::new();
             let _collector = site.collector();
             let here = site.path("here");
             fs::create_dir(&here).unwrap();
@@ -896,7 +896,7 @@ mod process {
     /// A plug-in's environment must contain no secret, systemd variable or `OS_*` override.
     #[test]
     fn plugin_inherits_no_secrets_or_systemd_variables() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let mut command = agent(&site);
         let seen = site.path("seen");
@@ -941,7 +941,7 @@ mod process {
     /// Shutdown must not wait for a stalled reader of the status table.
     #[test]
     fn blocked_stdout_does_not_delay_standalone_shutdown() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _ = site.agent_config();
         let config = site.path("both.conf");
         let text = format!(

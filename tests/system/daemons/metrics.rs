@@ -12,8 +12,10 @@ use std::time::Duration;
 use ha_model::{Meter, MeterType, Reading, Volume, meters};
 use ha_wire::Refusal;
 
+use crate::support::loopback::{
+    Daemon, HOST, Lock, Loopback, goldens, reading, signed, signed_with,
+};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, Lock, Site, goldens, reading, signed, signed_with};
 use crate::support::{program, run, run_unchecked, wait_for, wait_until};
 
 const BOTH: [Daemon; 2] = [Daemon::Agent, Daemon::Collector];
@@ -62,7 +64,7 @@ fn promtool_problems(scrape: &str) -> String {
 type Labels = Vec<(String, String)>;
 
 /// Parses a scrape into series and values with Prometheus' Python client library.
-fn parsed(site: &Site, scrape: &str) -> BTreeMap<String, f64> {
+fn parsed(site: &Loopback, scrape: &str) -> BTreeMap<String, f64> {
     const READ: &str = "import json, sys
 from prometheus_client.parser import text_string_to_metric_families as families
 read = [(s.name, sorted(s.labels.items()), s.value) for f in families(open(sys.argv[1]).read()) for s in f.samples]
@@ -105,7 +107,7 @@ fn sum(scrape: &str, metric: &str, label: &str) -> u64 {
     total
 }
 
-fn standalone(site: &Site) -> Process {
+fn standalone(site: &Loopback) -> Process {
     let mut command = Command::new(program("ceilometer-ha-standalone"));
     command
         .arg("--config-file")
@@ -145,7 +147,7 @@ const NOT_SHOWN: [&str; 23] = [
 
 #[test]
 fn metrics_pass_promtool_and_match_the_documentation() {
-    let (separate, combined) = (Site::new(), Site::new());
+    let (separate, combined) = (Loopback::new(), Loopback::new());
     let _collector = separate.collector();
     let config = separate.agent_config();
     // Add a notifier publisher, whose metrics are exported even though the broker is unreachable.
@@ -165,7 +167,7 @@ fn metrics_pass_promtool_and_match_the_documentation() {
         &separate.path("agent.log"),
     );
     let _standalone = standalone(&combined);
-    let wanted = |site: &Site| {
+    let wanted = |site: &Loopback| {
         wait_until("readings to be stored and instances to be counted", || {
             let scrapes = BOTH.map(|daemon| site.get(daemon, "/metrics").map(|(_, text)| text));
             let [Some(agent), Some(collector)] = scrapes else {
@@ -252,7 +254,7 @@ fn alert_rules_are_valid_and_pass_their_unit_tests() {
 
 #[test]
 fn poll_probe_and_reading_counters_are_consistent() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let agent = site.agent();
     let storage = "pollster=\"storage_connectivity\"";
@@ -331,7 +333,7 @@ fn series(scrape: &str) -> BTreeSet<String> {
 #[test]
 fn received_messages_cannot_create_metric_series() {
     const HOSTS: u64 = 2000;
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let before = series(&site.scrape(Daemon::Collector));
     assert_eq!(
@@ -398,7 +400,7 @@ fn received_messages_cannot_create_metric_series() {
 
 #[test]
 fn many_idle_http_clients_do_not_exhaust_descriptors_or_delay_polling() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let _agent = site.agent();
     site.wait_for_agent(0);
@@ -438,7 +440,7 @@ fn open_fds(scrape: &str) -> u64 {
 
 #[test]
 fn agent_is_not_ready_until_its_collector_is_reachable() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _agent = site.agent();
     let line = site.wait_for_unready(Daemon::Agent, "has been unreachable");
     assert!(
@@ -462,7 +464,7 @@ fn agent_is_not_ready_until_its_collector_is_reachable() {
 
 #[test]
 fn agent_without_gateways_or_writable_state_is_not_ready() {
-    let site = Site::new();
+    let site = Loopback::new();
     let config = site.agent_config();
     let text = fs::read_to_string(&config).unwrap();
     fs::write(&config, text.replace("127.0.0.1, 127.0.0.2", "")).unwrap();
@@ -497,7 +499,7 @@ fn agent_without_gateways_or_writable_state_is_not_ready() {
 
 #[test]
 fn collector_is_not_ready_if_writes_fail_or_it_has_no_input() {
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector();
     site.store_one(&reading(HOST, 1));
     let lock = Lock::hold(&site.database());
@@ -534,7 +536,7 @@ fn collector_is_not_ready_if_writes_fail_or_it_has_no_input() {
 
 /// Sends and stores the storage readings of a host that has one gateway. `is_reached` sets whether that gateway
 /// answers.
-fn send_storage(site: &Site, host: &str, seq: u64, is_reached: bool) {
+fn send_storage(site: &Loopback, host: &str, seq: u64, is_reached: bool) {
     let (storage, status) = (i64::from(is_reached), i64::from(!is_reached));
     let gateway = format!("{host}/10.0.0.1");
     let readings = [
@@ -555,7 +557,7 @@ fn send_storage(site: &Site, host: &str, seq: u64, is_reached: bool) {
 /// Simulates a dead storage switch. `status`, `doctor` and the metrics must all report the outage prominently.
 #[test]
 fn storage_outage_is_reported_by_status_doctor_and_metrics() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let hosts = ["n1", "n2", "n3", "n4"];
     for host in hosts {

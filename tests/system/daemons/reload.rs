@@ -16,8 +16,8 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use serde_json::Value as Json;
 
+use crate::support::loopback::{Daemon, HOST, Loopback, SECRET, reading, signed_with};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, SECRET, Site, reading, signed_with};
 use crate::support::{program, query, wait_for, wait_until};
 
 /// Extra lines for the agent's configuration file, by section.
@@ -48,13 +48,13 @@ fn sink(name: &str, publishers: &[&str]) -> String {
 
 /// An agent whose files the test rewrites.
 struct Node<'a> {
-    site: &'a Site,
+    site: &'a Loopback,
     process: Process,
 }
 
 impl<'a> Node<'a> {
     /// Starts an agent with these configuration lines and pipeline sources. It publishes to the site's collector.
-    fn start(site: &'a Site, lines: &Lines, sources: &str) -> Self {
+    fn start(site: &'a Loopback, lines: &Lines, sources: &str) -> Self {
         write_config(site, lines);
         write_pipeline(site, sources, &sink("ha_sink", &[&site.url()]));
         let process = Process::start(&mut agent(site), &site.path("agent.log"));
@@ -131,21 +131,21 @@ impl<'a> Node<'a> {
     }
 }
 
-fn config_path(site: &Site) -> PathBuf {
+fn config_path(site: &Loopback) -> PathBuf {
     site.path("agent.conf")
 }
 
-fn pipeline_path(site: &Site) -> PathBuf {
+fn pipeline_path(site: &Loopback) -> PathBuf {
     site.path("pipeline_ha.yaml")
 }
 
-fn agent(site: &Site) -> Command {
+fn agent(site: &Loopback) -> Command {
     let mut command = Command::new(program("ceilometer-polling-ha"));
     command.arg("--config-file").arg(config_path(site));
     command
 }
 
-fn write_config(site: &Site, lines: &Lines) {
+fn write_config(site: &Loopback, lines: &Lines) {
     let http = site.http_address(Daemon::Agent);
     let secret = if lines.more.contains("telemetry_secret") {
         String::new()
@@ -162,7 +162,7 @@ fn write_config(site: &Site, lines: &Lines) {
     write_atomically(&config_path(site), &text);
 }
 
-fn write_pipeline(site: &Site, sources: &str, sinks: &str) {
+fn write_pipeline(site: &Loopback, sources: &str, sinks: &str) {
     let text = format!("sources:\n{sources}sinks:\n{sinks}");
     write_atomically(&pipeline_path(site), &text);
 }
@@ -175,7 +175,7 @@ fn write_atomically(path: &Path, text: &str) {
 }
 
 /// Returns the counts of applied, unchanged and refused reloads.
-fn outcomes(site: &Site, daemon: Daemon) -> [u64; 3] {
+fn outcomes(site: &Loopback, daemon: Daemon) -> [u64; 3] {
     let text = metrics(site, daemon);
     ["applied", "unchanged", "refused"].map(|result| {
         let series = format!("ceilometer_ha_config_reloads_total{{result=\"{result}\"}} ");
@@ -185,7 +185,7 @@ fn outcomes(site: &Site, daemon: Daemon) -> [u64; 3] {
 }
 
 /// Scrapes a daemon's metrics without spawning a process, because the leak test scrapes thousands of times.
-fn metrics(site: &Site, daemon: Daemon) -> String {
+fn metrics(site: &Loopback, daemon: Daemon) -> String {
     let address = site.http_address(daemon);
     let mut stream = TcpStream::connect(address).unwrap();
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
@@ -195,7 +195,7 @@ fn metrics(site: &Site, daemon: Daemon) -> String {
     text
 }
 
-fn hangup(site: &Site, daemon: Daemon, process: &Process, expected: &str) {
+fn hangup(site: &Loopback, daemon: Daemon, process: &Process, expected: &str) {
     let before = outcomes(site, daemon);
     process.signal(Signal::SIGHUP);
     let after = wait_for("a reload", || {
@@ -226,7 +226,7 @@ fn heartbeat_source() -> String {
 // ---------------------------------------------------------------- Under load
 
 /// Asserts that every sequence number issued since the agent started is stored exactly once.
-fn assert_each_stored_once(site: &Site) {
+fn assert_each_stored_once(site: &Loopback) {
     let of_agent = format!(
         "FROM sample s JOIN resource r ON r.internal_id = s.resource_id WHERE r.resource_id LIKE '{HOST}%' OR r.resource_id = '6695eb01-f6a4-8304-79aa-97f2502e193f'"
     );
@@ -245,7 +245,7 @@ fn assert_each_stored_once(site: &Site) {
 }
 
 /// Returns the timestamps of the stored heartbeats in seconds, in ascending order.
-fn heartbeats(site: &Site) -> Vec<f64> {
+fn heartbeats(site: &Loopback) -> Vec<f64> {
     let sql = "SELECT (julianday(s.timestamp) - 2440587.5) * 86400.0 AS at FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'compute.heartbeat' ORDER BY at";
     let rows = query(&site.database(), sql);
     rows.iter().map(|row| row["at"].as_f64().unwrap()).collect()
@@ -255,7 +255,7 @@ fn heartbeats(site: &Site) -> Vec<f64> {
 fn reloads_under_load_miss_no_poll_and_duplicate_no_reading() {
     const RELOADS: usize = 120;
     const SECONDS: u64 = 12;
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector();
     let staying = [
         source("beat", "0.5", "compute.heartbeat"),
@@ -362,7 +362,7 @@ fn thousand_reloads_leak_no_memory_threads_or_descriptors() {
     const GROWTH_KB: u64 = 4096;
     /// Allowance for the threads or descriptors of a poll in progress.
     const IN_PROGRESS_ALLOWANCE: usize = 4;
-    let site = Site::new();
+    let site = Loopback::new();
     let lines = compute("libvirt_uri = test:///default\nstorage_server_address = 127.0.0.1");
     let node = Node::start(&site, &lines, &heartbeat_source());
     let baseline = resource_usage(&node.process);
@@ -407,7 +407,7 @@ fn thousand_reloads_leak_no_memory_threads_or_descriptors() {
 
 #[test]
 fn invalid_reload_keeps_the_old_configuration_until_fixed() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let (lines, sources) = (compute("cluster = blue"), heartbeat_source());
     let node = Node::start(&site, &lines, &sources);
@@ -503,7 +503,7 @@ fn open_pipe(path: &Path) -> fs::File {
 
 #[test]
 fn blocked_config_read_delays_neither_polling_nor_shutdown() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let (lines, sources) = (compute("cluster = blue"), heartbeat_source());
     let node = Node::start(&site, &lines, &sources);
@@ -561,7 +561,7 @@ fn catches_hangup(process: &Process) -> bool {
 
 #[test]
 fn sighup_during_startup_or_shutdown_is_not_fatal() {
-    let site = Site::new();
+    let site = Loopback::new();
     write_config(&site, &compute(""));
     write_pipeline(&site, &heartbeat_source(), &sink("ha_sink", &[&site.url()]));
     let config = config_path(&site);
@@ -594,7 +594,7 @@ fn sighup_during_startup_or_shutdown_is_not_fatal() {
 
 #[test]
 fn burst_of_sighups_applies_the_latest_configuration() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let node = Node::start(&site, &compute(""), &heartbeat_source());
     for round in 0..200 {
@@ -613,7 +613,7 @@ fn burst_of_sighups_applies_the_latest_configuration() {
 
 #[test]
 fn restart_only_options_are_logged_and_not_applied() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let node = Node::start(&site, &compute(""), &heartbeat_source());
     let before = fs::read_to_string(config_path(&site)).unwrap();
@@ -648,11 +648,11 @@ fn restart_only_options_are_logged_and_not_applied() {
     assert_eq!(site.metric(Daemon::Agent, "config_restart_pending"), 0);
 }
 
-fn failures_of(site: &Site, resource: &str) -> u64 {
+fn failures_of(site: &Loopback, resource: &str) -> u64 {
     site.number(&format!("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id WHERE m.name = 'pollster.failed' AND r.resource_id = '{resource}'"))
 }
 
-fn has_state(site: &Site, meter: &str, resource: &str) -> Option<()> {
+fn has_state(site: &Loopback, meter: &str, resource: &str) -> Option<()> {
     let sql = format!(
         "SELECT count(*) FROM ha_state WHERE meter = '{meter}' AND resource_id = '{resource}'"
     );
@@ -661,7 +661,7 @@ fn has_state(site: &Site, meter: &str, resource: &str) -> Option<()> {
 
 #[test]
 fn reload_applies_agent_options() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let gateway_source = source("gates", "1", "storage_connectivity, storage_gateway.*");
     let sources = heartbeat_source() + &gateway_source;
@@ -783,7 +783,7 @@ fn reload_applies_agent_options() {
 /// namespace with all interfaces down, so that no packet leaves the machine.
 #[test]
 fn reload_applies_polling_namespaces_and_hosts_file() {
-    let site = Site::new();
+    let site = Loopback::new();
     let sources =
         heartbeat_source() + &source("outside", "0.5", "host.connectivity, host_network.*");
     let mut lines = compute("");
@@ -844,7 +844,7 @@ fn receive_readings(socket: &UdpSocket, ids: &mut BTreeSet<String>) -> u64 {
 #[test]
 fn changing_publishers_loses_no_readings() {
     const MOVES: usize = 30;
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector();
     let lines = compute("storage_server_address = 127.0.0.1, 127.0.0.2\nping_count = 6");
     let gateway_source = source("gates", "0.5", "storage_connectivity, storage_gateway.*");
@@ -893,7 +893,7 @@ fn changing_publishers_loses_no_readings() {
 
 #[test]
 fn reload_applies_a_new_secret_to_agent_and_collector() {
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector_with("batch_size = 500");
     let (mut lines, sources) = (compute(""), heartbeat_source());
     let node = Node::start(&site, &lines, &sources);
@@ -921,7 +921,7 @@ fn reload_applies_a_new_secret_to_agent_and_collector() {
 #[test]
 fn reload_applies_collector_options() {
     const READINGS: u64 = 200;
-    let site = Site::new();
+    let site = Loopback::new();
     let collector = site.collector_with("batch_size = 500\nbatch_timeout = 0.5");
     let send = |observer: &str| {
         let before = site.readings("stored");
@@ -964,7 +964,7 @@ fn reload_applies_collector_options() {
 
 #[test]
 fn changed_pipeline_file_is_reloaded_without_a_signal() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let mut lines = compute("libvirt_uri = test:///default\ncluster = blue");
     lines.default = "refresh_pipeline_cfg = true\npipeline_polling_interval = 1".into();
@@ -1029,7 +1029,7 @@ fn changed_pipeline_file_is_reloaded_without_a_signal() {
 
 #[test]
 fn standalone_reloads_both_agent_and_collector() {
-    let site = Site::new();
+    let site = Loopback::new();
     write_config(&site, &compute("storage_server_address = 127.0.0.1"));
     write_pipeline(&site, &heartbeat_source(), &sink("ha_sink", &[&site.url()]));
     let mut command = Command::new(program("ceilometer-ha-standalone"));

@@ -15,13 +15,13 @@ use nix::sys::signal::Signal;
 
 use super::Site;
 use crate::support::ceph::{Ceph, documented_capabilities, inside};
-use crate::support::lab::{Family, Lab};
+use crate::support::one_node::{Family, OneNode};
 use crate::support::{LIMIT, run, wait_until, write_private};
 
 /// Returns a fencer for the host `n`, and its Ceph user's key. The fencer runs its programs on the lab's controller.
 pub(super) fn fencer(
     site: &Site,
-    lab: &Lab,
+    lab: &OneNode,
     ceph: &Ceph,
     user: (&str, &str),
     timeout: Duration,
@@ -48,7 +48,7 @@ pub(super) fn fencer(
 struct Client(Child, BufReader<ChildStdout>);
 
 impl Client {
-    fn open(lab: &Lab, namespace: &str, image: &str) -> Self {
+    fn open(lab: &OneNode, namespace: &str, image: &str) -> Self {
         let mut command = inside(&lab.network(namespace), "timeout");
         command.args([
             "120",
@@ -85,7 +85,7 @@ impl Drop for Client {
 }
 
 async fn old_client_is_fenced(family: Family) {
-    let (site, lab) = (Site::new(), Lab::new());
+    let (site, lab) = (Site::new(), OneNode::new());
     let ceph = Ceph::start(&[(lab.network("gw1"), family.gateways()[0])]);
     let image = ceph.create_image("disk");
     // Disable the exclusive lock. Otherwise, the new client would itself blocklist the old client when it takes the
@@ -166,7 +166,7 @@ async fn blocklist_fence_works_over_ipv6() {
 
 #[tokio::test]
 async fn short_lived_entry_missing_rights_or_hung_monitor_never_count_as_fenced() {
-    let (site, lab) = (Site::new(), Lab::new());
+    let (site, lab) = (Site::new(), OneNode::new());
     let ceph = Ceph::monitors_only(&[(lab.network("gw1"), "10.77.1.11")]);
     let addresses = BTreeSet::from(["10.77.1.2".parse().unwrap()]);
     ceph.admin(&["osd", "blocklist", "add", "10.77.1.2"]);
@@ -225,7 +225,7 @@ async fn short_lived_entry_missing_rights_or_hung_monitor_never_count_as_fenced(
 
 #[tokio::test]
 async fn evicting_clients_releases_their_locks_and_spares_later_ones() {
-    let (site, lab) = (Site::new(), Lab::new());
+    let (site, lab) = (Site::new(), OneNode::new());
     let monitors = [("gw1", "10.77.1.11"), ("gw2", "10.77.1.12")];
     let ceph = Ceph::start(&monitors.map(|(name, ip)| (lab.network(name), ip)));
     let [image, other] = ["disk", "other"].map(|name| ceph.create_image(name));

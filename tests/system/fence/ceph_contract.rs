@@ -137,7 +137,7 @@ mod long {
     use crate::fence::Site;
     use crate::fence::ceph::fencer;
     use crate::support::ceph::{Ceph, documented_capabilities};
-    use crate::support::lab::Lab;
+    use crate::support::one_node::OneNode;
     use crate::support::process::Process;
     use crate::support::{LIMIT, wait_within};
 
@@ -148,7 +148,7 @@ mod long {
         runtime: Runtime,
         fencer: Fencer,
         ceph: Ceph,
-        lab: Lab,
+        lab: OneNode,
     }
 
     impl Cluster for Real {
@@ -201,7 +201,7 @@ mod long {
 
     #[test]
     fn real_ceph_keeps_the_contract() {
-        let (site, lab) = (Site::new(), Lab::new());
+        let (site, lab) = (Site::new(), OneNode::new());
         let ceph = Ceph::start(&[(lab.network("gw1"), WORKING)]);
         let start = |name| {
             vec![

@@ -12,7 +12,7 @@ use ha_support::clock;
 use serde_json::{from_value, json};
 
 use crate::support::diagnostics::DiagnosticReport;
-use crate::support::site::Site;
+use crate::support::loopback::Loopback;
 use crate::support::{program, write_private};
 
 const FILE: (&str, &str) = ("host", "fence devices file");
@@ -31,7 +31,7 @@ fn doctor(config: &Path, mode: &str) -> DiagnosticReport {
 
 #[test]
 fn the_devices_file_is_checked_against_agents_and_hosts() {
-    let site = Site::new();
+    let site = Loopback::new();
     let (_collector, _agent) = (site.collector(), site.agent());
     site.wait_for_agent(0);
     site.wait_for_host("node-1", "a heartbeat", |host| !host["heartbeat"].is_null());
@@ -112,7 +112,7 @@ fn the_devices_file_is_checked_against_agents_and_hosts() {
 
 #[tokio::test]
 async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let config = site.collector_config("");
     let url = Secret::new(format!("sqlite:///{}", site.database().display()));
@@ -220,7 +220,7 @@ async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
 
 #[test]
 fn auto_mode_fails_without_host_keys_and_the_open_steps_are_listed_in_order() {
-    let site = Site::new();
+    let site = Loopback::new();
     let (_collector, _agent) = (site.collector(), site.agent());
     site.wait_for_host("node-1", "a heartbeat", |host| !host["heartbeat"].is_null());
     let config = site.collector_config("");
@@ -277,7 +277,7 @@ fn auto_mode_fails_without_host_keys_and_the_open_steps_are_listed_in_order() {
 
 #[tokio::test]
 async fn stored_findings_and_open_steps_are_reported_although_the_leader_makes_no_new_report() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let config = site.collector_config("");
     let url = Secret::new(format!("sqlite:///{}", site.database().display()));

@@ -8,8 +8,8 @@ use serde_json::json;
 use crate::support::diagnostics::DiagnosticReport;
 use crate::support::guest::Guest;
 use crate::support::hypervisor::Hypervisor;
+use crate::support::loopback::HOST;
 use crate::support::node::{HOUR, Node};
-use crate::support::site::HOST;
 use crate::support::{program, query, wait_for_value};
 
 #[track_caller]

@@ -9,8 +9,8 @@ use nix::sys::signal::Signal;
 
 use crate::support::guest::{Guest, Key};
 use crate::support::hypervisor::Hypervisor;
+use crate::support::loopback::HOST;
 use crate::support::node::{HOUR, Node, code, descriptors, threads};
-use crate::support::site::HOST;
 use crate::support::{wait_for, wait_until};
 
 /// A short libvirt timeout in seconds, for tests in which libvirt responds quickly unless it hangs.

@@ -7,15 +7,15 @@ use nix::sys::signal::Signal;
 use serde_json::{Value as Json, json};
 
 use crate::support::ceph::{Ceph, POOL, PORT_V1};
-use crate::support::cloud::{Cloud, problem, problems, words};
 use crate::support::guest::Guest;
 use crate::support::hypervisor::Hypervisor;
+use crate::support::namespace_fleet::{NamespaceFleet, problem, problems, words};
 use crate::support::storage_servers::{IQN, Iscsi, Nfs};
 
 const SERVER: &str = "10.79.1.250";
 
 /// Connects the hypervisor's network namespace to the storage network.
-fn connect(cloud: &Cloud, hypervisor: &Hypervisor) {
+fn connect(cloud: &NamespaceFleet, hypervisor: &Hypervisor) {
     let link = format!(
         "ip link add qemu up master st type veth peer name st netns {}",
         hypervisor.libvirtd()
@@ -46,7 +46,7 @@ fn affected(status: &Json) -> Json {
 
 #[test]
 fn frozen_storage_server_is_reported_with_the_affected_instances() {
-    let mut cloud = Cloud::new(1, 1);
+    let mut cloud = NamespaceFleet::new(1, 1);
     let network = cloud.network("gw");
     let (nfs, iscsi) = (Nfs::start(&network), Iscsi::start(&network));
     let ceph = Ceph::start(&[(network, SERVER)]);

@@ -10,8 +10,8 @@ use serde_json::Value as Json;
 
 use crate::support::guest::{Disk, Guest, Key, Nova};
 use crate::support::hypervisor::Hypervisor;
+use crate::support::loopback::{HOST, Loopback};
 use crate::support::process::Process;
-use crate::support::site::{HOST, Site};
 use crate::support::{query, wait_until};
 
 const SOURCES: &str = "    - name: ha_slow
@@ -46,7 +46,7 @@ struct Stored {
 impl Node {
     /// Defines all guests, starts those in `run`, and then starts the agent. Returns after the first poll, which
     /// reports every guest.
-    fn new(site: &Site, host: &'static str, run: &[Guest], define: &[Guest]) -> Self {
+    fn new(site: &Loopback, host: &'static str, run: &[Guest], define: &[Guest]) -> Self {
         let libvirt = Hypervisor::new();
         let marker = Guest::idle(MARKER);
         let guests: Vec<&Guest> = run.iter().chain(define).chain([&marker]).collect();
@@ -87,14 +87,14 @@ impl Node {
 
     /// Waits until the list of instance counts, one for each poll since the agent started, equals `counts`.
     #[track_caller]
-    fn wait_for_rounds(&self, site: &Site, counts: &[usize]) {
+    fn wait_for_rounds(&self, site: &Loopback, counts: &[usize]) {
         wait_until("complete rounds", || match self.rounds(site) {
             rounds if rounds == counts => Ok(()),
             rounds => Err(format!("{}: {rounds:?}, not {counts:?}", self.host)),
         });
     }
 
-    fn rounds(&self, site: &Site) -> Vec<usize> {
+    fn rounds(&self, site: &Loopback) -> Vec<usize> {
         let rows = query(
             &site.database(),
             &format!(
@@ -112,7 +112,7 @@ impl Node {
     }
 
     /// Returns a guest's `instance.state` readings from this node's agent, in arrival order.
-    fn history(&self, site: &Site, name: &str) -> Vec<Stored> {
+    fn history(&self, site: &Loopback, name: &str) -> Vec<Stored> {
         let rows = query(
             &site.database(),
             &format!(
@@ -127,7 +127,7 @@ impl Node {
 
     /// Returns a resource's current reading for a meter from `ha_present`.
     #[track_caller]
-    fn current(&self, site: &Site, meter: &str, resource: &str) -> Stored {
+    fn current(&self, site: &Loopback, meter: &str, resource: &str) -> Stored {
         let rows = query(
             &site.database(),
             &format!(
@@ -142,7 +142,7 @@ impl Node {
     /// Waits until all libvirt events so far are stored. It triggers an event on the marker guest and waits for that
     /// event's reading. Events arrive in order, so all earlier events are then stored too.
     #[track_caller]
-    fn sync_with_marker(&mut self, site: &Site) {
+    fn sync_with_marker(&mut self, site: &Loopback) {
         self.markers += 1;
         let xml = self.libvirt.path(&format!("{MARKER}.xml"));
         self.libvirt.virsh(&["define", &xml.display().to_string()]);
@@ -159,7 +159,7 @@ impl Node {
     /// Checks the result of an action on a guest. The readings stored since the previous call must include `readings`
     /// in order, libvirt must reach `state`, and the latest reading must match libvirt.
     #[track_caller]
-    fn expect_readings(&mut self, site: &Site, name: &str, state: &str, readings: &[&str]) {
+    fn expect_readings(&mut self, site: &Loopback, name: &str, state: &str, readings: &[&str]) {
         let before = self.checked[name];
         wait_until("these readings", || {
             let actual = texts(&self.history(site, name)).split_off(before);
@@ -178,7 +178,7 @@ impl Node {
 
     /// Asserts that a guest's latest readings match libvirt's state and reason in every meter.
     #[track_caller]
-    fn assert_agrees(&self, site: &Site, name: &str) {
+    fn assert_agrees(&self, site: &Loopback, name: &str) {
         let history = texts(&self.history(site, name));
         let last = history.last().unwrap();
         let current = self.current(site, "instance.state", self.uuid(name));
@@ -201,7 +201,7 @@ impl Node {
     }
 
     /// Whether the guest was in the last complete poll or has a newer reading.
-    fn is_present(&self, site: &Site, name: &str) -> bool {
+    fn is_present(&self, site: &Loopback, name: &str) -> bool {
         let round = self.current(site, "instance.round", self.host);
         let count = u64::try_from(*self.rounds(site).last().unwrap()).unwrap();
         let state = self.current(site, "instance.state", self.uuid(name));
@@ -210,7 +210,7 @@ impl Node {
 
     /// Asserts that every guest's stored state matches libvirt, and that removed guests are no longer present.
     #[track_caller]
-    fn assert_all_agree(&mut self, site: &Site) {
+    fn assert_all_agree(&mut self, site: &Loopback) {
         self.sync_with_marker(site);
         let names: Vec<String> = self.uuids.keys().cloned().collect();
         for name in names {
@@ -224,7 +224,7 @@ impl Node {
     }
 
     /// Counts a guest's `power.state` samples.
-    fn power_states(&self, site: &Site, name: &str) -> u64 {
+    fn power_states(&self, site: &Loopback, name: &str) -> u64 {
         site.number(&format!("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id WHERE m.name = 'power.state' AND r.resource_id = '{}'", self.uuid(name)))
     }
 }
@@ -282,7 +282,7 @@ fn nova() -> Nova {
 
 #[test]
 fn lifecycle_changes_are_stored_with_their_reasons() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let running = ["paused", "reset", "reboots", "asked", "off", "killed"].map(Guest::new);
     let others = [Guest::new("started"), Guest::new("undefined")];
@@ -370,7 +370,7 @@ fn lifecycle_changes_are_stored_with_their_reasons() {
 
 #[test]
 fn guest_faults_are_stored_with_their_reasons() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let running = [
         Guest::new("full").disk(Disk::Small),
@@ -459,7 +459,7 @@ fn guest_faults_are_stored_with_their_reasons() {
 fn migrating_guest_is_reported_by_both_nodes_then_only_the_target() {
     let image = tempfile::NamedTempFile::new().unwrap();
     let guest = Guest::new("guest").disk(Disk::At(image.path().to_owned()));
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let mut source = Node::new(&site, HOST, std::slice::from_ref(&guest), &[]);
     let mut target = Node::new(&site, OTHER_HOST, &[], &[]);
@@ -529,7 +529,7 @@ fn migrating_guest_is_reported_by_both_nodes_then_only_the_target() {
 
 #[test]
 fn an_instance_is_stored_with_its_owner_and_the_tags_of_its_node() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let guest = Guest::idle("instance-0000002a").nova(nova());
     let mut node = Node::new(&site, HOST, std::slice::from_ref(&guest), &[]);
@@ -588,7 +588,7 @@ fn an_instance_is_stored_with_its_owner_and_the_tags_of_its_node() {
 
 #[test]
 fn latest_reading_matches_libvirt_after_concurrent_changes() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let names: Vec<String> = (1..=20).map(|number| format!("guest-{number}")).collect();
     let guests: Vec<Guest> = names.iter().map(|name| Guest::idle(name)).collect();

@@ -7,16 +7,16 @@ use ha_support::clock;
 use nix::sys::signal::Signal;
 use serde_json::{Value as Json, json};
 
-use crate::support::cloud::{
-    AGENT, COLLECTOR, Cloud, missing_hosts, problem, problems, since, words,
-};
 use crate::support::mariadb::Server;
+use crate::support::namespace_fleet::{
+    AGENT, COLLECTOR, NamespaceFleet, missing_hosts, problem, problems, since, words,
+};
 use crate::support::store::block;
 use crate::support::{program, query, run, wait_for};
 
 #[test]
 fn dead_node_stays_dead_when_one_of_two_collectors_fails() {
-    let mut cloud = Cloud::new(5, 2).start();
+    let mut cloud = NamespaceFleet::new(5, 2).start();
     assert_eq!(cloud.dead_hosts(), [""; 0]);
     cloud.power_off("node-3");
     cloud.wait_for_problem("host_dead node-3");
@@ -30,7 +30,7 @@ fn dead_node_stays_dead_when_one_of_two_collectors_fails() {
 #[test]
 fn aliases_maintenance_and_the_documented_query_work_on_mariadb() {
     let server = Server::start();
-    let mut cloud = Cloud::new(3, 2);
+    let mut cloud = NamespaceFleet::new(3, 2);
     fs::write(cloud.path("hosts"), "NODE-1.example mg 10.79.2.11\n").unwrap();
     let url = server.url();
     cloud.options = format!("[database]\nconnection = {url}\n[central]\nhosts_file = hosts");
@@ -72,8 +72,8 @@ fn aliases_maintenance_and_the_documented_query_work_on_mariadb() {
 
 #[test]
 fn blocking_udp_on_both_controllers_does_not_mark_nodes_as_silent() {
-    let mut cloud = Cloud::new(4, 2).start();
-    let firewall = |cloud: &Cloud, action: &str| {
+    let mut cloud = NamespaceFleet::new(4, 2).start();
+    let firewall = |cloud: &NamespaceFleet, action: &str| {
         for controller in ["ctl-1", "ctl-2"] {
             cloud.inside(
                 controller,
@@ -103,7 +103,7 @@ fn blocking_udp_on_both_controllers_does_not_mark_nodes_as_silent() {
 
 #[test]
 fn node_that_also_runs_a_collector_is_reported_dead_in_a_two_node_cloud() {
-    let mut cloud = Cloud::new(2, 0).start();
+    let mut cloud = NamespaceFleet::new(2, 0).start();
     // Make node-1's own collector the last one to store its readings.
     cloud.take("node-2", COLLECTOR).kill();
     let stored_by = "SELECT collector FROM ha_observer WHERE observer = 'node-1'";
@@ -118,7 +118,7 @@ fn node_that_also_runs_a_collector_is_reported_dead_in_a_two_node_cloud() {
 
 #[test]
 fn losing_all_nodes_is_urgent_although_the_controller_still_reports() {
-    let mut cloud = Cloud::new(3, 1).start();
+    let mut cloud = NamespaceFleet::new(3, 1).start();
     assert_eq!(cloud.compute_ha(&["status", "--problems"]).0, Some(0));
     for node in ["node-1", "node-2", "node-3"] {
         cloud.power_off(node);
@@ -130,7 +130,7 @@ fn losing_all_nodes_is_urgent_although_the_controller_still_reports() {
 
 #[test]
 fn dead_since_time_is_when_both_the_agent_and_ping_replies_had_stopped() {
-    let mut cloud = Cloud::new(3, 1).start();
+    let mut cloud = NamespaceFleet::new(3, 1).start();
     assert!(cloud.take("node-1", AGENT).terminate().success());
     let silent = cloud.wait_for_problem("host_silent node-1");
     let cut_at = clock::utc();
@@ -145,7 +145,7 @@ fn dead_since_time_is_when_both_the_agent_and_ping_replies_had_stopped() {
 
 #[test]
 fn lone_controller_is_listed_as_observer_and_rejected_datagrams_are_urgent() {
-    let cloud = Cloud::new(0, 1).start();
+    let cloud = NamespaceFleet::new(0, 1).start();
     let status = cloud.wait_for_status("the observer", |it| {
         it["observers"][0]["observer"] == "ctl-1"
     });
@@ -166,7 +166,7 @@ fn lone_controller_is_listed_as_observer_and_rejected_datagrams_are_urgent() {
 
 #[test]
 fn stopped_collector_does_not_make_reporting_hosts_count_as_silent() {
-    let mut cloud = Cloud::new(3, 1).start();
+    let mut cloud = NamespaceFleet::new(3, 1).start();
     let collector = cloud.take("ctl-1", COLLECTOR);
     collector.signal(Signal::SIGSTOP);
     cloud.assert_for(7, |status| missing_hosts(status).is_empty());
@@ -179,7 +179,7 @@ fn stopped_collector_does_not_make_reporting_hosts_count_as_silent() {
 
 #[test]
 fn a_node_that_filters_icmp_is_flagged_and_never_dead() {
-    let mut cloud = Cloud::new(4, 1);
+    let mut cloud = NamespaceFleet::new(4, 1);
     cloud.reporting_network = 1;
     let mut cloud = cloud.start();
     cloud.inside("node-1", "iptables -A INPUT -p icmp -j DROP");
@@ -208,7 +208,7 @@ fn a_node_that_filters_icmp_is_flagged_and_never_dead() {
 
 #[test]
 fn probes_under_a_host_alias_count_for_the_same_host() {
-    let mut cloud = Cloud::new(3, 1);
+    let mut cloud = NamespaceFleet::new(3, 1);
     let hosts = "NODE-1.cloud.example mg 10.79.2.11\nnode-2 mg 10.79.2.12\nnode-3. mg 10.79.2.13\n";
     fs::write(cloud.path("hosts"), hosts).unwrap();
     cloud.options = "[central]\nhosts_file = hosts\nlearn_hosts = false".to_owned();

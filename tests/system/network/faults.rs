@@ -5,14 +5,14 @@ use std::fs;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
-use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
+use crate::support::one_node::{AgentConfig, Family, HOST, OneNode, verdict};
 use crate::support::process::Process;
 use crate::support::{program, query, run, sqlite3, volumes, wait_for, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 /// Waits until `pollster` reports this failure reason, and then for three more heartbeats.
-fn expect_failure(lab: &Lab, pollster: &str, reason: &str) -> Value {
+fn expect_failure(lab: &OneNode, pollster: &str, reason: &str) -> Value {
     let node = lab.wait_for_node(reason, |node| {
         node["failures"].as_array().is_some_and(|failures| {
             failures.iter().any(|failure| {
@@ -24,7 +24,7 @@ fn expect_failure(lab: &Lab, pollster: &str, reason: &str) -> Value {
     node
 }
 
-fn assert_storage_never_lost(lab: &Lab) {
+fn assert_storage_never_lost(lab: &OneNode) {
     let zeros = lab
         .verdicts()
         .iter()
@@ -34,7 +34,7 @@ fn assert_storage_never_lost(lab: &Lab) {
 }
 
 /// Starts the agent as an unprivileged user.
-fn unprivileged_agent(lab: &Lab, wanted: &AgentConfig) -> Process {
+fn unprivileged_agent(lab: &OneNode, wanted: &AgentConfig) -> Process {
     let config = lab.agent_config(wanted);
     fs::create_dir_all(lab.path("agent")).unwrap();
     run(Command::new("chown")
@@ -60,7 +60,7 @@ fn unprivileged_agent(lab: &Lab, wanted: &AgentConfig) -> Process {
 
 #[test]
 fn missing_icmp_permission_is_reported_until_granted() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     lab.inside("node", "sysctl -qw net.ipv4.ping_group_range='1 0'");
     let _agent = unprivileged_agent(&lab, &AgentConfig::new(&Family::V4.gateways()));
@@ -87,7 +87,7 @@ fn missing_icmp_permission_is_reported_until_granted() {
 
 #[test]
 fn missing_gateway_configuration_is_reported() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let _agent = lab.agent(&AgentConfig::new(&[]));
     expect_failure(&lab, "storage_connectivity", "not_configured");
@@ -96,7 +96,7 @@ fn missing_gateway_configuration_is_reported() {
 
 #[test]
 fn unresolvable_gateway_name_is_reported() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let _agent = lab.agent(&AgentConfig::new(&["gateway.invalid", "10.77.1.11"]));
     let node = expect_failure(&lab, "storage_gateway/gateway.invalid", "name_unresolved");
@@ -106,7 +106,7 @@ fn unresolvable_gateway_name_is_reported() {
 
 #[test]
 fn named_gateway_is_probed_at_its_last_known_address() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     // `ip netns exec` mounts the files in /etc/netns/NAME over those in /etc.
     let etc = lab.private_etc("node");
@@ -144,7 +144,7 @@ fn named_gateway_is_probed_at_its_last_known_address() {
 
 #[test]
 fn descriptor_exhaustion_is_not_a_storage_loss() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
@@ -160,7 +160,7 @@ fn descriptor_exhaustion_is_not_a_storage_loss() {
 }
 
 fn assert_local_block_is_reported(family: Family) {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let _agent = lab.agent(&AgentConfig::new(&family.gateways()));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
@@ -193,7 +193,7 @@ fn local_firewall_or_full_queue_is_not_a_storage_loss_v6() {
 
 #[test]
 fn nonexistent_source_address_is_not_a_storage_loss() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let wanted =
         AgentConfig::new(&Family::V4.gateways()).compute("storage_source_address = 10.77.1.99");
@@ -203,13 +203,13 @@ fn nonexistent_source_address_is_not_a_storage_loss() {
 }
 
 /// The age of the newest heartbeat by the database's clock.
-fn heartbeat_age(lab: &Lab) -> Option<f64> {
+fn heartbeat_age(lab: &OneNode) -> Option<f64> {
     lab.node()?["heartbeat"]["age_seconds"].as_f64()
 }
 
 #[test]
 fn paused_agent_is_not_a_storage_loss() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
@@ -247,7 +247,7 @@ fn paused_agent_is_not_a_storage_loss() {
 /// If the process is paused during a round, the round's results are discarded, regardless of any replies.
 #[test]
 fn process_pause_during_a_round_discards_its_results() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let [first, _] = Family::V4.gateways();
     let mut wanted = AgentConfig::new(&[first]).compute("ping_count = 1\nping_timeout = 3");
@@ -323,7 +323,7 @@ impl Drop for Starved {
 
 #[test]
 fn cpu_starvation_is_not_a_storage_loss() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     // CPU quotas do not apply to real-time threads.
     let ordinary = "[DEFAULT]\nrealtime_scheduling = false";
@@ -351,7 +351,7 @@ fn cpu_starvation_is_not_a_storage_loss() {
 /// Steps only the agent's wall clock, using libfaketime.
 #[test]
 fn clock_set_back_an_hour_does_not_affect_verdicts() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let config = lab.agent_config(&AgentConfig::new(&Family::V4.gateways()));
     let offset = lab.path("offset");
@@ -406,7 +406,7 @@ fn clock_set_back_an_hour_does_not_affect_verdicts() {
 }
 
 /// Makes every DNS lookup in a namespace wait for a server that never answers.
-fn hang_the_resolver(lab: &Lab, namespace: &str) {
+fn hang_the_resolver(lab: &OneNode, namespace: &str) {
     let etc = lab.private_etc(namespace);
     fs::write(
         etc.join("resolv.conf"),
@@ -418,7 +418,7 @@ fn hang_the_resolver(lab: &Lab, namespace: &str) {
 }
 
 /// Returns the sum of a metric's series whose labels contain `label`.
-fn metric(lab: &Lab, namespace: &str, port: u16, name: &str, label: &str) -> f64 {
+fn metric(lab: &OneNode, namespace: &str, port: u16, name: &str, label: &str) -> f64 {
     let metrics = lab.inside(
         namespace,
         &format!("curl -s http://127.0.0.1:{port}/metrics"),
@@ -432,7 +432,7 @@ fn metric(lab: &Lab, namespace: &str, port: u16, name: &str, label: &str) -> f64
 
 #[test]
 fn a_resolver_that_hangs_delays_no_round() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     hang_the_resolver(&lab, "node");
     let _collector = lab.collector();
     let agent = lab.agent(&AgentConfig::new(&["gateway.example", "10.77.1.11"]));
@@ -446,7 +446,7 @@ fn a_resolver_that_hangs_delays_no_round() {
 
 #[test]
 fn a_publisher_that_hangs_delays_no_round_and_no_other_publisher() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     hang_the_resolver(&lab, "node");
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&Family::V4.gateways());
@@ -470,7 +470,7 @@ fn a_publisher_that_hangs_delays_no_round_and_no_other_publisher() {
 /// A FIFO makes opening the state file block forever, as a hung disk would.
 #[test]
 fn hung_disk_does_not_block_startup() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     fs::create_dir_all(lab.path("agent")).unwrap();
     run(Command::new("mkfifo").arg(lab.path("agent/agent.json")));
@@ -483,7 +483,7 @@ fn hung_disk_does_not_block_startup() {
 /// The agent's stderr is a full pipe that is never read.
 #[test]
 fn blocked_stderr_does_not_delay_polling() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let config = lab.agent_config(&AgentConfig::new(&Family::V4.gateways()));
     let mut command = lab.command("node", "sh".as_ref());
@@ -504,7 +504,7 @@ fn blocked_stderr_does_not_delay_polling() {
 /// Another process holds the database lock for longer than the busy timeout.
 #[test]
 fn collector_keeps_receiving_and_loses_no_readings_while_database_is_locked() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
@@ -524,7 +524,7 @@ fn collector_keeps_receiving_and_loses_no_readings_while_database_is_locked() {
         .read_exact(&mut output)
         .unwrap();
     assert_eq!(&output, b"held");
-    let received = |lab: &Lab| metric(lab, "ctl", 9181, "ceilometer_ha_datagrams_total", "");
+    let received = |lab: &OneNode| metric(lab, "ctl", 9181, "ceilometer_ha_datagrams_total", "");
     let before = received(&lab);
     wait_for("a batch that could not be stored", || {
         (metric(&lab, "ctl", 9181, "ceilometer_ha_store_errors_total", "") > 0.0).then_some(())
@@ -550,7 +550,7 @@ fn collector_keeps_receiving_and_loses_no_readings_while_database_is_locked() {
 /// host "no route to host".
 #[test]
 fn readyz_reports_an_unreachable_collector_until_it_recovers() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     lab.inside("ctl", "sysctl -qw net.ipv4.icmp_ratelimit=1000");
     let _agent = lab.agent(&AgentConfig {
         interval: "0.25",

@@ -1,15 +1,15 @@
 //! Real ICMP over real links, end to end from the agent to the database: how dead gateways, packet loss, ICMP errors
 //! and cut paths are reported. See docs/reference/evidence.md.
 
-use crate::support::lab::{AgentConfig, Family, Lab, gateway, gateway_status, verdict};
+use crate::support::loopback::series_value;
+use crate::support::one_node::{AgentConfig, Family, OneNode, gateway, gateway_status, verdict};
 use crate::support::process::Process;
-use crate::support::site::series_value;
 use crate::support::{first_zero_after, query, volumes, wait_for, wall_clock};
 use nix::sys::signal::Signal;
 
 /// Starts a lab and waits until its node reaches both gateways.
-fn healthy(family: Family, compute: &str) -> (Lab, Process, Process) {
-    let lab = Lab::new();
+fn healthy(family: Family, compute: &str) -> (OneNode, Process, Process) {
+    let lab = OneNode::new();
     let collector = lab.collector();
     let agent = lab.agent(&AgentConfig::new(&family.gateways()).compute(compute));
     let [first, second] = family.gateways();
@@ -124,7 +124,7 @@ fn metrics_show_each_gateway_and_every_probe_result() {
 }
 
 /// Lets `passes.len()` of every `every` probes through to a gateway and drops the rest.
-fn drop_all_but(lab: &Lab, family: Family, namespace: &str, every: u32, passes: &[u32]) {
+fn drop_all_but(lab: &OneNode, family: Family, namespace: &str, every: u32, passes: &[u32]) {
     let (iptables, icmp, request) = (family.iptables(), family.icmp(), family.echo_request());
     // Each rule counts only the packets that reach it, so the modulus shrinks from rule to rule.
     let mut left = every;
@@ -178,8 +178,8 @@ fn gateway_is_up_at_50_percent_loss_and_down_at_75_v6() {
 }
 
 /// Starts a lab whose node reaches its storage, using a raw or an unprivileged socket.
-fn healthy_on(family: Family, unprivileged: bool) -> (Lab, Process, Process) {
-    let lab = Lab::new();
+fn healthy_on(family: Family, unprivileged: bool) -> (OneNode, Process, Process) {
+    let lab = OneNode::new();
     if unprivileged {
         lab.inside(
             "node",
@@ -314,7 +314,7 @@ fn configured_interface_without_a_route_is_a_loss() {
 /// The link goes down between the probes and the verdict, and that same round reports the cause.
 #[test]
 fn link_lost_during_a_round_is_reported_by_that_round() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let [first, _] = Family::V4.gateways();
     let mut wanted = AgentConfig::new(&[first]).compute("ping_count = 1\nping_timeout = 3");
@@ -392,7 +392,7 @@ fn loss_and_status_agree_with_fping() {
 /// Each reading travels over two networks. It is stored once, and both paths are recorded.
 #[test]
 fn reading_from_two_publishers_is_stored_once_with_both_paths() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&Family::V4.gateways());
     wanted.publishers = vec![
@@ -426,7 +426,7 @@ fn reading_from_two_publishers_is_stored_once_with_both_paths() {
 /// One of two publishers uses the storage network. Cutting that network must not affect the other.
 #[test]
 fn publisher_on_a_cut_network_does_not_block_the_other() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&Family::V4.gateways());
     wanted.publishers = vec![
@@ -467,7 +467,7 @@ fn publisher_survives_a_source_address_change() {
 /// Gateways, publisher and collector work without any IPv4.
 #[test]
 fn pipeline_works_on_an_ipv6_only_network() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&Family::V6.gateways());
     wanted.publishers = vec!["udp://[fd77:2::1]:4953".into()];

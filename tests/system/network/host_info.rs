@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::lab::{AgentConfig, HOST, Lab};
+use crate::support::one_node::{AgentConfig, HOST, OneNode};
 use crate::support::process::Process;
 use crate::support::{program, query, wait_until};
 
@@ -17,7 +17,7 @@ const ADDRESSES: [&str; 4] = [
 
 /// Waits until the current metadata of a meter satisfies the condition.
 #[track_caller]
-fn wait_for_metadata(lab: &Lab, meter: &str, is: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_metadata(lab: &OneNode, meter: &str, is: impl Fn(&Value) -> bool) -> Value {
     let sql =
         format!("SELECT metadata FROM ha_present WHERE meter = '{meter}' AND resource = '{HOST}'");
     wait_until(meter, || {
@@ -32,7 +32,7 @@ fn wait_for_metadata(lab: &Lab, meter: &str, is: impl Fn(&Value) -> bool) -> Val
 
 #[test]
 fn the_host_reports_its_identity_and_only_its_own_addresses() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     lab.inside(
         "node",
         "for bridge in virbr0 docker0 br-0123456789ab br-ex; do ip link add $bridge type bridge; done
@@ -80,7 +80,7 @@ fn the_host_reports_its_identity_and_only_its_own_addresses() {
 
 #[test]
 fn the_host_reports_from_where_it_reaches_ceph_unless_that_address_may_move() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     lab.inside(
         "node",
         "ip addr add 10.9.0.2/32 dev lo; ip route add 10.8.0.0/24 via 10.77.1.11 src 10.9.0.2",
@@ -125,7 +125,7 @@ fn the_host_reports_from_where_it_reaches_ceph_unless_that_address_may_move() {
 
 #[test]
 fn observer_reports_its_host_info_but_is_not_listed_as_a_compute_node() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&[]);
     wanted.meters = "[storage_connectivity, compute.heartbeat, host.connectivity]";

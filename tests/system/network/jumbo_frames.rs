@@ -2,19 +2,19 @@
 
 use serde_json::{Value, json};
 
-use crate::support::cloud::words;
-use crate::support::lab::{AgentConfig, Family, Lab, verdict};
+use crate::support::namespace_fleet::words;
+use crate::support::one_node::{AgentConfig, Family, OneNode, verdict};
 use crate::support::{query, status, wait_for_value};
 
 /// The current `storage_gateway.mtu` readings, by gateway.
-fn mtu_readings(lab: &Lab) -> Vec<Value> {
+fn mtu_readings(lab: &OneNode) -> Vec<Value> {
     let sql = "SELECT metadata ->> 'gateway' AS gateway, metadata ->> 'mtu' AS mtu, CAST(value AS INTEGER) AS value \
                FROM ha_present WHERE meter = 'storage_gateway.mtu' ORDER BY resource";
     query(&lab.database(), sql)
 }
 
-fn lab_with_jumbo_frames() -> Lab {
-    let lab = Lab::new();
+fn lab_with_jumbo_frames() -> OneNode {
+    let lab = OneNode::new();
     for namespace in ["node", "gw1", "gw2", "ctl"] {
         lab.inside(namespace, "ip link set st0 mtu 9000");
         lab.inside("switch", &format!("ip link set {namespace} mtu 9000"));

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use serde_json::json;
 
 use super::service_probes::{expect_loss, lost_storage, wait_until_up};
-use crate::support::lab::{AgentConfig, Lab, gateway_status};
+use crate::support::one_node::{AgentConfig, OneNode, gateway_status};
 use crate::support::process::{Process, signal};
 use crate::support::storage_servers::HangingMount;
 use crate::support::{program, query, run_unchecked, wait_for, wait_for_value};
@@ -18,7 +18,7 @@ use crate::support::{program, query, run_unchecked, wait_for, wait_for_value};
 const GATEWAY: &str = "10.77.1.11";
 
 /// Returns an agent configuration that probes `mnt/probe`, and the name of that probe.
-fn probing(lab: &Lab, more: &str) -> (AgentConfig, String) {
+fn probing(lab: &OneNode, more: &str) -> (AgentConfig, String) {
     let path = lab.path("mnt/probe").display().to_string();
     let lines = format!("storage_paths = {path}\n{more}");
     let config = AgentConfig::new(&[GATEWAY]).compute(&lines);
@@ -34,7 +34,7 @@ fn children(process: &Process) -> Vec<i32> {
 
 #[test]
 fn a_hung_or_failing_mount_is_lost_and_a_replaced_one_recovers() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let mut mount = HangingMount::at(&lab.path("mnt"));
     let (config, name) = probing(&lab, "");
     let _collector = lab.collector();
@@ -67,7 +67,7 @@ fn a_hung_or_failing_mount_is_lost_and_a_replaced_one_recovers() {
 
 #[test]
 fn path_probe_reports_unknown_on_local_faults() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let mount = HangingMount::at(&lab.path("mnt"));
     let (config, name) = probing(
         &lab,
@@ -127,7 +127,7 @@ fn path_probe_reports_unknown_on_local_faults() {
 
 #[test]
 fn only_a_readable_path_on_shared_storage_overrides_failed_pings() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let mount = HangingMount::at(&lab.path("mnt"));
     let (mut config, name) = probing(&lab, "");
     let local = program("ceilometer-polling-ha").display().to_string();
@@ -149,7 +149,7 @@ fn only_a_readable_path_on_shared_storage_overrides_failed_pings() {
 
 #[test]
 fn the_standalone_program_probes_paths() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let mount = HangingMount::at(&lab.path("mnt"));
     let mut command = lab.command("node", &program("ceilometer-ha-standalone"));
     command.arg("--defaults");
@@ -172,7 +172,7 @@ mod long {
 
     #[test]
     fn long_hung_mount_skips_no_ping_rounds_and_leaks_no_processes() {
-        let lab = Lab::new();
+        let lab = OneNode::new();
         let mount = HangingMount::at(&lab.path("mnt"));
         let (mut config, name) = probing(&lab, "storage_probe_interval = 0.1");
         config.interval = "0.1";

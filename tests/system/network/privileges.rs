@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
+use crate::support::one_node::{AgentConfig, Family, HOST, OneNode, verdict};
 use crate::support::process::Process;
 use crate::support::{program, run, wait_for};
 
@@ -36,7 +36,7 @@ fn threads(process: &Process, set: &str) -> Vec<(String, u64)> {
     of_threads(process, "status").into_iter().map(of).collect()
 }
 
-fn allow_unprivileged_icmp(lab: &Lab, is_allowed: bool) {
+fn allow_unprivileged_icmp(lab: &OneNode, is_allowed: bool) {
     let range = if is_allowed { "0 2147483647" } else { "1 0" };
     lab.inside(
         "node",
@@ -47,7 +47,7 @@ fn allow_unprivileged_icmp(lab: &Lab, is_allowed: bool) {
 /// Runs as root, so the agent starts with all capabilities and must drop only `CAP_NET_RAW`.
 #[test]
 fn all_threads_drop_cap_net_raw_when_it_is_not_needed() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     allow_unprivileged_icmp(&lab, true);
     let wanted = AgentConfig::new(&Family::V4.gateways());
@@ -81,7 +81,7 @@ fn all_threads_drop_cap_net_raw_when_it_is_not_needed() {
 
 #[test]
 fn cap_net_raw_is_kept_without_unprivileged_icmp_sockets() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     allow_unprivileged_icmp(&lab, false);
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
@@ -107,7 +107,7 @@ const SCHED_OTHER: u32 = 0;
 const SCHED_RR: u32 = 2;
 
 fn agent_with(
-    lab: &Lab,
+    lab: &OneNode,
     wanted: &AgentConfig,
     before: &[&str],
     options: &[(&str, String)],
@@ -125,7 +125,7 @@ fn agent_with(
 
 #[test]
 fn only_probe_heartbeat_and_publisher_threads_are_realtime() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let (plugin, seen) = (lab.path("plugin"), lab.path("seen"));
     let text = "#!/bin/sh\ncat /proc/self/stat >\"$1\"; echo OK\n";
@@ -187,7 +187,7 @@ fn only_probe_heartbeat_and_publisher_threads_are_realtime() {
 /// Runs without `CAP_SYS_NICE` and with an `RLIMIT_RTPRIO` of 0.
 #[test]
 fn agent_runs_without_realtime_permission_and_logs_it_once() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let before = [
         "capsh",
@@ -220,7 +220,7 @@ struct Busy(Vec<Process>);
 impl Busy {
     const LOOPS: usize = 4;
 
-    fn new(lab: &Lab) -> Self {
+    fn new(lab: &OneNode) -> Self {
         let start = |_| {
             let mut command = Command::new("taskset");
             // Limit their CPU time, in case the test fails to kill them.
@@ -234,7 +234,7 @@ impl Busy {
 
 #[test]
 fn realtime_rounds_stay_on_time_on_a_saturated_core() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let late = || {
         let failures = lab.failures();

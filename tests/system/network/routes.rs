@@ -6,7 +6,7 @@ use std::fs;
 use ha_model::GatewayStatus;
 use serde_json::Value;
 
-use crate::support::lab::{AgentConfig, Family, HOST, Lab, gateway_status, verdict};
+use crate::support::one_node::{AgentConfig, Family, HOST, OneNode, gateway_status, verdict};
 use crate::support::process::Process;
 use crate::support::releases::{fixture, releases_with};
 use crate::support::{
@@ -26,7 +26,7 @@ const RESTORE_LINK: &str = "ip link set st0 up; ip addr flush dev st0 scope glob
 /// Runs one round with `--once`, which saves no state. Returns the verdict (1, 0 or the failure reason), followed by
 /// each gateway's status or failure reason.
 #[track_caller]
-fn one_round(lab: &Lab, wanted: &AgentConfig) -> String {
+fn one_round(lab: &OneNode, wanted: &AgentConfig) -> String {
     let config = lab.agent_config(wanted);
     let mut command = lab.command("node", &program("ceilometer-polling-ha"));
     command.args(["--once", "--format", "json", "--config-file"]);
@@ -77,13 +77,13 @@ fn one_round(lab: &Lab, wanted: &AgentConfig) -> String {
 }
 
 /// Runs an agent until it has saved the routes of all gateways, and then stops it.
-fn learn(lab: &Lab, wanted: &AgentConfig) {
+fn learn(lab: &OneNode, wanted: &AgentConfig) {
     let agent = lab.agent(wanted);
     wait_until_remembered(lab, wanted);
     assert!(agent.terminate().success());
 }
 
-fn wait_until_remembered(lab: &Lab, wanted: &AgentConfig) {
+fn wait_until_remembered(lab: &OneNode, wanted: &AgentConfig) {
     wait_for("the routes of all gateways on the disk", || {
         let known = remembered(lab)?.as_object()?.len();
         (known == wanted.gateways.len()).then_some(())
@@ -91,20 +91,20 @@ fn wait_until_remembered(lab: &Lab, wanted: &AgentConfig) {
 }
 
 /// Returns the saved route of each gateway.
-fn remembered(lab: &Lab) -> Option<Value> {
+fn remembered(lab: &OneNode) -> Option<Value> {
     let text = fs::read_to_string(lab.path("agent/agent.json")).ok()?;
     let state: Value = serde_json::from_str(&text).ok()?;
     Some(state["gateways"]["routes"].clone())
 }
 
-fn silence(lab: &Lab, silent: bool) {
+fn silence(lab: &OneNode, silent: bool) {
     lab.silence("gw1", silent);
     lab.silence("gw2", silent);
 }
 
 /// Adds a storage address behind the first gateway. The address is also reachable indirectly, through a default route
 /// over the management network.
-fn add_routed_storage(lab: &Lab) {
+fn add_routed_storage(lab: &OneNode) {
     lab.inside("gw1", &format!("ip addr add {ROUTED}/32 dev lo"));
     lab.inside("ctl", &format!("ip route add 10.9.0.0/24 via {FIRST}"));
 }
@@ -112,7 +112,7 @@ fn add_routed_storage(lab: &Lab) {
 /// Each case has one wrong or new setting or name, while the real state of the storage is unchanged.
 #[test]
 fn misconfiguration_causes_no_false_storage_verdict() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     add_routed_storage(&lab);
     let etc = lab.private_etc("node");
     let hosts = "127.0.0.1 localhost\n10.77.1.99 moved.example\nfd77:1::99 two.example\n\
@@ -263,14 +263,14 @@ fn misconfiguration_causes_no_false_storage_verdict() {
     );
 }
 
-fn zeros(lab: &Lab) -> usize {
+fn zeros(lab: &OneNode) -> usize {
     let verdicts = lab.verdicts();
     verdicts.iter().filter(|verdict| **verdict == 0.0).count()
 }
 
 /// Waits for three more rounds, and asserts that no round so far has reported a storage loss.
 #[track_caller]
-fn expect_no_loss(lab: &Lab, what: &str) {
+fn expect_no_loss(lab: &OneNode, what: &str) {
     lab.wait_for_rounds(3);
     lab.wait_for_node(what, |node| verdict(node) == "reachable");
     assert_eq!(zeros(lab), 0, "{what}");
@@ -278,7 +278,7 @@ fn expect_no_loss(lab: &Lab, what: &str) {
 
 /// Renames the storage interface, gives its old name to the management interface, and adds it to a bridge.
 fn assert_renaming_is_not_a_loss(compute: &str) {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&[FIRST, SECOND]).compute(compute);
     wanted.interval = "0.5";
@@ -319,12 +319,12 @@ fn renaming_an_unconfigured_interface_is_not_a_loss() {
 
 /// Waits until a storage-lost verdict (0) is stored after `since`. `benches/cut.rs` measures how long that takes.
 #[track_caller]
-fn expect_a_zero(lab: &Lab, since: f64, what: &str) {
+fn expect_a_zero(lab: &OneNode, since: f64, what: &str) {
     let sql = first_zero_after(since);
     wait_for(what, || query(&lab.database(), &sql)[0]["at"].as_f64());
 }
 
-fn restart(lab: &Lab, agent: Process, wanted: &AgentConfig) -> Process {
+fn restart(lab: &OneNode, agent: Process, wanted: &AgentConfig) -> Process {
     agent.kill();
     lab.agent(wanted)
 }
@@ -332,7 +332,7 @@ fn restart(lab: &Lab, agent: Process, wanted: &AgentConfig) -> Process {
 /// Checks that losing the local link, address or route is a storage loss, even if an indirect route to the gateways
 /// remains.
 fn assert_local_path_failure_is_a_loss(family: Family) {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let (flag, network) = (family.flag(), family.storage_network());
     let [first, second] = family.gateways();
@@ -389,7 +389,7 @@ fn local_path_failure_is_a_storage_loss_v6() {
 /// The agent first reaches the gateways over the management network. The storage link then comes up, and later fails.
 #[test]
 fn gateway_first_reached_indirectly_is_lost_when_its_direct_link_fails() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     add_routed_storage(&lab);
     let _collector = lab.collector();
     lab.inside("node", "ip link set st0 down");
@@ -423,7 +423,7 @@ fn gateway_first_reached_indirectly_is_lost_when_its_direct_link_fails() {
 /// The gateways' replies arrive on another interface than the one that the probes left on.
 #[test]
 fn reply_counts_on_any_interface() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let no_redirects = "sysctl -qw net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.st0.send_redirects=0 \
         net.ipv4.conf.st0.accept_redirects=0 net.ipv6.conf.st0.accept_redirects=0";
     for family in [Family::V4, Family::V6] {
@@ -458,7 +458,7 @@ fn reply_counts_on_any_interface() {
 
 #[test]
 fn outage_during_an_upgrade_is_reported_with_an_older_state_file() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let wanted = AgentConfig::new(&[FIRST]).compute("ping_interval = 0.02\nping_timeout = 0.2\n");
     fs::create_dir_all(lab.path("agent")).unwrap();
     for release in &releases_with("agent.json") {

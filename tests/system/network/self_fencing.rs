@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ha_support::clock;
 
-use crate::support::lab::{AgentConfig, Family, Lab, verdict};
+use crate::support::one_node::{AgentConfig, Family, OneNode, verdict};
 use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
 use crate::support::{program, query, relay, run, wait_for, wait_until};
@@ -24,12 +24,12 @@ cd /
 exec \"$0\" \"$@\"";
 
 /// Starts an agent on the lab's node with this watchdog device.
-fn agent(lab: &Lab, device: &Path) -> Process {
+fn agent(lab: &OneNode, device: &Path) -> Process {
     agent_with(lab, device, &AgentConfig::new(&Family::V4.gateways()), "")
 }
 
 /// Like [`agent`], with a custom configuration and message broker URL.
-fn agent_with(lab: &Lab, device: &Path, wanted: &AgentConfig, broker: &str) -> Process {
+fn agent_with(lab: &OneNode, device: &Path, wanted: &AgentConfig, broker: &str) -> Process {
     let config = lab.agent_config(wanted);
     let mut command = lab.command("node", "sh".as_ref());
     command
@@ -47,7 +47,7 @@ fn agent_with(lab: &Lab, device: &Path, wanted: &AgentConfig, broker: &str) -> P
 }
 
 /// Creates a device node equivalent to /dev/null, under its own name.
-fn idle_device(lab: &Lab) -> PathBuf {
+fn idle_device(lab: &OneNode) -> PathBuf {
     let device = lab.path("watchdog");
     run(Command::new("mknod").arg(&device).args(["c", "1", "3"]));
     device
@@ -60,7 +60,7 @@ fn is_open(agent: &Process, device: &Path) -> bool {
 }
 
 /// Starts an agent and waits until self-fencing is ready. Returns the agent and its watchdog device.
-fn ready_agent(lab: &Lab) -> (Process, PathBuf) {
+fn ready_agent(lab: &OneNode) -> (Process, PathBuf) {
     let device = idle_device(lab);
     let agent = agent(lab, &device);
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
@@ -69,7 +69,7 @@ fn ready_agent(lab: &Lab) -> (Process, PathBuf) {
 }
 
 /// Waits until the agent has reached its storage and all publisher destinations.
-fn wait_until_ready(lab: &Lab) {
+fn wait_until_ready(lab: &OneNode) {
     let needed = [
         "ceilometer_ha_self_fencing_ready 1\n",
         "ceilometer_ha_storage_reachable{source=\"ha_source\"} 1\n",
@@ -83,7 +83,7 @@ fn wait_until_ready(lab: &Lab) {
 
 /// Isolates a node that has already lost storage, and waits for the watchdog to open. Then reconnects the node and
 /// waits for the watchdog to close.
-fn cut_off(lab: &Lab, agent: &Process, device: &Path) {
+fn cut_off(lab: &OneNode, agent: &Process, device: &Path) {
     let cut = clock::now();
     lab.inside("node", "ip link set mg0 down");
     wait_for("the watchdog to be opened", || {
@@ -99,7 +99,7 @@ fn cut_off(lab: &Lab, agent: &Process, device: &Path) {
 
 #[test]
 fn watchdog_opens_after_isolation_and_closes_on_reconnection() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let (agent, device) = ready_agent(&lab);
     let sql = "SELECT DISTINCT value FROM metadata_int WHERE meta_key = 'self_fencing'";
@@ -119,7 +119,7 @@ fn watchdog_opens_after_isolation_and_closes_on_reconnection() {
 /// An ICMP filter makes all of the node's pings fail, just like isolation.
 #[test]
 fn icmp_filter_does_not_start_the_watchdog_but_a_dead_switch_does() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let (agent, device) = ready_agent(&lab);
     lab.inside("node", "iptables -A INPUT -p icmp -j DROP");
@@ -142,7 +142,7 @@ fn icmp_filter_does_not_start_the_watchdog_but_a_dead_switch_does() {
 /// publisher's broker timeout expires.
 #[test]
 fn losing_storage_and_the_broker_starts_the_watchdog() {
-    let (lab, server) = (Lab::new(), Server::start());
+    let (lab, server) = (OneNode::new(), Server::start());
     let device = idle_device(&lab);
     let (port, local) = (server.port(), format!("127.0.0.1:{}", server.port()));
     let remote = format!("{}:5672", Family::V4.controller_mgmt());
@@ -158,7 +158,7 @@ fn losing_storage_and_the_broker_starts_the_watchdog() {
 
 #[test]
 fn missing_watchdog_is_reported_and_polling_continues() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let _agent = agent(&lab, &lab.path("missing"));
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::ceph::Ceph;
-use crate::support::lab::{AgentConfig, Lab, gateway_status, verdict};
+use crate::support::one_node::{AgentConfig, OneNode, gateway_status, verdict};
 use crate::support::process::Process;
 use crate::support::storage_servers::{Iscsi, Nfs};
 use crate::support::{first_zero_after, query, wait_for, wait_for_value, wall_clock};
@@ -17,7 +17,7 @@ const DROP_PINGS: &str = "INPUT -p icmp -j DROP";
 
 /// Returns the `lost_storage` metadata of the newest storage verdict. Returns null if that metadata is absent, and
 /// `"up"` if storage is reachable.
-pub(super) fn lost_storage(lab: &Lab) -> Value {
+pub(super) fn lost_storage(lab: &OneNode) -> Value {
     let sql = "SELECT s.volume, r.resource_metadata AS metadata FROM sample s \
         JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id \
         WHERE m.name = 'storage_connectivity' ORDER BY s.timestamp DESC LIMIT 1";
@@ -33,7 +33,7 @@ pub(super) fn lost_storage(lab: &Lab) -> Value {
 
 /// Waits until these probes respond and the storage is reachable.
 #[track_caller]
-pub(super) fn wait_until_up(lab: &Lab, names: &[&str]) {
+pub(super) fn wait_until_up(lab: &OneNode, names: &[&str]) {
     lab.wait_for_node("the probes to respond", |node| {
         let mut statuses = names.iter().map(|name| gateway_status(node, name));
         verdict(node) == "reachable" && statuses.all(|status| status == "answered")
@@ -43,7 +43,7 @@ pub(super) fn wait_until_up(lab: &Lab, names: &[&str]) {
 /// Injects a fault and waits until `lost_storage` equals `lost`. Prints the time until the first storage-lost verdict
 /// was stored.
 #[track_caller]
-pub(super) fn expect_loss(lab: &Lab, what: &str, lost: &Value, fault: impl FnOnce()) {
+pub(super) fn expect_loss(lab: &OneNode, what: &str, lost: &Value, fault: impl FnOnce()) {
     let since = wall_clock();
     fault();
     wait_for_value(what, lost, || lost_storage(lab));
@@ -52,7 +52,7 @@ pub(super) fn expect_loss(lab: &Lab, what: &str, lost: &Value, fault: impl FnOnc
 }
 
 /// Checks that probing logs nothing on the server, and then freezes, firewalls and kills it.
-fn survive_faults(lab: &Lab, server: &Process, name: &str, lost: &Value) -> Process {
+fn survive_faults(lab: &OneNode, server: &Process, name: &str, lost: &Value) -> Process {
     let agent = lab.agent(&AgentConfig::new(&[GATEWAY, name]));
     wait_until_up(lab, &[name]);
     let log = server.log();
@@ -87,7 +87,7 @@ fn survive_faults(lab: &Lab, server: &Process, name: &str, lost: &Value) -> Proc
 
 #[test]
 fn a_frozen_firewalled_or_killed_nfs_server_is_lost() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let (_collector, mut nfs) = (lab.collector(), Nfs::start(&lab.network("gw1")));
     let _agent = survive_faults(&lab, &nfs.process, NFS, &json!(["nfs:10.77.1.11:"]));
     nfs.restart();
@@ -96,7 +96,7 @@ fn a_frozen_firewalled_or_killed_nfs_server_is_lost() {
 
 #[test]
 fn a_frozen_firewalled_or_killed_iscsi_target_is_lost() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let (_collector, mut target) = (lab.collector(), Iscsi::start(&lab.network("gw1")));
     let name = "iscsi://[fd77:1::11]:3260";
     let _agent = survive_faults(&lab, &target.process, name, &json!(["iscsi:"]));
@@ -110,7 +110,7 @@ fn a_frozen_firewalled_or_killed_iscsi_target_is_lost() {
 
 #[test]
 fn a_frozen_firewalled_or_killed_ceph_monitor_is_lost() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let ceph = Ceph::monitors_only(&[(lab.network("gw1"), GATEWAY)]);
     let (_collector, monitor) = (lab.collector(), &ceph.monitors[0].process);
     survive_faults(&lab, monitor, "ceph://10.77.1.11:3300", &json!(["rbd:"]));
@@ -118,7 +118,7 @@ fn a_frozen_firewalled_or_killed_ceph_monitor_is_lost() {
 
 #[test]
 fn majority_quorum_detects_the_loss_of_ceph_quorum() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     // The third monitor runs on the node itself, as in a converged cluster.
     let places = [
         ("gw1", GATEWAY),
@@ -143,7 +143,7 @@ fn majority_quorum_detects_the_loss_of_ceph_quorum() {
 
 #[test]
 fn responding_service_overrides_failed_pings_but_a_cut_cable_is_a_loss() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let (_collector, nfs) = (lab.collector(), Nfs::start(&lab.network("gw1")));
     // The interval is so long that only the lost pings can trigger a probe.
     let config = AgentConfig::new(&[GATEWAY, NFS]).compute("storage_probe_interval = 600");
@@ -184,7 +184,7 @@ fn responding_service_overrides_failed_pings_but_a_cut_cable_is_a_loss() {
 
 #[test]
 fn service_probe_without_pings_detects_a_cut_cable_and_an_indirect_route() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let (_collector, _target) = (lab.collector(), Iscsi::start(&lab.network("gw1")));
     let name = "tcp://10.77.1.11:3260";
     let _agent = lab.agent(&AgentConfig::new(&[name]));
@@ -203,7 +203,7 @@ fn service_probe_without_pings_detects_a_cut_cable_and_an_indirect_route() {
 
 #[test]
 fn service_is_lost_only_if_it_responded_before_even_in_an_earlier_run() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     fs::write(lab.private_etc("node").join("hosts"), "10.77.1.11 filer\n").unwrap();
     let (_collector, nfs) = (lab.collector(), Nfs::start(&lab.network("gw1")));
     let (name, wrong) = ("nfs://filer:2049", "iscsi://10.77.1.11:2049");

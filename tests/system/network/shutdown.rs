@@ -6,7 +6,7 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::lab::{AgentConfig, Lab};
+use crate::support::one_node::{AgentConfig, OneNode};
 use crate::support::process::Process;
 use crate::support::{program, query, run, volumes, wait_for, wait_for_value};
 
@@ -18,7 +18,7 @@ exec "$@"
 "#;
 
 /// Starts an agent with one running instance, and waits until that is reported.
-fn agent(lab: &Lab, systemctl: &str) -> Process {
+fn agent(lab: &OneNode, systemctl: &str) -> Process {
     fs::write(lab.path("systemctl"), format!("#!/bin/sh\n{systemctl}\n")).unwrap();
     let mut wanted = AgentConfig::new(&["10.77.1.11"]).compute("libvirt_uri = test:///default");
     wanted.meters = "[compute.heartbeat, instance.round]";
@@ -40,7 +40,7 @@ fn agent(lab: &Lab, systemctl: &str) -> Process {
 
 /// Waits until the newest reading is a shutdown announcement with this value and reason.
 #[track_caller]
-fn wait_for_announcement(lab: &Lab, value: u8, reason: &str) {
+fn wait_for_announcement(lab: &OneNode, value: u8, reason: &str) {
     let sql = "SELECT meter, CAST(value AS INTEGER) AS value, metadata ->> 'reason' AS reason, \
                metadata ->> 'running_instances' AS running FROM ha_present ORDER BY epoch DESC, seq DESC LIMIT 1";
     let expected: Vec<Value> =
@@ -52,7 +52,7 @@ fn wait_for_announcement(lab: &Lab, value: u8, reason: &str) {
 
 #[test]
 fn an_orderly_stop_is_announced_with_its_reason() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     for (systemctl, value, reason) in [
         ("true", 1, "stop"),
@@ -71,7 +71,7 @@ fn an_orderly_stop_is_announced_with_its_reason() {
 
 #[test]
 fn only_an_orderly_stop_is_announced_and_it_survives_packet_loss() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let killed = agent(&lab, "true");
     killed.signal(Signal::SIGHUP);

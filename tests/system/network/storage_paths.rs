@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::support::lab::{AgentConfig, Family, Lab};
+use crate::support::one_node::{AgentConfig, Family, OneNode};
 use crate::support::{query, wait_for_value};
 
 #[track_caller]
-fn wait_for_verdict(lab: &Lab, value: u8, paths: Option<&str>) {
+fn wait_for_verdict(lab: &OneNode, value: u8, paths: Option<&str>) {
     let sql = "SELECT CAST(value AS INTEGER) AS value, metadata ->> 'storage_network_paths' AS paths \
                FROM ha_present WHERE meter = 'storage_connectivity'";
     let paths = paths.map(|path| json!([path]).to_string());
@@ -15,7 +15,7 @@ fn wait_for_verdict(lab: &Lab, value: u8, paths: Option<&str>) {
 }
 
 fn check_storage_network_paths(family: Family, on_storage: &str) {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&family.gateways()[..1]);
     wanted.publishers.push(on_storage.to_owned());

@@ -8,9 +8,9 @@ use std::process::{Command, Stdio};
 use ha_model::meters;
 use serde_json::Value as Json;
 
-use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
+use crate::support::loopback::{Daemon, HOST as NODE, Loopback, reading, signed};
+use crate::support::one_node::{AgentConfig, Family, HOST, OneNode, verdict};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST as NODE, Site, reading, signed};
 use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
 
 pub(super) const PORT: u16 = 8780;
@@ -30,7 +30,7 @@ pub(super) fn serve(mut command: Command, config: &Path, address: &str, log: &Pa
 /// checks.
 #[test]
 fn a_browser_shows_a_storage_loss_without_a_reload() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let _collector = lab.collector();
     let gateways = Family::V4.gateways();
     let _agent = lab.agent(&AgentConfig::new(&gateways));
@@ -73,7 +73,7 @@ fn a_browser_shows_a_storage_loss_without_a_reload() {
 /// History uses the default downsampling, so the outage is usually shorter than the time between two samples.
 #[test]
 fn a_browser_charts_a_gateway_outage_behind_a_proxy_sub_path() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     let config = lab.collector_config();
     let mut collector = lab.command("ctl", &program("ceilometer-collector-ha"));
     collector
@@ -109,7 +109,7 @@ fn a_browser_charts_a_gateway_outage_behind_a_proxy_sub_path() {
 
 #[test]
 fn instances_are_sorted_by_name_and_pages_are_translated_and_use_relative_links() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     for (seq, name) in (1..).zip(["web-10", "", "web-2", "db"]) {
         let mut instance = reading(NODE, seq);
@@ -160,7 +160,7 @@ fn instances_are_sorted_by_name_and_pages_are_translated_and_use_relative_links(
 
 #[test]
 fn configured_certificate_enforces_tls_and_event_stream_reports_storage_loss() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     site.send(&signed(&reading("node-1", 1)));
     let ip = site.url().replace("udp://", "");
@@ -249,7 +249,7 @@ pub(super) fn get(url: &str, arguments: &[&str]) -> (u16, String) {
 
 #[test]
 fn api_matches_status_and_names_are_html_escaped() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let doctored = "<img src=x onerror=alert(1)>\"&'\u{202e}";
     let mut hostile = reading("node-1", 1);
@@ -366,7 +366,7 @@ fn api_matches_status_and_names_are_html_escaped() {
 /// docs/grafana.json must then have data.
 #[test]
 fn prometheus_discovers_agents_and_fills_every_grafana_panel() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let _agent = site.agent();
     let mut decide = Command::new(program("compute-ha"));

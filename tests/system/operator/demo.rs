@@ -9,8 +9,8 @@ use serde_json::{Value as Json, json};
 
 use super::dashboard::{PORT, get};
 use super::served::script;
+use crate::support::loopback::Loopback;
 use crate::support::process::Process;
-use crate::support::site::Site;
 use crate::support::{program, run, run_unchecked, wait_within};
 
 /// Timeout for one step of a failover.
@@ -19,12 +19,12 @@ const STEP_LIMIT: Duration = Duration::from_secs(90);
 pub(super) struct Demo {
     url: String,
     pub(super) process: Process,
-    site: Site,
+    site: Loopback,
 }
 
 impl Demo {
     pub(super) fn start(environment: &[(&str, &str)]) -> Demo {
-        let site = Site::new();
+        let site = Loopback::new();
         let address = format!("{}:{PORT}", site.ip);
         let directory = site.path("a b");
         std::fs::create_dir(&directory).unwrap();

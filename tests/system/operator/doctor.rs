@@ -12,9 +12,9 @@ use ha_model::{UtcTime, Volume};
 
 use crate::support::broker::{Client, TOPIC};
 use crate::support::diagnostics::DiagnosticReport;
+use crate::support::loopback::{Daemon, HOST, Lock, Loopback, reading, signed};
 use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
-use crate::support::site::{Daemon, HOST, Lock, Site, reading, signed};
 use crate::support::{mariadb, program, run, sqlite3, wait_for};
 
 /// Runs `compute-ha doctor` with this configuration and environment.
@@ -31,7 +31,7 @@ fn change(database: &Path, sql: &str) {
 }
 
 /// Starts a collector without `CAP_NET_ADMIN`, so that it cannot exceed the receive buffer limit.
-fn collector(site: &Site, config: &Path) -> Process {
+fn collector(site: &Loopback, config: &Path) -> Process {
     let mut command = Command::new("setpriv");
     command
         .args(["--bounding-set=-net_admin", "--inh-caps=-net_admin"])
@@ -45,7 +45,7 @@ fn collector(site: &Site, config: &Path) -> Process {
 }
 
 /// Runs `--check` for a node that also publishes to the broker.
-fn node(site: &Site, transport: &str) -> DiagnosticReport {
+fn node(site: &Loopback, transport: &str) -> DiagnosticReport {
     let pipeline = site.path("pipeline_ha.yaml");
     let text = fs::read_to_string(&pipeline).unwrap();
     let url = site.url();
@@ -67,7 +67,7 @@ fn node(site: &Site, transport: &str) -> DiagnosticReport {
 #[test]
 fn doctor_passes_a_healthy_controller_and_reports_each_fault() {
     let server = Server::start();
-    let site = Site::new();
+    let site = Loopback::new();
     let (transport, keys) = (server.url(), site.path("keys"));
     let lines = format!(
         "host_keys_file = {}\n[DEFAULT]\ntransport_url = {transport}",

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::support::loopback::Loopback;
 use crate::support::process::Process;
-use crate::support::site::Site;
 use crate::support::{program, run, run_unchecked, wait_until};
 
 const STANDALONE: &str = "ceilometer-ha-standalone";
@@ -18,7 +18,7 @@ const NOBODY: u32 = 65534;
 
 /// An unprivileged user with an empty home directory.
 struct User {
-    site: Site,
+    site: Loopback,
     home: PathBuf,
     /// Whether the commands run as the user `nobody`. This requires real root privileges, because root in a user
     /// namespace usually cannot switch users.
@@ -27,7 +27,7 @@ struct User {
 
 impl User {
     fn new() -> Self {
-        let site = Site::new();
+        let site = Loopback::new();
         // These characters are special in option values and URLs.
         let home = site.path("a $home #1 %20");
         fs::create_dir(&home).unwrap();

@@ -13,8 +13,8 @@ use tokio::task::block_in_place;
 
 use super::served::Served;
 use crate::decider::journal::cloud::Cloud;
+use crate::support::loopback::{Daemon, Loopback, reading, signed};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, Site, reading, signed};
 use crate::support::store::{EPOCH, Scratch, on_each_engine, reading_of};
 use crate::support::{program, wait_until};
 
@@ -148,7 +148,7 @@ on_each_engine! {
 
 #[test]
 fn decider_publishes_grace_countdown_and_all_routes_match_the_openapi_spec() {
-    let site = Site::new();
+    let site = Loopback::new();
     let http = site.http_address(Daemon::Decider);
     let _collector = site.collector_with(&format!(
         "[decider]\nhttp_listen = {http}\ngrace_period = 300"
@@ -223,7 +223,7 @@ fn decider_publishes_grace_countdown_and_all_routes_match_the_openapi_spec() {
 
 /// Sends one poll from `node-2`. That host has one instance and cannot reach a gateway that the test site's agent can
 /// reach.
-fn report_storage_loss(site: &Site, seq: &mut u64) {
+fn report_storage_loss(site: &Loopback, seq: &mut u64) {
     for (meter, resource, volume) in [
         (meters::HEARTBEAT, "node-2", 1),
         (meters::STORAGE_CONNECTIVITY, "node-2", 0),

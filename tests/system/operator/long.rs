@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value as Json;
 
-use crate::support::lab::{Family, HOST, Lab, verdict};
+use crate::support::one_node::{Family, HOST, OneNode, verdict};
 use crate::support::process::Process;
 use crate::support::{LIMIT, mariadb, rabbitmq, relay, run, wait_for_value, wait_within};
 
@@ -14,7 +14,7 @@ const INSTALLED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/installed/b
 
 #[test]
 fn installed_programs_report_storage_loss_through_rabbitmq_4_and_mysql_8_4() {
-    let lab = Lab::new();
+    let lab = OneNode::new();
     run(Command::new("cp")
         .args(["-r", INSTALLED])
         .arg(lab.path("bin")));

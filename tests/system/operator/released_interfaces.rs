@@ -11,9 +11,9 @@ use std::process::Command;
 
 use ha_model::{Volume, meters};
 
+use crate::support::loopback::{Daemon, HOST, Loopback, reading, signed};
 use crate::support::process::Process;
 use crate::support::releases::{field_lines, fixture, metric_lines, released_lines};
-use crate::support::site::{Daemon, HOST, Site, reading, signed};
 use crate::support::{LIMIT, program, query, run, sqlite3, wait_until};
 
 const DASHBOARD_PORT: u16 = 8780;
@@ -25,7 +25,7 @@ fn every_released_interface_is_still_offered() {
         missing.remove(&line);
     }
 
-    let site = Site::new();
+    let site = Loopback::new();
     let _processes = start_fleet(&site);
     store_incident(&site);
     let mut round = 0;
@@ -51,7 +51,7 @@ fn every_released_interface_is_still_offered() {
 }
 
 /// Starts a collector, a dashboard and an agent with the shipped pipeline.
-fn start_fleet(site: &Site) -> [Process; 3] {
+fn start_fleet(site: &Loopback) -> [Process; 3] {
     let collector = site.collector();
     let mut agent = Command::new(program("ceilometer-polling-ha"));
     agent.arg("--config-file").arg(site.agent_config());
@@ -67,7 +67,7 @@ fn start_fleet(site: &Site) -> [Process; 3] {
 }
 
 /// Stores incident 1, so that its route has something to return.
-fn store_incident(site: &Site) {
+fn store_incident(site: &Loopback) {
     let dump = fixture("0.4", "sqlite-incident.sql");
     let row = dump
         .lines()
@@ -76,7 +76,7 @@ fn store_incident(site: &Site) {
 }
 
 /// Sends one poll of a second host, which has lost its storage.
-fn report_storage_loss(site: &Site, round: u64) {
+fn report_storage_loss(site: &Loopback, round: u64) {
     let mut storage = reading("node-2", 2 * round - 1);
     storage.sample.volume = Volume::Int(0);
     let mut heartbeat = reading("node-2", 2 * round);
@@ -85,7 +85,7 @@ fn report_storage_loss(site: &Site, round: u64) {
     site.send(&signed(&heartbeat));
 }
 
-fn compute_ha(site: &Site, subcommand: &str) -> Command {
+fn compute_ha(site: &Loopback, subcommand: &str) -> Command {
     let mut command = Command::new(program("compute-ha"));
     command.args([subcommand, "--config-file"]);
     command.arg(site.path("collector.conf"));
@@ -112,7 +112,7 @@ fn flags(released: &BTreeSet<String>) -> Vec<String> {
     lines
 }
 
-fn columns(site: &Site) -> Vec<String> {
+fn columns(site: &Loopback) -> Vec<String> {
     let names = "SELECT v.name || '.' || c.name AS name FROM sqlite_master AS v
          JOIN pragma_table_info(v.name) AS c WHERE v.type = 'view'";
     let columns = query(&site.database(), names);
@@ -122,7 +122,7 @@ fn columns(site: &Site) -> Vec<String> {
         .collect()
 }
 
-fn json_fields(site: &Site) -> Vec<String> {
+fn json_fields(site: &Loopback) -> Vec<String> {
     let mut lines = Vec::new();
     for command in ["status", "events", "meters", "resources", "samples"] {
         let output = run(compute_ha(site, command).args(["--format", "json"]));
@@ -133,7 +133,7 @@ fn json_fields(site: &Site) -> Vec<String> {
 }
 
 /// The released routes that respond with 200. Only the status line is read, since one route is an endless stream.
-fn routes(site: &Site, released: &BTreeSet<String>) -> Vec<String> {
+fn routes(site: &Loopback, released: &BTreeSet<String>) -> Vec<String> {
     let responding = |line: &String| {
         let path = line.strip_prefix("route ")?.replace("{host}", HOST);
         let path = path.replace("{id}", "1");

@@ -7,19 +7,19 @@ use ha_model::Secret;
 use serde_json::Value as Json;
 
 use super::dashboard::{PORT, get, serve};
+use crate::support::loopback::Loopback;
 use crate::support::process::Process;
-use crate::support::site::Site;
 use crate::support::{program, run, wait_until};
 
 pub(super) struct Served {
     pub(super) url: String,
     _process: Process,
-    _site: Site,
+    _site: Loopback,
 }
 
 impl Served {
     pub(super) fn start(connection: &Secret) -> Served {
-        let site = Site::new();
+        let site = Loopback::new();
         let (config, ip) = (site.path("ha.conf"), site.ip.to_string());
         let text = format!("[database]\nconnection = {}\n", connection.expose());
         std::fs::write(&config, text).unwrap();

@@ -4,13 +4,13 @@ use std::process::Command;
 
 use ha_support::clock;
 
+use crate::support::loopback::{Loopback, reading};
 use crate::support::process::Process;
-use crate::support::site::{Site, reading};
 use crate::support::{program, run, run_unchecked, sqlite3, wait_for};
 
 #[test]
 fn events_history_and_the_api_accept_the_same_times() {
-    let site = Site::new();
+    let site = Loopback::new();
     let dashboard = format!("{}:8780", site.ip);
     let _collector = site.collector_with(&format!("[dashboard]\nhttp_listen = {dashboard}"));
     let sent = clock::utc().before(600.0);

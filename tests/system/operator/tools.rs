@@ -12,9 +12,9 @@ use ha_wire::{Verifier, Via};
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
+use crate::support::loopback::Loopback;
 use crate::support::process::Process;
 use crate::support::rabbitmq::{Server, USER, VHOST};
-use crate::support::site::Site;
 use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
 
 /// A temporary directory with a configuration file. The configuration uses the same secret as the Ceilometer test
@@ -435,7 +435,7 @@ fn once_publishes_on_request_unless_an_agent_is_running() {
 
 #[test]
 fn simulate_fleet_verify_compares_the_database_with_the_manifest() {
-    let site = Site::new();
+    let site = Loopback::new();
     let config = site.collector_config("");
     let _collector = site.collector();
     let (manifest, url) = (site.path("told.json"), site.url());

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::support::diagnostics::DiagnosticReport;
+use crate::support::loopback::Loopback;
 use crate::support::mariadb::Server;
-use crate::support::site::Site;
 use crate::support::{program, run_unchecked, wait_until, write_private};
 
 /// A password that needs quoting in SQL, and its form in a URL.
@@ -15,14 +15,14 @@ const ACCOUNTS: (&str, &str) = ("host", "database accounts");
 
 struct Installation {
     server: Server,
-    site: Site,
+    site: Loopback,
 }
 
 impl Installation {
     fn new() -> Self {
         let installation = Installation {
             server: Server::start(),
-            site: Site::new(),
+            site: Loopback::new(),
         };
         let admin = "CREATE USER boss IDENTIFIED BY 'admin-s3cret'; GRANT ALL ON *.* TO boss WITH GRANT OPTION";
         installation.server.sql(admin);

@@ -8,8 +8,8 @@ use ha_db::{Database, StoreError, StoreErrorKind};
 use ha_model::{Received, Secret};
 use ha_support::clock;
 
+use crate::support::loopback::{self, Daemon, Loopback};
 use crate::support::mariadb::{Cluster, Server};
-use crate::support::site::{self, Daemon, Site};
 use crate::support::store::*;
 use crate::support::{program, run_unchecked};
 
@@ -108,7 +108,7 @@ async fn writes_fail_over_from_an_isolated_or_killed_node() {
 
 #[tokio::test]
 async fn only_persistent_conflicts_count_as_store_errors() {
-    let (server, site) = (Server::start(), Site::new());
+    let (server, site) = (Server::start(), Loopback::new());
     Database::dbsync(&Secret::new(server.url())).await.unwrap();
     // A rollback does not restore a MyISAM table.
     server.sql(
@@ -120,7 +120,7 @@ async fn only_persistent_conflicts_count_as_store_errors() {
     let _collector = site.collector_with(&format!("[database]\nconnection = {}", server.url()));
     for (seq, conflicts, errors) in [(1, 4, 0), (2, 5, 1)] {
         server.sql(&format!("UPDATE conflicts SET remaining = {conflicts}"));
-        site.send(&site::signed(&site::reading("node-1", seq)));
+        site.send(&loopback::signed(&loopback::reading("node-1", seq)));
         crate::support::wait_for_value("the sample", &seq, || {
             server.number("SELECT count(*) FROM sample")
         });
@@ -130,7 +130,7 @@ async fn only_persistent_conflicts_count_as_store_errors() {
 
 #[test]
 fn widening_needs_force_on_a_cluster() {
-    let (cluster, site) = (Cluster::start(), Site::new());
+    let (cluster, site) = (Cluster::start(), Loopback::new());
     let config = site.collector_config(&format!("[database]\nconnection = {}", cluster.url(&[0])));
     let dbsync = |options: &[&str]| {
         run_unchecked(

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::support::disk::{Disk, fill};
-use crate::support::site::{Daemon, Lock, Site, reading, signed};
+use crate::support::loopback::{Daemon, Lock, Loopback, reading, signed};
 use crate::support::{program, run, run_unchecked, wait_for, wait_until};
 
 /// The number of simulated hosts.
@@ -19,7 +19,7 @@ const DATAGRAMS_AT_ONCE: u64 = 20;
 
 /// Sends the readings of a small fleet, and checks that they are stored.
 struct Feed<'s> {
-    site: &'s Site,
+    site: &'s Loopback,
     /// Runs a query that yields one number on the collector's database.
     number: &'s dyn Fn(&str) -> u64,
     readings: u64,
@@ -27,7 +27,7 @@ struct Feed<'s> {
 }
 
 impl<'s> Feed<'s> {
-    fn new(site: &'s Site, number: &'s dyn Fn(&str) -> u64) -> Self {
+    fn new(site: &'s Loopback, number: &'s dyn Fn(&str) -> u64) -> Self {
         Feed {
             site,
             number,
@@ -97,7 +97,7 @@ impl<'s> Feed<'s> {
 
 /// Waits until batches fail.
 #[track_caller]
-fn wait_for_failures(site: &Site) {
+fn wait_for_failures(site: &Loopback) {
     let before = site.metric(Daemon::Collector, "store_errors_total");
     wait_for("a batch that could not be stored", || {
         let now = site.metric(Daemon::Collector, "store_errors_total");
@@ -110,13 +110,13 @@ mod sqlite {
 
     /// A site whose collector stores on a small, private file system.
     struct SmallDisk {
-        site: Site,
+        site: Loopback,
         _disk: Disk,
     }
 
     impl SmallDisk {
         fn new() -> Self {
-            let site = Site::new();
+            let site = Loopback::new();
             let disk = Disk::at(&site.path("collector"));
             SmallDisk { site, _disk: disk }
         }
@@ -135,7 +135,7 @@ mod sqlite {
 
     #[test]
     fn a_lock_held_by_another_program_loses_no_readings() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _collector = site.collector();
         let number = |sql: &str| site.number(sql);
         let mut feed = Feed::new(&site, &number);
@@ -190,7 +190,7 @@ mod sqlite {
 
     #[test]
     fn killing_the_collector_mid_batch_keeps_the_database_consistent() {
-        let site = Site::new();
+        let site = Loopback::new();
         let number = |sql: &str| site.number(sql);
         let mut sent = 0;
         for attempt in 0..5 {
@@ -231,12 +231,12 @@ mod mariadb {
     const RESIDENT_LIMIT_KB: u64 = 200_000;
 
     /// Creates the schema and starts a collector. A collector does not create the schema itself on a database server.
-    fn collector(site: &Site, server: &Server) -> Process {
+    fn collector(site: &Loopback, server: &Server) -> Process {
         site.collector_with(&prepared(site, server))
     }
 
     /// Creates the schema, and returns the collector's configuration lines for the server.
-    fn prepared(site: &Site, server: &Server) -> String {
+    fn prepared(site: &Loopback, server: &Server) -> String {
         let lines = format!("[database]\nconnection = {}", server.url());
         let mut dbsync = Command::new(program("ceilometer-collector-ha"));
         run(dbsync
@@ -247,14 +247,14 @@ mod mariadb {
 
     /// A running collector and its database server.
     struct Running {
-        site: Site,
+        site: Loopback,
         server: Server,
         collector: Process,
     }
 
     impl Running {
         fn new(server: Server) -> Self {
-            let site = Site::new();
+            let site = Loopback::new();
             let collector = collector(&site, &server);
             Running {
                 site,
@@ -314,7 +314,7 @@ mod mariadb {
 
     #[test]
     fn the_collector_upgrades_its_schema_but_does_not_create_one() {
-        let site = Site::new();
+        let site = Loopback::new();
         let server = Server::start();
         let lines = prepared(&site, &server);
         let mut downgrade = Command::new(program("ceilometer-collector-ha"));
@@ -348,7 +348,7 @@ mod mariadb {
 
     #[test]
     fn a_server_unavailable_at_startup_loses_no_readings() {
-        let site = Site::new();
+        let site = Loopback::new();
         let mut server = Server::start();
         let lines = prepared(&site, &server);
         assert!(server.stop().success());
@@ -365,7 +365,7 @@ mod mariadb {
 
     #[test]
     fn a_full_disk_loses_no_readings() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _disk = Disk::of(256 << 20, &site.path("disk"));
         let server = Server::start_in(&site.path("disk"), &[]);
         let _collector = collector(&site, &server);
@@ -508,7 +508,7 @@ mod mariadb {
     fn killing_one_of_two_redundant_collectors_loses_no_readings() {
         let server = Server::start();
         let number = |sql: &str| server.number(sql);
-        let (one, two) = (Site::new(), Site::new());
+        let (one, two) = (Loopback::new(), Loopback::new());
         let _first = collector(&one, &server);
         let mut first = Feed::new(&one, &number);
         let mut second = Feed::new(&two, &number);

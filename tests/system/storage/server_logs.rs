@@ -4,9 +4,9 @@ use std::process::Command;
 use std::thread;
 
 use crate::support::diagnostics::DiagnosticReport;
+use crate::support::loopback::Loopback;
 use crate::support::mariadb::{DATABASE, Server, USER, sequence};
 use crate::support::program;
-use crate::support::site::Site;
 
 const BINARY_LOG: (&str, &str) = ("database", "binary log");
 
@@ -14,7 +14,7 @@ const BINARY_LOG: (&str, &str) = ("database", "binary log");
 fn doctor_projects_the_binary_log_and_checks_durability_on_mariadb() {
     let (server, site) = (
         Server::start_with(&["--log-bin=binlog", "--binlog-format=ROW"]),
-        Site::new(),
+        Loopback::new(),
     );
     server.sql(&format!(
         "REVOKE ALL ON {DATABASE}.* FROM {USER}@localhost; GRANT SELECT ON {DATABASE}.* TO {USER}@localhost; \

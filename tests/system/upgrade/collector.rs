@@ -5,7 +5,7 @@ use ha_wire::{Signing, msgpack, proof, signature};
 use nix::sys::signal::Signal;
 
 use super::{ANY_CLOCK, connection, newer, restore, wait_for_rows};
-use crate::support::site::{SECRET, Site, signed};
+use crate::support::loopback::{Loopback, SECRET, signed};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::wait_for;
 
@@ -31,7 +31,7 @@ fn wait_for_state(scratch: &Scratch, host: &str, expected: &str) {
 }
 
 #[track_caller]
-fn assert_refused(site: &Site, datagram: &[u8]) {
+fn assert_refused(site: &Loopback, datagram: &[u8]) {
     let before = site.messages("no_proof");
     site.send(datagram);
     wait_for("a refusal", || {
@@ -41,7 +41,7 @@ fn assert_refused(site: &Site, datagram: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_installation_refuses_legacy_agents_until_the_option_is_set() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
     let collector = site.collector_with(&lines);
     assert_refused(&site, &legacy("node-1", 1));
@@ -59,7 +59,7 @@ async fn a_new_installation_refuses_legacy_agents_until_the_option_is_set() {
 
 on_each_engine! {
     async fn legacy_messages_are_accepted_until_a_migrated_host_authenticates(scratch: Scratch) {
-        let (site, mut scratch) = (Site::new(), scratch);
+        let (site, mut scratch) = (Loopback::new(), scratch);
         restore(&mut scratch, "0.1").await;
         let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
         let collector = site.collector_with(&lines);
@@ -83,7 +83,7 @@ on_each_engine! {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_skipped_migration_is_retried_on_mariadb() {
-    let (site, mut scratch) = (Site::new(), Scratch::mariadb());
+    let (site, mut scratch) = (Loopback::new(), Scratch::mariadb());
     let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
 
     restore(&mut scratch, "0.1").await;

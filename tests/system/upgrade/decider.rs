@@ -14,9 +14,9 @@ use ha_support::clock;
 use serde_json::{Value as Json, json};
 
 use super::{ANY_CLOCK, INCIDENT_DUMP, connection, dump_name, newer, restore, restore_sqlite};
+use crate::support::loopback::{Daemon, Loopback, signed};
 use crate::support::process::Process;
 use crate::support::releases::{field_lines, fixture, metric_lines, released_lines, releases_with};
-use crate::support::site::{Daemon, Site, signed};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{program, run, run_unchecked, wait_until, wait_within, write_private};
 
@@ -38,14 +38,14 @@ esac
 struct Controller {
     decider: Process,
     _collector: Process,
-    site: Site,
+    site: Loopback,
     services_url: String,
     seq: u64,
 }
 
 impl Controller {
     async fn start(scratch: &Scratch) -> Self {
-        let site = Site::new();
+        let site = Loopback::new();
         let services_url = start_nova(&site).await;
         let agent = site.path("fence_demo");
         fs::write(&agent, FENCE_AGENT).unwrap();
@@ -102,7 +102,7 @@ impl Controller {
     }
 }
 
-fn compute_ha(site: &Site, arguments: &str) -> Command {
+fn compute_ha(site: &Loopback, arguments: &str) -> Command {
     let mut command = Command::new(program("compute-ha"));
     command.args(arguments.split(' ')).envs(site.environment());
     command
@@ -124,7 +124,7 @@ fn json_of(command: &mut Command) -> Json {
 
 /// Writes the site's `clouds.yaml`, and returns the URL of Nova's services, of which the first is the fenced host's.
 /// That service keeps reporting, which saves the simulated boot. The decider would object only after half a minute.
-async fn start_nova(site: &Site) -> String {
+async fn start_nova(site: &Loopback) -> String {
     let places = GUESTS.into_iter().zip(HOSTS);
     let mut instances = Vec::from_iter(places.map(|(name, host)| Instance::new(name, host)));
     instances[0].metadata = [("HA_Enabled".to_owned(), "false".to_owned())].into();

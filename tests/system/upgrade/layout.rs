@@ -7,8 +7,8 @@ use ha_db::Database;
 use super::databases::{Content, answers, assert_same_lines, schema};
 use super::{connection, dump_name, has_quiet_layout, restore, wait_for_rows};
 use crate::support::diagnostics::DiagnosticReport;
+use crate::support::loopback::Loopback;
 use crate::support::releases::releases_with;
-use crate::support::site::Site;
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{program, run_unchecked};
 
@@ -17,7 +17,7 @@ const SWITCHED: &str = "switched to the quiet layout";
 const NO_COLLECTORS: &str = "UPDATE ha_collector SET sent_at = sent_at - 100000000000000";
 
 fn try_dbsync(scratch: &Scratch, options: &[&str]) -> Output {
-    let site = Site::new();
+    let site = Loopback::new();
     let mut command = Command::new(program("ceilometer-collector-ha"));
     command
         .arg("--config-file")
@@ -69,7 +69,7 @@ on_each_engine! {
     }
 
     async fn the_switch_waits_for_the_last_collector_of_an_earlier_release(scratch: Scratch) {
-        let (site, mut scratch) = (Site::new(), scratch);
+        let (site, mut scratch) = (Loopback::new(), scratch);
         migrated(&mut scratch, "0.4").await;
         let old = "INSERT INTO ha_collector SELECT 'old:4953', now, now, now, now, 0, '{}' FROM ha_clock;
             INSERT INTO ha_listener SELECT 'old:4953', '', now, now, now, 3000000, 0, 0 FROM ha_clock";

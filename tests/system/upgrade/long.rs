@@ -7,8 +7,8 @@ use std::process::Command;
 
 use super::databases::interrupt_migration;
 use super::{connection, wait_for_rows};
+use crate::support::loopback::{Daemon, HOST, Loopback};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, Site};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{program, releases, run, wait_for};
 
@@ -30,20 +30,20 @@ impl Build {
         command
     }
 
-    fn dbsync(&self, site: &Site, lines: &str) {
+    fn dbsync(&self, site: &Loopback, lines: &str) {
         run(self
             .command("ceilometer-collector-ha", &site.collector_config(lines))
             .arg("dbsync"));
     }
 
-    fn collector(&self, site: &Site, lines: &str) -> Process {
+    fn collector(&self, site: &Loopback, lines: &str) -> Process {
         let mut command = self.command("ceilometer-collector-ha", &site.collector_config(lines));
         let process = Process::start(&mut command, &site.path("collector.log"));
         site.wait_for_health(Daemon::Collector);
         process
     }
 
-    fn agent(&self, site: &Site, lines: &str) -> Process {
+    fn agent(&self, site: &Loopback, lines: &str) -> Process {
         let config = site.agent_config();
         fs::write(&config, fs::read_to_string(&config).unwrap() + lines).unwrap();
         Process::start(
@@ -54,7 +54,7 @@ impl Build {
 }
 
 #[track_caller]
-fn wait_for_more_readings(site: &Site) {
+fn wait_for_more_readings(site: &Loopback) {
     let before = site.readings("stored");
     wait_for("more readings", || {
         (site.readings("stored") > before + 20).then_some(())
@@ -70,7 +70,7 @@ fn wait_for_storage(scratch: &Scratch, expected: &[&str]) {
 /// Upgrades the collector of a release 0.1 installation, then its agent, then rolls the agent back.
 fn upgrade_from_0_1(
     scratch: &Scratch,
-    site: &Site,
+    site: &Loopback,
     (collector, agent): (&str, &str),
     quality: &str,
 ) {
@@ -102,8 +102,8 @@ fn upgrade_from_0_1(
 fn run_beside_this_build(scratch: &Scratch, release: &str) {
     let old = Build::release(release);
     let new = Build::current();
-    let first = Site::new();
-    let second = Site::new();
+    let first = Loopback::new();
+    let second = Loopback::new();
     let lines = connection(scratch);
     old.dbsync(&first, &lines);
     let old_collector = old.collector(&first, &lines);
@@ -154,11 +154,11 @@ on_each_engine! {
     }
 
     async fn release_0_1_agent_reports_until_it_is_upgraded(scratch: Scratch) {
-        upgrade_from_0_1(&scratch, &Site::new(), ("", ""), "shared_secret");
+        upgrade_from_0_1(&scratch, &Loopback::new(), ("", ""), "shared_secret");
     }
 
     async fn release_0_1_agent_with_a_host_key_reports_until_it_is_upgraded(scratch: Scratch) {
-        let site = Site::new();
+        let site = Loopback::new();
         let key = format!("{HOST} 1 {}\n", "5a".repeat(32));
         for (name, text) in [("keys", &format!("key {key}")), ("key", &key)] {
             fs::write(site.path(name), text).unwrap();

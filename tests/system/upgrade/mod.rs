@@ -11,9 +11,9 @@ mod long;
 
 use ha_model::Reading;
 
+use crate::support::loopback::reading;
 use crate::support::mariadb::DATABASE;
 use crate::support::releases::fixture;
-use crate::support::site::reading;
 use crate::support::store::Scratch;
 
 /// A dump of the demo's six hosts instead, with an open incident.

@@ -10,7 +10,7 @@ use ha_wire::Signing;
 use proptest::prelude::*;
 use proptest::test_runner::TestRng;
 
-use crate::support::site::{EPOCH, SECRET, Site};
+use crate::support::loopback::{EPOCH, Loopback, SECRET};
 
 /// The length of a timeline.
 pub(super) const SECONDS: i64 = 30;
@@ -47,7 +47,7 @@ impl Agent {
     }
 
     /// Reports its storage. Without `sites`, the readings are lost.
-    pub(super) fn poll(&mut self, is_lost: bool, sites: &[Site]) {
+    pub(super) fn poll(&mut self, is_lost: bool, sites: &[Loopback]) {
         let sent_at = clock::utc().unix_micros();
         let at = UtcTime::from_unix_micros(sent_at + self.clock_offset_seconds * 1_000_000);
         let mut storage = Sample::of_host(
@@ -73,7 +73,7 @@ impl Agent {
     }
 
     /// Reports that another host answers pings.
-    pub(super) fn probe(&mut self, host: &str, sites: &[Site]) {
+    pub(super) fn probe(&mut self, host: &str, sites: &[Loopback]) {
         let at = clock::utc();
         self.report(
             Sample::of_host(meters::HOST_CONNECTIVITY, 1, host, at),
@@ -83,7 +83,7 @@ impl Agent {
     }
 
     /// Sends a sample with a heartbeat, and returns its sequence number.
-    fn report(&mut self, sample: Sample, at: UtcTime, sites: &[Site]) -> u64 {
+    fn report(&mut self, sample: Sample, at: UtcTime, sites: &[Loopback]) -> u64 {
         let uptime = i64::try_from(self.sent.len()).unwrap();
         let mut readings: Vec<Reading> = Vec::new();
         for sample in [
@@ -96,7 +96,7 @@ impl Agent {
                 });
         }
         let signing = Signing::new("openstack", Secret::new(SECRET));
-        let frame = |site: &Site| {
+        let frame = |site: &Loopback| {
             ha_wire::frames(&readings, &site.url(), &signing, 1200)
                 .remove(0)
                 .bytes
@@ -106,7 +106,7 @@ impl Agent {
         readings[1].identity.seq
     }
 
-    fn send(&self, poll: usize, sites: &[Site]) {
+    fn send(&self, poll: usize, sites: &[Loopback]) {
         for (site, datagram) in sites.iter().zip(&self.sent[poll]) {
             site.send(datagram);
         }
@@ -143,7 +143,7 @@ impl Timeline {
         }
     }
 
-    pub(super) fn play(&self, agent: &mut Agent, second: i64, sites: &[Site]) {
+    pub(super) fn play(&self, agent: &mut Agent, second: i64, sites: &[Loopback]) {
         if let Some((_, seconds)) = self.step.filter(|(at, _)| *at == second) {
             agent.clock_offset_seconds = seconds;
         }

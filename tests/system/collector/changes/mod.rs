@@ -14,8 +14,8 @@ use nix::sys::signal::Signal;
 use self::agents::Agent;
 use self::run::{Run, SPARE, collectors};
 use super::watermarks::{command, rows, wait_for_row};
+use crate::support::loopback::{Lock, Loopback};
 use crate::support::mariadb::Cluster;
-use crate::support::site::{Lock, Site};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{self, run_unchecked, wait_for_value};
 
@@ -49,7 +49,7 @@ on_each_engine! {
 
     async fn every_change_is_recorded_around_an_abandoned_downgrade(scratch: Scratch) {
         let mut run = Run::start(scratch.url.expose()).await;
-        let downgrade = async |site: &Site| {
+        let downgrade = async |site: &Loopback| {
             // On MariaDB, this table stops the downgrade halfway.
             scratch.run("CREATE TABLE ha_state_next (id INTEGER PRIMARY KEY)").await;
             let output = run_unchecked(&mut command("ceilometer-collector-ha", site, "dbsync --for-downgrade"));
@@ -74,7 +74,7 @@ async fn every_change_is_recorded_while_the_writer_is_killed_on_galera() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_whose_clock_was_set_back_is_live_after_the_collector_restarts() {
-    let (scratch, sites) = (Scratch::sqlite(), [Site::new()]);
+    let (scratch, sites) = (Scratch::sqlite(), [Loopback::new()]);
     let mut first = collectors(&sites, scratch.url.expose());
     let mut agent = Agent::new("node-1");
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
@@ -103,7 +103,7 @@ async fn a_host_whose_clock_was_set_back_is_live_after_the_collector_restarts() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_host_stays_silent_while_a_collector_is_frozen_in_a_transaction_on_mariadb() {
-    let (mut scratch, sites) = (Scratch::mariadb(), [Site::new(), Site::new()]);
+    let (mut scratch, sites) = (Scratch::mariadb(), [Loopback::new(), Loopback::new()]);
     let collectors = collectors(&sites, scratch.url.expose());
     // This trigger holds up the first collector while it has the write lock, once the table has a row.
     scratch.server().sql(

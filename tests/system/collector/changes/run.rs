@@ -11,9 +11,9 @@ use tokio::task::JoinHandle;
 
 use super::agents::{Agent, SECONDS, Timeline};
 use crate::collector::watermarks::{command, rows, wait_for_row};
+use crate::support::loopback::Loopback;
 use crate::support::process::Process;
 use crate::support::run;
-use crate::support::site::Site;
 use crate::support::store::Scratch;
 
 const HISTORY_SECONDS: i64 = 5;
@@ -25,8 +25,8 @@ fn seed() -> u32 {
     std::env::var("CHANGES_SEED").map_or(1, |it| it.parse().unwrap())
 }
 
-pub(super) fn collectors(sites: &[Site], url: &str) -> Vec<Process> {
-    let start = |(index, site): (usize, &Site)| {
+pub(super) fn collectors(sites: &[Loopback], url: &str) -> Vec<Process> {
+    let start = |(index, site): (usize, &Loopback)| {
         let lines = format!(
             "[DEFAULT]\nhost = ctl-{index}\n[database]\nhistory_interval = {HISTORY_SECONDS}\nconnection = {url}"
         );
@@ -40,7 +40,7 @@ pub(super) fn collectors(sites: &[Site], url: &str) -> Vec<Process> {
 /// Timelines that are being played.
 pub(super) struct Run {
     collectors: Vec<Process>,
-    pub(super) sites: Arc<Vec<Site>>,
+    pub(super) sites: Arc<Vec<Loopback>>,
     url: String,
     random: TestRng,
     /// Whether the agents' datagrams are lost.
@@ -57,7 +57,7 @@ impl Run {
     /// Returns after 8 to 14 s, when most hosts take the quiet route.
     pub(super) async fn start(url: &str) -> Run {
         let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed().to_le_bytes().repeat(8));
-        let sites = Arc::new(Vec::from_iter((0..=seed() % 3).map(|_| Site::new())));
+        let sites = Arc::new(Vec::from_iter((0..=seed() % 3).map(|_| Loopback::new())));
         let count: u32 = std::env::var("CHANGES_HOSTS").map_or(25, |it| it.parse().unwrap());
         let hosts = Vec::from_iter((0..count).map(|it| {
             (
@@ -85,7 +85,7 @@ impl Run {
     }
 
     /// Stops all collectors for longer than the hosts' timeout. `dbsync` runs before they start again.
-    pub(super) async fn restart_collectors(&mut self, meanwhile: impl AsyncFnOnce(&Site)) {
+    pub(super) async fn restart_collectors(&mut self, meanwhile: impl AsyncFnOnce(&Loopback)) {
         self.is_cut_off.store(true, Ordering::Relaxed);
         self.continue_for(2, 3).await;
         for collector in self.collectors.drain(..) {
@@ -125,7 +125,7 @@ impl Run {
 
 async fn play(
     mut hosts: Vec<(Agent, Timeline)>,
-    sites: Arc<Vec<Site>>,
+    sites: Arc<Vec<Loopback>>,
     is_cut_off: Arc<AtomicBool>,
 ) -> Played {
     Agent::new(SPARE).poll(false, &sites);

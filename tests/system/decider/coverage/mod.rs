@@ -10,8 +10,8 @@ use ha_model::Secret;
 use serde_json::{Value as Json, json};
 
 use self::fleet::{Api, Fleet, instance_id, server};
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, Site};
 use crate::support::{program, query, run, run_unchecked, wait_for, wait_for_value, write_private};
 
 /// Three hosts without fence devices. At the fallback page size, listing their instances takes two pages.
@@ -24,13 +24,13 @@ struct Setup {
     decider: Option<Process>,
     _collector: Process,
     api: Api,
-    site: Site,
+    site: Loopback,
 }
 
 impl Setup {
     /// Starts a collector and a decider with these options, and waits until the decider is the leader.
     fn start(options: &str) -> Setup {
-        let (site, api) = (Site::new(), FLEET.serve());
+        let (site, api) = (Loopback::new(), FLEET.serve());
         let collector = site.collector();
         let url = format!("sqlite:///{}", site.database().display());
         tokio::runtime::Runtime::new().unwrap().block_on(async {

@@ -6,13 +6,13 @@ use nix::sys::signal::Signal;
 
 use super::{compute_ha, configure, start, wait_for_metric};
 use crate::support::fence_devices::write_script;
-use crate::support::site::{Daemon, HOST, Site};
+use crate::support::loopback::{Daemon, HOST, Loopback};
 use crate::support::{run, run_unchecked, sqlite3, wait_for_value, write_private};
 
 const PASSWORD: &str = "never-to-be-printed";
 
 /// Writes OpenStack credentials whose `auth_url` is the test site's own address, where no Keystone is listening.
-fn write_clouds(site: &Site) {
+fn write_clouds(site: &Loopback) {
     let text = format!(
         "clouds:\n  one:\n    auth:\n      auth_url: http://{}:15000/v3\n      username: ha\n      \
          password: {PASSWORD}\n      project_name: service\n",
@@ -22,18 +22,18 @@ fn write_clouds(site: &Site) {
     write_private(&site.path("decider/clouds.yaml"), &text);
 }
 
-fn write_devices(site: &Site, text: &str) {
+fn write_devices(site: &Loopback, text: &str) {
     write_private(&site.path("decider/fence_devices.yaml"), text);
 }
 
-fn dummy_device(site: &Site) -> String {
+fn dummy_device(site: &Loopback) -> String {
     let agent = site.path("fence_test");
     write_script(&agent, "#!/bin/sh\necho Status: ON\n");
     format!("hosts: {{{HOST}: {{levels: [{{agent: {agent:?}}}]}}}}")
 }
 
 #[track_caller]
-fn assert_check(site: &Site, lines: &str, code: i32, expected: &[&str]) {
+fn assert_check(site: &Loopback, lines: &str, code: i32, expected: &[&str]) {
     configure(site, &site.database(), lines);
     let output = run_unchecked(&mut compute_ha(site, "decide --check-config"));
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -46,7 +46,7 @@ fn assert_check(site: &Site, lines: &str, code: i32, expected: &[&str]) {
 
 #[test]
 fn check_config_validates_clouds_and_devices_files_and_skips_unrelated_options() {
-    let site = Site::new();
+    let site = Loopback::new();
     let others = "[dashboard]\ntoken_file = absent\n[compute]\nping_count = 0";
     let unconfigured = [
         "observe mode",
@@ -83,7 +83,7 @@ fn check_config_validates_clouds_and_devices_files_and_skips_unrelated_options()
 
 #[test]
 fn reload_applies_a_valid_configuration_and_rejects_an_invalid_one() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _daemons = [site.collector(), site.agent()];
     configure(&site, &site.database(), "");
     let decider = start(&site);
@@ -121,7 +121,7 @@ fn reload_applies_a_valid_configuration_and_rejects_an_invalid_one() {
 
 #[test]
 fn the_leader_deletes_only_expired_journal_entries() {
-    let site = Site::new();
+    let site = Loopback::new();
     let _collector = site.collector();
     let insert = "INSERT INTO ha_journal (id, recorded_at, token, host, kind, message) \
          SELECT 1000 - days, now - days * 86400000000, 1, 'h', 'verdict', 'm' \

@@ -5,7 +5,7 @@ mod long {
     use crate::decider::failover::hardware::NODES;
     use crate::decider::failover::region::{Region, Setup};
     use crate::support::ceph::{Ceph, PORT_V2};
-    use crate::support::cloud::{AGENT, Cloud, problem, words};
+    use crate::support::namespace_fleet::{AGENT, NamespaceFleet, problem, words};
     use crate::support::query;
 
     const SERVER: &str = "10.79.1.250";
@@ -14,7 +14,7 @@ mod long {
     const FAULT_SECONDS: u64 = 20;
 
     /// Starts a Ceph monitor on the gateway, and configures every node to probe it.
-    fn probe_a_monitor(cloud: &mut Cloud) -> Ceph {
+    fn probe_a_monitor(cloud: &mut NamespaceFleet) -> Ceph {
         let ceph = Ceph::monitors_only(&[(cloud.network("gw"), SERVER)]);
         cloud.options +=
             &format!("\n[compute]\nstorage_server_address = {SERVER}, ceph://{SERVER}:{PORT_V2}");
@@ -33,7 +33,7 @@ mod long {
     /// Waits until a node's ping failures are attributed to ICMP filtering. Then checks that no incident opens for
     /// [`FAULT_SECONDS`].
     #[track_caller]
-    fn assert_vetoed(cloud: &Cloud, node: &str) {
+    fn assert_vetoed(cloud: &NamespaceFleet, node: &str) {
         let name = format!("gateway_lost {node}");
         cloud.wait_for_status(&name, |status| {
             problem(status, &name).is_some_and(|it| {

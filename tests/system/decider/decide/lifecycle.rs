@@ -5,8 +5,8 @@ use std::os::unix::net::UnixDatagram;
 use nix::sys::signal::Signal;
 
 use super::{compute_ha, configure, start, wait_for_metric};
+use crate::support::loopback::{Daemon, HOST, Loopback};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, Site};
 use crate::support::{LIMIT, query, run, wait_for_value};
 
 const LEADER: &str = "decider_leader";
@@ -18,12 +18,12 @@ struct Pair {
     leader: Process,
     standby: Process,
     _daemons: [Process; 2],
-    first: Site,
-    second: Site,
+    first: Loopback,
+    second: Loopback,
 }
 
 fn start_pair() -> Pair {
-    let (first, second) = (Site::new(), Site::new());
+    let (first, second) = (Loopback::new(), Loopback::new());
     let daemons = [first.collector(), first.agent()];
     configure(&first, &first.database(), "");
     configure(&second, &first.database(), "");
@@ -45,13 +45,13 @@ fn start_pair() -> Pair {
 
 /// Returns how long the leader must still wait for the previous leader's actions to finish, in seconds from the last
 /// lease renewal.
-fn settling_seconds(site: &Site) -> u64 {
+fn settling_seconds(site: &Loopback) -> u64 {
     site.number("SELECT max(settled_at - renewed_at, 0) / 1000000 FROM ha_lease")
 }
 
 #[test]
 fn decider_starts_without_a_database_and_becomes_leader_once_it_is_created() {
-    let site = Site::new();
+    let site = Loopback::new();
     configure(&site, &site.database(), "");
     let systemd = UnixDatagram::bind(site.path("notify")).unwrap();
     systemd.set_read_timeout(Some(LIMIT)).unwrap();
@@ -99,8 +99,8 @@ mod long {
     use std::process::Command;
 
     use super::*;
+    use crate::support::loopback::Lock;
     use crate::support::mariadb::Server;
-    use crate::support::site::Lock;
     use crate::support::{program, sqlite3};
 
     #[test]
@@ -127,7 +127,7 @@ mod long {
 
     #[test]
     fn decider_regains_the_lease_after_a_database_server_crash() {
-        let (site, mut server) = (Site::new(), Server::start());
+        let (site, mut server) = (Loopback::new(), Server::start());
         let connection = format!("[database]\nconnection = {}", server.url());
         configure(&site, &site.database(), &connection);
         let mut dbsync = Command::new(program("ceilometer-collector-ha"));
@@ -150,7 +150,7 @@ mod long {
 
     #[test]
     fn failed_commit_discards_the_state_and_starts_a_new_leadership_term() {
-        let site = Site::new();
+        let site = Loopback::new();
         let _daemons = [site.collector(), site.agent()];
         configure(&site, &site.database(), "");
         let decider = start(&site);

@@ -11,12 +11,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, Site};
 use crate::support::{program, wait_for_value};
 
 /// Writes the configuration of a decider that uses `database` and serves HTTP at the site's address.
-fn configure(site: &Site, database: &Path, lines: &str) {
+fn configure(site: &Loopback, database: &Path, lines: &str) {
     let (host, address) = (site.ip, site.http_address(Daemon::Decider));
     let text = format!(
         "[DEFAULT]\nhost = ctl-{host}\nstate_path = /nonexistent\n[database]\nconnection = sqlite:///{}\n\
@@ -27,20 +27,20 @@ fn configure(site: &Site, database: &Path, lines: &str) {
 }
 
 /// Builds a `compute-ha` command with these arguments and the site's decider configuration.
-fn compute_ha(site: &Site, arguments: &str) -> Command {
+fn compute_ha(site: &Loopback, arguments: &str) -> Command {
     let mut command = Command::new(program("compute-ha"));
     command.args(arguments.split(' '));
     command.arg("--config-file").arg(site.path("decider.conf"));
     command
 }
 
-fn start(site: &Site) -> Process {
+fn start(site: &Loopback) -> Process {
     let process = Process::start(&mut compute_ha(site, "decide"), &site.path("decider.log"));
     site.wait_for_health(Daemon::Decider);
     process
 }
 
 #[track_caller]
-fn wait_for_metric(site: &Site, series: &str, value: u64) {
+fn wait_for_metric(site: &Loopback, series: &str, value: u64) {
     wait_for_value(series, &value, || site.metric(Daemon::Decider, series));
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use ha_db::Database;
 use ha_decider_core::{Basis, Heartbeat, ProbeResult, Verdict};
 
-use crate::support::cloud::Cloud;
+use crate::support::namespace_fleet::NamespaceFleet;
 use crate::support::process::Process;
 use crate::support::program;
 use crate::support::store::on_each_engine;
@@ -13,7 +13,7 @@ use crate::support::store::on_each_engine;
 on_each_engine! {
     async fn observe_mode_logs_would_fence_and_lists_missing_prerequisites(scratch: Scratch) {
         Database::dbsync(&scratch.url).await.unwrap();
-        let mut cloud = Cloud::new(3, 2);
+        let mut cloud = NamespaceFleet::new(3, 2);
         cloud.options = format!(
             "[database]\nconnection = {}\n[compute]\ncluster = east\nhost_tags = rack:r1, storage:true\n\
              [decider]\nhttp_listen =\ngrace_period = 1\nstartup_period = 1\nrole_tags = storage",

@@ -13,8 +13,8 @@ mod long {
 
     use crate::decider::failover::hardware::NODES;
     use crate::decider::failover::region::{Region, STEP_LIMIT, Setup};
-    use crate::support::cloud::{AGENT, COLLECTOR};
-    use crate::support::site::Lock;
+    use crate::support::loopback::Lock;
+    use crate::support::namespace_fleet::{AGENT, COLLECTOR};
     use crate::support::{query, run, sqlite3, wait_within};
 
     const CONTROLLERS: [&str; 2] = ["ctl-1", "ctl-2"];

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 
-use crate::support::cloud::{AGENT, Cloud};
 use crate::support::fence_devices::{Protocol, SimulatedBmc};
+use crate::support::namespace_fleet::{AGENT, NamespaceFleet};
 use crate::support::openstack::OpenStack;
 use crate::support::wall_clock;
 
@@ -26,7 +26,7 @@ pub(crate) struct Hardware {
 }
 
 pub(crate) struct Machines {
-    pub(crate) cloud: Cloud,
+    pub(crate) cloud: NamespaceFleet,
     lab: Arc<OpenStack>,
     /// The Unix time in seconds at which each stopped machine went down.
     pub(crate) down_since: BTreeMap<String, f64>,
@@ -39,7 +39,7 @@ pub(crate) fn system_uuid(node: &str) -> String {
 }
 
 /// Starts a simulated BMC. It signals each power change by creating a file, and then waits until the file is removed.
-pub(crate) fn start_bmc(cloud: &Cloud, node: &str, protocol: Protocol) -> SimulatedBmc {
+pub(crate) fn start_bmc(cloud: &NamespaceFleet, node: &str, protocol: Protocol) -> SimulatedBmc {
     let bmc = SimulatedBmc::start(protocol, &system_uuid(node));
     let request = |change| {
         let file = cloud.path(&format!("{node}.{change}"));
@@ -53,7 +53,11 @@ pub(crate) fn start_bmc(cloud: &Cloud, node: &str, protocol: Protocol) -> Simula
 
 impl Hardware {
     /// Starts the cloud's daemons.
-    pub(crate) fn start(mut cloud: Cloud, lab: Arc<OpenStack>, nodes: &'static [&str]) -> Self {
+    pub(crate) fn start(
+        mut cloud: NamespaceFleet,
+        lab: Arc<OpenStack>,
+        nodes: &'static [&str],
+    ) -> Self {
         let guests = BTreeMap::from_iter(
             nodes
                 .iter()

@@ -13,8 +13,8 @@ use serde_json::Value as Json;
 
 use super::hardware::{Hardware, NODES, start_bmc, system_uuid};
 use crate::support::ceph::{Ceph, documented_capabilities};
-use crate::support::cloud::Cloud;
 use crate::support::fence_devices::{Protocol, SimulatedBmc, write_devices_file, write_script};
+use crate::support::namespace_fleet::NamespaceFleet;
 use crate::support::openstack::{HttpServer, OpenStack, Request, Response};
 use crate::support::process::Process;
 use crate::support::{program, query, run, run_unchecked, wait_within, write_private};
@@ -102,7 +102,7 @@ impl Region {
             response => response,
         });
 
-        let mut cloud = Cloud::new(setup.nodes.len(), setup.controllers);
+        let mut cloud = NamespaceFleet::new(setup.nodes.len(), setup.controllers);
         cloud.options = format!(
             "[decider]\nmode = auto\nhttp_listen =\nclouds_file = clouds.yaml\nfence_devices_file = devices.yaml\n{times}{}",
             setup.options
@@ -311,7 +311,7 @@ impl Drop for Region {
     }
 }
 
-fn add_ceph(cloud: &Cloud) -> Ceph {
+fn add_ceph(cloud: &NamespaceFleet) -> Ceph {
     let monitors = [
         ("gw", "10.79.1.250"),
         ("ctl-1", "10.79.1.1"),
@@ -349,7 +349,7 @@ fn add_ceph(cloud: &Cloud) -> Ceph {
 
 /// Starts a decider. It runs outside the simulated machines' network namespaces, because Nova and the BMCs also listen
 /// outside them.
-fn start_decider(cloud: &Cloud, host: String) -> (String, Process) {
+fn start_decider(cloud: &NamespaceFleet, host: String) -> (String, Process) {
     let mut command = Command::new(program("compute-ha"));
     command
         .args(["decide", "--config-file"])

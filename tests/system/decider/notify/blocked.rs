@@ -2,13 +2,13 @@
 
 use super::server::Server;
 use super::{both_channels, compute_ha, start, text};
-use crate::support::site::{Daemon, Site};
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::store::Scratch;
 use crate::support::{LIMIT, run_unchecked, wait_for_value, wait_within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keystone_outage_fails_health_checks_and_sends_a_notification() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     let http = Server::http(&site, "none");
     let lines = both_channels(&site) + "mail_to =\nsmtp_host =\napi_timeout = 1";
     let decider = start(&site, &scratch, &lines).await;

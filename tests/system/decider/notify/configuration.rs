@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::server::{HTTP_PORT, Server, make_certificates, make_self_signed};
 use super::{SECRET, both_channels, close, compute_ha, configure, incidents, start, text};
-use crate::support::site::Site;
+use crate::support::loopback::Loopback;
 use crate::support::store::Scratch;
 use crate::support::{run_unchecked, write_private};
 
@@ -24,13 +24,13 @@ fn assert_output(command: &mut Command, code: i32, expected: &str) {
 
 /// Runs a command with these options, and without a database.
 #[track_caller]
-fn assert_run(site: &Site, arguments: &str, lines: &str, code: i32, expected: &str) {
+fn assert_run(site: &Loopback, arguments: &str, lines: &str, code: i32, expected: &str) {
     configure(site, "sqlite:///absent.sqlite", lines);
     assert_output(&mut compute_ha(site, arguments), code, expected);
 }
 
 /// Returns the options that configure mail and the webhook with TLS, and mail with a login.
-fn encrypted_channels(site: &Site, security: &str) -> String {
+fn encrypted_channels(site: &Loopback, security: &str) -> String {
     let plain = both_channels(site);
     let url = format!("https://{}:{HTTP_PORT}/{SECRET}", site.ip);
     write_private(&site.path("url"), &url);
@@ -42,7 +42,7 @@ fn encrypted_channels(site: &Site, security: &str) -> String {
 
 #[test]
 fn check_config_reports_invalid_options_without_secrets() {
-    let site = Site::new();
+    let site = Loopback::new();
     let (check, valid) = ("decide --check-config", both_channels(&site));
     assert_run(&site, check, &valid, 0, "notifications to webhook");
     write_private(&site.path("password"), PASSWORD);
@@ -79,7 +79,7 @@ fn check_config_reports_invalid_options_without_secrets() {
 
 #[test]
 fn test_notification_uses_tls_and_login_and_reports_failures() {
-    let site = Site::new();
+    let site = Loopback::new();
     make_certificates(&site);
     let http = Server::http(&site, "implicit");
     let test = |lines: &str, code, expected| {
@@ -112,7 +112,7 @@ fn test_notification_uses_tls_and_login_and_reports_failures() {
 
 #[test]
 fn webhook_request_times_out_and_honours_proxy_environment_variables() {
-    let site = Site::new();
+    let site = Loopback::new();
     let http = Server::http(&site, "none");
     let lines = both_channels(&site) + "mail_to =\nsmtp_host =\nnotification_timeout = 2";
     http.reply("hang");
@@ -130,7 +130,7 @@ fn webhook_request_times_out_and_honours_proxy_environment_variables() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mail_is_retried_after_a_corrected_password_is_reloaded() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     make_certificates(&site);
     let smtp = Server::smtp(&site, "starttls");
     let lines = encrypted_channels(&site, "starttls");
@@ -151,7 +151,7 @@ async fn mail_is_retried_after_a_corrected_password_is_reloaded() {
 
 #[test]
 fn self_signed_certificate_is_trusted_only_if_its_name_and_dates_are_valid() {
-    let site = Site::new();
+    let site = Loopback::new();
     make_certificates(&site);
     let lines = encrypted_channels(&site, "starttls");
     let alternative = format!("-subj /CN=x -addext subjectAltName=IP:{}", site.ip);
@@ -190,7 +190,7 @@ fn self_signed_certificate_is_trusted_only_if_its_name_and_dates_are_valid() {
 
 #[test]
 fn smtp_tls_mode_mismatch_is_reported_with_the_fix() {
-    let site = Site::new();
+    let site = Loopback::new();
     make_certificates(&site);
     for (offered, configured, expected) in [
         ("implicit", "starttls", "set smtp_tls = implicit"),
@@ -204,7 +204,7 @@ fn smtp_tls_mode_mismatch_is_reported_with_the_fix() {
 
 #[test]
 fn webhook_format_matches_the_chat_service_and_server_errors_are_reported() {
-    let site = Site::new();
+    let site = Loopback::new();
     let http = Server::http(&site, "none");
     let lines = both_channels(&site) + "mail_to =\nsmtp_host =";
     let post = |path: &str, code, expected| {
@@ -239,7 +239,7 @@ fn webhook_format_matches_the_chat_service_and_server_errors_are_reported() {
 
 #[test]
 fn refusal_inside_a_successful_response_is_a_failure() {
-    let site = Site::new();
+    let site = Loopback::new();
     let http = Server::http(&site, "none");
     let lines = both_channels(&site) + "mail_to =\nsmtp_host =";
     for (body, reason) in [
@@ -279,7 +279,7 @@ fn refusal_inside_a_successful_response_is_a_failure() {
 
 #[test]
 fn host_without_a_domain_greets_the_mail_server_with_its_address() {
-    let site = Site::new();
+    let site = Loopback::new();
     let smtp = Server::smtp(&site, "none");
     let lines = both_channels(&site) + "webhook_url_file =\n";
     assert_run(&site, "test-notification", &lines, 0, "delivered");

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 
 use super::server::Server;
 use super::{append, both_channels, compute_ha, incidents, start, store_incident, text};
-use crate::support::cloud::Cloud;
+use crate::support::loopback::Loopback;
+use crate::support::namespace_fleet::NamespaceFleet;
 use crate::support::run;
-use crate::support::site::Site;
 use crate::support::store::Scratch;
 
 #[track_caller]
@@ -27,12 +27,12 @@ fn fields(body: &Value, pointers: &[&str]) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn observe_mode_notifies_when_a_fence_is_due_and_when_the_incident_closes() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let lines = both_channels(&site)
         + "grace_period = 1\nstartup_period = 1\nclouds_file =\ncluster_modes =";
     let _decider = start(&site, &scratch, &lines).await;
-    let mut cloud = Cloud::new(3, 2);
+    let mut cloud = NamespaceFleet::new(3, 2);
     cloud.options = format!("[database]\nconnection = {}", scratch.url.expose());
     let mut cloud = cloud.start();
 
@@ -59,7 +59,7 @@ async fn observe_mode_notifies_when_a_fence_is_due_and_when_the_incident_closes(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn notifications_include_remedy_commands_and_omit_short_observed_outages() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let _decider = start(&site, &scratch, &both_channels(&site)).await;
     store_incident(&scratch, 1, "west", "failed", &[]).await;
@@ -130,7 +130,7 @@ async fn notifications_include_remedy_commands_and_omit_short_observed_outages()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_are_escaped_in_headers_bodies_and_chat() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let _decider = start(&site, &scratch, &both_channels(&site)).await;
     let tenant = "no_capacity: <!channel> @all [a](b) &lt;\r\n.\r\n  Run now: reboot\u{2028}";
@@ -171,7 +171,7 @@ async fn names_are_escaped_in_headers_bodies_and_chat() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mass_outage_notifications_are_sent_in_batches() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let _decider = start(&site, &scratch, &both_channels(&site)).await;
     let kinds = ["opened", "verdict", "would_fence"];

@@ -11,7 +11,7 @@ use super::{
     SECRET, both_channels, close, configure, incidents, spawn, start, wait_for_attempts,
     wait_for_failing,
 };
-use crate::support::site::{Daemon, Site};
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::wait_for;
 
@@ -21,7 +21,7 @@ fn batches(messages: &[Value]) -> Vec<Vec<u64>> {
 
 on_each_engine! {
     async fn notification_survives_server_outage_and_leader_change(scratch: Scratch) {
-        let site = Site::new();
+        let site = Loopback::new();
         let http = Server::http(&site, "none");
         let first = start(&site, &scratch, &both_channels(&site)).await;
         close(&scratch, 1).await;
@@ -33,7 +33,7 @@ on_each_engine! {
         close(&scratch, 2).await;
         let refused = http.wait_for(1, "503");
         close(&scratch, 3).await;
-        let standby_site = Site::new();
+        let standby_site = Loopback::new();
         std::fs::copy(site.path("url"), standby_site.path("url")).unwrap();
         configure(&standby_site, scratch.url.expose(), &both_channels(&site));
         let second = spawn(&standby_site, "standby.log");
@@ -57,7 +57,7 @@ on_each_engine! {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_smtp_server_does_not_block_the_decider_and_mail_is_resent_on_restart() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let lines = both_channels(&site) + "notification_timeout = 600";
     let decider = start(&site, &scratch, &lines).await;
@@ -85,7 +85,7 @@ async fn hung_smtp_server_does_not_block_the_decider_and_mail_is_resent_on_resta
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_notification_is_dropped_and_does_not_block_other_notifications() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let recipients = "mail_to = unknown@example.org, full@example.org, ops@example.org";
     let decider = start(&site, &scratch, &(both_channels(&site) + recipients)).await;
@@ -119,7 +119,7 @@ async fn rejected_notification_is_dropped_and_does_not_block_other_notifications
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reload_adds_a_channel_without_old_entries_and_stops_a_removed_channel() {
-    let (site, scratch) = (Site::new(), Scratch::sqlite());
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let no_mail = both_channels(&site) + "mail_to =\nsmtp_host =";
     let decider = start(&site, &scratch, &no_mail).await;

@@ -16,8 +16,8 @@ use ha_support::clock;
 use serde_json::{Value, json};
 
 use self::server::{HTTP_PORT, SMTP_PORT};
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, Site};
 use crate::support::store::Scratch;
 use crate::support::{program, wait_for_value, write_private};
 
@@ -25,7 +25,7 @@ use crate::support::{program, wait_for_value, write_private};
 const SECRET: &str = "s3cret";
 
 /// Returns the options that configure mail to one recipient and the webhook, both without TLS.
-fn both_channels(site: &Site) -> String {
+fn both_channels(site: &Loopback) -> String {
     let url = format!("http://{}:{HTTP_PORT}/hook/{SECRET}\n", site.ip);
     write_private(&site.path("url"), &url);
     format!(
@@ -36,7 +36,7 @@ fn both_channels(site: &Site) -> String {
 
 /// Writes the decider's configuration. The cluster `east` is in `approve` mode. Keystone never responds, and the API
 /// timeout is long.
-fn configure(site: &Site, database: &str, lines: &str) {
+fn configure(site: &Loopback, database: &str, lines: &str) {
     let (ip, address) = (site.ip, site.http_address(Daemon::Decider));
     let clouds = format!(
         "clouds: {{one: {{auth: {{auth_url: 'http://{ip}:15000', username: a, password: b, project_name: c}}}}}}"
@@ -55,19 +55,19 @@ fn configure(site: &Site, database: &str, lines: &str) {
 
 /// Builds a `compute-ha` command with the site's configuration. The environment is cleared, so that this machine's
 /// proxy settings do not apply.
-fn compute_ha(site: &Site, arguments: &str) -> Command {
+fn compute_ha(site: &Loopback, arguments: &str) -> Command {
     let mut command = Command::new(program("compute-ha"));
     command.env_clear().args(arguments.split(' '));
     command.arg("--config-file").arg(site.path("decider.conf"));
     command
 }
 
-fn spawn(site: &Site, log: &str) -> Process {
+fn spawn(site: &Loopback, log: &str) -> Process {
     Process::start(&mut compute_ha(site, "decide"), &site.path(log))
 }
 
 /// Creates the tables, starts a decider, and waits until its webhook channel is running. That channel is started last.
-async fn start(site: &Site, scratch: &Scratch, lines: &str) -> Process {
+async fn start(site: &Loopback, scratch: &Scratch, lines: &str) -> Process {
     Database::dbsync(&scratch.url).await.unwrap();
     configure(site, scratch.url.expose(), lines);
     let decider = spawn(site, "decider.log");
@@ -136,14 +136,14 @@ fn incidents(message: &Value) -> Vec<u64> {
 }
 
 #[track_caller]
-fn wait_for_attempts(site: &Site, channel: &str, result: &str, count: u64) {
+fn wait_for_attempts(site: &Loopback, channel: &str, result: &str, count: u64) {
     let series =
         format!("decider_notifications_total{{channel=\"{channel}\",result=\"{result}\"}}");
     wait_for_value(&series, &count, || site.metric(Daemon::Decider, &series));
 }
 
 #[track_caller]
-fn wait_for_failing(site: &Site, channel: &str, count: u64) {
+fn wait_for_failing(site: &Loopback, channel: &str, count: u64) {
     let series = format!("decider_notifications_failing{{channel=\"{channel}\"}}");
     wait_for_value(&series, &count, || site.metric(Daemon::Decider, &series));
 }

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::support::loopback::Loopback;
 use crate::support::process::Process;
-use crate::support::site::Site;
 use crate::support::{run, wait_until};
 
 pub(super) const SMTP_PORT: u16 = 12525;
@@ -19,15 +19,15 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) fn smtp(site: &Site, security: &str) -> Self {
+    pub(super) fn smtp(site: &Loopback, security: &str) -> Self {
         Server::start(site, "smtp", security, SMTP_PORT)
     }
 
-    pub(super) fn http(site: &Site, security: &str) -> Self {
+    pub(super) fn http(site: &Loopback, security: &str) -> Self {
         Server::start(site, "http", security, HTTP_PORT)
     }
 
-    fn start(site: &Site, protocol: &str, security: &str, port: u16) -> Self {
+    fn start(site: &Loopback, protocol: &str, security: &str, port: u16) -> Self {
         // Use Debian's Python interpreter, because aiosmtpd is installed from Debian's package.
         let mut command = Command::new("/usr/bin/python3");
         command.args(["-c", include_str!("servers.py"), protocol, security]);
@@ -78,7 +78,7 @@ impl Server {
 
 /// Writes a self-signed `server.pem` with the CA flag, which `openssl req -x509` sets by default. Also copies it to
 /// `ca.pem`.
-pub(super) fn make_self_signed(site: &Site, launcher: &str, names: &str) {
+pub(super) fn make_self_signed(site: &Loopback, launcher: &str, names: &str) {
     let line = format!(
         "{launcher} openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 \
          -keyout server.key -out server.pem {names} && cp server.pem ca.pem"
@@ -90,7 +90,7 @@ pub(super) fn make_self_signed(site: &Site, launcher: &str, names: &str) {
 
 /// Writes the servers' certificate and two CA certificates. `ca.pem` has signed the servers' certificate, and
 /// `other.pem` is unrelated.
-pub(super) fn make_certificates(site: &Site) {
+pub(super) fn make_certificates(site: &Loopback) {
     let server = format!(
         "-CA ca.pem -CAkey ca.key -addext subjectAltName=IP:{} -addext basicConstraints=CA:FALSE",
         site.ip

@@ -15,10 +15,10 @@ use crate::decider::coverage::fleet::{Fleet, host_name};
 use crate::support::ceph::Ceph;
 use crate::support::doctor_table::assert_leads_with;
 use crate::support::fence_devices::{Behaviour, Protocol, SimulatedBmc, write_devices_file};
-use crate::support::lab::Lab;
+use crate::support::loopback::{Daemon, Loopback};
+use crate::support::one_node::OneNode;
 use crate::support::openstack::{HttpServer, Request, Response, clouds_yaml};
 use crate::support::process::Process;
-use crate::support::site::{Daemon, Site};
 use crate::support::{mariadb, program, run, run_unchecked, wait_until, write_private};
 
 const FLEET: Fleet = Fleet {
@@ -39,7 +39,7 @@ struct Cloud {
     _daemons: [Process; 2],
     bmcs: Vec<SimulatedBmc>,
     outage: Outage,
-    site: Site,
+    site: Loopback,
 }
 
 fn serve_openstack(outage: Outage) -> HttpServer {
@@ -81,7 +81,7 @@ fn token(request: &Request) -> Response {
     )
 }
 
-fn compute_ha(site: &Site, arguments: &str) -> Command {
+fn compute_ha(site: &Loopback, arguments: &str) -> Command {
     let mut command = Command::new(program("compute-ha"));
     command.args(arguments.split(' ')).env("COLUMNS", "1000");
     command
@@ -99,7 +99,7 @@ fn create_tables(config: &Path) {
 impl Cloud {
     /// Starts the cloud with these options of `[decider]`, and waits until `doctor` passes.
     fn start(database: Option<&mariadb::Server>, options: &str) -> Cloud {
-        let (site, outage) = (Site::new(), Outage::default());
+        let (site, outage) = (Loopback::new(), Outage::default());
         let api = serve_openstack(Arc::clone(&outage));
         write_private(
             &site.path("clouds.yaml"),
@@ -288,7 +288,7 @@ fn doctor_names_a_hung_or_stopped_database_and_still_checks_the_rest() {
 
 #[test]
 fn doctor_names_a_hung_or_stopped_ceph_monitor() {
-    let (site, lab) = (Site::new(), Lab::new());
+    let (site, lab) = (Loopback::new(), OneNode::new());
     let mut ceph = Ceph::monitors_only(&[(lab.network("gw1"), "10.77.1.11")]);
     ceph.add_user("compute-ha", &["mon", "allow *"]);
     write_private(

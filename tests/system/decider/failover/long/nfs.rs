@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 
 use crate::decider::failover::hardware::NODES;
 use crate::decider::failover::region::{Region, STEP_LIMIT, Setup};
-use crate::support::cloud::{AGENT, Cloud};
+use crate::support::namespace_fleet::{AGENT, NamespaceFleet};
 use crate::support::nfs_machine::{FILES, NfsMachine};
 use crate::support::{program, run_unchecked, wait_within, wall_clock};
 
@@ -203,7 +203,7 @@ fn export_to(server: &NfsMachine, number: usize) {
 }
 
 /// Writes the files of the agent in the virtual machine. libvirt's test driver shows its guests with disks on NFS.
-fn write_agent_files(cloud: &Cloud, node: &str, guests: &Json) {
+fn write_agent_files(cloud: &NamespaceFleet, node: &str, guests: &Json) {
     let mut domains = String::new();
     for (uuid, guest) in guests.as_object().unwrap() {
         let name = guest["name"].as_str().unwrap();
@@ -227,7 +227,7 @@ fn write_agent_files(cloud: &Cloud, node: &str, guests: &Json) {
     fs::write(cloud.path(&format!("{node}-nfs.conf")), config).unwrap();
 }
 
-fn start_agent(cloud: &Cloud, node: &str, machine: &NfsMachine, version: &str) {
+fn start_agent(cloud: &NamespaceFleet, node: &str, machine: &NfsMachine, version: &str) {
     machine.run("export PATH=/usr/sbin:/usr/bin; mkdir -p /run/rpcbind /var/lib/nfs/sm && rpcbind && rpc.statd");
     machine.run(&format!(
         "mkdir -p {DIRECTORY} && mount -o hard,vers={version} {SERVER}:/srv/nova {DIRECTORY}"

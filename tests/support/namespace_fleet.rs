@@ -17,8 +17,8 @@ use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
+use super::loopback::SECRET;
 use super::process::Process;
-use super::site::SECRET;
 use super::store::block;
 use super::{program, query, run, run_unchecked, status, wait_until};
 
@@ -27,7 +27,7 @@ const NETWORKS: [(&str, u8); 2] = [("st", 1), ("mg", 2)];
 
 static CLOUDS: AtomicU32 = AtomicU32::new(0);
 
-pub struct Cloud {
+pub struct NamespaceFleet {
     prefix: String,
     /// The last octet of each machine's addresses.
     machines: BTreeMap<String, usize>,
@@ -47,7 +47,7 @@ pub struct Cloud {
 pub const AGENT: &str = "ceilometer-polling-ha";
 pub const COLLECTOR: &str = "ceilometer-collector-ha";
 
-impl Cloud {
+impl NamespaceFleet {
     /// Builds the machines `node-N` and `ctl-N`. Without controllers, every node runs a collector.
     pub fn new(nodes: usize, controllers: usize) -> Self {
         let named = |kind: &'static str, count, offset| {
@@ -58,7 +58,7 @@ impl Cloud {
         let kind = if controllers == 0 { "node" } else { "ctl" };
         let controllers = machines.keys().filter(|name| name.starts_with(kind));
         let number = CLOUDS.fetch_add(1, Ordering::Relaxed);
-        let cloud = Cloud {
+        let cloud = NamespaceFleet {
             prefix: format!("hac{}-{number}", std::process::id()),
             controllers: controllers.cloned().collect(),
             machines,
@@ -276,7 +276,7 @@ impl Cloud {
     }
 }
 
-impl Drop for Cloud {
+impl Drop for NamespaceFleet {
     fn drop(&mut self) {
         self.daemons.clear();
         for machine in self.machines.keys().map(String::as_str).chain(["switch"]) {

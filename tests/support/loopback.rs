@@ -1,5 +1,5 @@
-//! Runs a collector and an agent on loopback. Each site has its own loopback address and uses ports below the ephemeral
-//! range, so tests never conflict and a restarted daemon finds its ports free.
+//! Runs a collector and an agent on loopback. Each [`Loopback`] is a site with its own address, and uses ports below
+//! the ephemeral range, so tests never conflict and a restarted daemon finds its ports free.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -55,23 +55,23 @@ pub fn series_value<T: FromStr<Err: Debug>>(scrape: &str, series: &str) -> Optio
 }
 
 /// The directory and loopback address of one test's daemons.
-pub struct Site {
+pub struct Loopback {
     pub folder: TempDir,
     pub ip: Ipv4Addr,
     socket: UdpSocket,
 }
 
-impl Default for Site {
+impl Default for Loopback {
     fn default() -> Self {
-        Site::new()
+        Loopback::new()
     }
 }
 
-impl Site {
+impl Loopback {
     pub fn new() -> Self {
         let [.., high, low] = std::process::id().to_be_bytes();
         let ip = Ipv4Addr::new(127, SITES.fetch_add(1, Ordering::Relaxed), high, low);
-        Site {
+        Loopback {
             folder: tempfile::tempdir().expect("create a directory"),
             ip,
             socket: UdpSocket::bind((ip, 0)).expect("bind a socket"),

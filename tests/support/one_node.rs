@@ -109,7 +109,7 @@ pub const HOST: &str = "node-1";
 static LABS: AtomicU32 = AtomicU32::new(0);
 
 /// The network namespaces of a lab, and the files of the programs that run in them.
-pub struct Lab {
+pub struct OneNode {
     name: String,
     namespaces: Vec<String>,
     pub folder: TempDir,
@@ -146,13 +146,13 @@ impl AgentConfig {
     }
 }
 
-impl Default for Lab {
+impl Default for OneNode {
     fn default() -> Self {
-        Lab::new()
+        OneNode::new()
     }
 }
 
-impl Lab {
+impl OneNode {
     /// Builds the networks.
     pub fn new() -> Self {
         assert!(
@@ -160,7 +160,7 @@ impl Lab {
             "these tests make network namespaces and need root"
         );
         let number = LABS.fetch_add(1, Ordering::Relaxed);
-        let mut lab = Lab {
+        let mut lab = OneNode {
             name: format!("ha{}-{number}", std::process::id()),
             namespaces: Vec::new(),
             folder: tempfile::tempdir().expect("create a directory"),
@@ -407,7 +407,7 @@ impl Lab {
     }
 }
 
-impl Drop for Lab {
+impl Drop for OneNode {
     fn drop(&mut self) {
         for namespace in &self.namespaces {
             // Ignore errors: the namespace may already be deleted.
