@@ -6,6 +6,14 @@ use std::process::{Command, Stdio};
 
 use ha_model::Secret;
 
+/// The top folder of the repository. The tests of crates below it also include this module.
+fn repository() -> &'static Path {
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    folders
+        .find(|folder| folder.join("Cargo.lock").exists())
+        .unwrap()
+}
+
 /// The secret that the script signs and verifies with.
 pub(crate) fn secret() -> Secret {
     Secret::new("a secret of the tests")
@@ -14,9 +22,10 @@ pub(crate) fn secret() -> Secret {
 /// Returns a Python interpreter with Ceilometer installed: `CEILOMETER_HA_TEST_PYTHON`, or the virtual environment that
 /// `scripts/install-test-parts` creates.
 pub(crate) fn python() -> Result<PathBuf, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let python = std::env::var_os("CEILOMETER_HA_TEST_PYTHON")
-        .map_or_else(|| root.join("target/test-venv/bin/python"), PathBuf::from);
+    let python = std::env::var_os("CEILOMETER_HA_TEST_PYTHON").map_or_else(
+        || repository().join("target/test-venv/bin/python"),
+        PathBuf::from,
+    );
     if python.exists() {
         return Ok(python);
     }
@@ -38,7 +47,7 @@ pub(crate) fn run_script(
     arguments: &[&str],
     input: &str,
 ) -> Result<serde_json::Value, String> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ceilometer");
+    let directory = repository().join("tests/ceilometer");
     let mut child = Command::new(python()?)
         .arg(directory.join(name))
         .args(arguments)

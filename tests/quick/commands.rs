@@ -202,7 +202,7 @@ fn every_suggested_command_is_accepted_by_its_program() {
     let programs = programs();
     let (mut count, mut refused) = (0, Vec::new());
     let files = SOURCES.iter().flat_map(|it| files_below(Path::new(it)));
-    for file in files.filter(|it| !it.ends_with("tests.rs")) {
+    for file in files.filter(|file| !file.ends_with("tests.rs") && !file.contains("/tests/")) {
         let bytes = fs::read(&file).unwrap();
         for (command, error) in commands_of(&programs, &file, &String::from_utf8_lossy(&bytes)) {
             count += 1;

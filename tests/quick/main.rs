@@ -8,9 +8,6 @@
     clippy::indexing_slicing
 )]
 
-#[allow(dead_code)] // each of the three test binaries uses only part of this module
-#[path = "../ceilometer/mod.rs"]
-mod ceilometer;
 #[allow(dead_code, unreachable_pub)] // shared with the system tests
 #[path = "../support/releases.rs"]
 mod releases;
@@ -19,12 +16,9 @@ mod targets;
 
 mod commands;
 mod config;
-mod config_oslo;
-mod config_sources;
-mod config_transport;
+mod config_check;
 mod config_typos;
 mod config_variants;
-mod coverage;
 mod docs;
 mod fuzz;
 mod house;
@@ -35,10 +29,5 @@ mod pipeline;
 mod released_api;
 mod released_settings;
 mod released_versions;
-mod spool;
 mod status;
-mod wire_body;
-mod wire_ceilometer;
-mod wire_docs;
 mod wire_frame;
-mod wire_golden;

@@ -9,8 +9,15 @@ use std::process::Command;
 
 use serde_json::Value as Json;
 
-const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/releases");
 const INDEX: &str = include_str!("../fixtures/releases/index.txt");
+
+/// The top folder of the repository. The tests of crates below it also include this module.
+fn repository() -> &'static Path {
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    folders
+        .find(|folder| folder.join("Cargo.lock").exists())
+        .unwrap()
+}
 
 /// The version and the commit of each release, oldest first.
 pub fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -31,20 +38,21 @@ fn commit_of(release: &str) -> &'static str {
 
 /// The directory with a release's `bin` and `packages`, once the scripts have built them.
 pub fn build_directory(release: &str) -> PathBuf {
-    let builds = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/releases");
+    let builds = repository().join("target/releases");
     builds.join(commit_of(release))
 }
 
 /// Builds a release's programs unless they exist, and returns their directory.
 pub fn programs(release: &str) -> PathBuf {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/build-release");
+    let script = repository().join("scripts/build-release");
     let status = Command::new(script).arg(release).status().unwrap();
     assert!(status.success(), "building release {release} failed");
     build_directory(release).join("bin")
 }
 
 pub fn fixture_path(release: &str, name: &str) -> PathBuf {
-    Path::new(DIRECTORY).join(commit_of(release)).join(name)
+    let recordings = repository().join("tests/fixtures/releases");
+    recordings.join(commit_of(release)).join(name)
 }
 
 pub fn fixture(release: &str, name: &str) -> String {

@@ -7,7 +7,7 @@
     clippy::indexing_slicing
 )]
 
-#[allow(dead_code)] // each of the three programs that include this module uses only part of it
+#[allow(dead_code)] // each program that includes this module uses only part of it
 #[path = "../ceilometer/mod.rs"]
 mod ceilometer;
 #[path = "../support/mod.rs"]

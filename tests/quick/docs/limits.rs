@@ -112,7 +112,7 @@ const LIMITS: &[(&str, &[&str])] = &[
 fn limits_are_explained_and_documented_values_match() {
     let sources = files_below("src")
         .into_iter()
-        .filter(|file| file.ends_with(".rs"));
+        .filter(|file| file.ends_with(".rs") && !file.contains("/tests/"));
     let limits: Vec<_> = sources.flat_map(|file| limit_constants(&file)).collect();
     let text = read("docs/reference/limits.md");
     let rows: Vec<_> = table_rows(&text).filter(|row| row[0] != "Limit").collect();

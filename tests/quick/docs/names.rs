@@ -77,8 +77,9 @@ fn advice_names_only_existing_sections_and_options() {
     );
     let pages = documents().into_iter().map(|it| (prose(&read(&it)), it));
     // The configuration's own messages also describe its syntax, and options that only Ceilometer has.
-    let sources = files_below("src").into_iter().filter(|it| {
-        it.ends_with(".rs") && !it.ends_with("tests.rs") && !it.starts_with("src/config/")
+    let sources = files_below("src").into_iter().filter(|file| {
+        let is_test = file.ends_with("tests.rs") || file.contains("/tests/");
+        file.ends_with(".rs") && !is_test && !file.starts_with("src/config/")
     });
     let mut unknown = Vec::new();
     for (text, file) in pages.chain(sources.map(|it| (messages(&read(&it)), it))) {

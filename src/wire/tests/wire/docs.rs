@@ -17,7 +17,7 @@ const WIDTH: usize = 120;
 const ID: u128 = 0x296a_b270_cc64_4fb6_8593_870d_b226_cc89;
 
 fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs/reference/wire.md")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/wire.md")
 }
 
 fn page() -> String {

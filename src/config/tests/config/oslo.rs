@@ -171,7 +171,7 @@ fn compare_all(cases: &[Case]) {
 
 fn fixtures(directory: &str) -> Vec<(String, String)> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/fixtures/config/oslo")
+        .join("../../tests/fixtures/config/oslo")
         .join(directory);
     let mut files: Vec<(String, String)> = fs::read_dir(&directory)
         .unwrap()
@@ -252,7 +252,8 @@ fn differences_from_oslo_config_are_documented() {
         })
         .collect();
     let directory = tempfile::tempdir().unwrap();
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/configuration.md");
+    let document =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let document = fs::read_to_string(document).unwrap();
     for (number, (case, oslo_result)) in
         cases.iter().zip(oslo(directory.path(), &cases)).enumerate()

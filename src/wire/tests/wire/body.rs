@@ -18,7 +18,7 @@ struct Golden {
 }
 
 fn goldens() -> Vec<Golden> {
-    let lines = include_str!("../fixtures/amqp.jsonl").lines();
+    let lines = include_str!("../../../../tests/fixtures/amqp.jsonl").lines();
     let golden = |line| {
         let case: Json = serde_json::from_str(line).unwrap();
         let text = |key: &str| case[key].as_str().unwrap().to_owned();

@@ -20,7 +20,7 @@ struct Golden {
 }
 
 static GOLDENS: LazyLock<Vec<Golden>> = LazyLock::new(|| {
-    let lines = include_str!("../fixtures/udp.jsonl").lines();
+    let lines = include_str!("../../../../tests/fixtures/udp.jsonl").lines();
     lines.map(|line| golden(&parse(line))).collect()
 });
 
@@ -147,7 +147,7 @@ fn golden_datagrams_verify_except_the_unsigned_one() {
 /// Decoded fields match the rows that the original Ceilometer collector stored for the same datagram.
 #[test]
 fn decoded_fields_match_rows_stored_by_the_original_collector() {
-    let rows = include_str!("../fixtures/rows-sqlite.jsonl").lines();
+    let rows = include_str!("../../../../tests/fixtures/rows-sqlite.jsonl").lines();
     for row in rows.map(parse) {
         let name = row["name"].as_str().unwrap();
         let Some(sample) = row["sample"].get(0) else {

@@ -610,7 +610,7 @@ fn every_reason_is_tested_and_documented() {
         "ironic",
         "nobody_told",
     ]));
-    let guide = include_str!("../../docs/guide/coverage.md");
+    let guide = include_str!("../../../../docs/guide/coverage.md");
     for reason in Reason::ALL.map(Reason::as_str) {
         assert!(tested.contains(reason), "{reason} is not tested");
         assert!(
