@@ -16,8 +16,9 @@ STANDALONE := $(CURDIR)/target/standalone
 SERVERS := $(CURDIR)/target/servers
 MSRV := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 CARGO_DENY := cargo-deny-0.19.0
-QUICK_TESTS := $(shell grep -v '^#' .config/quick-tests)
-SLOW_TESTS := $(shell grep -v '^#' .config/slow-tests)
+# The modules in a system test's path choose its target; see tests/README.md. nextest's default filter omits `long`.
+SLOW_TESTS := binary(system) and test(/(^|::)slow::/)
+QUICK_TESTS := not (binary(system) or binary(cloud)) or (test(/(^|::)quick::/) and not ($(SLOW_TESTS)))
 
 help: ## List these targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14

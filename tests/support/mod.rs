@@ -135,7 +135,7 @@ pub fn run_unchecked(command: &mut Command) -> Output {
 pub fn assert_servers_are_allowed() {
     assert!(
         std::env::var("NEXTEST_PROFILE").as_deref() != Ok("quick"),
-        "this test starts a server; exclude it in .config/quick-tests"
+        "this test starts a server; move it out of the module `quick`"
     );
 }
 

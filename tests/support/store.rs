@@ -14,13 +14,15 @@ use sqlx::{
 
 use super::mariadb::{DATABASE, PASSWORD, Server, USER};
 
-/// Generates one test per engine from a function that takes a scratch database.
+/// Generates one test per engine from a function that takes a scratch database. The one for SQLite is `quick`.
 ///
 /// ```ignore
 /// on_each_engine! {
 ///     async fn readings_are_stored(scratch: Scratch) { … }
 /// }
 /// ```
+///
+/// After the label `slow on MariaDB:`, the one for MariaDB is `slow`.
 #[allow(unused_macros)]
 macro_rules! on_each_engine {
     ($($(#[$meta:meta])* async fn $name:ident($scratch:ident: Scratch) $body:block)+) => {
@@ -29,19 +31,39 @@ macro_rules! on_each_engine {
             async fn $name($scratch: $crate::support::store::Scratch) $body
 
             mod $name {
-                use $crate::support::store::Scratch;
-
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn on_sqlite() {
-                    super::$name(Scratch::sqlite()).await;
+                mod quick {
+                    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                    async fn on_sqlite() {
+                        super::super::$name($crate::support::store::Scratch::sqlite()).await;
+                    }
                 }
 
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
                 async fn on_mariadb() {
-                    super::$name(Scratch::mariadb()).await;
+                    super::$name($crate::support::store::Scratch::mariadb()).await;
                 }
             }
         )+
+    };
+    (slow on MariaDB: $(#[$meta:meta])* async fn $name:ident($scratch:ident: Scratch) $body:block) => {
+        $(#[$meta])*
+        async fn $name($scratch: $crate::support::store::Scratch) $body
+
+        mod $name {
+            mod quick {
+                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                async fn on_sqlite() {
+                    super::super::$name($crate::support::store::Scratch::sqlite()).await;
+                }
+            }
+
+            mod slow {
+                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                async fn on_mariadb() {
+                    super::super::$name($crate::support::store::Scratch::mariadb()).await;
+                }
+            }
+        }
     };
 }
 #[allow(unused_imports)]

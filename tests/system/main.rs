@@ -1,4 +1,5 @@
 //! System tests with real components: whole programs, networks, databases, a message broker and a hypervisor.
+//! The modules `quick`, `slow` and `long` choose the target that runs a test; see `tests/README.md`.
 // Test helpers may panic, like the tests themselves.
 #![allow(
     clippy::unwrap_used,

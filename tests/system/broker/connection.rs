@@ -106,51 +106,6 @@ fn connection_errors_name_their_cause() {
 }
 
 #[test]
-fn connect_fails_over_from_dead_and_hung_nodes() {
-    let server = Server::start();
-    let (_open, hung) = silent_listener();
-    let (closed, dead) = silent_listener();
-    drop(closed);
-    let rest = server.url().replace("rabbit://", "");
-    let login = rest.split('@').next().unwrap();
-    let url = format!("rabbit://{login}@127.0.0.1:{dead},{login}@127.0.0.1:{hung},{rest}");
-    runtime().block_on(async {
-        let members = broker(&url, "heartbeat_timeout_threshold = 1\n");
-        let (error, _) = refusal(&members).await;
-        assert!(
-            matches!(error, BrokerError::Unreachable { .. }),
-            "{error:?}"
-        );
-        let begun = clock::now();
-        let (error, message) = refusal(&members).await;
-        assert_timed_out(begun, &message);
-        assert!(message.contains("failed to log in"), "{message}");
-        assert!(matches!(error, BrokerError::TooLate { .. }), "{error:?}");
-        let link = members.connect().await.unwrap();
-        assert_eq!(link.member(), format!("127.0.0.1:{}", server.port()));
-
-        // The next attempt will use the working node again, so make that node hang.
-        server.signal(Signal::SIGSTOP);
-        let begun = clock::now();
-        let (_, message) = refusal(&members).await;
-        assert_timed_out(begun, &message);
-        wait_for("a missed heartbeat", || {
-            (!link.connection().status().connected()).then_some(())
-        });
-        server.signal(Signal::SIGCONT);
-        refusal(&members).await;
-        refusal(&members).await;
-        members.connect().await.unwrap().close().await;
-    });
-}
-
-fn assert_timed_out(begun: Instant, message: &str) {
-    let took = clock::now() - begun;
-    let tolerated = CONNECT_LIMIT - Duration::from_millis(100)..CONNECT_LIMIT + SLACK;
-    assert!(tolerated.contains(&took), "{took:?}: {message}");
-}
-
-#[test]
 fn tls_accepts_only_certificates_of_the_configured_ca() {
     let server = Server::start_tls_with(&REQUIRE_CLIENT_CERTIFICATE);
     let tls = server.tls();
@@ -362,4 +317,53 @@ fn conflicting_declarations_use_the_existing_queue_and_exchange() {
             }
         }
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn connect_fails_over_from_dead_and_hung_nodes() {
+        let server = Server::start();
+        let (_open, hung) = silent_listener();
+        let (closed, dead) = silent_listener();
+        drop(closed);
+        let rest = server.url().replace("rabbit://", "");
+        let login = rest.split('@').next().unwrap();
+        let url = format!("rabbit://{login}@127.0.0.1:{dead},{login}@127.0.0.1:{hung},{rest}");
+        runtime().block_on(async {
+            let members = broker(&url, "heartbeat_timeout_threshold = 1\n");
+            let (error, _) = refusal(&members).await;
+            assert!(
+                matches!(error, BrokerError::Unreachable { .. }),
+                "{error:?}"
+            );
+            let begun = clock::now();
+            let (error, message) = refusal(&members).await;
+            assert_timed_out(begun, &message);
+            assert!(message.contains("failed to log in"), "{message}");
+            assert!(matches!(error, BrokerError::TooLate { .. }), "{error:?}");
+            let link = members.connect().await.unwrap();
+            assert_eq!(link.member(), format!("127.0.0.1:{}", server.port()));
+
+            // The next attempt will use the working node again, so make that node hang.
+            server.signal(Signal::SIGSTOP);
+            let begun = clock::now();
+            let (_, message) = refusal(&members).await;
+            assert_timed_out(begun, &message);
+            wait_for("a missed heartbeat", || {
+                (!link.connection().status().connected()).then_some(())
+            });
+            server.signal(Signal::SIGCONT);
+            refusal(&members).await;
+            refusal(&members).await;
+            members.connect().await.unwrap().close().await;
+        });
+    }
+
+    fn assert_timed_out(begun: Instant, message: &str) {
+        let took = clock::now() - begun;
+        let tolerated = CONNECT_LIMIT - Duration::from_millis(100)..CONNECT_LIMIT + SLACK;
+        assert!(tolerated.contains(&took), "{took:?}: {message}");
+    }
 }

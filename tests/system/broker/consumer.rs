@@ -333,87 +333,6 @@ fn shutdown_acknowledges_stored_deliveries_and_requeues_the_rest() {
     site.assert_no_duplicate_samples();
 }
 
-/// Whether `/readyz` reports the topic as not consumed, with this text.
-fn is_unready(site: &Loopback, expected: &str) -> bool {
-    let (code, text) = site.get(Daemon::Collector, "/readyz").expect("an answer");
-    code == 503
-        && text.contains(&format!("topic {TOPIC} has not been consumed"))
-        && text.contains(expected)
-}
-
-/// Sends a reading over UDP, bypassing the broker, and waits until it is stored.
-fn store_by_udp(site: &Loopback, seq: u64) {
-    site.store_one(&reading("node-udp", seq));
-}
-
-#[test]
-fn broker_outages_do_not_affect_udp_and_the_consumer_reconnects() {
-    let (mut server, site) = (Server::start(), Loopback::new());
-    server.stop();
-    let running = collector(&site, &server, "");
-    store_by_udp(&site, 1);
-    let name = format!(
-        "failed to connect to RabbitMQ at 127.0.0.1:{}",
-        server.port()
-    );
-    wait_for("the outage to be reported", || {
-        is_unready(&site, &name).then_some(())
-    });
-    let warning = "cannot consume from RabbitMQ";
-    running.wait_for_log(warning);
-    assert_eq!(
-        running.log().matches(warning).count(),
-        1,
-        "the outage is logged once"
-    );
-
-    let mut udp = 1;
-    let mut published = 0;
-    let mut assert_recovers = |server: &Server| {
-        wait_until_consuming(&site);
-        let client = Client::of(server);
-        published += 1;
-        client.publish(&[body(&[reading("node-amqp", published)])]);
-        site.wait_for_samples("node-amqp", published);
-        udp += 1;
-        store_by_udp(&site, udp);
-    };
-    server.start_again();
-    assert_recovers(&server);
-    server.kill();
-    wait_until_not_consuming(&site);
-    server.start_again();
-    assert_recovers(&server);
-    server.stop_app();
-    wait_until_not_consuming(&site);
-    server.start_app();
-    assert_recovers(&server);
-    server.close_connections();
-    assert_recovers(&server);
-    assert!(
-        running.log().matches(warning).count() <= 4,
-        "{}",
-        running.log()
-    );
-    assert!(running.terminate().success());
-}
-
-#[test]
-fn hung_broker_is_detected_and_blocks_neither_udp_nor_shutdown() {
-    let (server, site) = (Server::start(), Loopback::new());
-    let running = collector(&site, &server, "");
-    wait_until_consuming(&site);
-    server.signal(Signal::SIGSTOP);
-    store_by_udp(&site, 1);
-    wait_until_not_consuming(&site);
-    store_by_udp(&site, 2);
-    server.signal(Signal::SIGCONT);
-    wait_until_consuming(&site);
-    server.signal(Signal::SIGSTOP);
-    assert!(running.terminate().success());
-    server.signal(Signal::SIGCONT);
-}
-
 #[test]
 fn a_queue_that_was_deleted_is_declared_again() {
     let (server, site) = (Server::start(), Loopback::new());
@@ -454,28 +373,6 @@ fn existing_queue_with_other_properties_is_used_unchanged() {
     running.wait_for_log("different properties");
     let warnings = running.log().matches("different properties").count();
     assert_eq!(warnings, 1, "{}", running.log());
-}
-
-#[test]
-fn history_backlog_does_not_delay_the_current_state() {
-    const BACKLOG: u64 = 12_000;
-    let (server, site) = (Server::start(), Loopback::new());
-    let client = Client::of(&server);
-    let _collector = collector(&site, &server, "");
-    wait_until_consuming(&site);
-    let lock = Lock::hold(&site.database());
-    client.publish(&bodies("node-old", BACKLOG, 50));
-    client.publish(&[body(&[reading("node-now", 1)])]);
-    lock.release();
-    let both =
-        "SELECT (SELECT count(*) FROM sample) AS samples FROM ha_state WHERE observer = 'node-now'";
-    let stored = wait_for("the current state", || {
-        query(&site.database(), both).first()?["samples"].as_u64()
-    });
-    assert!(stored < BACKLOG, "the backlog was done before");
-    wait_until_acknowledged(&server);
-    wait_until_stored(&site, BACKLOG + 1);
-    site.assert_no_duplicate_samples();
 }
 
 #[test]
@@ -564,4 +461,110 @@ fn nova_notifications_become_events_and_still_reach_other_listeners() {
             "instance web-1 was migrated from cmp3 to cmp1",
         ]
     );
+}
+
+mod slow {
+    use super::*;
+
+    /// Whether `/readyz` reports the topic as not consumed, with this text.
+    fn is_unready(site: &Loopback, expected: &str) -> bool {
+        let (code, text) = site.get(Daemon::Collector, "/readyz").expect("an answer");
+        code == 503
+            && text.contains(&format!("topic {TOPIC} has not been consumed"))
+            && text.contains(expected)
+    }
+
+    /// Sends a reading over UDP, bypassing the broker, and waits until it is stored.
+    fn store_by_udp(site: &Loopback, seq: u64) {
+        site.store_one(&reading("node-udp", seq));
+    }
+
+    #[test]
+    fn broker_outages_do_not_affect_udp_and_the_consumer_reconnects() {
+        let (mut server, site) = (Server::start(), Loopback::new());
+        server.stop();
+        let running = collector(&site, &server, "");
+        store_by_udp(&site, 1);
+        let name = format!(
+            "failed to connect to RabbitMQ at 127.0.0.1:{}",
+            server.port()
+        );
+        wait_for("the outage to be reported", || {
+            is_unready(&site, &name).then_some(())
+        });
+        let warning = "cannot consume from RabbitMQ";
+        running.wait_for_log(warning);
+        assert_eq!(
+            running.log().matches(warning).count(),
+            1,
+            "the outage is logged once"
+        );
+
+        let mut udp = 1;
+        let mut published = 0;
+        let mut assert_recovers = |server: &Server| {
+            wait_until_consuming(&site);
+            let client = Client::of(server);
+            published += 1;
+            client.publish(&[body(&[reading("node-amqp", published)])]);
+            site.wait_for_samples("node-amqp", published);
+            udp += 1;
+            store_by_udp(&site, udp);
+        };
+        server.start_again();
+        assert_recovers(&server);
+        server.kill();
+        wait_until_not_consuming(&site);
+        server.start_again();
+        assert_recovers(&server);
+        server.stop_app();
+        wait_until_not_consuming(&site);
+        server.start_app();
+        assert_recovers(&server);
+        server.close_connections();
+        assert_recovers(&server);
+        assert!(
+            running.log().matches(warning).count() <= 4,
+            "{}",
+            running.log()
+        );
+        assert!(running.terminate().success());
+    }
+
+    #[test]
+    fn hung_broker_is_detected_and_blocks_neither_udp_nor_shutdown() {
+        let (server, site) = (Server::start(), Loopback::new());
+        let running = collector(&site, &server, "");
+        wait_until_consuming(&site);
+        server.signal(Signal::SIGSTOP);
+        store_by_udp(&site, 1);
+        wait_until_not_consuming(&site);
+        store_by_udp(&site, 2);
+        server.signal(Signal::SIGCONT);
+        wait_until_consuming(&site);
+        server.signal(Signal::SIGSTOP);
+        assert!(running.terminate().success());
+        server.signal(Signal::SIGCONT);
+    }
+
+    #[test]
+    fn history_backlog_does_not_delay_the_current_state() {
+        const BACKLOG: u64 = 12_000;
+        let (server, site) = (Server::start(), Loopback::new());
+        let client = Client::of(&server);
+        let _collector = collector(&site, &server, "");
+        wait_until_consuming(&site);
+        let lock = Lock::hold(&site.database());
+        client.publish(&bodies("node-old", BACKLOG, 50));
+        client.publish(&[body(&[reading("node-now", 1)])]);
+        lock.release();
+        let both = "SELECT (SELECT count(*) FROM sample) AS samples FROM ha_state WHERE observer = 'node-now'";
+        let stored = wait_for("the current state", || {
+            query(&site.database(), both).first()?["samples"].as_u64()
+        });
+        assert!(stored < BACKLOG, "the backlog was done before");
+        wait_until_acknowledged(&server);
+        wait_until_stored(&site, BACKLOG + 1);
+        site.assert_no_duplicate_samples();
+    }
 }

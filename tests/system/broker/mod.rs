@@ -1,13 +1,19 @@
 //! Publishing to and consuming from RabbitMQ.
 
-mod chaos;
-mod cluster;
 mod compatibility;
 mod connection;
 mod consumer;
-mod leaks;
 mod notifier;
 mod nova_events;
-mod silence;
 mod spool;
 mod spool_releases;
+
+mod quick {
+    mod leaks;
+}
+
+mod slow {
+    mod chaos;
+    mod cluster;
+    mod silence;
+}

@@ -165,59 +165,6 @@ fn wait_for_live(server: &Server) {
 }
 
 #[test]
-fn spooled_readings_survive_kills_and_arrive_once_in_order() {
-    let (site, mut server) = (Loopback::new(), Server::start());
-    let _collector = site.collector();
-    let config = configure(&site, &server);
-    server.stop();
-    let mut accepted: Vec<ReadingId> = Vec::new();
-    for attempt in 0..3 {
-        let agent = start(&site, &config);
-        // Kill the agent at a random moment, between or during writes.
-        let enough = 3 + RandomState::new().hash_one(attempt) % 9;
-        let written = wait_for_metric(&site, "publisher_spool_written_readings_total", |written| {
-            written >= enough
-        });
-        agent.kill();
-        let before = accepted.len();
-        accepted = spooled(&site);
-        let more = accepted.len() - before;
-        assert!(more as u64 >= written, "{written} written, {more} there");
-    }
-    assert!(accepted.is_sorted(), "{accepted:?}");
-    // There are no gaps within an epoch. Only the readings from the last seconds before a kill may be missing.
-    for two in accepted.windows(2).filter(|two| two[0].0 == two[1].0) {
-        assert_eq!(two[0].1 + 1, two[1].1);
-    }
-    server.start_again();
-    let agent = start(&site, &config);
-    let mut all = Vec::new();
-    wait_until("the spool to be empty", || {
-        all.extend(consume(&server));
-        match of_path(&site, "publisher_spool_readings") {
-            0 if of_path(&site, "publisher_connected") == 1 && !all.is_empty() => Ok(()),
-            left => Err(format!("{left} left")),
-        }
-    });
-    assert!(agent.terminate().success());
-    all.extend(consume(&server));
-    let ids: Vec<ReadingId> = all.iter().flat_map(|message| message.ids.clone()).collect();
-    let once: BTreeSet<ReadingId> = ids.iter().copied().collect();
-    assert_eq!(once.len(), ids.len(), "something came twice");
-    let late: Vec<ReadingId> = all
-        .iter()
-        .filter(|message| !message.is_live)
-        .flat_map(|message| message.ids.clone())
-        .collect();
-    assert_eq!(
-        late[..accepted.len()],
-        accepted,
-        "in order, and nothing else before them"
-    );
-    assert!(spooled(&site).is_empty());
-}
-
-#[test]
 fn shutdown_spools_pending_readings_without_waiting_for_the_broker() {
     let (site, mut server) = (Loopback::new(), Server::start());
     let config = configure(&site, &server);
@@ -233,67 +180,6 @@ fn shutdown_spools_pending_readings_without_waiting_for_the_broker() {
     let last = accepted.last().unwrap().1;
     let all: Vec<u64> = accepted.iter().map(|(_, seq)| *seq).collect();
     assert_eq!(all, (1..=last).collect::<Vec<_>>(), "also the last seconds");
-}
-
-#[test]
-fn frozen_or_full_disk_does_not_delay_live_readings_and_the_spool_recovers() {
-    let (site, mut server) = (Loopback::new(), Server::start());
-    let mut disk = Disk::of(16 << 20, &site.path("agent"));
-    let _collector = site.collector();
-    let config = configure(&site, &server);
-    let agent = start(&site, &config);
-    wait_for_live(&server);
-    disk.freeze();
-    wait_for_live(&server);
-    server.stop();
-    wait_for_metric(&site, "publisher_backlog_rounds", |rounds| rounds > 3);
-    wait_until("the hung disk to be logged", || {
-        let log = agent.log();
-        let is_logged =
-            log.contains("the disk spool is unavailable") && log.contains("has been blocked");
-        is_logged.then_some(()).ok_or(log)
-    });
-    assert_eq!(of_path(&site, "publisher_spool_usable"), 0);
-    wait_for_udp(&site);
-    let (code, _) = site.get(Daemon::Agent, "/healthz").unwrap();
-    assert_eq!(code, 200, "a spool failure must not fail liveness");
-    // The broker returns while the disk is still frozen. Live readings are delivered first, and then the backlog that
-    // was kept in memory.
-    server.start_again();
-    wait_for_live(&server);
-    disk.thaw();
-    wait_for_metric(&site, "publisher_spool_usable", |usable| usable == 1);
-    wait_for_metric(&site, "publisher_spool_readings", |left| left == 0);
-
-    // Fill the disk with an unrelated file.
-    let big = site.path("agent/big");
-    let mut file = fs::File::create(&big).unwrap();
-    while file.write_all(&[0; 4096]).is_ok() {}
-    drop(file);
-    server.stop();
-    wait_until("the full disk to be logged", || {
-        let log = agent.log();
-        let is_logged = log.matches("the disk spool is unavailable").count() >= 2;
-        is_logged.then_some(()).ok_or(log)
-    });
-    wait_for_udp(&site);
-    server.start_again();
-    wait_for_live(&server);
-    fs::remove_file(&big).unwrap();
-    server.stop();
-    wait_for_metric(&site, "publisher_spool_usable", |usable| usable == 1);
-    wait_for_metric(&site, "publisher_spool_readings", |readings| readings > 0);
-    assert_eq!(lost(&site, "disk"), 0);
-    wait_until("each failure and recovery to be logged once", || {
-        let log = agent.log();
-        let counts = [
-            "the disk spool is unavailable",
-            "the disk spool is available again",
-        ]
-        .map(|line| log.matches(line).count());
-        (counts == [2, 2]).then_some(()).ok_or(log)
-    });
-    assert!(agent.terminate().success());
 }
 
 #[test]
@@ -317,4 +203,123 @@ fn read_only_disk_is_logged_and_delays_no_live_readings() {
     wait_for_metric(&site, "publisher_spool_usable", |usable| usable == 1);
     assert!(agent.terminate().success());
     drop(disk);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn spooled_readings_survive_kills_and_arrive_once_in_order() {
+        let (site, mut server) = (Loopback::new(), Server::start());
+        let _collector = site.collector();
+        let config = configure(&site, &server);
+        server.stop();
+        let mut accepted: Vec<ReadingId> = Vec::new();
+        for attempt in 0..3 {
+            let agent = start(&site, &config);
+            // Kill the agent at a random moment, between or during writes.
+            let enough = 3 + RandomState::new().hash_one(attempt) % 9;
+            let written =
+                wait_for_metric(&site, "publisher_spool_written_readings_total", |written| {
+                    written >= enough
+                });
+            agent.kill();
+            let before = accepted.len();
+            accepted = spooled(&site);
+            let more = accepted.len() - before;
+            assert!(more as u64 >= written, "{written} written, {more} there");
+        }
+        assert!(accepted.is_sorted(), "{accepted:?}");
+        // There are no gaps within an epoch. Only the readings from the last seconds before a kill may be missing.
+        for two in accepted.windows(2).filter(|two| two[0].0 == two[1].0) {
+            assert_eq!(two[0].1 + 1, two[1].1);
+        }
+        server.start_again();
+        let agent = start(&site, &config);
+        let mut all = Vec::new();
+        wait_until("the spool to be empty", || {
+            all.extend(consume(&server));
+            match of_path(&site, "publisher_spool_readings") {
+                0 if of_path(&site, "publisher_connected") == 1 && !all.is_empty() => Ok(()),
+                left => Err(format!("{left} left")),
+            }
+        });
+        assert!(agent.terminate().success());
+        all.extend(consume(&server));
+        let ids: Vec<ReadingId> = all.iter().flat_map(|message| message.ids.clone()).collect();
+        let once: BTreeSet<ReadingId> = ids.iter().copied().collect();
+        assert_eq!(once.len(), ids.len(), "something came twice");
+        let late: Vec<ReadingId> = all
+            .iter()
+            .filter(|message| !message.is_live)
+            .flat_map(|message| message.ids.clone())
+            .collect();
+        assert_eq!(
+            late[..accepted.len()],
+            accepted,
+            "in order, and nothing else before them"
+        );
+        assert!(spooled(&site).is_empty());
+    }
+
+    #[test]
+    fn frozen_or_full_disk_does_not_delay_live_readings_and_the_spool_recovers() {
+        let (site, mut server) = (Loopback::new(), Server::start());
+        let mut disk = Disk::of(16 << 20, &site.path("agent"));
+        let _collector = site.collector();
+        let config = configure(&site, &server);
+        let agent = start(&site, &config);
+        wait_for_live(&server);
+        disk.freeze();
+        wait_for_live(&server);
+        server.stop();
+        wait_for_metric(&site, "publisher_backlog_rounds", |rounds| rounds > 3);
+        wait_until("the hung disk to be logged", || {
+            let log = agent.log();
+            let is_logged =
+                log.contains("the disk spool is unavailable") && log.contains("has been blocked");
+            is_logged.then_some(()).ok_or(log)
+        });
+        assert_eq!(of_path(&site, "publisher_spool_usable"), 0);
+        wait_for_udp(&site);
+        let (code, _) = site.get(Daemon::Agent, "/healthz").unwrap();
+        assert_eq!(code, 200, "a spool failure must not fail liveness");
+        // The broker returns while the disk is still frozen. Live readings are delivered first, and then the backlog
+        // that was kept in memory.
+        server.start_again();
+        wait_for_live(&server);
+        disk.thaw();
+        wait_for_metric(&site, "publisher_spool_usable", |usable| usable == 1);
+        wait_for_metric(&site, "publisher_spool_readings", |left| left == 0);
+
+        // Fill the disk with an unrelated file.
+        let big = site.path("agent/big");
+        let mut file = fs::File::create(&big).unwrap();
+        while file.write_all(&[0; 4096]).is_ok() {}
+        drop(file);
+        server.stop();
+        wait_until("the full disk to be logged", || {
+            let log = agent.log();
+            let is_logged = log.matches("the disk spool is unavailable").count() >= 2;
+            is_logged.then_some(()).ok_or(log)
+        });
+        wait_for_udp(&site);
+        server.start_again();
+        wait_for_live(&server);
+        fs::remove_file(&big).unwrap();
+        server.stop();
+        wait_for_metric(&site, "publisher_spool_usable", |usable| usable == 1);
+        wait_for_metric(&site, "publisher_spool_readings", |readings| readings > 0);
+        assert_eq!(lost(&site, "disk"), 0);
+        wait_until("each failure and recovery to be logged once", || {
+            let log = agent.log();
+            let counts = [
+                "the disk spool is unavailable",
+                "the disk spool is available again",
+            ]
+            .map(|line| log.matches(line).count());
+            (counts == [2, 2]).then_some(()).ok_or(log)
+        });
+        assert!(agent.terminate().success());
+    }
 }

@@ -29,70 +29,6 @@ fn rounds(site: &Loopback) -> u64 {
     site.number("SELECT rounds FROM ha_present WHERE meter = 'storage_connectivity'")
 }
 
-#[test]
-fn an_agent_sends_its_polls_in_one_frame() {
-    let site = Loopback::new();
-    let socket = UdpSocket::bind((site.ip, 0)).unwrap();
-    let limit = Some(Duration::from_secs(30));
-    socket.set_read_timeout(limit).unwrap();
-    let url = format!("udp://{}", socket.local_addr().unwrap());
-    let _agent = agent(&site, &url);
-    let (verifier, mut buffer) = (Verifier::new(Secret::new(SECRET)), [0; 2000]);
-    let (length, readings) = wait_for("a frame with the verdict and the heartbeat", || {
-        let length = socket.recv(&mut buffer).unwrap();
-        let (readings, refusals) = ha_wire::receive(&buffer[..length], &verifier, Via::Anywhere);
-        assert_eq!(refusals, []);
-        let has = |meter: &str| readings.iter().any(|it| it.meter.name == meter);
-        (has("storage_connectivity") && has("compute.heartbeat")).then_some((length, readings))
-    });
-    assert!(readings.len() >= 8 && length < 400, "{length} bytes");
-    assert_eq!(readings[0].path.as_deref(), Some(url.as_str()));
-}
-
-#[test]
-fn unchanged_host_stays_current_after_collector_restart_and_silence_is_detected() {
-    let site = Loopback::new();
-    let collector = site.collector();
-    let agent = agent(&site, &site.url());
-    site.wait_for_agent(0);
-    // After twelve polls the host is no longer urgent, so its frames wait for the collector heartbeat.
-    wait_for("twelve polls", || (rounds(&site) >= 12).then_some(()));
-    let gaps = "SELECT count(*) FROM ha_change WHERE meter = 'storage_connectivity' AND before_volume IS NOT NULL";
-    assert_eq!(site.number(gaps), 0);
-    assert_eq!(site.refused_messages(), 0);
-
-    assert!(collector.terminate().success());
-    let newest = "SELECT seq FROM ha_present WHERE meter = 'compute.heartbeat'";
-    let before = site.number(newest);
-    let stored = site.number("SELECT count(*) FROM sample");
-    assert!(stored + 10 >= before, "{stored} samples up to {before}");
-    let _collector = site.collector();
-    wait_for("newer polls", || {
-        (site.number(newest) > before + 40).then_some(())
-    });
-    site.assert_no_duplicate_samples();
-
-    agent.signal(Signal::SIGSTOP);
-    let silent = format!("SELECT count(*) FROM ha_host WHERE host = '{HOST}' AND state = 'silent'");
-    wait_for("silence", || (site.number(&silent) == 1).then_some(()));
-    agent.kill();
-}
-
-#[test]
-fn repeated_frames_are_refused_once_the_secret_has_changed() {
-    let site = Loopback::new();
-    let collector = site.collector();
-    let _agent = agent(&site, &site.url());
-    site.wait_for_agent(0);
-    wait_for("repeats", || (rounds(&site) >= 3).then_some(()));
-    let config = site.path("collector.conf");
-    let text = fs::read_to_string(&config).unwrap();
-    fs::write(config, text.replace(SECRET, "w8Zr2LqX0vNf5TbK7yHc3MdJ")).unwrap();
-    collector.signal(Signal::SIGHUP);
-    let doubted = "SELECT count(*) FROM ha_host WHERE unusable = 'bad_signature'";
-    wait_for("the reason", || (site.number(doubted) == 1).then_some(()));
-}
-
 /// Simulates a small fleet with each kind of fault. Returns the collector and a function that builds the command to
 /// verify the stored data.
 fn simulate(site: &Loopback, lines: &str) -> (Process, impl Fn() -> Command + use<>) {
@@ -126,22 +62,92 @@ fn simulate(site: &Loopback, lines: &str) -> (Process, impl Fn() -> Command + us
 }
 
 #[test]
-fn a_simulated_fleet_is_stored_with_its_history_on_sqlite() {
-    let site = Loopback::new();
-    let (collector, verify) = simulate(&site, "");
-    assert!(collector.terminate().success());
-    let delete = "DELETE FROM sample WHERE resource_id IN \
-         (SELECT internal_id FROM resource WHERE resource_id = 'simulated-00012')";
-    run(Command::new("sqlite3").arg(site.database()).arg(delete));
-    let output = run_unchecked(&mut verify());
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(text.trim(), "simulated-00012: history has no sample");
-}
-
-#[test]
 fn a_simulated_fleet_is_stored_with_its_history_on_mariadb() {
     let (site, server) = (Loopback::new(), Server::start());
     let lines = format!("[database]\nconnection = {}", server.url());
     let (_collector, _) = simulate(&site, &lines);
     assert_eq!(site.metric(Daemon::Collector, "store_errors_total"), 0);
+}
+
+mod quick {
+    use super::*;
+
+    #[test]
+    fn an_agent_sends_its_polls_in_one_frame() {
+        let site = Loopback::new();
+        let socket = UdpSocket::bind((site.ip, 0)).unwrap();
+        let limit = Some(Duration::from_secs(30));
+        socket.set_read_timeout(limit).unwrap();
+        let url = format!("udp://{}", socket.local_addr().unwrap());
+        let _agent = agent(&site, &url);
+        let (verifier, mut buffer) = (Verifier::new(Secret::new(SECRET)), [0; 2000]);
+        let (length, readings) = wait_for("a frame with the verdict and the heartbeat", || {
+            let length = socket.recv(&mut buffer).unwrap();
+            let (readings, refusals) =
+                ha_wire::receive(&buffer[..length], &verifier, Via::Anywhere);
+            assert_eq!(refusals, []);
+            let has = |meter: &str| readings.iter().any(|it| it.meter.name == meter);
+            (has("storage_connectivity") && has("compute.heartbeat")).then_some((length, readings))
+        });
+        assert!(readings.len() >= 8 && length < 400, "{length} bytes");
+        assert_eq!(readings[0].path.as_deref(), Some(url.as_str()));
+    }
+
+    #[test]
+    fn unchanged_host_stays_current_after_collector_restart_and_silence_is_detected() {
+        let site = Loopback::new();
+        let collector = site.collector();
+        let agent = agent(&site, &site.url());
+        site.wait_for_agent(0);
+        // After twelve polls the host is no longer urgent, so its frames wait for the collector heartbeat.
+        wait_for("twelve polls", || (rounds(&site) >= 12).then_some(()));
+        let gaps = "SELECT count(*) FROM ha_change WHERE meter = 'storage_connectivity' AND before_volume IS NOT NULL";
+        assert_eq!(site.number(gaps), 0);
+        assert_eq!(site.refused_messages(), 0);
+
+        assert!(collector.terminate().success());
+        let newest = "SELECT seq FROM ha_present WHERE meter = 'compute.heartbeat'";
+        let before = site.number(newest);
+        let stored = site.number("SELECT count(*) FROM sample");
+        assert!(stored + 10 >= before, "{stored} samples up to {before}");
+        let _collector = site.collector();
+        wait_for("newer polls", || {
+            (site.number(newest) > before + 40).then_some(())
+        });
+        site.assert_no_duplicate_samples();
+
+        agent.signal(Signal::SIGSTOP);
+        let silent =
+            format!("SELECT count(*) FROM ha_host WHERE host = '{HOST}' AND state = 'silent'");
+        wait_for("silence", || (site.number(&silent) == 1).then_some(()));
+        agent.kill();
+    }
+
+    #[test]
+    fn repeated_frames_are_refused_once_the_secret_has_changed() {
+        let site = Loopback::new();
+        let collector = site.collector();
+        let _agent = agent(&site, &site.url());
+        site.wait_for_agent(0);
+        wait_for("repeats", || (rounds(&site) >= 3).then_some(()));
+        let config = site.path("collector.conf");
+        let text = fs::read_to_string(&config).unwrap();
+        fs::write(config, text.replace(SECRET, "w8Zr2LqX0vNf5TbK7yHc3MdJ")).unwrap();
+        collector.signal(Signal::SIGHUP);
+        let doubted = "SELECT count(*) FROM ha_host WHERE unusable = 'bad_signature'";
+        wait_for("the reason", || (site.number(doubted) == 1).then_some(()));
+    }
+
+    #[test]
+    fn a_simulated_fleet_is_stored_with_its_history_on_sqlite() {
+        let site = Loopback::new();
+        let (collector, verify) = simulate(&site, "");
+        assert!(collector.terminate().success());
+        let delete = "DELETE FROM sample WHERE resource_id IN \
+             (SELECT internal_id FROM resource WHERE resource_id = 'simulated-00012')";
+        run(Command::new("sqlite3").arg(site.database()).arg(delete));
+        let output = run_unchecked(&mut verify());
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(text.trim(), "simulated-00012: history has no sample");
+    }
 }

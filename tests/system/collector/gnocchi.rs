@@ -26,44 +26,48 @@ fn collector(site: &Loopback, gnocchi: &Gnocchi, url: &str) -> Process {
     ))
 }
 
-#[test]
-fn export_resumes_after_a_gnocchi_outage_and_token_expiry() {
-    let site = Loopback::new();
-    let mut gnocchi = Gnocchi::start(site.ip);
-    gnocchi.register();
-    let collector = collector(&site, &gnocchi, "");
-    let send = |numbers: std::ops::RangeInclusive<u64>| {
-        let last = *numbers.end();
-        numbers.for_each(|seq| site.send(&signed(&reading("node-1", seq))));
-        site.wait_for_samples("node-1", last);
-    };
-    let outcome = |outcome| format!("gnocchi_samples_total{{outcome=\"{outcome}\"}}");
-    let wait_for_taken = |count: u64| {
-        // Gnocchi validates every request with Keystone, which is slow on a busy machine.
-        wait_within(2 * LIMIT, "Gnocchi to take samples", || {
-            let taken = site.metric(Daemon::Collector, &outcome("taken"));
-            (taken >= count)
-                .then_some(())
-                .ok_or_else(|| collector.log())
-        });
-    };
+mod slow {
+    use super::*;
 
-    send(1..=20);
-    wait_for_taken(20);
-    gnocchi.kill();
-    send(21..=22);
-    // Gnocchi's index can't store this character, and responds with a bare status 500.
-    let mut bad = reading("node-1", 25);
-    bad.sample.resource_id = "node-1/\u{1f600}".to_owned();
-    site.store_one(&bad);
-    send(23..=24);
-    collector.wait_for_log("failed to send samples to Gnocchi");
-    gnocchi.start_again();
-    wait_for_taken(24);
-    assert_eq!(samples_in(&gnocchi), 24.0);
-    assert_eq!(site.metric(Daemon::Collector, &outcome("refused")), 1);
-    collector.wait_for_log("resumed sending samples to Gnocchi");
-    assert!(collector.terminate().success());
+    #[test]
+    fn export_resumes_after_a_gnocchi_outage_and_token_expiry() {
+        let site = Loopback::new();
+        let mut gnocchi = Gnocchi::start(site.ip);
+        gnocchi.register();
+        let collector = collector(&site, &gnocchi, "");
+        let send = |numbers: std::ops::RangeInclusive<u64>| {
+            let last = *numbers.end();
+            numbers.for_each(|seq| site.send(&signed(&reading("node-1", seq))));
+            site.wait_for_samples("node-1", last);
+        };
+        let outcome = |outcome| format!("gnocchi_samples_total{{outcome=\"{outcome}\"}}");
+        let wait_for_taken = |count: u64| {
+            // Gnocchi validates every request with Keystone, which is slow on a busy machine.
+            wait_within(2 * LIMIT, "Gnocchi to take samples", || {
+                let taken = site.metric(Daemon::Collector, &outcome("taken"));
+                (taken >= count)
+                    .then_some(())
+                    .ok_or_else(|| collector.log())
+            });
+        };
+
+        send(1..=20);
+        wait_for_taken(20);
+        gnocchi.kill();
+        send(21..=22);
+        // Gnocchi's index can't store this character, and responds with a bare status 500.
+        let mut bad = reading("node-1", 25);
+        bad.sample.resource_id = "node-1/\u{1f600}".to_owned();
+        site.store_one(&bad);
+        send(23..=24);
+        collector.wait_for_log("failed to send samples to Gnocchi");
+        gnocchi.start_again();
+        wait_for_taken(24);
+        assert_eq!(samples_in(&gnocchi), 24.0);
+        assert_eq!(site.metric(Daemon::Collector, &outcome("refused")), 1);
+        collector.wait_for_log("resumed sending samples to Gnocchi");
+        assert!(collector.terminate().success());
+    }
 }
 
 mod long {

@@ -2,14 +2,17 @@
 
 mod changes;
 mod compact;
-mod current_state;
 mod end_to_end;
 mod gnocchi;
-mod history;
-mod keys;
-mod listening;
-mod liveness;
 mod overload;
 mod ownership;
-mod secret_rotation;
 mod watermarks;
+
+mod quick {
+    mod current_state;
+    mod history;
+    mod keys;
+    mod listening;
+    mod liveness;
+    mod secret_rotation;
+}

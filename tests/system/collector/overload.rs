@@ -110,85 +110,89 @@ fn current_state_is_updated_without_waiting_for_the_batch_timeout() {
     assert_eq!(site.readings("late"), 0);
 }
 
-/// An unsigned 5 kB datagram with many keys nested under one long key, so that the text to hash for its signature is
-/// about a megabyte.
-fn costly() -> Vec<u8> {
-    let inner = (0..500).map(|name| (format!("{name:03}"), Value::Float(0.1)));
-    let message = [
-        ("k".repeat(1500), Value::Map(inner.collect())),
-        ("message_signature".to_owned(), "0".repeat(64).into()),
-    ];
-    let mut datagram = rmp::encode::ByteBuf::new();
-    ha_wire::msgpack::write_map(&mut datagram, &message);
-    datagram.into_vec()
-}
+mod slow {
+    use super::*;
 
-/// Two floods at once: expensive datagrams from a sender without the secret, and more authentic readings from one host
-/// than can be stored.
-#[test]
-fn floods_do_not_make_other_hosts_silent() {
-    const POLLS: u64 = 20;
-    const AT_ONCE: u64 = 1000;
-    let site = Loopback::new();
-    // Use small batches: a debug build takes a second to store a default batch of new resources.
-    let _collector = site.collector_with("batch_size = 100");
-    let agent = site.agent();
-    site.wait_for_agent(0);
-    let [_, a, b, c] = site.ip.octets();
-    let from = |first: u8| UdpSocket::bind((Ipv4Addr::new(127, first + a, b, c), 0)).unwrap();
-    let (stranger, host) = (from(100), from(150));
-    let to = site.url();
-    let to = to.strip_prefix("udp://").unwrap();
-    let costly = costly();
-    let flood = |poll: u64| {
-        let readings = (1..=AT_ONCE).map(|n| {
-            let mut reading = reading("flooder", poll * AT_ONCE + n);
-            reading.sample.resource_id = format!("flooder/{}", reading.identity.seq);
-            signed(&reading)
-        });
-        ha_wire::pack(readings.collect(), 8192)
-    };
-    for poll in 0..POLLS {
-        for datagram in flood(poll) {
-            host.send_to(&datagram.bytes, to).unwrap();
-        }
-        for _ in 0..200 {
-            stranger.send_to(&costly, to).unwrap();
-        }
-        let seen = site.host(HOST).unwrap();
-        assert_eq!(seen["storage"]["verdict"], "reachable", "{poll}: {seen:#}");
+    /// An unsigned 5 kB datagram with many keys nested under one long key, so that the text to hash for its signature
+    /// is about a megabyte.
+    fn costly() -> Vec<u8> {
+        let inner = (0..500).map(|name| (format!("{name:03}"), Value::Float(0.1)));
+        let message = [
+            ("k".repeat(1500), Value::Map(inner.collect())),
+            ("message_signature".to_owned(), "0".repeat(64).into()),
+        ];
+        let mut datagram = rmp::encode::ByteBuf::new();
+        ha_wire::msgpack::write_map(&mut datagram, &message);
+        datagram.into_vec()
     }
-    drop(agent);
-    site.wait_for_host(HOST, "silence to be seen", |host| {
-        host["storage"]["verdict"] == "unknown"
-    });
-}
 
-/// The test sends half a gigabyte in total.
-#[test]
-fn large_messages_stay_within_the_memory_limit() {
-    const COUNT: u64 = 8000;
-    const BYTES: usize = 60_000;
-    /// Maximum growth of the collector's memory. It allows for two queue budgets of 64 MiB, two batches of 16 MiB (one
-    /// being stored, one ready), their database rows, and the datagrams in flight.
-    const GROWTH_MAX_KB: u64 = 280_000;
-    let site = Loopback::new();
-    let collector = site.collector();
-    let _lock = Lock::hold(&site.database());
-    let before = collector.status("VmHWM");
-    for seq in 1..=COUNT {
-        let mut large = reading(&format!("node-{seq}"), seq);
-        let text = Value::from("x".repeat(BYTES));
-        large.sample.metadata.insert("text".to_owned(), text);
-        site.send(&signed(&large));
-        if seq % 100 == 0 {
-            wait_for("all to be received", || {
-                (site.messages("accepted") == seq).then_some(())
+    /// Two floods at once: expensive datagrams from a sender without the secret, and more authentic readings from one
+    /// host than can be stored.
+    #[test]
+    fn floods_do_not_make_other_hosts_silent() {
+        const POLLS: u64 = 20;
+        const AT_ONCE: u64 = 1000;
+        let site = Loopback::new();
+        // Use small batches: a debug build takes a second to store a default batch of new resources.
+        let _collector = site.collector_with("batch_size = 100");
+        let agent = site.agent();
+        site.wait_for_agent(0);
+        let [_, a, b, c] = site.ip.octets();
+        let from = |first: u8| UdpSocket::bind((Ipv4Addr::new(127, first + a, b, c), 0)).unwrap();
+        let (stranger, host) = (from(100), from(150));
+        let to = site.url();
+        let to = to.strip_prefix("udp://").unwrap();
+        let costly = costly();
+        let flood = |poll: u64| {
+            let readings = (1..=AT_ONCE).map(|n| {
+                let mut reading = reading("flooder", poll * AT_ONCE + n);
+                reading.sample.resource_id = format!("flooder/{}", reading.identity.seq);
+                signed(&reading)
             });
+            ha_wire::pack(readings.collect(), 8192)
+        };
+        for poll in 0..POLLS {
+            for datagram in flood(poll) {
+                host.send_to(&datagram.bytes, to).unwrap();
+            }
+            for _ in 0..200 {
+                stranger.send_to(&costly, to).unwrap();
+            }
+            let seen = site.host(HOST).unwrap();
+            assert_eq!(seen["storage"]["verdict"], "reachable", "{poll}: {seen:#}");
         }
+        drop(agent);
+        site.wait_for_host(HOST, "silence to be seen", |host| {
+            host["storage"]["verdict"] == "unknown"
+        });
     }
-    let grown = collector.status("VmHWM") - before;
-    assert!(grown < GROWTH_MAX_KB, "{grown} kB more at the most");
-    let (history, states) = (dropped(&site, "queue_full"), dropped(&site, "state_lost"));
-    assert!(history > 0 && states > 0, "{history} and {states} lost");
+
+    /// The test sends half a gigabyte in total.
+    #[test]
+    fn large_messages_stay_within_the_memory_limit() {
+        const COUNT: u64 = 8000;
+        const BYTES: usize = 60_000;
+        /// Maximum growth of the collector's memory. It allows for two queue budgets of 64 MiB, two batches of 16 MiB
+        /// (one being stored, one ready), their database rows, and the datagrams in flight.
+        const GROWTH_MAX_KB: u64 = 280_000;
+        let site = Loopback::new();
+        let collector = site.collector();
+        let _lock = Lock::hold(&site.database());
+        let before = collector.status("VmHWM");
+        for seq in 1..=COUNT {
+            let mut large = reading(&format!("node-{seq}"), seq);
+            let text = Value::from("x".repeat(BYTES));
+            large.sample.metadata.insert("text".to_owned(), text);
+            site.send(&signed(&large));
+            if seq % 100 == 0 {
+                wait_for("all to be received", || {
+                    (site.messages("accepted") == seq).then_some(())
+                });
+            }
+        }
+        let grown = collector.status("VmHWM") - before;
+        assert!(grown < GROWTH_MAX_KB, "{grown} kB more at the most");
+        let (history, states) = (dropped(&site, "queue_full"), dropped(&site, "state_lost"));
+        assert!(history > 0 && states > 0, "{history} and {states} lost");
+    }
 }

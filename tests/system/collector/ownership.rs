@@ -106,31 +106,35 @@ fn a_collector_leaves_unchanged_hosts_to_their_owner_and_takes_over_when_it_is_k
     );
 }
 
-#[test]
-fn state_becomes_current_again_after_an_overload_and_after_an_outage() {
-    const HOSTS: u64 = 40;
-    let mut controllers = Controllers::start(HOSTS);
-    controllers.wait_until_settled(HOSTS);
+mod slow {
+    use super::*;
 
-    // The server stalls for longer than the readings are valid, and again as soon as it has committed something.
-    let commit_age = |site: &Loopback| {
-        series_value::<f64>(&site.scrape(Daemon::Collector), "commit_age_seconds").unwrap()
-    };
-    for _ in 0..3 {
-        controllers.server.signal(Signal::SIGSTOP);
-        let are_stalled = || controllers.sites.iter().all(|it| commit_age(it) > 4.0);
-        wait_for("the stall", || are_stalled().then_some(()));
-        controllers.server.signal(Signal::SIGCONT);
-        wait_for("a commit", || (!are_stalled()).then_some(()));
-    }
-    controllers.wait_until_settled(HOSTS);
+    #[test]
+    fn state_becomes_current_again_after_an_overload_and_after_an_outage() {
+        const HOSTS: u64 = 40;
+        let mut controllers = Controllers::start(HOSTS);
+        controllers.wait_until_settled(HOSTS);
 
-    controllers.server.kill();
-    for site in &controllers.sites {
-        let errors = || site.metric(Daemon::Collector, "store_errors_total");
-        let before = errors();
-        wait_for("a long outage", || (errors() > before + 8).then_some(()));
+        // The server stalls for longer than the readings are valid, and again as soon as it has committed something.
+        let commit_age = |site: &Loopback| {
+            series_value::<f64>(&site.scrape(Daemon::Collector), "commit_age_seconds").unwrap()
+        };
+        for _ in 0..3 {
+            controllers.server.signal(Signal::SIGSTOP);
+            let are_stalled = || controllers.sites.iter().all(|it| commit_age(it) > 4.0);
+            wait_for("the stall", || are_stalled().then_some(()));
+            controllers.server.signal(Signal::SIGCONT);
+            wait_for("a commit", || (!are_stalled()).then_some(()));
+        }
+        controllers.wait_until_settled(HOSTS);
+
+        controllers.server.kill();
+        for site in &controllers.sites {
+            let errors = || site.metric(Daemon::Collector, "store_errors_total");
+            let before = errors();
+            wait_for("a long outage", || (errors() > before + 8).then_some(()));
+        }
+        controllers.server.start_again();
+        controllers.wait_until_settled(HOSTS);
     }
-    controllers.server.start_again();
-    controllers.wait_until_settled(HOSTS);
 }

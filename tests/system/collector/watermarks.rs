@@ -170,25 +170,29 @@ fn the_views_look_up_single_hosts_by_key_on_mariadb() {
     );
 }
 
-#[test]
-fn unchanged_hosts_are_quiet_again_after_the_writer_is_killed_on_galera() {
-    const HOSTS: u64 = 6;
-    let (mut cluster, sites) = (Cluster::start(), [Loopback::new(), Loopback::new()]);
-    let url = cluster.url(&[0, 1, 2]);
-    let _collectors = [0, 1].map(|it| collector(&sites[it], &url, &format!("ctl-{it}")));
-    let _fleet = fleet(&sites, &cluster.nodes[2], HOSTS);
-    cluster.nodes[0].kill();
-    let survivor = &cluster.nodes[2];
-    let killed_at = survivor.number("SELECT now FROM ha_clock");
-    wait_until("every host to be current again", || {
-        assert_eq!(
-            survivor.number("SELECT count(*) FROM ha_host WHERE state IN ('silent', 'dead')"),
-            0
-        );
-        let current = survivor.number(&format!(
-            "SELECT count(*) {STORAGE} AND verdict = 'up' AND observed_at > {killed_at} + 3000000"
-        ));
-        (current == HOSTS).then_some(()).ok_or(current.to_string())
-    });
-    wait_until_registered(survivor, 2 * (HOSTS + 1));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn unchanged_hosts_are_quiet_again_after_the_writer_is_killed_on_galera() {
+        const HOSTS: u64 = 6;
+        let (mut cluster, sites) = (Cluster::start(), [Loopback::new(), Loopback::new()]);
+        let url = cluster.url(&[0, 1, 2]);
+        let _collectors = [0, 1].map(|it| collector(&sites[it], &url, &format!("ctl-{it}")));
+        let _fleet = fleet(&sites, &cluster.nodes[2], HOSTS);
+        cluster.nodes[0].kill();
+        let survivor = &cluster.nodes[2];
+        let killed_at = survivor.number("SELECT now FROM ha_clock");
+        wait_until("every host to be current again", || {
+            assert_eq!(
+                survivor.number("SELECT count(*) FROM ha_host WHERE state IN ('silent', 'dead')"),
+                0
+            );
+            let current = survivor.number(&format!(
+                "SELECT count(*) {STORAGE} AND verdict = 'up' AND observed_at > {killed_at} + 3000000"
+            ));
+            (current == HOSTS).then_some(()).ok_or(current.to_string())
+        });
+        wait_until_registered(survivor, 2 * (HOSTS + 1));
+    }
 }

@@ -47,61 +47,6 @@ fn with_clock<'c>(command: &'c mut Command, offset: &Path) -> &'c mut Command {
         .env("DONT_FAKE_MONOTONIC", "1")
 }
 
-/// A node boots with its clock a day ahead, and the clock is corrected shortly afterwards.
-#[test]
-fn agent_starts_a_new_epoch_when_its_clock_is_corrected() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let offset = site.path("offset");
-    fs::write(&offset, "+86400\n").unwrap();
-    let mut command = agent(&site);
-    let _agent = Process::start(with_clock(&mut command, &offset), &site.path("err"));
-    wait_for("its epoch to be rejected", || {
-        (site.messages("epoch_ahead") > 0).then_some(())
-    });
-    assert_eq!(site.number("SELECT count(*) FROM ha_state"), 0);
-    fs::write(&offset, "+0\n").unwrap();
-    site.wait_for_agent(0);
-}
-
-/// A running node whose NTP has failed must not look like a dead node.
-#[test]
-fn host_with_a_skewed_clock_is_not_reported_as_silent() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let offset = site.path("offset");
-    fs::write(&offset, "+0\n").unwrap();
-    let mut command = agent(&site);
-    let agent = Process::start(with_clock(&mut command, &offset), &site.path("err"));
-    site.wait_for_agent(0);
-    // Add two hosts with correct clocks. If most hosts are skewed, the collector's own clock is considered wrong.
-    let others = ["node-2", "node-3"];
-    let mut seq = 0;
-    let mut wait_for_storage = |key: &str, expected: &str| {
-        wait_until(expected, || {
-            seq += 1;
-            for other in others {
-                site.send(&signed(&reading(other, seq)));
-            }
-            match site.host(HOST).unwrap()["storage"].take() {
-                storage if storage[key] == expected => Ok(()),
-                storage if storage["reason"] == "silent" => panic!("{storage}"),
-                storage => Err(storage.to_string()),
-            }
-        });
-    };
-    for off in ["-86400\n", "+86400\n"] {
-        fs::write(&offset, off).unwrap();
-        wait_for_storage("reason", "clock_off");
-        fs::write(&offset, "+0\n").unwrap();
-        wait_for_storage("verdict", "reachable");
-    }
-    fs::write(&offset, "-86400\n").unwrap();
-    wait_for_storage("reason", "clock_off");
-    drop(agent);
-    wait_for_storage("reason", "silent");
-}
-
 /// Overrides the test site's secret, which is publicly known and would make every daemon log a warning.
 fn with_strong_secret(command: &mut Command) -> &mut Command {
     command.env(
@@ -173,148 +118,8 @@ mod log {
         .unwrap();
     }
 
-    #[test]
-    fn full_stderr_pipe_does_not_delay_polling_and_dropped_lines_are_reported() {
-        let site = Loopback::new();
-        let _collector = site.collector();
-        let mut command = agent(&site);
-        flood(&site);
-        let (reader, writer) = std::io::pipe().unwrap();
-        command.env("OS_DEFAULT__DEBUG", "true");
-        let agent = Process::start_with_stderr(&mut command, writer.into(), &site.path("out"));
-        drop(command);
-        site.wait_for_health(Daemon::Agent);
-        wait_for("lines to be lost", || {
-            (lines_lost(&site, "stderr") > 0).then_some(())
-        });
-        assert_polling_continues(&site);
-
-        // Resume reading the pipe, and expect a notice about the dropped lines.
-        let lines = BufReader::new(&reader).lines().map(Result::unwrap);
-        let mut whole = lines.filter(|line| line.contains("Z ")).take(100_000);
-        let notice = whole.position(|line| line.contains("log lines dropped"));
-        assert!(notice > Some(10_000), "the notice is at line {notice:?}");
-
-        // The agent must shut down although the pipe is stalled again.
-        assert_shuts_down(agent);
-    }
-
-    #[test]
-    fn startup_warning_to_a_full_stderr_pipe_does_not_block_startup() {
-        let site = Loopback::new();
-        let _collector = site.collector();
-        let (_reader, writer) = std::io::pipe().unwrap();
-        fcntl(writer.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
-        let mut full = &writer;
-        while std::io::Write::write(&mut full, &[0; 4096]).is_ok() {}
-        fcntl(writer.as_fd(), FcntlArg::F_SETFL(OFlag::empty())).unwrap();
-        let mut command = agent(&site);
-        let text = fs::read_to_string(site.path("agent.conf")).unwrap();
-        fs::write(
-            site.path("agent.conf"),
-            format!("{text}no_such_option = 1\n"),
-        )
-        .unwrap();
-        let agent = Process::start_with_stderr(&mut command, writer.into(), &site.path("out"));
-        site.wait_for_health(Daemon::Agent);
-        assert_polling_continues(&site);
-        assert_shuts_down(agent);
-    }
-
     fn lines(path: &Path) -> usize {
         fs::read_to_string(path).unwrap_or_default().lines().count()
-    }
-
-    #[test]
-    fn log_file_survives_rotation_by_rename_and_truncation() {
-        let site = Loopback::new();
-        let (log, moved) = (site.path("logs/agent.log"), site.path("logs/agent.log.1"));
-        let mut command = agent(&site);
-        with_strong_secret(&mut command)
-            .env("OS_DEFAULT__DEBUG", "true")
-            .env("OS_DEFAULT__USE_STDERR", "false")
-            .env("OS_DEFAULT__LOG_FILE", &log);
-        let agent = Process::start(&mut command, &site.path("err"));
-        wait_for("lines", || (lines(&log) > 5).then_some(()));
-        fs::rename(&log, &moved).unwrap();
-        wait_for("a file in its place", || (lines(&log) > 5).then_some(()));
-        assert_eq!(
-            fs::metadata(&log).unwrap().permissions().mode() & 0o777,
-            0o640
-        );
-
-        // Truncate the file, like logrotate's `copytruncate`.
-        File::options()
-            .write(true)
-            .truncate(true)
-            .open(&log)
-            .unwrap();
-        wait_for("lines in the same file", || (lines(&log) > 5).then_some(()));
-        assert!(!fs::read(&log).unwrap().contains(&0), "a hole in the file");
-        assert_shuts_down(agent);
-        let text = fs::read_to_string(&log).unwrap();
-        assert!(text.contains("agent stopped"), "{text}");
-        assert_eq!(lines(&site.path("err")), 0);
-    }
-
-    #[test]
-    fn agent_runs_and_retries_when_the_log_file_cannot_be_opened() {
-        let site = Loopback::new();
-        let _collector = site.collector();
-        fs::write(site.path("file"), "").unwrap();
-        let mut command = agent(&site);
-        command
-            .env("OS_DEFAULT__USE_STDERR", "false")
-            .env("OS_DEFAULT__LOG_FILE", site.path("file/agent.log"));
-        let agent = Process::start(&mut command, &site.path("err"));
-        site.wait_for_agent(0);
-        agent.wait_for_log("failed to open log file");
-        fs::remove_file(site.path("file")).unwrap();
-        wait_for("the queued log lines", || {
-            let text = fs::read_to_string(site.path("file/agent.log")).unwrap_or_default();
-            text.contains("agent started").then_some(())
-        });
-        assert_shuts_down(agent);
-    }
-
-    #[test]
-    fn json_logging_writes_one_object_per_line() {
-        let site = Loopback::new();
-        let mut command = agent(&site);
-        with_strong_secret(&mut command).env("OS_DEFAULT__USE_JSON", "true");
-        let agent = Process::start(&mut command, &site.path("err"));
-        site.wait_for_health(Daemon::Agent);
-        assert_shuts_down(agent);
-        let text = fs::read_to_string(site.path("err")).unwrap();
-        let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
-        let lines: Vec<serde_json::Value> = lines.collect();
-        let started = lines.iter().find(|line| line["message"] == "agent started");
-        let started = started.unwrap_or_else(|| panic!("{text}"));
-        assert_eq!(
-            (&started["level"], &started["host"]),
-            (&"INFO".into(), &HOST.into())
-        );
-        assert!(started["epoch"].as_u64().unwrap() > 0);
-    }
-
-    #[test]
-    fn stderr_lines_have_a_priority_prefix_only_under_the_journal() {
-        let site = Loopback::new();
-        let path = site.path("err");
-        let file = File::create(&path).unwrap().metadata().unwrap();
-        for (inode, head) in [(file.st_ino(), "<6>agent "), (0, "20")] {
-            fs::write(&path, "").unwrap();
-            let mut command = agent(&site);
-            command.env("JOURNAL_STREAM", format!("{}:{inode}", file.st_dev()));
-            let agent = Process::start(&mut command, &path);
-            site.wait_for_health(Daemon::Agent);
-            assert_shuts_down(agent);
-            let text = fs::read_to_string(&path).unwrap();
-            let line = text
-                .lines()
-                .find(|line| line.contains("agent started host="));
-            assert!(line.is_some_and(|line| line.starts_with(head)), "{text}");
-        }
     }
 
     /// Wraps the command in a mount namespace where `/dev/log` and the journal socket point into `directory`.
@@ -452,6 +257,150 @@ mod log {
         assert_eq!(lines_lost(&site, "syslog"), 0);
         busybox.kill();
         assert_shuts_down(agent);
+    }
+
+    mod quick {
+        use super::*;
+
+        #[test]
+        fn full_stderr_pipe_does_not_delay_polling_and_dropped_lines_are_reported() {
+            let site = Loopback::new();
+            let _collector = site.collector();
+            let mut command = agent(&site);
+            flood(&site);
+            let (reader, writer) = std::io::pipe().unwrap();
+            command.env("OS_DEFAULT__DEBUG", "true");
+            let agent = Process::start_with_stderr(&mut command, writer.into(), &site.path("out"));
+            drop(command);
+            site.wait_for_health(Daemon::Agent);
+            wait_for("lines to be lost", || {
+                (lines_lost(&site, "stderr") > 0).then_some(())
+            });
+            assert_polling_continues(&site);
+
+            // Resume reading the pipe, and expect a notice about the dropped lines.
+            let lines = BufReader::new(&reader).lines().map(Result::unwrap);
+            let mut whole = lines.filter(|line| line.contains("Z ")).take(100_000);
+            let notice = whole.position(|line| line.contains("log lines dropped"));
+            assert!(notice > Some(10_000), "the notice is at line {notice:?}");
+
+            // The agent must shut down although the pipe is stalled again.
+            assert_shuts_down(agent);
+        }
+
+        #[test]
+        fn startup_warning_to_a_full_stderr_pipe_does_not_block_startup() {
+            let site = Loopback::new();
+            let _collector = site.collector();
+            let (_reader, writer) = std::io::pipe().unwrap();
+            fcntl(writer.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
+            let mut full = &writer;
+            while std::io::Write::write(&mut full, &[0; 4096]).is_ok() {}
+            fcntl(writer.as_fd(), FcntlArg::F_SETFL(OFlag::empty())).unwrap();
+            let mut command = agent(&site);
+            let text = fs::read_to_string(site.path("agent.conf")).unwrap();
+            fs::write(
+                site.path("agent.conf"),
+                format!("{text}no_such_option = 1\n"),
+            )
+            .unwrap();
+            let agent = Process::start_with_stderr(&mut command, writer.into(), &site.path("out"));
+            site.wait_for_health(Daemon::Agent);
+            assert_polling_continues(&site);
+            assert_shuts_down(agent);
+        }
+
+        #[test]
+        fn log_file_survives_rotation_by_rename_and_truncation() {
+            let site = Loopback::new();
+            let (log, moved) = (site.path("logs/agent.log"), site.path("logs/agent.log.1"));
+            let mut command = agent(&site);
+            with_strong_secret(&mut command)
+                .env("OS_DEFAULT__DEBUG", "true")
+                .env("OS_DEFAULT__USE_STDERR", "false")
+                .env("OS_DEFAULT__LOG_FILE", &log);
+            let agent = Process::start(&mut command, &site.path("err"));
+            wait_for("lines", || (lines(&log) > 5).then_some(()));
+            fs::rename(&log, &moved).unwrap();
+            wait_for("a file in its place", || (lines(&log) > 5).then_some(()));
+            assert_eq!(
+                fs::metadata(&log).unwrap().permissions().mode() & 0o777,
+                0o640
+            );
+
+            // Truncate the file, like logrotate's `copytruncate`.
+            File::options()
+                .write(true)
+                .truncate(true)
+                .open(&log)
+                .unwrap();
+            wait_for("lines in the same file", || (lines(&log) > 5).then_some(()));
+            assert!(!fs::read(&log).unwrap().contains(&0), "a hole in the file");
+            assert_shuts_down(agent);
+            let text = fs::read_to_string(&log).unwrap();
+            assert!(text.contains("agent stopped"), "{text}");
+            assert_eq!(lines(&site.path("err")), 0);
+        }
+
+        #[test]
+        fn agent_runs_and_retries_when_the_log_file_cannot_be_opened() {
+            let site = Loopback::new();
+            let _collector = site.collector();
+            fs::write(site.path("file"), "").unwrap();
+            let mut command = agent(&site);
+            command
+                .env("OS_DEFAULT__USE_STDERR", "false")
+                .env("OS_DEFAULT__LOG_FILE", site.path("file/agent.log"));
+            let agent = Process::start(&mut command, &site.path("err"));
+            site.wait_for_agent(0);
+            agent.wait_for_log("failed to open log file");
+            fs::remove_file(site.path("file")).unwrap();
+            wait_for("the queued log lines", || {
+                let text = fs::read_to_string(site.path("file/agent.log")).unwrap_or_default();
+                text.contains("agent started").then_some(())
+            });
+            assert_shuts_down(agent);
+        }
+
+        #[test]
+        fn json_logging_writes_one_object_per_line() {
+            let site = Loopback::new();
+            let mut command = agent(&site);
+            with_strong_secret(&mut command).env("OS_DEFAULT__USE_JSON", "true");
+            let agent = Process::start(&mut command, &site.path("err"));
+            site.wait_for_health(Daemon::Agent);
+            assert_shuts_down(agent);
+            let text = fs::read_to_string(site.path("err")).unwrap();
+            let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
+            let lines: Vec<serde_json::Value> = lines.collect();
+            let started = lines.iter().find(|line| line["message"] == "agent started");
+            let started = started.unwrap_or_else(|| panic!("{text}"));
+            assert_eq!(
+                (&started["level"], &started["host"]),
+                (&"INFO".into(), &HOST.into())
+            );
+            assert!(started["epoch"].as_u64().unwrap() > 0);
+        }
+
+        #[test]
+        fn stderr_lines_have_a_priority_prefix_only_under_the_journal() {
+            let site = Loopback::new();
+            let path = site.path("err");
+            let file = File::create(&path).unwrap().metadata().unwrap();
+            for (inode, head) in [(file.st_ino(), "<6>agent "), (0, "20")] {
+                fs::write(&path, "").unwrap();
+                let mut command = agent(&site);
+                command.env("JOURNAL_STREAM", format!("{}:{inode}", file.st_dev()));
+                let agent = Process::start(&mut command, &path);
+                site.wait_for_health(Daemon::Agent);
+                assert_shuts_down(agent);
+                let text = fs::read_to_string(&path).unwrap();
+                let line = text
+                    .lines()
+                    .find(|line| line.contains("agent started host="));
+                assert!(line.is_some_and(|line| line.starts_with(head)), "{text}");
+            }
+        }
     }
 }
 
@@ -619,195 +568,117 @@ mod systemd {
         }
     }
 
-    #[test]
-    fn collector_reports_ready_and_keeps_pinging_watchdog_while_database_is_locked() {
-        let site = Loopback::new();
-        let manager = Manager::new(&site);
-        let collector = manager.start(&site, collector(&site));
-        manager.wait_for("READY=1\nSTATUS=running");
-        site.store_one(&reading("n", 1));
-        manager.wait_for("WATCHDOG=1");
+    mod quick {
+        use super::*;
 
-        // Watchdog pings must continue while another program locks the database, because a restart would lose the
-        // queued readings.
-        let lock = Lock::hold(&site.database());
-        site.send(&signed(&reading("n", 2)));
-        site.wait_for_unready(Daemon::Collector, "database writes failing");
-        while !manager.is_silent_for(Duration::from_millis(1)) {}
-        manager.wait_for("WATCHDOG=1");
-        lock.release();
-        collector.signal(Signal::SIGTERM);
-        manager.wait_for("STOPPING=1");
-        assert_shuts_down(collector);
-    }
+        #[test]
+        fn collector_reports_ready_and_keeps_pinging_watchdog_while_database_is_locked() {
+            let site = Loopback::new();
+            let manager = Manager::new(&site);
+            let collector = manager.start(&site, collector(&site));
+            manager.wait_for("READY=1\nSTATUS=running");
+            site.store_one(&reading("n", 1));
+            manager.wait_for("WATCHDOG=1");
 
-    /// The manager keeps the socket, as systemd does across a restart, so the port stays bound and incoming datagrams
-    /// are buffered.
-    #[test]
-    fn socket_in_systemd_fd_store_keeps_port_and_datagrams_across_a_restart() {
-        let site = Loopback::new();
-        let manager = Manager::new(&site);
-        let first = manager.start(&site, collector(&site));
-        let kept = manager.keep_socket();
-        manager.wait_for("READY=1");
-        first.kill();
-        let port = site
-            .url()
-            .rsplit_once(':')
-            .unwrap()
-            .1
-            .parse::<u16>()
-            .unwrap();
-        assert!(
-            UdpSocket::bind((site.ip, port)).is_err(),
-            "the port is free"
-        );
-        site.send(&signed(&reading("n", 1)));
-        let mut next = Command::new("sh");
-        let hand_over = format!("exec 3<&{kept}; export LISTEN_FDS=1 LISTEN_PID=$$; exec \"$@\"");
-        next.args(["-c", &hand_over, "sh"]);
-        next.arg(program("ceilometer-collector-ha"));
-        next.arg("--config-file").arg(site.collector_config(""));
-        let _next = manager.start(&site, next);
-        manager.wait_for("READY=1");
-        site.wait_for_samples("n", 1);
-    }
-
-    #[test]
-    fn collector_that_cannot_bind_does_not_notify_readiness() {
-        let site = Loopback::new();
-        let first = site.collector();
-        let manager = Manager::new(&site);
-        let mut command = collector(&site);
-        command.env("OS_DEFAULT__STATE_PATH", site.path("other"));
-        let mut second = manager.start(&site, command);
-        assert_eq!(second.wait().code(), Some(1));
-        second.wait_for_log("binding UDP");
-        assert!(manager.is_silent_for(Duration::from_millis(100)));
-        assert_shuts_down(first);
-    }
-
-    /// Steps the agent's wall clock back by a day. Watchdog pings, polling and log rotation must be unaffected.
-    #[test]
-    fn clock_step_does_not_stop_watchdog_pings_or_polling() {
-        let site = Loopback::new();
-        let _collector = site.collector();
-        let (manager, log) = (Manager::new(&site), site.path("agent.file"));
-        let offset = site.path("offset");
-        fs::write(&offset, "+0\n").unwrap();
-        let mut command = agent(&site);
-        with_clock(&mut command, &offset)
-            .env("OS_DEFAULT__DEBUG", "true")
-            .env("OS_DEFAULT__LOG_FILE", &log);
-        let agent = manager.start(&site, command);
-        assert_eq!(manager.receive(), "READY=1\nSTATUS=running");
-        site.wait_for_health(Daemon::Agent);
-        fs::write(&offset, "-86400\n").unwrap();
-        wait_for("a line of yesterday", || {
-            let text = fs::read_to_string(&log).ok()?;
-            let last = text.lines().last()?;
-            (last.get(..16)? < text.get(..16)?).then_some(())
-        });
-        fs::rename(&log, site.path("agent.file.1")).unwrap();
-        for _ in 0..4 {
-            assert_eq!(manager.receive(), "WATCHDOG=1");
+            // Watchdog pings must continue while another program locks the database, because a restart would lose the
+            // queued readings.
+            let lock = Lock::hold(&site.database());
+            site.send(&signed(&reading("n", 2)));
+            site.wait_for_unready(Daemon::Collector, "database writes failing");
+            while !manager.is_silent_for(Duration::from_millis(1)) {}
+            manager.wait_for("WATCHDOG=1");
+            lock.release();
+            collector.signal(Signal::SIGTERM);
+            manager.wait_for("STOPPING=1");
+            assert_shuts_down(collector);
         }
-        assert_polling_continues(&site);
-        assert!(
-            fs::metadata(&log).unwrap().len() > 0,
-            "the rotation is noticed"
-        );
-        agent.signal(Signal::SIGTERM);
-        manager.wait_for("STOPPING=1");
-        assert_shuts_down(agent);
+
+        /// The manager keeps the socket, as systemd does across a restart, so the port stays bound and incoming
+        /// datagrams are buffered.
+        #[test]
+        fn socket_in_systemd_fd_store_keeps_port_and_datagrams_across_a_restart() {
+            let site = Loopback::new();
+            let manager = Manager::new(&site);
+            let first = manager.start(&site, collector(&site));
+            let kept = manager.keep_socket();
+            manager.wait_for("READY=1");
+            first.kill();
+            let port = site
+                .url()
+                .rsplit_once(':')
+                .unwrap()
+                .1
+                .parse::<u16>()
+                .unwrap();
+            assert!(
+                UdpSocket::bind((site.ip, port)).is_err(),
+                "the port is free"
+            );
+            site.send(&signed(&reading("n", 1)));
+            let mut next = Command::new("sh");
+            let hand_over =
+                format!("exec 3<&{kept}; export LISTEN_FDS=1 LISTEN_PID=$$; exec \"$@\"");
+            next.args(["-c", &hand_over, "sh"]);
+            next.arg(program("ceilometer-collector-ha"));
+            next.arg("--config-file").arg(site.collector_config(""));
+            let _next = manager.start(&site, next);
+            manager.wait_for("READY=1");
+            site.wait_for_samples("n", 1);
+        }
+
+        #[test]
+        fn collector_that_cannot_bind_does_not_notify_readiness() {
+            let site = Loopback::new();
+            let first = site.collector();
+            let manager = Manager::new(&site);
+            let mut command = collector(&site);
+            command.env("OS_DEFAULT__STATE_PATH", site.path("other"));
+            let mut second = manager.start(&site, command);
+            assert_eq!(second.wait().code(), Some(1));
+            second.wait_for_log("binding UDP");
+            assert!(manager.is_silent_for(Duration::from_millis(100)));
+            assert_shuts_down(first);
+        }
+
+        /// Steps the agent's wall clock back by a day. Watchdog pings, polling and log rotation must be unaffected.
+        #[test]
+        fn clock_step_does_not_stop_watchdog_pings_or_polling() {
+            let site = Loopback::new();
+            let _collector = site.collector();
+            let (manager, log) = (Manager::new(&site), site.path("agent.file"));
+            let offset = site.path("offset");
+            fs::write(&offset, "+0\n").unwrap();
+            let mut command = agent(&site);
+            with_clock(&mut command, &offset)
+                .env("OS_DEFAULT__DEBUG", "true")
+                .env("OS_DEFAULT__LOG_FILE", &log);
+            let agent = manager.start(&site, command);
+            assert_eq!(manager.receive(), "READY=1\nSTATUS=running");
+            site.wait_for_health(Daemon::Agent);
+            fs::write(&offset, "-86400\n").unwrap();
+            wait_for("a line of yesterday", || {
+                let text = fs::read_to_string(&log).ok()?;
+                let last = text.lines().last()?;
+                (last.get(..16)? < text.get(..16)?).then_some(())
+            });
+            fs::rename(&log, site.path("agent.file.1")).unwrap();
+            for _ in 0..4 {
+                assert_eq!(manager.receive(), "WATCHDOG=1");
+            }
+            assert_polling_continues(&site);
+            assert!(
+                fs::metadata(&log).unwrap().len() > 0,
+                "the rotation is noticed"
+            );
+            agent.signal(Signal::SIGTERM);
+            manager.wait_for("STOPPING=1");
+            assert_shuts_down(agent);
+        }
     }
 }
 
 mod process {
     use super::*;
-
-    #[test]
-    fn second_daemon_is_rejected_until_the_first_has_died() {
-        let site = Loopback::new();
-        for (daemon, make) in [
-            (Daemon::Collector, collector as fn(&Loopback) -> Command),
-            (Daemon::Agent, agent),
-        ] {
-            let first = Process::start(&mut make(&site), &site.path("first"));
-            site.wait_for_health(daemon);
-            let mut second = Process::start(&mut make(&site), &site.path("second"));
-            assert_eq!(second.wait().code(), Some(1));
-            let message = format!("already running as process {}", first.pid());
-            second.wait_for_log(&message);
-            first.kill();
-            let third = Process::start(&mut make(&site), &site.path("third"));
-            site.wait_for_health(daemon);
-            assert_shuts_down(third);
-        }
-    }
-
-    /// Returns the name and mode of each entry in a directory.
-    fn modes(directory: &Path) -> Vec<(String, u32)> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(directory).unwrap() {
-            let entry = entry.unwrap();
-            let mode = entry.metadata().unwrap().permissions().mode() & 0o7777;
-            found.push((entry.file_name().into_string().unwrap(), mode));
-        }
-        found.sort();
-        found
-    }
-
-    #[test]
-    fn created_files_are_inaccessible_to_other_users_regardless_of_umask() {
-        let site = Loopback::new();
-        let _ = (site.agent_config(), site.collector_config(""));
-        let state = site.path("state/both");
-        let config = site.path("both.conf");
-        let pipeline = site.path("pipeline_ha.yaml");
-        let text = format!(
-            "[DEFAULT]\nhost = {HOST}\nstate_path = {}\nlog_file = {}\npipeline_cfg_file = {}\n[compute]\nstorage_server_address = 127.0.0.1\n",
-            state.display(),
-            site.path("logs/log").display(),
-            pipeline.display()
-        );
-        fs::write(&config, text).unwrap();
-        let mut command = Command::new("sh");
-        command
-            .args(["-c", "umask 0; exec \"$0\" --config-file \"$1\""])
-            .arg(program("ceilometer-ha-standalone"))
-            .arg(&config)
-            .envs(site.environment());
-        let both = Process::start(&mut command, &site.path("out"));
-        site.wait_for_health(Daemon::Agent);
-        wait_for("every file", || {
-            let names = modes(&state).into_iter().map(|(name, _)| name);
-            let names: Vec<String> = names.collect();
-            (names
-                == [
-                    "agent.json",
-                    "agent.lock",
-                    "ceilometer_ha.sqlite",
-                    "ceilometer_ha.sqlite-shm",
-                    "ceilometer_ha.sqlite-wal",
-                    "collector.lock",
-                    "probe_targets.json",
-                    "telemetry_secret",
-                ])
-            .then_some(())
-        });
-        for (name, mode) in modes(&state) {
-            let wanted = if name == "telemetry_secret" {
-                0o600
-            } else {
-                0o640
-            };
-            assert_eq!(mode, wanted, "{name} has {mode:o}");
-        }
-        assert_eq!(modes(&site.path("logs")), [("log".to_owned(), 0o640)]);
-        assert_eq!(modes(&site.path("state")), [("both".to_owned(), 0o750)]);
-        assert_shuts_down(both);
-    }
 
     #[test]
     fn memory_locking_does_not_inflate_resident_size() {
@@ -893,51 +764,6 @@ mod process {
         }
     }
 
-    /// A plug-in's environment must contain no secret, systemd variable or `OS_*` override.
-    #[test]
-    fn plugin_inherits_no_secrets_or_systemd_variables() {
-        let site = Loopback::new();
-        let _collector = site.collector();
-        let mut command = agent(&site);
-        let seen = site.path("seen");
-        let plugin = site.path("plugin");
-        fs::write(
-            &plugin,
-            "#!/bin/sh\nenv >\"$1\"; tr '\\0' ' ' </proc/$PPID/cmdline >>\"$1\"; echo OK\n",
-        )
-        .unwrap();
-        run(Command::new("chmod")
-            .arg("a+rx")
-            .arg(&plugin)
-            .arg(site.folder.path()));
-        run(Command::new("install")
-            .args(["-m", "666", "/dev/null"])
-            .arg(&seen));
-        let pipeline = fs::read_to_string(site.path("pipeline_ha.yaml")).unwrap();
-        fs::write(
-            site.path("pipeline_ha.yaml"),
-            pipeline.replace("compute.heartbeat]", "compute.heartbeat, seen]"),
-        )
-        .unwrap();
-        command
-            .env("NOTIFY_SOCKET", site.path("notify"))
-            .env("WATCHDOG_USEC", "60000000")
-            .env("OS_PUBLISHER__TELEMETRY_SECRET", SECRET)
-            .env(
-                "OS_PLUGINS__POLLSTER",
-                format!("seen nagios {} {}", plugin.display(), seen.display()),
-            );
-        let agent = Process::start(&mut command, &site.path("err"));
-        let text = wait_for("the plug-in to have run", || {
-            let text = fs::read_to_string(&seen).unwrap();
-            text.contains("PATH=").then_some(text)
-        });
-        for forbidden in [SECRET, "NOTIFY_SOCKET", "WATCHDOG_USEC", "OS_"] {
-            assert!(!text.contains(forbidden), "{text}");
-        }
-        assert_shuts_down(agent);
-    }
-
     /// Shutdown must not wait for a stalled reader of the status table.
     #[test]
     fn blocked_stdout_does_not_delay_standalone_shutdown() {
@@ -974,5 +800,196 @@ mod process {
                 .then_some(())
         });
         assert_shuts_down(both);
+    }
+
+    mod quick {
+        use super::*;
+
+        #[test]
+        fn second_daemon_is_rejected_until_the_first_has_died() {
+            let site = Loopback::new();
+            for (daemon, make) in [
+                (Daemon::Collector, collector as fn(&Loopback) -> Command),
+                (Daemon::Agent, agent),
+            ] {
+                let first = Process::start(&mut make(&site), &site.path("first"));
+                site.wait_for_health(daemon);
+                let mut second = Process::start(&mut make(&site), &site.path("second"));
+                assert_eq!(second.wait().code(), Some(1));
+                let message = format!("already running as process {}", first.pid());
+                second.wait_for_log(&message);
+                first.kill();
+                let third = Process::start(&mut make(&site), &site.path("third"));
+                site.wait_for_health(daemon);
+                assert_shuts_down(third);
+            }
+        }
+
+        /// Returns the name and mode of each entry in a directory.
+        fn modes(directory: &Path) -> Vec<(String, u32)> {
+            let mut found = Vec::new();
+            for entry in fs::read_dir(directory).unwrap() {
+                let entry = entry.unwrap();
+                let mode = entry.metadata().unwrap().permissions().mode() & 0o7777;
+                found.push((entry.file_name().into_string().unwrap(), mode));
+            }
+            found.sort();
+            found
+        }
+
+        #[test]
+        fn created_files_are_inaccessible_to_other_users_regardless_of_umask() {
+            let site = Loopback::new();
+            let _ = (site.agent_config(), site.collector_config(""));
+            let state = site.path("state/both");
+            let config = site.path("both.conf");
+            let pipeline = site.path("pipeline_ha.yaml");
+            let text = format!(
+                "[DEFAULT]\nhost = {HOST}\nstate_path = {}\nlog_file = {}\npipeline_cfg_file = {}\n[compute]\nstorage_server_address = 127.0.0.1\n",
+                state.display(),
+                site.path("logs/log").display(),
+                pipeline.display()
+            );
+            fs::write(&config, text).unwrap();
+            let mut command = Command::new("sh");
+            command
+                .args(["-c", "umask 0; exec \"$0\" --config-file \"$1\""])
+                .arg(program("ceilometer-ha-standalone"))
+                .arg(&config)
+                .envs(site.environment());
+            let both = Process::start(&mut command, &site.path("out"));
+            site.wait_for_health(Daemon::Agent);
+            wait_for("every file", || {
+                let names = modes(&state).into_iter().map(|(name, _)| name);
+                let names: Vec<String> = names.collect();
+                (names
+                    == [
+                        "agent.json",
+                        "agent.lock",
+                        "ceilometer_ha.sqlite",
+                        "ceilometer_ha.sqlite-shm",
+                        "ceilometer_ha.sqlite-wal",
+                        "collector.lock",
+                        "probe_targets.json",
+                        "telemetry_secret",
+                    ])
+                .then_some(())
+            });
+            for (name, mode) in modes(&state) {
+                let wanted = if name == "telemetry_secret" {
+                    0o600
+                } else {
+                    0o640
+                };
+                assert_eq!(mode, wanted, "{name} has {mode:o}");
+            }
+            assert_eq!(modes(&site.path("logs")), [("log".to_owned(), 0o640)]);
+            assert_eq!(modes(&site.path("state")), [("both".to_owned(), 0o750)]);
+            assert_shuts_down(both);
+        }
+
+        /// A plug-in's environment must contain no secret, systemd variable or `OS_*` override.
+        #[test]
+        fn plugin_inherits_no_secrets_or_systemd_variables() {
+            let site = Loopback::new();
+            let _collector = site.collector();
+            let mut command = agent(&site);
+            let seen = site.path("seen");
+            let plugin = site.path("plugin");
+            fs::write(
+                &plugin,
+                "#!/bin/sh\nenv >\"$1\"; tr '\\0' ' ' </proc/$PPID/cmdline >>\"$1\"; echo OK\n",
+            )
+            .unwrap();
+            run(Command::new("chmod")
+                .arg("a+rx")
+                .arg(&plugin)
+                .arg(site.folder.path()));
+            run(Command::new("install")
+                .args(["-m", "666", "/dev/null"])
+                .arg(&seen));
+            let pipeline = fs::read_to_string(site.path("pipeline_ha.yaml")).unwrap();
+            fs::write(
+                site.path("pipeline_ha.yaml"),
+                pipeline.replace("compute.heartbeat]", "compute.heartbeat, seen]"),
+            )
+            .unwrap();
+            command
+                .env("NOTIFY_SOCKET", site.path("notify"))
+                .env("WATCHDOG_USEC", "60000000")
+                .env("OS_PUBLISHER__TELEMETRY_SECRET", SECRET)
+                .env(
+                    "OS_PLUGINS__POLLSTER",
+                    format!("seen nagios {} {}", plugin.display(), seen.display()),
+                );
+            let agent = Process::start(&mut command, &site.path("err"));
+            let text = wait_for("the plug-in to have run", || {
+                let text = fs::read_to_string(&seen).unwrap();
+                text.contains("PATH=").then_some(text)
+            });
+            for forbidden in [SECRET, "NOTIFY_SOCKET", "WATCHDOG_USEC", "OS_"] {
+                assert!(!text.contains(forbidden), "{text}");
+            }
+            assert_shuts_down(agent);
+        }
+    }
+}
+
+mod quick {
+    use super::*;
+
+    /// A node boots with its clock a day ahead, and the clock is corrected shortly afterwards.
+    #[test]
+    fn agent_starts_a_new_epoch_when_its_clock_is_corrected() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let offset = site.path("offset");
+        fs::write(&offset, "+86400\n").unwrap();
+        let mut command = agent(&site);
+        let _agent = Process::start(with_clock(&mut command, &offset), &site.path("err"));
+        wait_for("its epoch to be rejected", || {
+            (site.messages("epoch_ahead") > 0).then_some(())
+        });
+        assert_eq!(site.number("SELECT count(*) FROM ha_state"), 0);
+        fs::write(&offset, "+0\n").unwrap();
+        site.wait_for_agent(0);
+    }
+
+    /// A running node whose NTP has failed must not look like a dead node.
+    #[test]
+    fn host_with_a_skewed_clock_is_not_reported_as_silent() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let offset = site.path("offset");
+        fs::write(&offset, "+0\n").unwrap();
+        let mut command = agent(&site);
+        let agent = Process::start(with_clock(&mut command, &offset), &site.path("err"));
+        site.wait_for_agent(0);
+        // Add two hosts with correct clocks. If most hosts are skewed, the collector's own clock is considered wrong.
+        let others = ["node-2", "node-3"];
+        let mut seq = 0;
+        let mut wait_for_storage = |key: &str, expected: &str| {
+            wait_until(expected, || {
+                seq += 1;
+                for other in others {
+                    site.send(&signed(&reading(other, seq)));
+                }
+                match site.host(HOST).unwrap()["storage"].take() {
+                    storage if storage[key] == expected => Ok(()),
+                    storage if storage["reason"] == "silent" => panic!("{storage}"),
+                    storage => Err(storage.to_string()),
+                }
+            });
+        };
+        for off in ["-86400\n", "+86400\n"] {
+            fs::write(&offset, off).unwrap();
+            wait_for_storage("reason", "clock_off");
+            fs::write(&offset, "+0\n").unwrap();
+            wait_for_storage("verdict", "reachable");
+        }
+        fs::write(&offset, "-86400\n").unwrap();
+        wait_for_storage("reason", "clock_off");
+        drop(agent);
+        wait_for_storage("reason", "silent");
     }
 }

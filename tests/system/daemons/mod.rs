@@ -1,5 +1,8 @@
 //! Behaviour that all daemons share: startup, logging, metrics, reload and shutdown.
 
 mod lifecycle;
-mod metrics;
 mod reload;
+
+mod quick {
+    mod metrics;
+}

@@ -223,8 +223,6 @@ fn heartbeat_source() -> String {
     source(HEARTBEAT_SOURCE.0, HEARTBEAT_SOURCE.1, HEARTBEAT_SOURCE.2)
 }
 
-// ---------------------------------------------------------------- Under load
-
 /// Asserts that every sequence number issued since the agent started is stored exactly once.
 fn assert_each_stored_once(site: &Loopback) {
     let of_agent = format!(
@@ -249,534 +247,6 @@ fn heartbeats(site: &Loopback) -> Vec<f64> {
     let sql = "SELECT (julianday(s.timestamp) - 2440587.5) * 86400.0 AS at FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'compute.heartbeat' ORDER BY at";
     let rows = query(&site.database(), sql);
     rows.iter().map(|row| row["at"].as_f64().unwrap()).collect()
-}
-
-#[test]
-fn reloads_under_load_miss_no_poll_and_duplicate_no_reading() {
-    const RELOADS: usize = 120;
-    const SECONDS: u64 = 12;
-    let site = Loopback::new();
-    let collector = site.collector();
-    let staying = [
-        source("beat", "0.5", "compute.heartbeat"),
-        source("gates", "1", "storage_connectivity, storage_gateway.*"),
-        source("libvirt", "1", "hypervisor.connectivity"),
-        source("guests", "1", "instance, instance.*"),
-        source("own", "2", "own"),
-    ]
-    .concat();
-    let uri = "libvirt_uri = test:///default\nstorage_server_address = 127.0.0.1, 127.0.0.2";
-    let own = "[plugins]\npollster = own nagios /bin/echo OK | own=1\n";
-    let mut lines = Lines {
-        more: own.to_owned(),
-        ..compute(uri)
-    };
-    let node = Node::start(&site, &lines, &staying);
-    let begun = clock::now();
-    let is_over =
-        |round| round >= RELOADS && clock::now().duration_since(begun).as_secs() >= SECONDS;
-    for round in (0..).take_while(|round| !is_over(*round)) {
-        let is_odd = round % 2 == 1;
-        lines.default = format!(
-            "debug = {is_odd}\nreserved_metadata_length = {}",
-            100 + round % 3
-        );
-        lines.compute = format!(
-            "ping_interval = 0.05\nping_count = {}\n{uri}\ncluster = c{round}\nhost_tags = rack:r{}\n",
-            2 + round % 3,
-            round % 7
-        );
-        let extra = if is_odd {
-            source_to(
-                "extra",
-                "0.05",
-                "storage_connectivity, hypervisor.connectivity",
-                "other",
-            )
-        } else {
-            String::new()
-        };
-        let url = site.url();
-        let dead = format!("udp://{}:9", site.ip);
-        let sinks = if is_odd {
-            sink("ha_sink", &[&url, &dead]) + &sink("other", &[&url])
-        } else {
-            sink("ha_sink", &[&url])
-        };
-        write_config(&site, &lines);
-        write_pipeline(&site, &(staying.clone() + &extra), &sinks);
-        node.hangup("applied");
-    }
-    let text = site.get(Daemon::Agent, "/metrics").unwrap().1;
-    let missed: Vec<&str> = text
-        .lines()
-        .filter(|line| line.starts_with("ceilometer_ha_rounds_missed_total{"))
-        .filter(|line| !line.contains("\"extra\"") && !line.ends_with(" 0"))
-        .collect();
-    assert_eq!(missed, [""; 0], "rounds were missed");
-    let dropped = text
-        .lines()
-        .filter(|line| line.starts_with("ceilometer_ha_publisher_dropped_readings_total{"));
-    for line in dropped {
-        assert!(line.ends_with(" 0"), "{line}");
-    }
-    node.process.terminate();
-    let newest = format!("SELECT max(seq) FROM ha_observer WHERE observer = '{HOST}'");
-    wait_for("the last readings to arrive", || {
-        (site.messages("accepted") >= site.number(&newest)).then_some(())
-    });
-    // Allow four duplicates, because the agent repeats its shutdown announcement four times.
-    assert!(
-        site.readings("duplicate") <= 4,
-        "sequence numbers were reused"
-    );
-    collector.terminate();
-    assert_each_stored_once(&site);
-    // A missed or delayed poll would shift all later heartbeats.
-    let beats = heartbeats(&site);
-    let offsets: Vec<f64> = (0u32..)
-        .zip(&beats)
-        .map(|(index, at)| at - beats[0] - f64::from(index) * 0.5)
-        .collect();
-    let (early, late) = offsets.split_at(offsets.len() / 2);
-    let minimum = |part: &[f64]| part.iter().copied().fold(f64::INFINITY, f64::min);
-    let shift = minimum(late) - minimum(early);
-    assert!(beats.len() > 20, "{} heartbeats", beats.len());
-    assert!(shift.abs() < 0.1, "the grid moved by {shift} s");
-}
-
-// ---------------------------------------------------------------- Leaks
-
-/// Resident kilobytes, threads and open descriptors of a process.
-fn resource_usage(process: &Process) -> (u64, usize, usize) {
-    let directory = PathBuf::from(format!("/proc/{}", process.pid()));
-    let count = |name: &str| fs::read_dir(directory.join(name)).unwrap().count();
-    (process.status("VmRSS"), count("task"), count("fd"))
-}
-
-#[test]
-fn thousand_reloads_leak_no_memory_threads_or_descriptors() {
-    const WARM_UP: usize = 100;
-    const RELOADS: usize = 1000;
-    /// Allowance for allocator fragmentation.
-    const GROWTH_KB: u64 = 4096;
-    /// Allowance for the threads or descriptors of a poll in progress.
-    const IN_PROGRESS_ALLOWANCE: usize = 4;
-    let site = Loopback::new();
-    let lines = compute("libvirt_uri = test:///default\nstorage_server_address = 127.0.0.1");
-    let node = Node::start(&site, &lines, &heartbeat_source());
-    let baseline = resource_usage(&node.process);
-    let once = |round: usize| {
-        // Use new source and sink names for each reload, so that a leak of per-name state becomes visible.
-        let (port, name) = (20_000 + round, format!("extra{round}"));
-        let meters = "instance, instance.*, hypervisor.connectivity, storage_connectivity, cpu";
-        let sources = heartbeat_source() + &source_to(&name, "0.02", meters, &name);
-        let url = format!("udp://{}:{port}", site.ip);
-        let sinks = sink("ha_sink", &[&site.url()]) + &sink(&name, &[&url]);
-        write_pipeline(&site, &sources, &sinks);
-        node.hangup("applied");
-    };
-    let settle = || {
-        node.reload(&lines, &heartbeat_source(), "applied");
-        wait_until(
-            "the removed source's threads to exit",
-            || match resource_usage(&node.process) {
-                (_, threads, _) if threads <= baseline.1 + 1 => Ok(()),
-                other => Err(format!("{other:?}, at first {baseline:?}")),
-            },
-        );
-        resource_usage(&node.process)
-    };
-    (0..WARM_UP).for_each(once);
-    let before = settle();
-    (WARM_UP..WARM_UP + RELOADS).for_each(once);
-    let after = settle();
-    println!("bare {baseline:?}, warm {before:?}, after {RELOADS} more {after:?}");
-    let grew = [
-        after.0 > before.0 + GROWTH_KB,
-        after.1 > before.1 + IN_PROGRESS_ALLOWANCE,
-        after.2 > before.2 + IN_PROGRESS_ALLOWANCE,
-    ];
-    assert_eq!(grew, [false; 3], "{before:?} became {after:?}");
-    let text = site.get(Daemon::Agent, "/metrics").unwrap().1;
-    assert!(!text.contains("extra"), "{text}");
-    assert!(!text.contains(":20"), "{text}");
-}
-
-// ---------------------------------------------------------------- Rejected reloads
-
-#[test]
-fn invalid_reload_keeps_the_old_configuration_until_fixed() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let (lines, sources) = (compute("cluster = blue"), heartbeat_source());
-    let node = Node::start(&site, &lines, &sources);
-    node.wait_until_ready();
-    let (config, pipeline) = (config_path(&site), pipeline_path(&site));
-    let in_config = |text: &str| {
-        let good = fs::read_to_string(&config).unwrap();
-        write_atomically(&config, &(good + text));
-    };
-    let bad_line = fs::read_to_string(&config).unwrap().lines().count() + 1;
-    let place = format!("{}:{bad_line}: [compute] ping_count", config.display());
-    type Fault<'a> = (&'a str, Box<dyn Fn() + 'a>, Vec<String>);
-    let faults: Vec<Fault<'_>> = vec![
-        (
-            "a bad value, and another",
-            Box::new(|| in_config("ping_count = four\nping_timeout = never\n")),
-            vec![place, "problems: 2".into()],
-        ),
-        (
-            "no INI at all",
-            Box::new(|| in_config("what is this\n")),
-            vec![format!("{}:{bad_line}", config.display())],
-        ),
-        (
-            "no YAML",
-            Box::new(|| write_atomically(&pipeline, "sources:\n    - name: [\n")),
-            vec![format!("{}:", pipeline.display()), "YAML".into()],
-        ),
-        (
-            "a source without a sink",
-            Box::new(|| {
-                write_pipeline(
-                    &site,
-                    &source_to("a", "1", "cpu", "none"),
-                    &sink("s", &["udp://127.0.0.1:1"]),
-                );
-            }),
-            vec![format!("{}:", pipeline.display())],
-        ),
-        (
-            "no pipeline",
-            Box::new(|| fs::remove_file(&pipeline).unwrap()),
-            vec![pipeline.display().to_string(), "No such file".into()],
-        ),
-        (
-            "no configuration",
-            Box::new(|| fs::remove_file(&config).unwrap()),
-            vec![config.display().to_string(), "No such file".into()],
-        ),
-        (
-            "a directory, which even root cannot read as a file",
-            Box::new(|| {
-                fs::remove_file(&config).unwrap();
-                fs::create_dir(&config).unwrap();
-            }),
-            vec![config.display().to_string(), "directory".into()],
-        ),
-    ];
-    for (what, inject, words) in faults {
-        inject();
-        node.hangup("refused");
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        node.wait_for_refusal(&words);
-        assert_eq!(
-            site.metric(Daemon::Agent, "config_last_reload_successful"),
-            0
-        );
-        node.wait_for_heartbeats(2);
-        node.wait_for_newest("compute.heartbeat", what, |metadata| {
-            metadata["cluster"] == "blue"
-        });
-        node.process
-            .wait_for_log("keeping the previous configuration");
-        let log = node.log();
-        let mut words = words.iter().filter(|word| !word.starts_with("problems"));
-        assert!(words.all(|word| log.contains(word)), "{what}: {log}");
-        if config.is_dir() {
-            fs::remove_dir(&config).unwrap();
-        }
-        node.reload(&lines, &sources, "unchanged");
-        node.wait_until_ready();
-        assert_eq!(
-            site.metric(Daemon::Agent, "config_last_reload_successful"),
-            1
-        );
-    }
-}
-
-/// Opens a FIFO for writing, which blocks until there is a reader.
-fn open_pipe(path: &Path) -> fs::File {
-    fs::OpenOptions::new().write(true).open(path).unwrap()
-}
-
-#[test]
-fn blocked_config_read_delays_neither_polling_nor_shutdown() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let (lines, sources) = (compute("cluster = blue"), heartbeat_source());
-    let node = Node::start(&site, &lines, &sources);
-    let config = config_path(&site);
-    let hang = || {
-        fs::remove_file(&config).unwrap();
-        mkfifo(&config, Mode::S_IRWXU).unwrap();
-    };
-    hang();
-    node.process.signal(Signal::SIGHUP);
-    wait_for("the reload to begin", || {
-        node.log().contains("because=\"SIGHUP\"").then_some(())
-    });
-    node.wait_for_heartbeats(20);
-    node.wait_for_refusal(&["timed out after 10s"]);
-    assert_eq!(node.outcomes(), [0, 0, 1]);
-    let rounds = "rounds_missed_total{pollster=\"heartbeat\",source=\"beat\"}";
-    // A busy test machine may miss one or two polls; blocking on the file would miss a hundred.
-    let missed = site.metric(Daemon::Agent, rounds);
-    assert!(missed < 10, "{missed} rounds missed");
-
-    // A new reload must read the replacement file, although the first reader is still blocked on the FIFO.
-    let pipe = site.path("pipe");
-    fs::rename(&config, &pipe).unwrap();
-    node.reload(&compute("cluster = red"), &sources, "applied");
-    node.wait_until_ready();
-    // Unblocking the first reader triggers another reload, so the original request is not lost.
-    write_config(&site, &compute("cluster = green"));
-    drop(open_pipe(&pipe));
-    node.wait_for_newest("compute.heartbeat", "the cluster", |metadata| {
-        metadata["cluster"] == "green"
-    });
-
-    hang();
-    node.process.signal(Signal::SIGHUP);
-    wait_for("the reload to begin", || {
-        (node.log().matches("because=\"SIGHUP\"").count() == 3).then_some(())
-    });
-    let started = clock::now();
-    assert_eq!(node.process.terminate().code(), Some(0));
-    assert!(clock::now().duration_since(started) < DRAIN_LIMIT);
-}
-
-// ---------------------------------------------------------------- Signal timing
-
-/// Whether a process has installed a SIGHUP handler.
-fn catches_hangup(process: &Process) -> bool {
-    let status = fs::read_to_string(format!("/proc/{}/status", process.pid())).unwrap();
-    let mask = status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigCgt:"))
-        .map(|mask| u64::from_str_radix(mask.trim(), 16).unwrap());
-    mask.is_some_and(|mask| mask & 1 == 1)
-}
-
-#[test]
-fn sighup_during_startup_or_shutdown_is_not_fatal() {
-    let site = Loopback::new();
-    write_config(&site, &compute(""));
-    write_pipeline(&site, &heartbeat_source(), &sink("ha_sink", &[&site.url()]));
-    let config = config_path(&site);
-    let text = fs::read_to_string(&config).unwrap();
-    let pipe = site.path("pipe");
-    mkfifo(&pipe, Mode::S_IRWXU).unwrap();
-    fs::remove_file(&config).unwrap();
-    fs::rename(&pipe, &config).unwrap();
-    // The agent starts and blocks reading its configuration from the FIFO.
-    let process = Process::start(&mut agent(&site), &site.path("agent.log"));
-    wait_for("a handler", || catches_hangup(&process).then_some(()));
-    process.signal(Signal::SIGHUP);
-    let mut pipe = open_pipe(&config);
-    write_atomically(&config, &text);
-    pipe.write_all(text.as_bytes()).unwrap();
-    drop(pipe);
-    site.wait_for_health(Daemon::Agent);
-    wait_for("the reload that was asked for", || {
-        (outcomes(&site, Daemon::Agent) == [0, 1, 0]).then_some(())
-    });
-    let mut process = process;
-    process.signal(Signal::SIGTERM);
-    for _ in 0..20 {
-        if process.is_running() {
-            process.signal(Signal::SIGHUP);
-        }
-    }
-    assert_eq!(process.wait().code(), Some(0));
-}
-
-#[test]
-fn burst_of_sighups_applies_the_latest_configuration() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let node = Node::start(&site, &compute(""), &heartbeat_source());
-    for round in 0..200 {
-        write_config(&site, &compute(&format!("cluster = c{round}")));
-        node.process.signal(Signal::SIGHUP);
-    }
-    node.wait_for_newest("compute.heartbeat", "the last cluster", |metadata| {
-        metadata["cluster"] == "c199"
-    });
-    let [applied, unchanged, refused] = node.outcomes();
-    assert_eq!(refused, 0);
-    assert!(applied + unchanged <= 200);
-}
-
-// ---------------------------------------------------------------- Applied changes
-
-#[test]
-fn restart_only_options_are_logged_and_not_applied() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let node = Node::start(&site, &compute(""), &heartbeat_source());
-    let before = fs::read_to_string(config_path(&site)).unwrap();
-    let after = before
-        .replace(&format!("host = {HOST}"), "host = other")
-        .replace("http_listen = ", "http_listen = 127.0.0.1:1 #")
-        .replace("state_path = ", "core_dumps = true\nstate_path = /nowhere");
-    let after = after.replace(
-        "http_listen = 127.0.0.1:1 #",
-        "http_listen = 127.0.0.1:1\n# ",
-    );
-    write_atomically(&config_path(&site), &after);
-    node.hangup("unchanged");
-    for option in [
-        "[DEFAULT] host",
-        "[DEFAULT] state_path",
-        "[DEFAULT] core_dumps",
-        "[agent] http_listen",
-    ] {
-        let line = format!("changed option requires a restart option=\"{option}\"");
-        node.process.wait_for_log(&line);
-    }
-    assert_eq!(site.metric(Daemon::Agent, "config_restart_pending"), 4);
-    node.wait_until_ready();
-    node.wait_for_heartbeats(2);
-    assert_eq!(
-        site.number("SELECT count(DISTINCT observer) FROM ha_state"),
-        1
-    );
-    write_atomically(&config_path(&site), &before);
-    node.hangup("unchanged");
-    assert_eq!(site.metric(Daemon::Agent, "config_restart_pending"), 0);
-}
-
-fn failures_of(site: &Loopback, resource: &str) -> u64 {
-    site.number(&format!("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id WHERE m.name = 'pollster.failed' AND r.resource_id = '{resource}'"))
-}
-
-fn has_state(site: &Loopback, meter: &str, resource: &str) -> Option<()> {
-    let sql = format!(
-        "SELECT count(*) FROM ha_state WHERE meter = '{meter}' AND resource_id = '{resource}'"
-    );
-    (site.number(&sql) == 1).then_some(())
-}
-
-#[test]
-fn reload_applies_agent_options() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let gateway_source = source("gates", "1", "storage_connectivity, storage_gateway.*");
-    let sources = heartbeat_source() + &gateway_source;
-    let mut lines = compute("storage_server_address = 127.0.0.1");
-    let node = Node::start(&site, &lines, &sources);
-    let host = |name: &str| format!("{HOST}/{name}");
-    wait_for("the gateway", || {
-        has_state(&site, "storage_gateway.status", &host("127.0.0.1"))
-    });
-
-    // Change the gateways (one is a name that must be resolved), the tags and the ping count.
-    lines.compute = "ping_interval = 0.05\nstorage_server_address = 127.0.0.2, localhost\ncluster = red\nhost_tags = rack:r7\nping_count = 12\n".into();
-    node.reload(&lines, &sources, "applied");
-    for gateway in ["127.0.0.2", "localhost"] {
-        wait_for(gateway, || {
-            has_state(&site, "storage_gateway.status", &host(gateway))
-        });
-    }
-    for meter in ["compute.heartbeat", "storage_connectivity"] {
-        node.wait_for_newest(meter, "the tags", |metadata| {
-            metadata["cluster"] == "red"
-                && metadata["rack"] == "r7"
-                && metadata["user_metadata"]["rack"] == "r7"
-        });
-    }
-    // Only one of the twelve configured pings is sent, because it is answered. The other eleven are counted under
-    // `result="spared"`.
-    let spared = || {
-        let series =
-            "probes_total{pollster=\"storage_connectivity\",result=\"spared\",source=\"gates\"}";
-        site.metric(Daemon::Agent, series)
-    };
-    let rounds = || {
-        let series = "rounds_total{pollster=\"storage_connectivity\",source=\"gates\"}";
-        site.metric(Daemon::Agent, series)
-    };
-    let (rounds_before, spared_before) = (rounds(), spared());
-    wait_for("three more rounds", || {
-        (rounds() >= rounds_before + 3).then_some(())
-    });
-    let more = spared() - spared_before;
-    assert!(more >= 2 * 2 * 11, "{more} were spared");
-
-    // Change the intervals and deselect the gateway meters.
-    let slow =
-        source("beat", "30", "compute.heartbeat") + &source("gates", "0.5", "storage_connectivity");
-    lines.compute = "storage_server_address = 127.0.0.2\nping_count = 1\n".into();
-    node.reload(&lines, &slow, "applied");
-    node.wait_for_newest("storage_connectivity", "the interval", |metadata| {
-        metadata["interval"] == 0.5 && metadata.get("cluster").is_none()
-    });
-    let status = "SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'storage_gateway.status'";
-    let stored = site.number(status);
-    // A longer interval takes effect only after the poll that was already scheduled. A shorter interval takes effect
-    // immediately.
-    node.wait_for_newest("compute.heartbeat", "the interval", |metadata| {
-        metadata["interval"] == 30.0
-    });
-    node.reload(
-        &lines,
-        &(heartbeat_source() + &source("gates", "0.5", "storage_connectivity")),
-        "applied",
-    );
-    node.wait_for_heartbeats(3);
-    assert_eq!(
-        site.number(status),
-        stored,
-        "the status meter is no longer selected"
-    );
-
-    // Change the log level.
-    assert!(!node.log().contains("round completed"));
-    lines.default = "debug = true".into();
-    node.reload(&lines, &sources, "applied");
-    wait_for("debug lines", || {
-        node.log().contains("round completed").then_some(())
-    });
-    lines.default = "verbose = false".into();
-    node.reload(&lines, &sources, "applied");
-
-    // Add a plug-in, change its command, and remove it.
-    let own = |text: &str| format!("[plugins]\npollster = own nagios /bin/echo {text} | own=1\n");
-    let with_own = sources.clone() + &source("own", "0.2", "own, own.*");
-    lines.more = own("OK");
-    node.reload(&lines, &with_own, "applied");
-    wait_for("the plug-in", || has_state(&site, "own", HOST));
-    lines.more = "[plugins]\npollster = own nagios /no/such/program\n".into();
-    node.reload(&lines, &with_own, "applied");
-    wait_for("the missing one", || {
-        (failures_of(&site, &host("own")) > 0).then_some(())
-    });
-    lines.more.clear();
-    node.reload(&lines, &sources, "applied");
-    let series = site.get(Daemon::Agent, "/metrics").unwrap().1;
-    wait_until("its series to be removed", || {
-        match site.get(Daemon::Agent, "/metrics") {
-            Some((200, text)) if !text.contains("\"own\"") => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    });
-    assert!(series.contains("\"beat\""));
-
-    // Switch libvirt from an unreachable URI to a working one.
-    let guests = sources.clone() + &source("guests", "0.2", "instance.*, hypervisor.connectivity");
-    lines.compute = "libvirt_uri = qemu+unix:///system?socket=/no/such/socket".into();
-    node.reload(&lines, &guests, "applied");
-    wait_for("no libvirt", || {
-        (failures_of(&site, &host("instance.round")) > 0).then_some(())
-    });
-    lines.compute = "libvirt_uri = test:///default".into();
-    node.reload(&lines, &guests, "applied");
-    wait_for("libvirt", || {
-        has_state(&site, "hypervisor.connectivity", HOST)
-    });
-    wait_for("a round", || has_state(&site, "instance.round", HOST));
 }
 
 /// External probes cannot target this machine itself, so the test uses foreign addresses. It runs in a network
@@ -821,239 +291,776 @@ fn reload_applies_polling_namespaces_and_hosts_file() {
     assert_eq!(process.terminate().code(), Some(0));
 }
 
-/// Adds the message IDs of the readings queued on a socket to `ids`, and returns their highest sequence number.
-fn receive_readings(socket: &UdpSocket, ids: &mut BTreeSet<String>) -> u64 {
-    let mut buffer = [0; 65_536];
-    let mut last = 0;
-    while let Ok(length) = socket.recv(&mut buffer) {
-        let (messages, refusals) = ha_wire::receive(
-            &buffer[..length],
-            &ha_wire::Verifier::new(Secret::new(SECRET)),
-            ha_wire::Via::Anywhere,
+mod quick {
+    use super::*;
+
+    // ---------------------------------------------------------------- Under load
+
+    #[test]
+    fn reloads_under_load_miss_no_poll_and_duplicate_no_reading() {
+        const RELOADS: usize = 120;
+        const SECONDS: u64 = 12;
+        let site = Loopback::new();
+        let collector = site.collector();
+        let staying = [
+            source("beat", "0.5", "compute.heartbeat"),
+            source("gates", "1", "storage_connectivity, storage_gateway.*"),
+            source("libvirt", "1", "hypervisor.connectivity"),
+            source("guests", "1", "instance, instance.*"),
+            source("own", "2", "own"),
+        ]
+        .concat();
+        let uri = "libvirt_uri = test:///default\nstorage_server_address = 127.0.0.1, 127.0.0.2";
+        let own = "[plugins]\npollster = own nagios /bin/echo OK | own=1\n";
+        let mut lines = Lines {
+            more: own.to_owned(),
+            ..compute(uri)
+        };
+        let node = Node::start(&site, &lines, &staying);
+        let begun = clock::now();
+        let is_over =
+            |round| round >= RELOADS && clock::now().duration_since(begun).as_secs() >= SECONDS;
+        for round in (0..).take_while(|round| !is_over(*round)) {
+            let is_odd = round % 2 == 1;
+            lines.default = format!(
+                "debug = {is_odd}\nreserved_metadata_length = {}",
+                100 + round % 3
+            );
+            lines.compute = format!(
+                "ping_interval = 0.05\nping_count = {}\n{uri}\ncluster = c{round}\nhost_tags = rack:r{}\n",
+                2 + round % 3,
+                round % 7
+            );
+            let extra = if is_odd {
+                source_to(
+                    "extra",
+                    "0.05",
+                    "storage_connectivity, hypervisor.connectivity",
+                    "other",
+                )
+            } else {
+                String::new()
+            };
+            let url = site.url();
+            let dead = format!("udp://{}:9", site.ip);
+            let sinks = if is_odd {
+                sink("ha_sink", &[&url, &dead]) + &sink("other", &[&url])
+            } else {
+                sink("ha_sink", &[&url])
+            };
+            write_config(&site, &lines);
+            write_pipeline(&site, &(staying.clone() + &extra), &sinks);
+            node.hangup("applied");
+        }
+        let text = site.get(Daemon::Agent, "/metrics").unwrap().1;
+        let missed: Vec<&str> = text
+            .lines()
+            .filter(|line| line.starts_with("ceilometer_ha_rounds_missed_total{"))
+            .filter(|line| !line.contains("\"extra\"") && !line.ends_with(" 0"))
+            .collect();
+        assert_eq!(missed, [""; 0], "rounds were missed");
+        let dropped = text
+            .lines()
+            .filter(|line| line.starts_with("ceilometer_ha_publisher_dropped_readings_total{"));
+        for line in dropped {
+            assert!(line.ends_with(" 0"), "{line}");
+        }
+        node.process.terminate();
+        let newest = format!("SELECT max(seq) FROM ha_observer WHERE observer = '{HOST}'");
+        wait_for("the last readings to arrive", || {
+            (site.messages("accepted") >= site.number(&newest)).then_some(())
+        });
+        // Allow four duplicates, because the agent repeats its shutdown announcement four times.
+        assert!(
+            site.readings("duplicate") <= 4,
+            "sequence numbers were reused"
         );
-        assert!(refusals.is_empty());
-        for message in messages {
-            last = last.max(message.identity.unwrap().seq);
-            ids.insert(message.message_id);
+        collector.terminate();
+        assert_each_stored_once(&site);
+        // A missed or delayed poll would shift all later heartbeats.
+        let beats = heartbeats(&site);
+        let offsets: Vec<f64> = (0u32..)
+            .zip(&beats)
+            .map(|(index, at)| at - beats[0] - f64::from(index) * 0.5)
+            .collect();
+        let (early, late) = offsets.split_at(offsets.len() / 2);
+        let minimum = |part: &[f64]| part.iter().copied().fold(f64::INFINITY, f64::min);
+        let shift = minimum(late) - minimum(early);
+        assert!(beats.len() > 20, "{} heartbeats", beats.len());
+        assert!(shift.abs() < 0.1, "the grid moved by {shift} s");
+    }
+
+    // ---------------------------------------------------------------- Rejected reloads
+
+    #[test]
+    fn invalid_reload_keeps_the_old_configuration_until_fixed() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let (lines, sources) = (compute("cluster = blue"), heartbeat_source());
+        let node = Node::start(&site, &lines, &sources);
+        node.wait_until_ready();
+        let (config, pipeline) = (config_path(&site), pipeline_path(&site));
+        let in_config = |text: &str| {
+            let good = fs::read_to_string(&config).unwrap();
+            write_atomically(&config, &(good + text));
+        };
+        let bad_line = fs::read_to_string(&config).unwrap().lines().count() + 1;
+        let place = format!("{}:{bad_line}: [compute] ping_count", config.display());
+        type Fault<'a> = (&'a str, Box<dyn Fn() + 'a>, Vec<String>);
+        let faults: Vec<Fault<'_>> = vec![
+            (
+                "a bad value, and another",
+                Box::new(|| in_config("ping_count = four\nping_timeout = never\n")),
+                vec![place, "problems: 2".into()],
+            ),
+            (
+                "no INI at all",
+                Box::new(|| in_config("what is this\n")),
+                vec![format!("{}:{bad_line}", config.display())],
+            ),
+            (
+                "no YAML",
+                Box::new(|| write_atomically(&pipeline, "sources:\n    - name: [\n")),
+                vec![format!("{}:", pipeline.display()), "YAML".into()],
+            ),
+            (
+                "a source without a sink",
+                Box::new(|| {
+                    write_pipeline(
+                        &site,
+                        &source_to("a", "1", "cpu", "none"),
+                        &sink("s", &["udp://127.0.0.1:1"]),
+                    );
+                }),
+                vec![format!("{}:", pipeline.display())],
+            ),
+            (
+                "no pipeline",
+                Box::new(|| fs::remove_file(&pipeline).unwrap()),
+                vec![pipeline.display().to_string(), "No such file".into()],
+            ),
+            (
+                "no configuration",
+                Box::new(|| fs::remove_file(&config).unwrap()),
+                vec![config.display().to_string(), "No such file".into()],
+            ),
+            (
+                "a directory, which even root cannot read as a file",
+                Box::new(|| {
+                    fs::remove_file(&config).unwrap();
+                    fs::create_dir(&config).unwrap();
+                }),
+                vec![config.display().to_string(), "directory".into()],
+            ),
+        ];
+        for (what, inject, words) in faults {
+            inject();
+            node.hangup("refused");
+            let words: Vec<&str> = words.iter().map(String::as_str).collect();
+            node.wait_for_refusal(&words);
+            assert_eq!(
+                site.metric(Daemon::Agent, "config_last_reload_successful"),
+                0
+            );
+            node.wait_for_heartbeats(2);
+            node.wait_for_newest("compute.heartbeat", what, |metadata| {
+                metadata["cluster"] == "blue"
+            });
+            node.process
+                .wait_for_log("keeping the previous configuration");
+            let log = node.log();
+            let mut words = words.iter().filter(|word| !word.starts_with("problems"));
+            assert!(words.all(|word| log.contains(word)), "{what}: {log}");
+            if config.is_dir() {
+                fs::remove_dir(&config).unwrap();
+            }
+            node.reload(&lines, &sources, "unchanged");
+            node.wait_until_ready();
+            assert_eq!(
+                site.metric(Daemon::Agent, "config_last_reload_successful"),
+                1
+            );
         }
     }
-    last
-}
 
-/// About half of the time, a poll is in progress when its publisher is removed.
-#[test]
-fn changing_publishers_loses_no_readings() {
-    const MOVES: usize = 30;
-    let site = Loopback::new();
-    let collector = site.collector();
-    let lines = compute("storage_server_address = 127.0.0.1, 127.0.0.2\nping_count = 6");
-    let gateway_source = source("gates", "0.5", "storage_connectivity, storage_gateway.*");
-    let sources = heartbeat_source() + &gateway_source;
-    let node = Node::start(&site, &lines, &sources);
-    let own = UdpSocket::bind((site.ip, 0)).unwrap();
-    own.set_nonblocking(true).unwrap();
-    let url = format!("udp://{}", own.local_addr().unwrap());
-    let mut ids = BTreeSet::new();
-    let mut last = 0;
-    for _ in 0..MOVES {
-        write_pipeline(&site, &sources, &sink("ha_sink", &[&url]));
-        node.hangup("applied");
-        let before = ids.len();
-        wait_for("a reading at the new destination", || {
-            last = last.max(receive_readings(&own, &mut ids));
-            (ids.len() > before).then_some(())
+    /// Opens a FIFO for writing, which blocks until there is a reader.
+    fn open_pipe(path: &Path) -> fs::File {
+        fs::OpenOptions::new().write(true).open(path).unwrap()
+    }
+
+    #[test]
+    fn blocked_config_read_delays_neither_polling_nor_shutdown() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let (lines, sources) = (compute("cluster = blue"), heartbeat_source());
+        let node = Node::start(&site, &lines, &sources);
+        let config = config_path(&site);
+        let hang = || {
+            fs::remove_file(&config).unwrap();
+            mkfifo(&config, Mode::S_IRWXU).unwrap();
+        };
+        hang();
+        node.process.signal(Signal::SIGHUP);
+        wait_for("the reload to begin", || {
+            node.log().contains("because=\"SIGHUP\"").then_some(())
         });
-        write_pipeline(&site, &sources, &sink("ha_sink", &[&site.url()]));
-        node.hangup("applied");
-    }
-    let series = format!("publisher=\"{url}\"");
-    wait_for("its series to be removed", || {
-        (!metrics(&site, Daemon::Agent).contains(&series)).then_some(())
-    });
-    node.wait_for_heartbeats(2);
-    node.process.terminate();
-    collector.terminate();
-    last = last.max(receive_readings(&own, &mut ids));
-    assert!(
-        ids.len() >= MOVES,
-        "{} readings at the new destination",
-        ids.len()
-    );
-    for row in query(&site.database(), "SELECT message_id FROM sample") {
-        ids.insert(row["message_id"].as_str().unwrap().to_owned());
-    }
-    let newest = format!("SELECT max(seq) FROM ha_observer WHERE observer = '{HOST}'");
-    last = last.max(site.number(&newest));
-    assert_eq!(
-        u64::try_from(ids.len()).unwrap(),
-        last,
-        "readings of {last}"
-    );
-}
+        node.wait_for_heartbeats(20);
+        node.wait_for_refusal(&["timed out after 10s"]);
+        assert_eq!(node.outcomes(), [0, 0, 1]);
+        let rounds = "rounds_missed_total{pollster=\"heartbeat\",source=\"beat\"}";
+        // A busy test machine may miss one or two polls; blocking on the file would miss a hundred.
+        let missed = site.metric(Daemon::Agent, rounds);
+        assert!(missed < 10, "{missed} rounds missed");
 
-#[test]
-fn reload_applies_a_new_secret_to_agent_and_collector() {
-    let site = Loopback::new();
-    let collector = site.collector_with("batch_size = 500");
-    let (mut lines, sources) = (compute(""), heartbeat_source());
-    let node = Node::start(&site, &lines, &sources);
-    node.wait_for_heartbeats(1);
-    let other = "another secret, long enough";
-    let old = fs::read_to_string(site.path("collector.conf")).unwrap();
-    write_atomically(&site.path("collector.conf"), &old.replace(SECRET, other));
-    hangup(&site, Daemon::Collector, &collector, "applied");
-    site.send(&signed_with(&reading("new", 1), "udp://test", other));
-    site.wait_for_samples("new", 1);
-    site.send(&signed_with(&reading("old", 1), "udp://test", SECRET));
-    wait_for("the old secret to be refused", || {
-        (site.messages("bad_signature") > 0).then_some(())
-    });
-    lines.more = format!("[publisher]\ntelemetry_secret = {other}\n");
-    node.reload(&lines, &sources, "applied");
-    node.wait_for_heartbeats(3);
-    assert_eq!(site.samples_of("old"), 0);
-    for log in [node.log(), collector.log()] {
-        assert!(log.contains("[publisher] telemetry_secret"), "{log}");
-        assert!(!log.contains(other) && !log.contains(SECRET), "{log}");
-    }
-}
+        // A new reload must read the replacement file, although the first reader is still blocked on the FIFO.
+        let pipe = site.path("pipe");
+        fs::rename(&config, &pipe).unwrap();
+        node.reload(&compute("cluster = red"), &sources, "applied");
+        node.wait_until_ready();
+        // Unblocking the first reader triggers another reload, so the original request is not lost.
+        write_config(&site, &compute("cluster = green"));
+        drop(open_pipe(&pipe));
+        node.wait_for_newest("compute.heartbeat", "the cluster", |metadata| {
+            metadata["cluster"] == "green"
+        });
 
-#[test]
-fn reload_applies_collector_options() {
-    const READINGS: u64 = 200;
-    let site = Loopback::new();
-    let collector = site.collector_with("batch_size = 500\nbatch_timeout = 0.5");
-    let send = |observer: &str| {
-        let before = site.readings("stored");
-        for seq in 1..=READINGS {
-            site.send(&signed_with(&reading(observer, seq), "udp://test", SECRET));
+        hang();
+        node.process.signal(Signal::SIGHUP);
+        wait_for("the reload to begin", || {
+            (node.log().matches("because=\"SIGHUP\"").count() == 3).then_some(())
+        });
+        let started = clock::now();
+        assert_eq!(node.process.terminate().code(), Some(0));
+        assert!(clock::now().duration_since(started) < DRAIN_LIMIT);
+    }
+
+    // ---------------------------------------------------------------- Signal timing
+
+    /// Whether a process has installed a SIGHUP handler.
+    fn catches_hangup(process: &Process) -> bool {
+        let status = fs::read_to_string(format!("/proc/{}/status", process.pid())).unwrap();
+        let mask = status
+            .lines()
+            .find_map(|line| line.strip_prefix("SigCgt:"))
+            .map(|mask| u64::from_str_radix(mask.trim(), 16).unwrap());
+        mask.is_some_and(|mask| mask & 1 == 1)
+    }
+
+    #[test]
+    fn sighup_during_startup_or_shutdown_is_not_fatal() {
+        let site = Loopback::new();
+        write_config(&site, &compute(""));
+        write_pipeline(&site, &heartbeat_source(), &sink("ha_sink", &[&site.url()]));
+        let config = config_path(&site);
+        let text = fs::read_to_string(&config).unwrap();
+        let pipe = site.path("pipe");
+        mkfifo(&pipe, Mode::S_IRWXU).unwrap();
+        fs::remove_file(&config).unwrap();
+        fs::rename(&pipe, &config).unwrap();
+        // The agent starts and blocks reading its configuration from the FIFO.
+        let process = Process::start(&mut agent(&site), &site.path("agent.log"));
+        wait_for("a handler", || catches_hangup(&process).then_some(()));
+        process.signal(Signal::SIGHUP);
+        let mut pipe = open_pipe(&config);
+        write_atomically(&config, &text);
+        pipe.write_all(text.as_bytes()).unwrap();
+        drop(pipe);
+        site.wait_for_health(Daemon::Agent);
+        wait_for("the reload that was asked for", || {
+            (outcomes(&site, Daemon::Agent) == [0, 1, 0]).then_some(())
+        });
+        let mut process = process;
+        process.signal(Signal::SIGTERM);
+        for _ in 0..20 {
+            if process.is_running() {
+                process.signal(Signal::SIGHUP);
+            }
         }
-        site.wait_for_samples(observer, READINGS);
-        wait_for("their batches to be counted", || {
-            (site.readings("stored") == before + READINGS).then_some(())
+        assert_eq!(process.wait().code(), Some(0));
+    }
+
+    #[test]
+    fn burst_of_sighups_applies_the_latest_configuration() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let node = Node::start(&site, &compute(""), &heartbeat_source());
+        for round in 0..200 {
+            write_config(&site, &compute(&format!("cluster = c{round}")));
+            node.process.signal(Signal::SIGHUP);
+        }
+        node.wait_for_newest("compute.heartbeat", "the last cluster", |metadata| {
+            metadata["cluster"] == "c199"
         });
-    };
-    let singles = || site.metric(Daemon::Collector, "batch_size_bucket{le=\"1\"}");
-    send("many");
-    assert!(singles() < READINGS / 2, "{} batches of one", singles());
-    site.collector_config("batch_size = 1\nudp_port = 1\n");
-    let config = fs::read_to_string(site.path("collector.conf")).unwrap();
-    // The port is set twice, and the later line wins.
-    assert!(config.contains("udp_port = 1\n"));
-    hangup(&site, Daemon::Collector, &collector, "applied");
-    let before = singles();
-    send("single");
-    assert_eq!(singles(), before + READINGS);
-    assert_eq!(site.metric(Daemon::Collector, "config_restart_pending"), 1);
-    collector.wait_for_log("option=\"[collector] udp_port\"");
-    write_atomically(
-        &site.path("collector.conf"),
-        "[collector]\nbatch_size = none\n",
-    );
-    hangup(&site, Daemon::Collector, &collector, "refused");
-    let (code, text) = site.get(Daemon::Collector, "/readyz").unwrap();
-    assert_eq!(code, 503);
-    assert!(
-        text.contains("collector.conf:2: [collector] batch_size"),
-        "{text}"
-    );
-    send("after");
+        let [applied, unchanged, refused] = node.outcomes();
+        assert_eq!(refused, 0);
+        assert!(applied + unchanged <= 200);
+    }
+
+    // ---------------------------------------------------------------- Applied changes
+
+    #[test]
+    fn restart_only_options_are_logged_and_not_applied() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let node = Node::start(&site, &compute(""), &heartbeat_source());
+        let before = fs::read_to_string(config_path(&site)).unwrap();
+        let after = before
+            .replace(&format!("host = {HOST}"), "host = other")
+            .replace("http_listen = ", "http_listen = 127.0.0.1:1 #")
+            .replace("state_path = ", "core_dumps = true\nstate_path = /nowhere");
+        let after = after.replace(
+            "http_listen = 127.0.0.1:1 #",
+            "http_listen = 127.0.0.1:1\n# ",
+        );
+        write_atomically(&config_path(&site), &after);
+        node.hangup("unchanged");
+        for option in [
+            "[DEFAULT] host",
+            "[DEFAULT] state_path",
+            "[DEFAULT] core_dumps",
+            "[agent] http_listen",
+        ] {
+            let line = format!("changed option requires a restart option=\"{option}\"");
+            node.process.wait_for_log(&line);
+        }
+        assert_eq!(site.metric(Daemon::Agent, "config_restart_pending"), 4);
+        node.wait_until_ready();
+        node.wait_for_heartbeats(2);
+        assert_eq!(
+            site.number("SELECT count(DISTINCT observer) FROM ha_state"),
+            1
+        );
+        write_atomically(&config_path(&site), &before);
+        node.hangup("unchanged");
+        assert_eq!(site.metric(Daemon::Agent, "config_restart_pending"), 0);
+    }
+
+    fn failures_of(site: &Loopback, resource: &str) -> u64 {
+        site.number(&format!("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id WHERE m.name = 'pollster.failed' AND r.resource_id = '{resource}'"))
+    }
+
+    fn has_state(site: &Loopback, meter: &str, resource: &str) -> Option<()> {
+        let sql = format!(
+            "SELECT count(*) FROM ha_state WHERE meter = '{meter}' AND resource_id = '{resource}'"
+        );
+        (site.number(&sql) == 1).then_some(())
+    }
+
+    #[test]
+    fn reload_applies_agent_options() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let gateway_source = source("gates", "1", "storage_connectivity, storage_gateway.*");
+        let sources = heartbeat_source() + &gateway_source;
+        let mut lines = compute("storage_server_address = 127.0.0.1");
+        let node = Node::start(&site, &lines, &sources);
+        let host = |name: &str| format!("{HOST}/{name}");
+        wait_for("the gateway", || {
+            has_state(&site, "storage_gateway.status", &host("127.0.0.1"))
+        });
+
+        // Change the gateways (one is a name that must be resolved), the tags and the ping count.
+        lines.compute = "ping_interval = 0.05\nstorage_server_address = 127.0.0.2, localhost\ncluster = red\nhost_tags = rack:r7\nping_count = 12\n".into();
+        node.reload(&lines, &sources, "applied");
+        for gateway in ["127.0.0.2", "localhost"] {
+            wait_for(gateway, || {
+                has_state(&site, "storage_gateway.status", &host(gateway))
+            });
+        }
+        for meter in ["compute.heartbeat", "storage_connectivity"] {
+            node.wait_for_newest(meter, "the tags", |metadata| {
+                metadata["cluster"] == "red"
+                    && metadata["rack"] == "r7"
+                    && metadata["user_metadata"]["rack"] == "r7"
+            });
+        }
+        // Only one of the twelve configured pings is sent, because it is answered. The other eleven are counted under
+        // `result="spared"`.
+        let spared = || {
+            let series = "probes_total{pollster=\"storage_connectivity\",result=\"spared\",source=\"gates\"}";
+            site.metric(Daemon::Agent, series)
+        };
+        let rounds = || {
+            let series = "rounds_total{pollster=\"storage_connectivity\",source=\"gates\"}";
+            site.metric(Daemon::Agent, series)
+        };
+        let (rounds_before, spared_before) = (rounds(), spared());
+        wait_for("three more rounds", || {
+            (rounds() >= rounds_before + 3).then_some(())
+        });
+        let more = spared() - spared_before;
+        assert!(more >= 2 * 2 * 11, "{more} were spared");
+
+        // Change the intervals and deselect the gateway meters.
+        let slow = source("beat", "30", "compute.heartbeat")
+            + &source("gates", "0.5", "storage_connectivity");
+        lines.compute = "storage_server_address = 127.0.0.2\nping_count = 1\n".into();
+        node.reload(&lines, &slow, "applied");
+        node.wait_for_newest("storage_connectivity", "the interval", |metadata| {
+            metadata["interval"] == 0.5 && metadata.get("cluster").is_none()
+        });
+        let status = "SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'storage_gateway.status'";
+        let stored = site.number(status);
+        // A longer interval takes effect only after the poll that was already scheduled. A shorter interval takes
+        // effect immediately.
+        node.wait_for_newest("compute.heartbeat", "the interval", |metadata| {
+            metadata["interval"] == 30.0
+        });
+        node.reload(
+            &lines,
+            &(heartbeat_source() + &source("gates", "0.5", "storage_connectivity")),
+            "applied",
+        );
+        node.wait_for_heartbeats(3);
+        assert_eq!(
+            site.number(status),
+            stored,
+            "the status meter is no longer selected"
+        );
+
+        // Change the log level.
+        assert!(!node.log().contains("round completed"));
+        lines.default = "debug = true".into();
+        node.reload(&lines, &sources, "applied");
+        wait_for("debug lines", || {
+            node.log().contains("round completed").then_some(())
+        });
+        lines.default = "verbose = false".into();
+        node.reload(&lines, &sources, "applied");
+
+        // Add a plug-in, change its command, and remove it.
+        let own =
+            |text: &str| format!("[plugins]\npollster = own nagios /bin/echo {text} | own=1\n");
+        let with_own = sources.clone() + &source("own", "0.2", "own, own.*");
+        lines.more = own("OK");
+        node.reload(&lines, &with_own, "applied");
+        wait_for("the plug-in", || has_state(&site, "own", HOST));
+        lines.more = "[plugins]\npollster = own nagios /no/such/program\n".into();
+        node.reload(&lines, &with_own, "applied");
+        wait_for("the missing one", || {
+            (failures_of(&site, &host("own")) > 0).then_some(())
+        });
+        lines.more.clear();
+        node.reload(&lines, &sources, "applied");
+        let series = site.get(Daemon::Agent, "/metrics").unwrap().1;
+        wait_until("its series to be removed", || {
+            match site.get(Daemon::Agent, "/metrics") {
+                Some((200, text)) if !text.contains("\"own\"") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        });
+        assert!(series.contains("\"beat\""));
+
+        // Switch libvirt from an unreachable URI to a working one.
+        let guests =
+            sources.clone() + &source("guests", "0.2", "instance.*, hypervisor.connectivity");
+        lines.compute = "libvirt_uri = qemu+unix:///system?socket=/no/such/socket".into();
+        node.reload(&lines, &guests, "applied");
+        wait_for("no libvirt", || {
+            (failures_of(&site, &host("instance.round")) > 0).then_some(())
+        });
+        lines.compute = "libvirt_uri = test:///default".into();
+        node.reload(&lines, &guests, "applied");
+        wait_for("libvirt", || {
+            has_state(&site, "hypervisor.connectivity", HOST)
+        });
+        wait_for("a round", || has_state(&site, "instance.round", HOST));
+    }
+
+    /// Adds the message IDs of the readings queued on a socket to `ids`, and returns their highest sequence number.
+    fn receive_readings(socket: &UdpSocket, ids: &mut BTreeSet<String>) -> u64 {
+        let mut buffer = [0; 65_536];
+        let mut last = 0;
+        while let Ok(length) = socket.recv(&mut buffer) {
+            let (messages, refusals) = ha_wire::receive(
+                &buffer[..length],
+                &ha_wire::Verifier::new(Secret::new(SECRET)),
+                ha_wire::Via::Anywhere,
+            );
+            assert!(refusals.is_empty());
+            for message in messages {
+                last = last.max(message.identity.unwrap().seq);
+                ids.insert(message.message_id);
+            }
+        }
+        last
+    }
+
+    /// About half of the time, a poll is in progress when its publisher is removed.
+    #[test]
+    fn changing_publishers_loses_no_readings() {
+        const MOVES: usize = 30;
+        let site = Loopback::new();
+        let collector = site.collector();
+        let lines = compute("storage_server_address = 127.0.0.1, 127.0.0.2\nping_count = 6");
+        let gateway_source = source("gates", "0.5", "storage_connectivity, storage_gateway.*");
+        let sources = heartbeat_source() + &gateway_source;
+        let node = Node::start(&site, &lines, &sources);
+        let own = UdpSocket::bind((site.ip, 0)).unwrap();
+        own.set_nonblocking(true).unwrap();
+        let url = format!("udp://{}", own.local_addr().unwrap());
+        let mut ids = BTreeSet::new();
+        let mut last = 0;
+        for _ in 0..MOVES {
+            write_pipeline(&site, &sources, &sink("ha_sink", &[&url]));
+            node.hangup("applied");
+            let before = ids.len();
+            wait_for("a reading at the new destination", || {
+                last = last.max(receive_readings(&own, &mut ids));
+                (ids.len() > before).then_some(())
+            });
+            write_pipeline(&site, &sources, &sink("ha_sink", &[&site.url()]));
+            node.hangup("applied");
+        }
+        let series = format!("publisher=\"{url}\"");
+        wait_for("its series to be removed", || {
+            (!metrics(&site, Daemon::Agent).contains(&series)).then_some(())
+        });
+        node.wait_for_heartbeats(2);
+        node.process.terminate();
+        collector.terminate();
+        last = last.max(receive_readings(&own, &mut ids));
+        assert!(
+            ids.len() >= MOVES,
+            "{} readings at the new destination",
+            ids.len()
+        );
+        for row in query(&site.database(), "SELECT message_id FROM sample") {
+            ids.insert(row["message_id"].as_str().unwrap().to_owned());
+        }
+        let newest = format!("SELECT max(seq) FROM ha_observer WHERE observer = '{HOST}'");
+        last = last.max(site.number(&newest));
+        assert_eq!(
+            u64::try_from(ids.len()).unwrap(),
+            last,
+            "readings of {last}"
+        );
+    }
+
+    #[test]
+    fn reload_applies_a_new_secret_to_agent_and_collector() {
+        let site = Loopback::new();
+        let collector = site.collector_with("batch_size = 500");
+        let (mut lines, sources) = (compute(""), heartbeat_source());
+        let node = Node::start(&site, &lines, &sources);
+        node.wait_for_heartbeats(1);
+        let other = "another secret, long enough";
+        let old = fs::read_to_string(site.path("collector.conf")).unwrap();
+        write_atomically(&site.path("collector.conf"), &old.replace(SECRET, other));
+        hangup(&site, Daemon::Collector, &collector, "applied");
+        site.send(&signed_with(&reading("new", 1), "udp://test", other));
+        site.wait_for_samples("new", 1);
+        site.send(&signed_with(&reading("old", 1), "udp://test", SECRET));
+        wait_for("the old secret to be refused", || {
+            (site.messages("bad_signature") > 0).then_some(())
+        });
+        lines.more = format!("[publisher]\ntelemetry_secret = {other}\n");
+        node.reload(&lines, &sources, "applied");
+        node.wait_for_heartbeats(3);
+        assert_eq!(site.samples_of("old"), 0);
+        for log in [node.log(), collector.log()] {
+            assert!(log.contains("[publisher] telemetry_secret"), "{log}");
+            assert!(!log.contains(other) && !log.contains(SECRET), "{log}");
+        }
+    }
+
+    #[test]
+    fn reload_applies_collector_options() {
+        const READINGS: u64 = 200;
+        let site = Loopback::new();
+        let collector = site.collector_with("batch_size = 500\nbatch_timeout = 0.5");
+        let send = |observer: &str| {
+            let before = site.readings("stored");
+            for seq in 1..=READINGS {
+                site.send(&signed_with(&reading(observer, seq), "udp://test", SECRET));
+            }
+            site.wait_for_samples(observer, READINGS);
+            wait_for("their batches to be counted", || {
+                (site.readings("stored") == before + READINGS).then_some(())
+            });
+        };
+        let singles = || site.metric(Daemon::Collector, "batch_size_bucket{le=\"1\"}");
+        send("many");
+        assert!(singles() < READINGS / 2, "{} batches of one", singles());
+        site.collector_config("batch_size = 1\nudp_port = 1\n");
+        let config = fs::read_to_string(site.path("collector.conf")).unwrap();
+        // The port is set twice, and the later line wins.
+        assert!(config.contains("udp_port = 1\n"));
+        hangup(&site, Daemon::Collector, &collector, "applied");
+        let before = singles();
+        send("single");
+        assert_eq!(singles(), before + READINGS);
+        assert_eq!(site.metric(Daemon::Collector, "config_restart_pending"), 1);
+        collector.wait_for_log("option=\"[collector] udp_port\"");
+        write_atomically(
+            &site.path("collector.conf"),
+            "[collector]\nbatch_size = none\n",
+        );
+        hangup(&site, Daemon::Collector, &collector, "refused");
+        let (code, text) = site.get(Daemon::Collector, "/readyz").unwrap();
+        assert_eq!(code, 503);
+        assert!(
+            text.contains("collector.conf:2: [collector] batch_size"),
+            "{text}"
+        );
+        send("after");
+    }
+
+    // ---------------------------------------------------------------- Reload on file change
+
+    #[test]
+    fn changed_pipeline_file_is_reloaded_without_a_signal() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let mut lines = compute("libvirt_uri = test:///default\ncluster = blue");
+        lines.default = "refresh_pipeline_cfg = true\npipeline_polling_interval = 1".into();
+        let node = Node::start(&site, &lines, &heartbeat_source());
+        let wait_for_outcomes = |expected: [u64; 3]| {
+            wait_until("a reload", || match node.outcomes() {
+                seen if seen == expected => Ok(()),
+                other => Err(format!("{other:?}, expected {expected:?}")),
+            });
+        };
+        let pipeline = pipeline_path(&site);
+        let good = fs::read_to_string(&pipeline).unwrap();
+        // A change to the main file triggers no reload, but is picked up when the pipeline changes.
+        write_config(
+            &site,
+            &Lines {
+                compute: "cluster = red".into(),
+                ..lines.clone()
+            },
+        );
+        node.wait_for_heartbeats(25);
+        assert_eq!(
+            node.outcomes(),
+            [0, 0, 0],
+            "nothing has changed in the pipeline"
+        );
+        write_pipeline(
+            &site,
+            &(heartbeat_source() + &source("v", "0.5", "hypervisor.connectivity")),
+            &sink("ha_sink", &[&site.url()]),
+        );
+        wait_for_outcomes([1, 0, 0]);
+        wait_for("the new source", || {
+            site.get(Daemon::Agent, "/metrics")?
+                .1
+                .contains("source=\"v\"")
+                .then_some(())
+        });
+        node.wait_for_newest("compute.heartbeat", "the cluster", |metadata| {
+            metadata["cluster"] == "red"
+        });
+        // A half-written file is rejected once, and retried only after it changes again.
+        fs::write(&pipeline, &good[..good.len() / 2]).unwrap();
+        wait_for_outcomes([1, 0, 1]);
+        node.wait_for_refusal(&["pipeline_ha.yaml"]);
+        node.wait_for_heartbeats(25);
+        assert_eq!(
+            node.outcomes(),
+            [1, 0, 1],
+            "an unchanged invalid file is not retried"
+        );
+        fs::remove_file(&pipeline).unwrap();
+        wait_for_outcomes([1, 0, 2]);
+        node.wait_for_heartbeats(25);
+        assert_eq!(node.outcomes(), [1, 0, 2], "a missing file is not retried");
+        fs::write(&pipeline, &good).unwrap();
+        wait_for_outcomes([2, 0, 2]);
+        node.wait_until_ready();
+    }
+
+    // ---------------------------------------------------------------- The standalone
+
+    #[test]
+    fn standalone_reloads_both_agent_and_collector() {
+        let site = Loopback::new();
+        write_config(&site, &compute("storage_server_address = 127.0.0.1"));
+        write_pipeline(&site, &heartbeat_source(), &sink("ha_sink", &[&site.url()]));
+        let mut command = Command::new(program("ceilometer-ha-standalone"));
+        command.arg("--config-file").arg(config_path(&site));
+        command.envs(site.environment());
+        let standalone = Process::start(&mut command, &site.path("standalone.out"));
+        for daemon in [Daemon::Agent, Daemon::Collector] {
+            site.wait_for_health(daemon);
+        }
+        let mut lines = compute("cluster = red");
+        lines.more = "[collector]\nbatch_size = 1\n[publisher]\ntelemetry_secret = another secret, long enough\n".into();
+        write_config(&site, &lines);
+        hangup(&site, Daemon::Agent, &standalone, "applied");
+        assert_eq!(outcomes(&site, Daemon::Collector), [1, 0, 0]);
+        let database = site.path("agent/ceilometer_ha.sqlite");
+        wait_for("a heartbeat with another secret", || {
+            let sql = "SELECT metadata FROM ha_state WHERE meter = 'compute.heartbeat'";
+            let row = query(&database, sql).pop()?;
+            row["metadata"].as_str()?.contains("red").then_some(())
+        });
+        write_atomically(&config_path(&site), "[compute]\nping_count = four\n");
+        hangup(&site, Daemon::Agent, &standalone, "refused");
+        for daemon in [Daemon::Agent, Daemon::Collector] {
+            assert_eq!(site.get(daemon, "/readyz").unwrap().0, 503);
+        }
+        assert_eq!(standalone.terminate().code(), Some(0));
+    }
 }
 
-// ---------------------------------------------------------------- Reload on file change
+mod slow {
+    use super::*;
 
-#[test]
-fn changed_pipeline_file_is_reloaded_without_a_signal() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let mut lines = compute("libvirt_uri = test:///default\ncluster = blue");
-    lines.default = "refresh_pipeline_cfg = true\npipeline_polling_interval = 1".into();
-    let node = Node::start(&site, &lines, &heartbeat_source());
-    let wait_for_outcomes = |expected: [u64; 3]| {
-        wait_until("a reload", || match node.outcomes() {
-            seen if seen == expected => Ok(()),
-            other => Err(format!("{other:?}, expected {expected:?}")),
-        });
-    };
-    let pipeline = pipeline_path(&site);
-    let good = fs::read_to_string(&pipeline).unwrap();
-    // A change to the main file triggers no reload, but is picked up when the pipeline changes.
-    write_config(
-        &site,
-        &Lines {
-            compute: "cluster = red".into(),
-            ..lines.clone()
-        },
-    );
-    node.wait_for_heartbeats(25);
-    assert_eq!(
-        node.outcomes(),
-        [0, 0, 0],
-        "nothing has changed in the pipeline"
-    );
-    write_pipeline(
-        &site,
-        &(heartbeat_source() + &source("v", "0.5", "hypervisor.connectivity")),
-        &sink("ha_sink", &[&site.url()]),
-    );
-    wait_for_outcomes([1, 0, 0]);
-    wait_for("the new source", || {
-        site.get(Daemon::Agent, "/metrics")?
-            .1
-            .contains("source=\"v\"")
-            .then_some(())
-    });
-    node.wait_for_newest("compute.heartbeat", "the cluster", |metadata| {
-        metadata["cluster"] == "red"
-    });
-    // A half-written file is rejected once, and retried only after it changes again.
-    fs::write(&pipeline, &good[..good.len() / 2]).unwrap();
-    wait_for_outcomes([1, 0, 1]);
-    node.wait_for_refusal(&["pipeline_ha.yaml"]);
-    node.wait_for_heartbeats(25);
-    assert_eq!(
-        node.outcomes(),
-        [1, 0, 1],
-        "an unchanged invalid file is not retried"
-    );
-    fs::remove_file(&pipeline).unwrap();
-    wait_for_outcomes([1, 0, 2]);
-    node.wait_for_heartbeats(25);
-    assert_eq!(node.outcomes(), [1, 0, 2], "a missing file is not retried");
-    fs::write(&pipeline, &good).unwrap();
-    wait_for_outcomes([2, 0, 2]);
-    node.wait_until_ready();
-}
-
-// ---------------------------------------------------------------- The standalone
-
-#[test]
-fn standalone_reloads_both_agent_and_collector() {
-    let site = Loopback::new();
-    write_config(&site, &compute("storage_server_address = 127.0.0.1"));
-    write_pipeline(&site, &heartbeat_source(), &sink("ha_sink", &[&site.url()]));
-    let mut command = Command::new(program("ceilometer-ha-standalone"));
-    command.arg("--config-file").arg(config_path(&site));
-    command.envs(site.environment());
-    let standalone = Process::start(&mut command, &site.path("standalone.out"));
-    for daemon in [Daemon::Agent, Daemon::Collector] {
-        site.wait_for_health(daemon);
+    /// Resident kilobytes, threads and open descriptors of a process.
+    fn resource_usage(process: &Process) -> (u64, usize, usize) {
+        let directory = PathBuf::from(format!("/proc/{}", process.pid()));
+        let count = |name: &str| fs::read_dir(directory.join(name)).unwrap().count();
+        (process.status("VmRSS"), count("task"), count("fd"))
     }
-    let mut lines = compute("cluster = red");
-    lines.more = "[collector]\nbatch_size = 1\n[publisher]\ntelemetry_secret = another secret, long enough\n".into();
-    write_config(&site, &lines);
-    hangup(&site, Daemon::Agent, &standalone, "applied");
-    assert_eq!(outcomes(&site, Daemon::Collector), [1, 0, 0]);
-    let database = site.path("agent/ceilometer_ha.sqlite");
-    wait_for("a heartbeat with another secret", || {
-        let sql = "SELECT metadata FROM ha_state WHERE meter = 'compute.heartbeat'";
-        let row = query(&database, sql).pop()?;
-        row["metadata"].as_str()?.contains("red").then_some(())
-    });
-    write_atomically(&config_path(&site), "[compute]\nping_count = four\n");
-    hangup(&site, Daemon::Agent, &standalone, "refused");
-    for daemon in [Daemon::Agent, Daemon::Collector] {
-        assert_eq!(site.get(daemon, "/readyz").unwrap().0, 503);
+
+    #[test]
+    fn thousand_reloads_leak_no_memory_threads_or_descriptors() {
+        const WARM_UP: usize = 100;
+        const RELOADS: usize = 1000;
+        /// Allowance for allocator fragmentation.
+        const GROWTH_KB: u64 = 4096;
+        /// Allowance for the threads or descriptors of a poll in progress.
+        const IN_PROGRESS_ALLOWANCE: usize = 4;
+        let site = Loopback::new();
+        let lines = compute("libvirt_uri = test:///default\nstorage_server_address = 127.0.0.1");
+        let node = Node::start(&site, &lines, &heartbeat_source());
+        let baseline = resource_usage(&node.process);
+        let once = |round: usize| {
+            // Use new source and sink names for each reload, so that a leak of per-name state becomes visible.
+            let (port, name) = (20_000 + round, format!("extra{round}"));
+            let meters = "instance, instance.*, hypervisor.connectivity, storage_connectivity, cpu";
+            let sources = heartbeat_source() + &source_to(&name, "0.02", meters, &name);
+            let url = format!("udp://{}:{port}", site.ip);
+            let sinks = sink("ha_sink", &[&site.url()]) + &sink(&name, &[&url]);
+            write_pipeline(&site, &sources, &sinks);
+            node.hangup("applied");
+        };
+        let settle = || {
+            node.reload(&lines, &heartbeat_source(), "applied");
+            wait_until(
+                "the removed source's threads to exit",
+                || match resource_usage(&node.process) {
+                    (_, threads, _) if threads <= baseline.1 + 1 => Ok(()),
+                    other => Err(format!("{other:?}, at first {baseline:?}")),
+                },
+            );
+            resource_usage(&node.process)
+        };
+        (0..WARM_UP).for_each(once);
+        let before = settle();
+        (WARM_UP..WARM_UP + RELOADS).for_each(once);
+        let after = settle();
+        println!("bare {baseline:?}, warm {before:?}, after {RELOADS} more {after:?}");
+        let grew = [
+            after.0 > before.0 + GROWTH_KB,
+            after.1 > before.1 + IN_PROGRESS_ALLOWANCE,
+            after.2 > before.2 + IN_PROGRESS_ALLOWANCE,
+        ];
+        assert_eq!(grew, [false; 3], "{before:?} became {after:?}");
+        let text = site.get(Daemon::Agent, "/metrics").unwrap().1;
+        assert!(!text.contains("extra"), "{text}");
+        assert!(!text.contains(":20"), "{text}");
     }
-    assert_eq!(standalone.terminate().code(), Some(0));
 }

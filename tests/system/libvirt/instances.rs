@@ -586,35 +586,39 @@ fn an_instance_is_stored_with_its_owner_and_the_tags_of_its_node() {
     node.assert_all_agree(&site);
 }
 
-#[test]
-fn latest_reading_matches_libvirt_after_concurrent_changes() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let names: Vec<String> = (1..=20).map(|number| format!("guest-{number}")).collect();
-    let guests: Vec<Guest> = names.iter().map(|name| Guest::idle(name)).collect();
-    let mut node = Node::new(&site, HOST, &guests, &[]);
-    // Run three virsh clients concurrently, each acting on all guests.
-    let mut clients: Vec<Process> = ["suspend", "resume", "reset"]
-        .iter()
-        .map(|what| {
-            let each = names.iter().map(|name| format!("{what} {name}"));
-            let all: Vec<String> = each.collect();
-            let mut command: Command = node.libvirt.virsh_command(&[&all.join("; ")]);
-            Process::start(&mut command, &node.libvirt.path(&format!("{what}.log")))
-        })
-        .collect();
-    for name in &names[..7] {
-        node.libvirt.kill_qemu(name);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn latest_reading_matches_libvirt_after_concurrent_changes() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let names: Vec<String> = (1..=20).map(|number| format!("guest-{number}")).collect();
+        let guests: Vec<Guest> = names.iter().map(|name| Guest::idle(name)).collect();
+        let mut node = Node::new(&site, HOST, &guests, &[]);
+        // Run three virsh clients concurrently, each acting on all guests.
+        let mut clients: Vec<Process> = ["suspend", "resume", "reset"]
+            .iter()
+            .map(|what| {
+                let each = names.iter().map(|name| format!("{what} {name}"));
+                let all: Vec<String> = each.collect();
+                let mut command: Command = node.libvirt.virsh_command(&[&all.join("; ")]);
+                Process::start(&mut command, &node.libvirt.path(&format!("{what}.log")))
+            })
+            .collect();
+        for name in &names[..7] {
+            node.libvirt.kill_qemu(name);
+        }
+        for client in &mut clients {
+            // Ignore the exit status: commands fail for guests that were already killed.
+            client.wait();
+        }
+        for name in &names[7..10] {
+            node.libvirt.destroy(name);
+        }
+        for name in &names[..7] {
+            node.libvirt.wait_for_state(name, "shut off (crashed)");
+        }
+        node.assert_all_agree(&site);
     }
-    for client in &mut clients {
-        // Ignore the exit status: commands fail for guests that were already killed.
-        client.wait();
-    }
-    for name in &names[7..10] {
-        node.libvirt.destroy(name);
-    }
-    for name in &names[..7] {
-        node.libvirt.wait_for_state(name, "shut off (crashed)");
-    }
-    node.assert_all_agree(&site);
 }

@@ -59,43 +59,51 @@ fn resident() -> u64 {
     pages * 4096
 }
 
-#[test]
-fn one_poll_reports_all_500_domains() {
-    let directory = tempfile::tempdir().unwrap();
-    let uri = domains(&directory.path().join("node.xml"), 500);
-    let mut instances = Instances::new(&context(&uri));
-    let samples = poll(&mut instances);
-    let of = |meter| samples.iter().filter(move |sample| sample.meter == meter);
-    assert_eq!(of(meters::INSTANCE_STATE).count(), 500);
-    assert_eq!(of(meters::INSTANCE).count(), 500);
-    assert_eq!(of(meters::POLLSTER_FAILED).count(), 0);
-    let round = samples.last().unwrap();
-    assert_eq!(round.meter, meters::INSTANCE_ROUND);
-    assert_eq!(round.volume, Volume::Int(500));
-    assert!(of(meters::INSTANCE_STATE).all(|sample| sample.volume == Volume::Int(1)));
-    let mut hypervisor = Hypervisor::new(&context(&uri));
-    let samples = poll(&mut hypervisor);
-    assert_eq!(samples[0].meter, meters::HYPERVISOR_CONNECTIVITY);
-    assert_eq!(samples[0].volume, Volume::Int(1));
+mod quick {
+    use super::*;
+
+    #[test]
+    fn one_poll_reports_all_500_domains() {
+        let directory = tempfile::tempdir().unwrap();
+        let uri = domains(&directory.path().join("node.xml"), 500);
+        let mut instances = Instances::new(&context(&uri));
+        let samples = poll(&mut instances);
+        let of = |meter| samples.iter().filter(move |sample| sample.meter == meter);
+        assert_eq!(of(meters::INSTANCE_STATE).count(), 500);
+        assert_eq!(of(meters::INSTANCE).count(), 500);
+        assert_eq!(of(meters::POLLSTER_FAILED).count(), 0);
+        let round = samples.last().unwrap();
+        assert_eq!(round.meter, meters::INSTANCE_ROUND);
+        assert_eq!(round.volume, Volume::Int(500));
+        assert!(of(meters::INSTANCE_STATE).all(|sample| sample.volume == Volume::Int(1)));
+        let mut hypervisor = Hypervisor::new(&context(&uri));
+        let samples = poll(&mut hypervisor);
+        assert_eq!(samples[0].meter, meters::HYPERVISOR_CONNECTIVITY);
+        assert_eq!(samples[0].volume, Volume::Int(1));
+    }
 }
 
-#[test]
-fn ten_thousand_polls_leak_no_memory() {
-    let directory = tempfile::tempdir().unwrap();
-    let uri = domains(&directory.path().join("node.xml"), 20);
-    let mut instances = Instances::new(&context(&uri));
-    let mut hypervisor = Hypervisor::new(&context(&uri));
-    let mut rounds = |count: u32| {
-        for _ in 0..count {
-            assert_eq!(poll(&mut instances).last().unwrap().volume, Volume::Int(20));
-            assert_eq!(poll(&mut hypervisor)[0].volume, Volume::Int(1));
-        }
-    };
-    // Warm up, so that one-off allocations are not counted.
-    rounds(1000);
-    let before = resident();
-    rounds(10_000);
-    let grown = resident().saturating_sub(before);
-    // Leaking one record per domain and poll would add over 60 MB.
-    assert!(grown < 2 << 20, "{grown} bytes more than before");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn ten_thousand_polls_leak_no_memory() {
+        let directory = tempfile::tempdir().unwrap();
+        let uri = domains(&directory.path().join("node.xml"), 20);
+        let mut instances = Instances::new(&context(&uri));
+        let mut hypervisor = Hypervisor::new(&context(&uri));
+        let mut rounds = |count: u32| {
+            for _ in 0..count {
+                assert_eq!(poll(&mut instances).last().unwrap().volume, Volume::Int(20));
+                assert_eq!(poll(&mut hypervisor)[0].volume, Volume::Int(1));
+            }
+        };
+        // Warm up, so that one-off allocations are not counted.
+        rounds(1000);
+        let before = resident();
+        rounds(10_000);
+        let grown = resident().saturating_sub(before);
+        // Leaking one record per domain and poll would add over 60 MB.
+        assert!(grown < 2 << 20, "{grown} bytes more than before");
+    }
 }

@@ -71,37 +71,6 @@ fn aliases_maintenance_and_the_documented_query_work_on_mariadb() {
 }
 
 #[test]
-fn blocking_udp_on_both_controllers_does_not_mark_nodes_as_silent() {
-    let mut cloud = NamespaceFleet::new(4, 2).start();
-    let firewall = |cloud: &NamespaceFleet, action: &str| {
-        for controller in ["ctl-1", "ctl-2"] {
-            cloud.inside(
-                controller,
-                &format!("iptables {action} INPUT -i mg -p udp -j DROP"),
-            );
-        }
-    };
-    firewall(&cloud, "-A");
-    cloud.assert_for(9, |status| missing_hosts(status).is_empty());
-    cloud.wait_for_problem("collector_deaf");
-    assert_eq!(cloud.compute_ha(&["status", "--problems"]).0, Some(3));
-
-    cloud.power_off("node-2");
-    firewall(&cloud, "-D");
-    cloud.wait_for_status(
-        "only the node that died meanwhile to be missing",
-        |status| {
-            let missing = missing_hosts(status);
-            assert!(
-                missing.iter().all(|it| it.ends_with("node-2")),
-                "{missing:?}"
-            );
-            missing == ["host_dead node-2"]
-        },
-    );
-}
-
-#[test]
 fn node_that_also_runs_a_collector_is_reported_dead_in_a_two_node_cloud() {
     let mut cloud = NamespaceFleet::new(2, 0).start();
     // Make node-1's own collector the last one to store its readings.
@@ -228,4 +197,39 @@ fn probes_under_a_host_alias_count_for_the_same_host() {
         code == Some(0) && events.contains("node-1 stopped reporting"),
         "{events}"
     );
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn blocking_udp_on_both_controllers_does_not_mark_nodes_as_silent() {
+        let mut cloud = NamespaceFleet::new(4, 2).start();
+        let firewall = |cloud: &NamespaceFleet, action: &str| {
+            for controller in ["ctl-1", "ctl-2"] {
+                cloud.inside(
+                    controller,
+                    &format!("iptables {action} INPUT -i mg -p udp -j DROP"),
+                );
+            }
+        };
+        firewall(&cloud, "-A");
+        cloud.assert_for(9, |status| missing_hosts(status).is_empty());
+        cloud.wait_for_problem("collector_deaf");
+        assert_eq!(cloud.compute_ha(&["status", "--problems"]).0, Some(3));
+
+        cloud.power_off("node-2");
+        firewall(&cloud, "-D");
+        cloud.wait_for_status(
+            "only the node that died meanwhile to be missing",
+            |status| {
+                let missing = missing_hosts(status);
+                assert!(
+                    missing.iter().all(|it| it.ends_with("node-2")),
+                    "{missing:?}"
+                );
+                missing == ["host_dead node-2"]
+            },
+        );
+    }
 }

@@ -207,43 +207,6 @@ fn heartbeat_age(lab: &OneNode) -> Option<f64> {
     lab.node()?["heartbeat"]["age_seconds"].as_f64()
 }
 
-#[test]
-fn paused_agent_is_not_a_storage_loss() {
-    let lab = OneNode::new();
-    let _collector = lab.collector();
-    let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
-    lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
-    // Repeat, so that the pauses hit different phases of a round.
-    for _ in 0..3 {
-        agent.signal(Signal::SIGSTOP);
-        wait_for("five seconds without a heartbeat", || {
-            heartbeat_age(&lab).filter(|age| *age > 5.0)
-        });
-        let node = lab.wait_for_node("it to be silent", |node| {
-            node["storage"]["reason"] == "silent"
-        });
-        assert_eq!(verdict(&node), "unknown", "and not lost");
-        agent.signal(Signal::SIGCONT);
-        lab.wait_for_node("storage to be reached again", |node| {
-            verdict(node) == "reachable"
-        });
-        lab.wait_for_rounds(2);
-    }
-    assert_storage_never_lost(&lab);
-    agent.wait_for_log("rounds skipped");
-    let metrics = lab.inside("node", "curl -s http://127.0.0.1:9180/metrics");
-    let missed = metrics
-        .lines()
-        .find(|line| {
-            line.starts_with("ceilometer_ha_rounds_missed_total") && line.contains("storage")
-        })
-        .unwrap();
-    assert!(
-        missed.rsplit(' ').next().unwrap().parse::<f64>().unwrap() >= 9.0,
-        "{missed}"
-    );
-}
-
 /// If the process is paused during a round, the round's results are discarded, regardless of any replies.
 #[test]
 fn process_pause_during_a_round_discards_its_results() {
@@ -274,76 +237,6 @@ fn process_pause_during_a_round_discards_its_results() {
         let (failed, reason) = lab.failures().pop()?;
         let expected = format!("{HOST}/storage_connectivity");
         (failed == expected && reason == "timers_late").then_some(())
-    });
-    assert_storage_never_lost(&lab);
-}
-
-/// A cgroup (v1 or v2, as available) that limits a process to a thousandth of a core.
-struct Starved {
-    folder: std::path::PathBuf,
-}
-
-impl Starved {
-    fn new(pid: u32) -> Self {
-        let name = format!("ceilometer-ha-test-{pid}");
-        let v1 = std::path::Path::new("/sys/fs/cgroup/cpu");
-        let folder = if v1.is_dir() {
-            v1.join(name)
-        } else {
-            std::path::Path::new("/sys/fs/cgroup").join(name)
-        };
-        fs::create_dir(&folder).expect("make a control group");
-        if v1.is_dir() {
-            fs::write(folder.join("cpu.cfs_period_us"), "1000000").unwrap();
-            fs::write(folder.join("cpu.cfs_quota_us"), "1000").unwrap();
-        } else {
-            fs::write(folder.join("cpu.max"), "1000 1000000")
-                .expect("limit the control group's CPU");
-        }
-        fs::write(folder.join("cgroup.procs"), pid.to_string()).unwrap();
-        Starved { folder }
-    }
-
-    fn end(&self) {
-        for pid in fs::read_to_string(self.folder.join("cgroup.procs"))
-            .unwrap()
-            .lines()
-        {
-            fs::write(self.folder.parent().unwrap().join("cgroup.procs"), pid).unwrap();
-        }
-    }
-}
-
-impl Drop for Starved {
-    fn drop(&mut self) {
-        self.end();
-        let _ = fs::remove_dir(&self.folder);
-    }
-}
-
-#[test]
-fn cpu_starvation_is_not_a_storage_loss() {
-    let lab = OneNode::new();
-    let _collector = lab.collector();
-    // CPU quotas do not apply to real-time threads.
-    let ordinary = "[DEFAULT]\nrealtime_scheduling = false";
-    let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()).compute(ordinary));
-    lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
-    // Silence one gateway, because a fully answered round ends before it can be late.
-    lab.silence("gw2", true);
-    let starved = Starved::new(agent.pid());
-    wait_for("rounds that ran late", || {
-        lab.failures()
-            .contains(&(
-                format!("{HOST}/storage_connectivity"),
-                "timers_late".to_owned(),
-            ))
-            .then_some(())
-    });
-    lab.wait_for_rounds(2);
-    starved.end();
-    lab.wait_for_node("storage to be reached again", |node| {
-        verdict(node) == "reachable"
     });
     assert_storage_never_lost(&lab);
 }
@@ -546,29 +439,141 @@ fn collector_keeps_receiving_and_loses_no_readings_while_database_is_locked() {
     });
 }
 
-/// Uses the default ICMP rate limit of one error per second. A closed port gives "connection refused", and a missing
-/// host "no route to host".
-#[test]
-fn readyz_reports_an_unreachable_collector_until_it_recovers() {
-    let lab = OneNode::new();
-    lab.inside("ctl", "sysctl -qw net.ipv4.icmp_ratelimit=1000");
-    let _agent = lab.agent(&AgentConfig {
-        interval: "0.25",
-        ..AgentConfig::new(&Family::V4.gateways())
-    });
-    let expect_unready = |error: &str| {
-        wait_until(error, || {
-            let troubles = lab.inside("node", "curl -s http://127.0.0.1:9180/readyz || true");
-            let is_reported = troubles.contains("has been unreachable") && troubles.contains(error);
-            is_reported.then_some(()).ok_or(troubles)
+mod slow {
+    use super::*;
+
+    #[test]
+    fn paused_agent_is_not_a_storage_loss() {
+        let lab = OneNode::new();
+        let _collector = lab.collector();
+        let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));
+        lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
+        // Repeat, so that the pauses hit different phases of a round.
+        for _ in 0..3 {
+            agent.signal(Signal::SIGSTOP);
+            wait_for("five seconds without a heartbeat", || {
+                heartbeat_age(&lab).filter(|age| *age > 5.0)
+            });
+            let node = lab.wait_for_node("it to be silent", |node| {
+                node["storage"]["reason"] == "silent"
+            });
+            assert_eq!(verdict(&node), "unknown", "and not lost");
+            agent.signal(Signal::SIGCONT);
+            lab.wait_for_node("storage to be reached again", |node| {
+                verdict(node) == "reachable"
+            });
+            lab.wait_for_rounds(2);
+        }
+        assert_storage_never_lost(&lab);
+        agent.wait_for_log("rounds skipped");
+        let metrics = lab.inside("node", "curl -s http://127.0.0.1:9180/metrics");
+        let missed = metrics
+            .lines()
+            .find(|line| {
+                line.starts_with("ceilometer_ha_rounds_missed_total") && line.contains("storage")
+            })
+            .unwrap();
+        assert!(
+            missed.rsplit(' ').next().unwrap().parse::<f64>().unwrap() >= 9.0,
+            "{missed}"
+        );
+    }
+
+    /// A cgroup (v1 or v2, as available) that limits a process to a thousandth of a core.
+    struct Starved {
+        folder: std::path::PathBuf,
+    }
+
+    impl Starved {
+        fn new(pid: u32) -> Self {
+            let name = format!("ceilometer-ha-test-{pid}");
+            let v1 = std::path::Path::new("/sys/fs/cgroup/cpu");
+            let folder = if v1.is_dir() {
+                v1.join(name)
+            } else {
+                std::path::Path::new("/sys/fs/cgroup").join(name)
+            };
+            fs::create_dir(&folder).expect("make a control group");
+            if v1.is_dir() {
+                fs::write(folder.join("cpu.cfs_period_us"), "1000000").unwrap();
+                fs::write(folder.join("cpu.cfs_quota_us"), "1000").unwrap();
+            } else {
+                fs::write(folder.join("cpu.max"), "1000 1000000")
+                    .expect("limit the control group's CPU");
+            }
+            fs::write(folder.join("cgroup.procs"), pid.to_string()).unwrap();
+            Starved { folder }
+        }
+
+        fn end(&self) {
+            for pid in fs::read_to_string(self.folder.join("cgroup.procs"))
+                .unwrap()
+                .lines()
+            {
+                fs::write(self.folder.parent().unwrap().join("cgroup.procs"), pid).unwrap();
+            }
+        }
+    }
+
+    impl Drop for Starved {
+        fn drop(&mut self) {
+            self.end();
+            let _ = fs::remove_dir(&self.folder);
+        }
+    }
+
+    #[test]
+    fn cpu_starvation_is_not_a_storage_loss() {
+        let lab = OneNode::new();
+        let _collector = lab.collector();
+        // CPU quotas do not apply to real-time threads.
+        let ordinary = "[DEFAULT]\nrealtime_scheduling = false";
+        let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()).compute(ordinary));
+        lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
+        // Silence one gateway, because a fully answered round ends before it can be late.
+        lab.silence("gw2", true);
+        let starved = Starved::new(agent.pid());
+        wait_for("rounds that ran late", || {
+            lab.failures()
+                .contains(&(
+                    format!("{HOST}/storage_connectivity"),
+                    "timers_late".to_owned(),
+                ))
+                .then_some(())
         });
-    };
-    expect_unready("Connection refused");
-    let _collector = lab.collector();
-    wait_for("the agent to be ready", || {
-        (lab.inside("node", "curl -s http://127.0.0.1:9180/readyz") == "ok\n").then_some(())
-    });
-    lab.inside("ctl", "ip addr del 10.77.2.1/24 dev mg0");
-    lab.inside("node", "ip neigh flush dev mg0");
-    expect_unready("No route to host");
+        lab.wait_for_rounds(2);
+        starved.end();
+        lab.wait_for_node("storage to be reached again", |node| {
+            verdict(node) == "reachable"
+        });
+        assert_storage_never_lost(&lab);
+    }
+
+    /// Uses the default ICMP rate limit of one error per second. A closed port gives "connection refused", and a
+    /// missing host "no route to host".
+    #[test]
+    fn readyz_reports_an_unreachable_collector_until_it_recovers() {
+        let lab = OneNode::new();
+        lab.inside("ctl", "sysctl -qw net.ipv4.icmp_ratelimit=1000");
+        let _agent = lab.agent(&AgentConfig {
+            interval: "0.25",
+            ..AgentConfig::new(&Family::V4.gateways())
+        });
+        let expect_unready = |error: &str| {
+            wait_until(error, || {
+                let troubles = lab.inside("node", "curl -s http://127.0.0.1:9180/readyz || true");
+                let is_reported =
+                    troubles.contains("has been unreachable") && troubles.contains(error);
+                is_reported.then_some(()).ok_or(troubles)
+            });
+        };
+        expect_unready("Connection refused");
+        let _collector = lab.collector();
+        wait_for("the agent to be ready", || {
+            (lab.inside("node", "curl -s http://127.0.0.1:9180/readyz") == "ok\n").then_some(())
+        });
+        lab.inside("ctl", "ip addr del 10.77.2.1/24 dev mg0");
+        lab.inside("node", "ip neigh flush dev mg0");
+        expect_unready("No route to host");
+    }
 }

@@ -33,39 +33,6 @@ fn children(process: &Process) -> Vec<i32> {
 }
 
 #[test]
-fn a_hung_or_failing_mount_is_lost_and_a_replaced_one_recovers() {
-    let lab = OneNode::new();
-    let mut mount = HangingMount::at(&lab.path("mnt"));
-    let (config, name) = probing(&lab, "");
-    let _collector = lab.collector();
-    // Start the agent without its own mount namespace, so that it sees later mounts.
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", lab.network("node").display()));
-    command.arg(program("ceilometer-polling-ha"));
-    command.arg("--config-file").arg(lab.agent_config(&config));
-    let agent = Process::start(&mut command, &lab.path("agent.log"));
-    wait_until_up(&lab, &[&name]);
-
-    expect_loss(&lab, "hung", &json!(["*"]), || mount.freeze());
-    agent.wait_for_log("read timed out");
-    mount.thaw();
-    wait_until_up(&lab, &[&name]);
-
-    // The read on the old mount never returns.
-    expect_loss(&lab, "hung again", &json!(["*"]), || mount.freeze());
-    mount.unmount();
-    fs::write(lab.path("mnt/probe"), [2; 4096]).unwrap();
-    agent.wait_for_log("its file system is not mounted");
-    fs::remove_file(lab.path("mnt/probe")).unwrap();
-    let replacement = HangingMount::at(&lab.path("mnt"));
-    wait_until_up(&lab, &[&name]);
-
-    expect_loss(&lab, "crashed", &json!(["*"]), || replacement.crash());
-    agent.wait_for_log("not connected");
-    assert_eq!(children(&agent).len(), 1);
-}
-
-#[test]
 fn path_probe_reports_unknown_on_local_faults() {
     let lab = OneNode::new();
     let mount = HangingMount::at(&lab.path("mnt"));
@@ -162,6 +129,43 @@ fn the_standalone_program_probes_paths() {
     });
     mount.freeze();
     standalone.wait_for_log("read timed out");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_hung_or_failing_mount_is_lost_and_a_replaced_one_recovers() {
+        let lab = OneNode::new();
+        let mut mount = HangingMount::at(&lab.path("mnt"));
+        let (config, name) = probing(&lab, "");
+        let _collector = lab.collector();
+        // Start the agent without its own mount namespace, so that it sees later mounts.
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", lab.network("node").display()));
+        command.arg(program("ceilometer-polling-ha"));
+        command.arg("--config-file").arg(lab.agent_config(&config));
+        let agent = Process::start(&mut command, &lab.path("agent.log"));
+        wait_until_up(&lab, &[&name]);
+
+        expect_loss(&lab, "hung", &json!(["*"]), || mount.freeze());
+        agent.wait_for_log("read timed out");
+        mount.thaw();
+        wait_until_up(&lab, &[&name]);
+
+        // The read on the old mount never returns.
+        expect_loss(&lab, "hung again", &json!(["*"]), || mount.freeze());
+        mount.unmount();
+        fs::write(lab.path("mnt/probe"), [2; 4096]).unwrap();
+        agent.wait_for_log("its file system is not mounted");
+        fs::remove_file(lab.path("mnt/probe")).unwrap();
+        let replacement = HangingMount::at(&lab.path("mnt"));
+        wait_until_up(&lab, &[&name]);
+
+        expect_loss(&lab, "crashed", &json!(["*"]), || replacement.crash());
+        agent.wait_for_log("not connected");
+        assert_eq!(children(&agent).len(), 1);
+    }
 }
 
 mod long {

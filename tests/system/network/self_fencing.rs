@@ -116,28 +116,6 @@ fn watchdog_opens_after_isolation_and_closes_on_reconnection() {
     lab.wait_for_node("the node to report again", |node| verdict(node) == "lost");
 }
 
-/// An ICMP filter makes all of the node's pings fail, just like isolation.
-#[test]
-fn icmp_filter_does_not_start_the_watchdog_but_a_dead_switch_does() {
-    let lab = OneNode::new();
-    let _collector = lab.collector();
-    let (agent, device) = ready_agent(&lab);
-    lab.inside("node", "iptables -A INPUT -p icmp -j DROP");
-    lab.wait_for_node("the loss to be known", |node| verdict(node) == "lost");
-    let rounds = usize::try_from(RESET_AFTER.as_secs()).unwrap() + 4;
-    lab.wait_for_rounds(rounds);
-    let log = agent.log();
-    assert!(!log.contains("self-fencing pending"), "{log}");
-
-    // The link stays up, but the peer stops answering ARP. Flush the neighbour cache, which would otherwise stay valid
-    // for half a minute.
-    lab.inside("ctl", "ip link set mg0 arp off");
-    lab.inside("node", "ip neigh flush dev mg0");
-    wait_for("the watchdog to be opened", || {
-        is_open(&agent, &device).then_some(())
-    });
-}
-
 /// The node publishes only to the broker. After the network is cut, the broker connection counts as alive until the
 /// publisher's broker timeout expires.
 #[test]
@@ -169,4 +147,30 @@ fn missing_watchdog_is_reported_and_polling_continues() {
     );
     let sql = "SELECT count(*) AS n FROM metadata_int WHERE meta_key = 'self_fencing'";
     assert_eq!(query(&lab.database(), sql)[0]["n"], 0);
+}
+
+mod slow {
+    use super::*;
+
+    /// An ICMP filter makes all of the node's pings fail, just like isolation.
+    #[test]
+    fn icmp_filter_does_not_start_the_watchdog_but_a_dead_switch_does() {
+        let lab = OneNode::new();
+        let _collector = lab.collector();
+        let (agent, device) = ready_agent(&lab);
+        lab.inside("node", "iptables -A INPUT -p icmp -j DROP");
+        lab.wait_for_node("the loss to be known", |node| verdict(node) == "lost");
+        let rounds = usize::try_from(RESET_AFTER.as_secs()).unwrap() + 4;
+        lab.wait_for_rounds(rounds);
+        let log = agent.log();
+        assert!(!log.contains("self-fencing pending"), "{log}");
+
+        // The link stays up, but the peer stops answering ARP. Flush the neighbour cache, which would otherwise stay
+        // valid for half a minute.
+        lab.inside("ctl", "ip link set mg0 arp off");
+        lab.inside("node", "ip neigh flush dev mg0");
+        wait_for("the watchdog to be opened", || {
+            is_open(&agent, &device).then_some(())
+        });
+    }
 }

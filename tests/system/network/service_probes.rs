@@ -86,62 +86,6 @@ fn survive_faults(lab: &OneNode, server: &Process, name: &str, lost: &Value) -> 
 }
 
 #[test]
-fn a_frozen_firewalled_or_killed_nfs_server_is_lost() {
-    let lab = OneNode::new();
-    let (_collector, mut nfs) = (lab.collector(), Nfs::start(&lab.network("gw1")));
-    let _agent = survive_faults(&lab, &nfs.process, NFS, &json!(["nfs:10.77.1.11:"]));
-    nfs.restart();
-    wait_until_up(&lab, &[NFS]);
-}
-
-#[test]
-fn a_frozen_firewalled_or_killed_iscsi_target_is_lost() {
-    let lab = OneNode::new();
-    let (_collector, mut target) = (lab.collector(), Iscsi::start(&lab.network("gw1")));
-    let name = "iscsi://[fd77:1::11]:3260";
-    let _agent = survive_faults(&lab, &target.process, name, &json!(["iscsi:"]));
-    target.restart();
-    // A target that demands authentication for discovery still responds.
-    target.admin("--mode account --op new --user u --password 0123456789ab");
-    target.admin("--mode account --op bind --user u");
-    lab.wait_for_rounds(3);
-    wait_until_up(&lab, &[name]);
-}
-
-#[test]
-fn a_frozen_firewalled_or_killed_ceph_monitor_is_lost() {
-    let lab = OneNode::new();
-    let ceph = Ceph::monitors_only(&[(lab.network("gw1"), GATEWAY)]);
-    let (_collector, monitor) = (lab.collector(), &ceph.monitors[0].process);
-    survive_faults(&lab, monitor, "ceph://10.77.1.11:3300", &json!(["rbd:"]));
-}
-
-#[test]
-fn majority_quorum_detects_the_loss_of_ceph_quorum() {
-    let lab = OneNode::new();
-    // The third monitor runs on the node itself, as in a converged cluster.
-    let places = [
-        ("gw1", GATEWAY),
-        ("gw2", "10.77.1.12"),
-        ("node", "10.77.1.2"),
-    ];
-    let ceph = Ceph::monitors_only(&places.map(|(namespace, ip)| (lab.network(namespace), ip)));
-    let [first, second, local] = places.map(|(_, ip)| format!("ceph://{ip}:3300"));
-    let mon_host = format!("ceph://{}", ceph.mon_host());
-    let config = AgentConfig::new(&[GATEWAY, &mon_host]).compute("storage_quorum = majority");
-    let (_collector, _agent) = (lab.collector(), lab.agent(&config));
-    wait_until_up(&lab, &[&first, &second, &local]);
-
-    let stop = |index: usize| ceph.monitors[index].process.signal(Signal::SIGSTOP);
-    stop(2);
-    lab.wait_for_node("one loss", |it| gateway_status(it, &local) == "silent");
-    assert!(!lab.verdicts().contains(&0.0), "{:?}", lab.verdicts());
-    expect_loss(&lab, "two of three frozen", &json!(["rbd:"]), || stop(1));
-    // The last monitor has lost quorum but still sends its banner, so its probe succeeds.
-    assert_eq!(gateway_status(&lab.node().unwrap(), &first), "answered");
-}
-
-#[test]
 fn responding_service_overrides_failed_pings_but_a_cut_cable_is_a_loss() {
     let lab = OneNode::new();
     let (_collector, nfs) = (lab.collector(), Nfs::start(&lab.network("gw1")));
@@ -229,4 +173,64 @@ fn service_is_lost_only_if_it_responded_before_even_in_an_earlier_run() {
     let lost = json!(["nfs:10.77.1.11:", "nfs:filer:"]);
     wait_for_value("the loss", &lost, || lost_storage(&lab));
     assert!(!lab.verdicts()[before..].contains(&1.0));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_frozen_firewalled_or_killed_nfs_server_is_lost() {
+        let lab = OneNode::new();
+        let (_collector, mut nfs) = (lab.collector(), Nfs::start(&lab.network("gw1")));
+        let _agent = survive_faults(&lab, &nfs.process, NFS, &json!(["nfs:10.77.1.11:"]));
+        nfs.restart();
+        wait_until_up(&lab, &[NFS]);
+    }
+
+    #[test]
+    fn a_frozen_firewalled_or_killed_iscsi_target_is_lost() {
+        let lab = OneNode::new();
+        let (_collector, mut target) = (lab.collector(), Iscsi::start(&lab.network("gw1")));
+        let name = "iscsi://[fd77:1::11]:3260";
+        let _agent = survive_faults(&lab, &target.process, name, &json!(["iscsi:"]));
+        target.restart();
+        // A target that demands authentication for discovery still responds.
+        target.admin("--mode account --op new --user u --password 0123456789ab");
+        target.admin("--mode account --op bind --user u");
+        lab.wait_for_rounds(3);
+        wait_until_up(&lab, &[name]);
+    }
+
+    #[test]
+    fn a_frozen_firewalled_or_killed_ceph_monitor_is_lost() {
+        let lab = OneNode::new();
+        let ceph = Ceph::monitors_only(&[(lab.network("gw1"), GATEWAY)]);
+        let (_collector, monitor) = (lab.collector(), &ceph.monitors[0].process);
+        survive_faults(&lab, monitor, "ceph://10.77.1.11:3300", &json!(["rbd:"]));
+    }
+
+    #[test]
+    fn majority_quorum_detects_the_loss_of_ceph_quorum() {
+        let lab = OneNode::new();
+        // The third monitor runs on the node itself, as in a converged cluster.
+        let places = [
+            ("gw1", GATEWAY),
+            ("gw2", "10.77.1.12"),
+            ("node", "10.77.1.2"),
+        ];
+        let ceph = Ceph::monitors_only(&places.map(|(namespace, ip)| (lab.network(namespace), ip)));
+        let [first, second, local] = places.map(|(_, ip)| format!("ceph://{ip}:3300"));
+        let mon_host = format!("ceph://{}", ceph.mon_host());
+        let config = AgentConfig::new(&[GATEWAY, &mon_host]).compute("storage_quorum = majority");
+        let (_collector, _agent) = (lab.collector(), lab.agent(&config));
+        wait_until_up(&lab, &[&first, &second, &local]);
+
+        let stop = |index: usize| ceph.monitors[index].process.signal(Signal::SIGSTOP);
+        stop(2);
+        lab.wait_for_node("one loss", |it| gateway_status(it, &local) == "silent");
+        assert!(!lab.verdicts().contains(&0.0), "{:?}", lab.verdicts());
+        expect_loss(&lab, "two of three frozen", &json!(["rbd:"]), || stop(1));
+        // The last monitor has lost quorum but still sends its banner, so its probe succeeds.
+        assert_eq!(gateway_status(&lab.node().unwrap(), &first), "answered");
+    }
 }

@@ -115,111 +115,6 @@ fn problems(fleet: &Fleet) -> Vec<String> {
         .collect()
 }
 
-#[tokio::test]
-async fn status_names_the_instances_on_the_lost_storage() {
-    let mut fleet = start(Scratch::sqlite()).await;
-    assert_affected(&fleet, &[]);
-    hang_nfs(&mut fleet).await;
-    assert_affected(&fleet, &["on-nfs"]);
-    let sentence = "n1 has had no storage connectivity for 2.0 s: nfs://10.1.0.250:2049 (no response); affected instances: on-nfs";
-    assert_eq!(problems(&fleet), [format!("storage_lost true: {sentence}")]);
-    let table = compute_ha(&fleet, "status");
-    println!("{table}");
-    assert!(table.starts_with(&format!("{sentence}\n")));
-    assert!(table.contains("  ! affected on-nfs (uuid-on-nfs): nfs:10.1.0.250:/vms\n"));
-    assert!(table.contains("  ? 1 instance with unknown disks may be affected\n"));
-    assert!(!table.contains("100 %") && !table.contains("on-local"));
-
-    set_guest(&mut fleet, GUESTS[1], 3.0, "ioerror");
-    fleet.run(1).await;
-    assert_affected(&fleet, &["on-local", "on-nfs"]);
-    assert!(problems(&fleet)[0].ends_with("on-local, on-nfs (1 with I/O errors)"));
-
-    // An I/O error alone, as from a full disk, is not a storage loss.
-    set_probe(&mut fleet, "n1", NFS, 0.0);
-    set_verdict(&mut fleet, 1.0, json!({}));
-    fleet.run(1).await;
-    assert_affected(&fleet, &[]);
-    assert!(matches!(&problems(&fleet)[..], [only] if only.starts_with("instance_trouble false")));
-
-    set_guest(&mut fleet, GUESTS[1], 1.0, "unpaused");
-    set_verdict(&mut fleet, 0.0, json!({}));
-    fleet.run(1).await;
-    assert_affected(&fleet, &["on-ceph", "on-nfs", "on-other-nfs"]);
-
-    set_probe(&mut fleet, "n1", PATH, 1.0);
-    set_verdict(&mut fleet, 0.0, json!({"lost_storage": ["*"]}));
-    fleet.run(1).await;
-    assert_affected(&fleet, &["on-ceph", "on-nfs", "on-other-nfs", "on-unknown"]);
-    assert!(problems(&fleet)[0].contains("path:/mnt/<b>/probe (read timed out)"));
-}
-
-#[tokio::test]
-async fn failed_nfs_server_affects_its_instances_even_if_the_quorum_is_met() {
-    let mut fleet = start(Scratch::sqlite()).await;
-    set_probe(&mut fleet, "n1", NFS, 1.0);
-    fleet.run(2).await;
-    assert_affected(&fleet, &["on-nfs"]);
-    let words = format!("storage probe {NFS} has been failing on n1 for 1.0 s: no response");
-    assert_eq!(problems(&fleet), [format!("gateway_lost false: {words}")]);
-    assert!(compute_ha(&fleet, "events").contains(&format!("storage probe {NFS} failed on n1")));
-}
-
-#[tokio::test]
-async fn failed_probes_show_the_agents_error_instead_of_ping_texts() {
-    let mut fleet = start(Scratch::sqlite()).await;
-    let agent = fleet.agent("n1");
-    agent.unset("storage_gateway.status");
-    agent.set(
-        "storage_gateway.status",
-        &format!("n1/{NFS}"),
-        2.0,
-        json!({"error": "connection refused"}),
-    );
-    for (name, reason, error) in [
-        (CEPH, 27.0, "no route to host"),
-        (PATH, 28.0, "not mounted"),
-    ] {
-        agent.set(
-            "pollster.failed",
-            &format!("n1/storage_gateway/{name}"),
-            reason,
-            json!({"error": error}),
-        );
-    }
-    fleet.run(2).await;
-    let problems = problems(&fleet);
-    let evidence = problems
-        .iter()
-        .map(|words| words.rsplit_once(": ").unwrap().1);
-    let expected = [
-        "connection refused",
-        "has never responded to this node (no route to host)",
-        "not mounted",
-    ];
-    assert_eq!(Vec::from_iter(evidence), expected);
-}
-
-#[tokio::test]
-async fn fleet_wide_ping_loss_is_not_urgent_while_a_service_responds() {
-    let mut fleet = start(Scratch::sqlite()).await;
-    for host in ["n1", "steady-1", "steady-2"] {
-        set_probe(&mut fleet, host, NFS, 0.0);
-        set_probe(&mut fleet, host, GATEWAY, 1.0);
-    }
-    fleet.run(2).await;
-    let problems = problems(&fleet);
-    let evidence = format!("silent; {NFS} still responds, so ICMP may be filtered");
-    let is_vetoed = |it: &String| it.starts_with("gateway_lost false") && it.ends_with(&evidence);
-    assert!(
-        problems.len() == 3 && problems.iter().all(is_vetoed),
-        "{problems:#?}"
-    );
-    // Without urgent problems, the exit code is 0.
-    compute_ha(&fleet, "status --problems");
-    Served::start(&fleet.scratch.url).shows("/", &["allow ICMP echo requests"]);
-}
-
 on_each_engine! {
     async fn past_event_names_the_instances_present_at_the_time(scratch: Scratch) {
         let mut fleet = start(scratch).await;
@@ -258,55 +153,170 @@ on_each_engine! {
     }
 }
 
-#[tokio::test]
-async fn the_api_and_the_dashboard_name_the_affected_instances() {
-    let mut fleet = start(Scratch::sqlite()).await;
-    hang_nfs(&mut fleet).await;
-    let served = Served::start(&fleet.scratch.url);
-    served.wait_for(
-        "/v1/hosts/n1",
-        "/details/affected_instances/0/name",
-        "on-nfs",
-    );
-    assert_eq!(
-        names(&served.json("/v1/instances?affected=true")),
-        ["on-nfs"]
-    );
-    assert_eq!(names(&served.json("/v1/instances?affected=false")).len(), 4);
-    served.wait_for("/v1/events", "/0/affected_instances/0/name", "on-nfs");
-    let routes = [
-        "200:/v1/fleet",
-        "200:/v1/hosts/n1",
-        "200:/v1/instances",
-        "400:/v1/instances?affected=maybe",
-        "200:/v1/events",
-    ];
-    served.validate(&routes);
-    assert!(
-        served.json("/v1/openapi.json")["components"]["schemas"]["DependentInstance"].is_object()
-    );
+mod quick {
+    use super::*;
 
-    served.shows(
-        "/",
-        &[
-            "affected instances: on-nfs",
-            "check the service on the storage server",
-        ],
-    );
-    served.shows("/events", &["affected instances: on-nfs"]);
-    let page = served.shows(
-        "/hosts/n1",
-        &[
-            "Response time, nfs://10.1.0.250:2049",
-            "path:/mnt/&lt;b&gt;/probe",
-        ],
-    );
-    assert_eq!(page.matches("affected by the storage failure").count(), 1);
-    assert!(!page.contains("Loss ratio, gateway nfs:") && !page.contains("100.0 %"));
-    let chinese = get(
-        &format!("{}/hosts/n1", served.url),
-        &["-H", "Accept-Language: zh"],
-    )
-    .1;
-    assert!(chinese.contains("受影响的实例：on-nfs") && chinese.contains("受存储故障影响"));
+    #[tokio::test]
+    async fn status_names_the_instances_on_the_lost_storage() {
+        let mut fleet = start(Scratch::sqlite()).await;
+        assert_affected(&fleet, &[]);
+        hang_nfs(&mut fleet).await;
+        assert_affected(&fleet, &["on-nfs"]);
+        let sentence = "n1 has had no storage connectivity for 2.0 s: nfs://10.1.0.250:2049 (no response); affected instances: on-nfs";
+        assert_eq!(problems(&fleet), [format!("storage_lost true: {sentence}")]);
+        let table = compute_ha(&fleet, "status");
+        println!("{table}");
+        assert!(table.starts_with(&format!("{sentence}\n")));
+        assert!(table.contains("  ! affected on-nfs (uuid-on-nfs): nfs:10.1.0.250:/vms\n"));
+        assert!(table.contains("  ? 1 instance with unknown disks may be affected\n"));
+        assert!(!table.contains("100 %") && !table.contains("on-local"));
+
+        set_guest(&mut fleet, GUESTS[1], 3.0, "ioerror");
+        fleet.run(1).await;
+        assert_affected(&fleet, &["on-local", "on-nfs"]);
+        assert!(problems(&fleet)[0].ends_with("on-local, on-nfs (1 with I/O errors)"));
+
+        // An I/O error alone, as from a full disk, is not a storage loss.
+        set_probe(&mut fleet, "n1", NFS, 0.0);
+        set_verdict(&mut fleet, 1.0, json!({}));
+        fleet.run(1).await;
+        assert_affected(&fleet, &[]);
+        assert!(
+            matches!(&problems(&fleet)[..], [only] if only.starts_with("instance_trouble false"))
+        );
+
+        set_guest(&mut fleet, GUESTS[1], 1.0, "unpaused");
+        set_verdict(&mut fleet, 0.0, json!({}));
+        fleet.run(1).await;
+        assert_affected(&fleet, &["on-ceph", "on-nfs", "on-other-nfs"]);
+
+        set_probe(&mut fleet, "n1", PATH, 1.0);
+        set_verdict(&mut fleet, 0.0, json!({"lost_storage": ["*"]}));
+        fleet.run(1).await;
+        assert_affected(&fleet, &["on-ceph", "on-nfs", "on-other-nfs", "on-unknown"]);
+        assert!(problems(&fleet)[0].contains("path:/mnt/<b>/probe (read timed out)"));
+    }
+
+    #[tokio::test]
+    async fn failed_nfs_server_affects_its_instances_even_if_the_quorum_is_met() {
+        let mut fleet = start(Scratch::sqlite()).await;
+        set_probe(&mut fleet, "n1", NFS, 1.0);
+        fleet.run(2).await;
+        assert_affected(&fleet, &["on-nfs"]);
+        let words = format!("storage probe {NFS} has been failing on n1 for 1.0 s: no response");
+        assert_eq!(problems(&fleet), [format!("gateway_lost false: {words}")]);
+        assert!(
+            compute_ha(&fleet, "events").contains(&format!("storage probe {NFS} failed on n1"))
+        );
+    }
+
+    #[tokio::test]
+    async fn failed_probes_show_the_agents_error_instead_of_ping_texts() {
+        let mut fleet = start(Scratch::sqlite()).await;
+        let agent = fleet.agent("n1");
+        agent.unset("storage_gateway.status");
+        agent.set(
+            "storage_gateway.status",
+            &format!("n1/{NFS}"),
+            2.0,
+            json!({"error": "connection refused"}),
+        );
+        for (name, reason, error) in [
+            (CEPH, 27.0, "no route to host"),
+            (PATH, 28.0, "not mounted"),
+        ] {
+            agent.set(
+                "pollster.failed",
+                &format!("n1/storage_gateway/{name}"),
+                reason,
+                json!({"error": error}),
+            );
+        }
+        fleet.run(2).await;
+        let problems = problems(&fleet);
+        let evidence = problems
+            .iter()
+            .map(|words| words.rsplit_once(": ").unwrap().1);
+        let expected = [
+            "connection refused",
+            "has never responded to this node (no route to host)",
+            "not mounted",
+        ];
+        assert_eq!(Vec::from_iter(evidence), expected);
+    }
+
+    #[tokio::test]
+    async fn fleet_wide_ping_loss_is_not_urgent_while_a_service_responds() {
+        let mut fleet = start(Scratch::sqlite()).await;
+        for host in ["n1", "steady-1", "steady-2"] {
+            set_probe(&mut fleet, host, NFS, 0.0);
+            set_probe(&mut fleet, host, GATEWAY, 1.0);
+        }
+        fleet.run(2).await;
+        let problems = problems(&fleet);
+        let evidence = format!("silent; {NFS} still responds, so ICMP may be filtered");
+        let is_vetoed =
+            |it: &String| it.starts_with("gateway_lost false") && it.ends_with(&evidence);
+        assert!(
+            problems.len() == 3 && problems.iter().all(is_vetoed),
+            "{problems:#?}"
+        );
+        // Without urgent problems, the exit code is 0.
+        compute_ha(&fleet, "status --problems");
+        Served::start(&fleet.scratch.url).shows("/", &["allow ICMP echo requests"]);
+    }
+
+    #[tokio::test]
+    async fn the_api_and_the_dashboard_name_the_affected_instances() {
+        let mut fleet = start(Scratch::sqlite()).await;
+        hang_nfs(&mut fleet).await;
+        let served = Served::start(&fleet.scratch.url);
+        served.wait_for(
+            "/v1/hosts/n1",
+            "/details/affected_instances/0/name",
+            "on-nfs",
+        );
+        assert_eq!(
+            names(&served.json("/v1/instances?affected=true")),
+            ["on-nfs"]
+        );
+        assert_eq!(names(&served.json("/v1/instances?affected=false")).len(), 4);
+        served.wait_for("/v1/events", "/0/affected_instances/0/name", "on-nfs");
+        let routes = [
+            "200:/v1/fleet",
+            "200:/v1/hosts/n1",
+            "200:/v1/instances",
+            "400:/v1/instances?affected=maybe",
+            "200:/v1/events",
+        ];
+        served.validate(&routes);
+        assert!(
+            served.json("/v1/openapi.json")["components"]["schemas"]["DependentInstance"]
+                .is_object()
+        );
+
+        served.shows(
+            "/",
+            &[
+                "affected instances: on-nfs",
+                "check the service on the storage server",
+            ],
+        );
+        served.shows("/events", &["affected instances: on-nfs"]);
+        let page = served.shows(
+            "/hosts/n1",
+            &[
+                "Response time, nfs://10.1.0.250:2049",
+                "path:/mnt/&lt;b&gt;/probe",
+            ],
+        );
+        assert_eq!(page.matches("affected by the storage failure").count(), 1);
+        assert!(!page.contains("Loss ratio, gateway nfs:") && !page.contains("100.0 %"));
+        let chinese = get(
+            &format!("{}/hosts/n1", served.url),
+            &["-H", "Accept-Language: zh"],
+        )
+        .1;
+        assert!(chinese.contains("受影响的实例：on-nfs") && chinese.contains("受存储故障影响"));
+    }
 }

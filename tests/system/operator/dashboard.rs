@@ -107,129 +107,6 @@ fn a_browser_charts_a_gateway_outage_behind_a_proxy_sub_path() {
     assert_eq!(steps, ["cut", "restore"]);
 }
 
-#[test]
-fn instances_are_sorted_by_name_and_pages_are_translated_and_use_relative_links() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    for (seq, name) in (1..).zip(["web-10", "", "web-2", "db"]) {
-        let mut instance = reading(NODE, seq);
-        instance.sample.meter = meters::INSTANCE_STATE;
-        instance.sample.resource_id = format!("uuid-{seq}");
-        instance.sample.metadata.insert("name".into(), name.into());
-        site.send(&signed(&instance));
-    }
-    let command = Command::new(program("compute-ha"));
-    let (config, ip) = (site.path("collector.conf"), site.ip.to_string());
-    let _served = serve(command, &config, &ip, &site.path("serve.log"));
-    let page = |path: &str, language: &str| {
-        let header = format!("Accept-Language: {language}");
-        get(&format!("http://{ip}:{PORT}{path}"), &["-i", "-H", &header]).1
-    };
-    let host = wait_until("all instances", || match page("/hosts/node-1", "en") {
-        page if page.contains("4 instances") => Ok(page),
-        page => Err(page),
-    });
-    let positions = [4, 3, 1, 2].map(|seq| host.find(&format!("uuid-{seq}")).unwrap());
-    assert!(positions.is_sorted(), "{host}");
-
-    for (path, root, english, chinese) in [
-        ("/?name=db", "./", "Clear filters", "清除筛选"),
-        ("/hosts/node-1", "../", "running", "运行中"),
-        (
-            "/hosts/a%2F%3Cb",
-            "../",
-            "a/&lt;b not found",
-            "未找到主机 a/&lt;b",
-        ),
-        ("/events?since=x", "./", "invalid time", "时间“x”无效"),
-        ("/pipeline", "./", "Last heartbeat", "最近心跳"),
-    ] {
-        for (language, text) in [("en", english), ("zh", chinese)] {
-            let page = page(path, language);
-            for expected in [
-                text,
-                &format!("src=\"{root}live.js"),
-                "vary: accept-language",
-            ] {
-                assert!(page.contains(expected), "no {expected} in {page}");
-            }
-            assert!(!page.contains("=\"/"), "absolute link in {page}");
-        }
-    }
-}
-
-#[test]
-fn configured_certificate_enforces_tls_and_event_stream_reports_storage_loss() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    site.send(&signed(&reading("node-1", 1)));
-    let ip = site.url().replace("udp://", "");
-    let ip = ip.split(':').next().unwrap();
-    let certificate = site.path("dashboard.pem");
-    let mut make = Command::new("openssl");
-    let make = make
-        .args([
-            "req",
-            "-x509",
-            "-newkey",
-            "rsa:2048",
-            "-nodes",
-            "-subj",
-            "/CN=dashboard",
-        ])
-        .args(["-addext", &format!("subjectAltName=IP:{ip}")]);
-    run(make
-        .arg("-keyout")
-        .arg(&certificate)
-        .arg("-out")
-        .arg(site.path("only.pem")));
-    let both = [&certificate, &site.path("only.pem")].map(|file| std::fs::read(file).unwrap());
-    std::fs::write(&certificate, both.concat()).unwrap();
-
-    let mut command = Command::new(program("compute-ha"));
-    command.env("OS_DASHBOARD__CERT_FILE", &certificate);
-    let config = site.path("collector.conf");
-    let _served = serve(command, &config, ip, &site.path("serve.log"));
-    let trust = ["--cacert", certificate.to_str().unwrap()];
-    assert_eq!(get(&format!("https://{ip}:{PORT}/"), &trust).0, 200);
-    assert_eq!(get(&format!("http://{ip}:{PORT}/"), &[]).0, 0);
-
-    let mut follow = Command::new("curl");
-    let follow = follow.args(["-siN", "--max-time", "60"]).args(trust);
-    let mut follow = follow
-        .arg(format!("https://{ip}:{PORT}/v1/events/stream"))
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut output = BufReader::new(follow.stdout.take().unwrap()).lines();
-    let mut next = |beginning: &str| {
-        let line = output.find(|line| line.as_ref().unwrap().starts_with(beginning));
-        line.unwrap().unwrap()
-    };
-    next("HTTP/1.1 200");
-    let mut lost = reading("node-1", 2);
-    lost.sample.volume = ha_model::Volume::Int(0);
-    // Make the event query fail while the loss occurs. The stream must deliver the event afterwards.
-    let change = |sql: &str| run(sqlite3(&site.database()).arg(sql));
-    let request = |path: &str| get(&format!("https://{ip}:{PORT}{path}"), &trust);
-    change("ALTER TABLE ha_notification RENAME TO away");
-    site.send(&signed(&lost));
-    wait_until("the loss to be seen", || {
-        let (_, hosts) = request("/v1/hosts?state=lost");
-        hosts.contains("node-1").then_some(()).ok_or(hosts)
-    });
-    assert_eq!(request("/v1/events").0, 503);
-    change("ALTER TABLE away RENAME TO ha_notification");
-    let line = next("data:");
-    follow.kill().unwrap();
-    follow.wait().unwrap();
-    let event: Json = serde_json::from_str(line.trim_start_matches("data:")).unwrap();
-    assert_eq!(
-        (&event["kind"], &event["hosts"][0]),
-        (&"storage_lost".into(), &"node-1".into())
-    );
-}
-
 /// Requests a URL with curl, and returns the HTTP status and the body.
 pub(super) fn get(url: &str, arguments: &[&str]) -> (u16, String) {
     let mut curl = Command::new("curl");
@@ -245,121 +122,6 @@ pub(super) fn get(url: &str, arguments: &[&str]) -> (u16, String) {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let (body, code) = text.rsplit_once('\n').unwrap();
     (code.parse().unwrap(), body.to_owned())
-}
-
-#[test]
-fn api_matches_status_and_names_are_html_escaped() {
-    let site = Loopback::new();
-    let _collector = site.collector();
-    let doctored = "<img src=x onerror=alert(1)>\"&'\u{202e}";
-    let mut hostile = reading("node-1", 1);
-    hostile.sample.resource_id = doctored.to_owned();
-    site.send(&signed(&hostile));
-    site.send(&signed(&reading("node-1", 2)));
-    wait_until("both to be stored", || {
-        let stored = site.number("SELECT count(*) FROM ha_state");
-        (stored == 2).then_some(()).ok_or(stored.to_string())
-    });
-    let config = site.path("collector.conf");
-    let ip = site.url().replace("udp://", "");
-    let ip = ip.split(':').next().unwrap();
-    let command = Command::new(program("compute-ha"));
-    let _served = serve(command, &config, ip, &site.path("serve.log"));
-    let at = |path: &str| format!("http://{ip}:{PORT}{path}");
-
-    let (status, page) = get(&at("/hosts/node-1"), &[]);
-    assert_eq!(status, 200);
-    assert!(
-        page.contains("&lt;img src=x onerror=alert(1)&gt;&quot;&amp;"),
-        "{page}"
-    );
-    assert!(
-        !page.contains("<img") && !page.contains('\u{202e}'),
-        "{page}"
-    );
-    let wanted = ["-H", "Accept-Language: zh-CN,zh;q=0.9,en;q=0.5"];
-    // On a busy machine, the first response may be based on a partial snapshot.
-    wait_until("the first page in Chinese", || {
-        let page = get(&at("/"), &wanted).1;
-        let is_complete = page.contains("<html lang=\"zh\">") && page.contains("1 台主机一切正常");
-        is_complete.then_some(()).ok_or(page)
-    });
-    let json = |path: &str| -> Json { serde_json::from_str(&get(&at(path), &[]).1).unwrap() };
-    let shown = crate::support::status(&config).unwrap();
-    let names = |fleet: &Json| {
-        let hosts = fleet["hosts"].as_array().unwrap().iter();
-        let hosts = hosts.map(|host| (host["host"].clone(), host["quality"].clone()));
-        hosts.collect::<Vec<(Json, Json)>>()
-    };
-    assert_eq!(names(&json("/v1/fleet")), names(&shown));
-    assert_eq!(json("/v1/hosts/node-1")["host"], "node-1");
-    site.send(b"nonsense");
-    wait_until("the rejection in the API", || {
-        let collector = &json("/v1/fleet")["collectors"][0];
-        let count = collector["refused"].as_object().unwrap().len();
-        (count > 0).then_some(()).ok_or(collector.to_string())
-    });
-    wait_until("the refusal on the pipeline page", || {
-        let page = get(&at("/pipeline"), &[]).1;
-        page.contains("not msgpack").then_some(()).ok_or(page)
-    });
-    for path in ["/v1/events", "/v1/instances?uuid=1"] {
-        assert_eq!(json(path), Json::Array(vec![]), "{path}");
-    }
-    assert_eq!(json("/v1/hosts/nobody")["status"], 404);
-    let names = |path: &str| {
-        let hosts = json(path);
-        let hosts = hosts.as_array().unwrap().iter();
-        hosts
-            .map(|host| host["host"].clone())
-            .collect::<Vec<Json>>()
-    };
-    assert_eq!(names("/v1/hosts?state=reachable&limit=1"), ["node-1"]);
-    assert_eq!(names("/v1/hosts?after=node-1").len(), 0);
-    assert_eq!(names("/v1/hosts?limit=0").len(), 0);
-    let agents = json("/v1/agents?port=9999");
-    assert_eq!(agents[0]["targets"][0], "node-1:9999");
-    let head = get(&at("/v1/fleet"), &["-o", "/dev/null", "-D", "-"]).1;
-    let etag = head.lines().find_map(|line| line.strip_prefix("etag: "));
-    let known = format!("If-None-Match: {}", etag.unwrap().trim());
-    let again = get(&at("/v1/fleet"), &["-H", &known]);
-    assert_eq!(again, (304, String::new()));
-    for (path, expected) in [
-        ("/?name=node&state=reachable&cluster=%00", 200),
-        ("/hosts/nobody", 404),
-        ("/hosts/%ff", 400),
-        ("/hosts/node-1?span=year", 400),
-        ("/events?since=never&host=%3Cb%3E", 200),
-        ("/v1/events?since=never", 400),
-        ("/v1/events?since=1h&until=2h", 400),
-        ("/v1/hosts?state=LOST", 400),
-        ("/nothing", 404),
-        ("/readyz", 200),
-        ("/healthz", 200),
-    ] {
-        assert_eq!(get(&at(path), &[]).0, expected, "{path}");
-    }
-    assert_eq!(get(&at("/"), &["-H", "Host: attacker.example"]).0, 421);
-    // Open event streams must not use up the connections for other requests.
-    let follow = |_| {
-        let mut stream = TcpStream::connect((ip, PORT)).unwrap();
-        write!(stream, "GET /live HTTP/1.1\r\nHost: {ip}\r\n\r\n").unwrap();
-        // Wait for each response before opening the next stream, so that they are served in order.
-        let mut status = String::new();
-        BufReader::new(&stream).read_line(&mut status).unwrap();
-        (stream, status)
-    };
-    let followers: Vec<(TcpStream, String)> = (0..600).map(follow).collect();
-    for (number, (_, status)) in (1..).zip(&followers) {
-        let expected = if number <= 512 { "200" } else { "503" };
-        assert!(status.contains(expected), "follower {number}: {status}");
-    }
-    assert_eq!(get(&at("/"), &[]).0, 200);
-    let mut list = Command::new(program("compute-ha"));
-    let list = list.args(["events", "--config-file"]).arg(&config);
-    assert_eq!(run(list), "No events.\n");
-    let reversed = run_unchecked(list.args(["--until", "2d"]));
-    assert_eq!(reversed.status.code(), Some(1));
 }
 
 /// Prometheus discovers the agent through the API, and scrapes the agent, the collector and the decider. Every panel of
@@ -434,5 +196,248 @@ scrape_configs:
                 .then_some(())
                 .ok_or(format!("{status}: {answer}"))
         });
+    }
+}
+
+mod quick {
+    use super::*;
+
+    #[test]
+    fn instances_are_sorted_by_name_and_pages_are_translated_and_use_relative_links() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        for (seq, name) in (1..).zip(["web-10", "", "web-2", "db"]) {
+            let mut instance = reading(NODE, seq);
+            instance.sample.meter = meters::INSTANCE_STATE;
+            instance.sample.resource_id = format!("uuid-{seq}");
+            instance.sample.metadata.insert("name".into(), name.into());
+            site.send(&signed(&instance));
+        }
+        let command = Command::new(program("compute-ha"));
+        let (config, ip) = (site.path("collector.conf"), site.ip.to_string());
+        let _served = serve(command, &config, &ip, &site.path("serve.log"));
+        let page = |path: &str, language: &str| {
+            let header = format!("Accept-Language: {language}");
+            get(&format!("http://{ip}:{PORT}{path}"), &["-i", "-H", &header]).1
+        };
+        let host = wait_until("all instances", || match page("/hosts/node-1", "en") {
+            page if page.contains("4 instances") => Ok(page),
+            page => Err(page),
+        });
+        let positions = [4, 3, 1, 2].map(|seq| host.find(&format!("uuid-{seq}")).unwrap());
+        assert!(positions.is_sorted(), "{host}");
+
+        for (path, root, english, chinese) in [
+            ("/?name=db", "./", "Clear filters", "清除筛选"),
+            ("/hosts/node-1", "../", "running", "运行中"),
+            (
+                "/hosts/a%2F%3Cb",
+                "../",
+                "a/&lt;b not found",
+                "未找到主机 a/&lt;b",
+            ),
+            ("/events?since=x", "./", "invalid time", "时间“x”无效"),
+            ("/pipeline", "./", "Last heartbeat", "最近心跳"),
+        ] {
+            for (language, text) in [("en", english), ("zh", chinese)] {
+                let page = page(path, language);
+                for expected in [
+                    text,
+                    &format!("src=\"{root}live.js"),
+                    "vary: accept-language",
+                ] {
+                    assert!(page.contains(expected), "no {expected} in {page}");
+                }
+                assert!(!page.contains("=\"/"), "absolute link in {page}");
+            }
+        }
+    }
+
+    #[test]
+    fn configured_certificate_enforces_tls_and_event_stream_reports_storage_loss() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        site.send(&signed(&reading("node-1", 1)));
+        let ip = site.url().replace("udp://", "");
+        let ip = ip.split(':').next().unwrap();
+        let certificate = site.path("dashboard.pem");
+        let mut make = Command::new("openssl");
+        let make = make
+            .args([
+                "req",
+                "-x509",
+                "-newkey",
+                "rsa:2048",
+                "-nodes",
+                "-subj",
+                "/CN=dashboard",
+            ])
+            .args(["-addext", &format!("subjectAltName=IP:{ip}")]);
+        run(make
+            .arg("-keyout")
+            .arg(&certificate)
+            .arg("-out")
+            .arg(site.path("only.pem")));
+        let both = [&certificate, &site.path("only.pem")].map(|file| std::fs::read(file).unwrap());
+        std::fs::write(&certificate, both.concat()).unwrap();
+
+        let mut command = Command::new(program("compute-ha"));
+        command.env("OS_DASHBOARD__CERT_FILE", &certificate);
+        let config = site.path("collector.conf");
+        let _served = serve(command, &config, ip, &site.path("serve.log"));
+        let trust = ["--cacert", certificate.to_str().unwrap()];
+        assert_eq!(get(&format!("https://{ip}:{PORT}/"), &trust).0, 200);
+        assert_eq!(get(&format!("http://{ip}:{PORT}/"), &[]).0, 0);
+
+        let mut follow = Command::new("curl");
+        let follow = follow.args(["-siN", "--max-time", "60"]).args(trust);
+        let mut follow = follow
+            .arg(format!("https://{ip}:{PORT}/v1/events/stream"))
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut output = BufReader::new(follow.stdout.take().unwrap()).lines();
+        let mut next = |beginning: &str| {
+            let line = output.find(|line| line.as_ref().unwrap().starts_with(beginning));
+            line.unwrap().unwrap()
+        };
+        next("HTTP/1.1 200");
+        let mut lost = reading("node-1", 2);
+        lost.sample.volume = ha_model::Volume::Int(0);
+        // Make the event query fail while the loss occurs. The stream must deliver the event afterwards.
+        let change = |sql: &str| run(sqlite3(&site.database()).arg(sql));
+        let request = |path: &str| get(&format!("https://{ip}:{PORT}{path}"), &trust);
+        change("ALTER TABLE ha_notification RENAME TO away");
+        site.send(&signed(&lost));
+        wait_until("the loss to be seen", || {
+            let (_, hosts) = request("/v1/hosts?state=lost");
+            hosts.contains("node-1").then_some(()).ok_or(hosts)
+        });
+        assert_eq!(request("/v1/events").0, 503);
+        change("ALTER TABLE away RENAME TO ha_notification");
+        let line = next("data:");
+        follow.kill().unwrap();
+        follow.wait().unwrap();
+        let event: Json = serde_json::from_str(line.trim_start_matches("data:")).unwrap();
+        assert_eq!(
+            (&event["kind"], &event["hosts"][0]),
+            (&"storage_lost".into(), &"node-1".into())
+        );
+    }
+
+    #[test]
+    fn api_matches_status_and_names_are_html_escaped() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let doctored = "<img src=x onerror=alert(1)>\"&'\u{202e}";
+        let mut hostile = reading("node-1", 1);
+        hostile.sample.resource_id = doctored.to_owned();
+        site.send(&signed(&hostile));
+        site.send(&signed(&reading("node-1", 2)));
+        wait_until("both to be stored", || {
+            let stored = site.number("SELECT count(*) FROM ha_state");
+            (stored == 2).then_some(()).ok_or(stored.to_string())
+        });
+        let config = site.path("collector.conf");
+        let ip = site.url().replace("udp://", "");
+        let ip = ip.split(':').next().unwrap();
+        let command = Command::new(program("compute-ha"));
+        let _served = serve(command, &config, ip, &site.path("serve.log"));
+        let at = |path: &str| format!("http://{ip}:{PORT}{path}");
+
+        let (status, page) = get(&at("/hosts/node-1"), &[]);
+        assert_eq!(status, 200);
+        assert!(
+            page.contains("&lt;img src=x onerror=alert(1)&gt;&quot;&amp;"),
+            "{page}"
+        );
+        assert!(
+            !page.contains("<img") && !page.contains('\u{202e}'),
+            "{page}"
+        );
+        let wanted = ["-H", "Accept-Language: zh-CN,zh;q=0.9,en;q=0.5"];
+        // On a busy machine, the first response may be based on a partial snapshot.
+        wait_until("the first page in Chinese", || {
+            let page = get(&at("/"), &wanted).1;
+            let is_complete =
+                page.contains("<html lang=\"zh\">") && page.contains("1 台主机一切正常");
+            is_complete.then_some(()).ok_or(page)
+        });
+        let json = |path: &str| -> Json { serde_json::from_str(&get(&at(path), &[]).1).unwrap() };
+        let shown = crate::support::status(&config).unwrap();
+        let names = |fleet: &Json| {
+            let hosts = fleet["hosts"].as_array().unwrap().iter();
+            let hosts = hosts.map(|host| (host["host"].clone(), host["quality"].clone()));
+            hosts.collect::<Vec<(Json, Json)>>()
+        };
+        assert_eq!(names(&json("/v1/fleet")), names(&shown));
+        assert_eq!(json("/v1/hosts/node-1")["host"], "node-1");
+        site.send(b"nonsense");
+        wait_until("the rejection in the API", || {
+            let collector = &json("/v1/fleet")["collectors"][0];
+            let count = collector["refused"].as_object().unwrap().len();
+            (count > 0).then_some(()).ok_or(collector.to_string())
+        });
+        wait_until("the refusal on the pipeline page", || {
+            let page = get(&at("/pipeline"), &[]).1;
+            page.contains("not msgpack").then_some(()).ok_or(page)
+        });
+        for path in ["/v1/events", "/v1/instances?uuid=1"] {
+            assert_eq!(json(path), Json::Array(vec![]), "{path}");
+        }
+        assert_eq!(json("/v1/hosts/nobody")["status"], 404);
+        let names = |path: &str| {
+            let hosts = json(path);
+            let hosts = hosts.as_array().unwrap().iter();
+            hosts
+                .map(|host| host["host"].clone())
+                .collect::<Vec<Json>>()
+        };
+        assert_eq!(names("/v1/hosts?state=reachable&limit=1"), ["node-1"]);
+        assert_eq!(names("/v1/hosts?after=node-1").len(), 0);
+        assert_eq!(names("/v1/hosts?limit=0").len(), 0);
+        let agents = json("/v1/agents?port=9999");
+        assert_eq!(agents[0]["targets"][0], "node-1:9999");
+        let head = get(&at("/v1/fleet"), &["-o", "/dev/null", "-D", "-"]).1;
+        let etag = head.lines().find_map(|line| line.strip_prefix("etag: "));
+        let known = format!("If-None-Match: {}", etag.unwrap().trim());
+        let again = get(&at("/v1/fleet"), &["-H", &known]);
+        assert_eq!(again, (304, String::new()));
+        for (path, expected) in [
+            ("/?name=node&state=reachable&cluster=%00", 200),
+            ("/hosts/nobody", 404),
+            ("/hosts/%ff", 400),
+            ("/hosts/node-1?span=year", 400),
+            ("/events?since=never&host=%3Cb%3E", 200),
+            ("/v1/events?since=never", 400),
+            ("/v1/events?since=1h&until=2h", 400),
+            ("/v1/hosts?state=LOST", 400),
+            ("/nothing", 404),
+            ("/readyz", 200),
+            ("/healthz", 200),
+        ] {
+            assert_eq!(get(&at(path), &[]).0, expected, "{path}");
+        }
+        assert_eq!(get(&at("/"), &["-H", "Host: attacker.example"]).0, 421);
+        // Open event streams must not use up the connections for other requests.
+        let follow = |_| {
+            let mut stream = TcpStream::connect((ip, PORT)).unwrap();
+            write!(stream, "GET /live HTTP/1.1\r\nHost: {ip}\r\n\r\n").unwrap();
+            // Wait for each response before opening the next stream, so that they are served in order.
+            let mut status = String::new();
+            BufReader::new(&stream).read_line(&mut status).unwrap();
+            (stream, status)
+        };
+        let followers: Vec<(TcpStream, String)> = (0..600).map(follow).collect();
+        for (number, (_, status)) in (1..).zip(&followers) {
+            let expected = if number <= 512 { "200" } else { "503" };
+            assert!(status.contains(expected), "follower {number}: {status}");
+        }
+        assert_eq!(get(&at("/"), &[]).0, 200);
+        let mut list = Command::new(program("compute-ha"));
+        let list = list.args(["events", "--config-file"]).arg(&config);
+        assert_eq!(run(list), "No events.\n");
+        let reversed = run_unchecked(list.args(["--until", "2d"]));
+        assert_eq!(reversed.status.code(), Some(1));
     }
 }

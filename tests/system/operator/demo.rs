@@ -92,140 +92,148 @@ impl Demo {
     }
 }
 
-#[test]
-fn a_browser_follows_an_incident_from_failure_to_recovery_without_a_reload() {
-    let demo = Demo::start(&[]);
-    run(script("incident.py").arg(&demo.url));
-    assert_eq!(demo.fenced_hosts(), json!(["compute-4"]));
-    run(script("openapi.py").args([&demo.url, "200:/v1/incidents/1", "200:/v1/coverage"]));
-}
+mod quick {
+    use super::*;
 
-#[test]
-fn fenced_host_is_shown_as_one_incident_with_its_symptoms() {
-    let demo = Demo::start(&[]);
-    demo.wait_for_text("/coverage", "ci-runner");
-    demo.press("action=cut-power&host=compute-1", "same-origin");
-    demo.wait_for_text("/hosts/compute-1", "The host is off");
-    demo.wait_for_text("/hosts/compute-1", "evacuated to compute-");
-    demo.wait_for_text("/hosts/compute-4", "class=\"symptoms\"");
-    let page = |path: &str| get(&format!("{}{path}", demo.url), &[]).1;
-    for path in ["/", "/hosts/compute-1"] {
-        assert!(!page(path).contains("compute-ha forget"), "{}", page(path));
+    #[test]
+    fn fenced_host_is_shown_as_one_incident_with_its_symptoms() {
+        let demo = Demo::start(&[]);
+        demo.wait_for_text("/coverage", "ci-runner");
+        demo.press("action=cut-power&host=compute-1", "same-origin");
+        demo.wait_for_text("/hosts/compute-1", "The host is off");
+        demo.wait_for_text("/hosts/compute-1", "evacuated to compute-");
+        demo.wait_for_text("/hosts/compute-4", "class=\"symptoms\"");
+        let page = |path: &str| get(&format!("{}{path}", demo.url), &[]).1;
+        for path in ["/", "/hosts/compute-1"] {
+            assert!(!page(path).contains("compute-ha forget"), "{}", page(path));
+        }
+        let of_host = |list: &Json| {
+            let mut items = list.as_array().unwrap().iter();
+            items.find(|it| it["host"] == "compute-1").unwrap().clone()
+        };
+        let json = |path| serde_json::from_str::<Json>(&page(path)).unwrap();
+        for status in [demo.compute_ha("status"), json("/v1/fleet")] {
+            let symptom = &of_host(&status["incidents"])["symptoms"][0];
+            assert_eq!(symptom["host"], "compute-1", "{status}");
+        }
+        let row = of_host(&demo.compute_ha("coverage --cached")["hosts"]);
+        assert_eq!(row["findings"][0]["reason"], "open_incident");
+        demo.wait_for_text("/v1/coverage", "open_incident");
     }
-    let of_host = |list: &Json| {
-        let mut items = list.as_array().unwrap().iter();
-        items.find(|it| it["host"] == "compute-1").unwrap().clone()
-    };
-    let json = |path| serde_json::from_str::<Json>(&page(path)).unwrap();
-    for status in [demo.compute_ha("status"), json("/v1/fleet")] {
-        let symptom = &of_host(&status["incidents"])["symptoms"][0];
-        assert_eq!(symptom["host"], "compute-1", "{status}");
-    }
-    let row = of_host(&demo.compute_ha("coverage --cached")["hosts"]);
-    assert_eq!(row["findings"][0]["reason"], "open_incident");
-    demo.wait_for_text("/v1/coverage", "open_incident");
-}
 
-#[test]
-fn power_cut_is_fenced_but_a_stopped_agent_or_shared_outage_is_not() {
-    let demo = Demo::start(&[]);
-    let press = |form: &str| assert_eq!(demo.press(form, "same-origin"), 303);
-    press("action=cut-all-storage");
-    demo.wait_for_verdict("compute-1", "shared_storage_outage");
-    demo.wait_for_text("/", "No host is fenced for this");
-    demo.process.wait_for_log("simulating a storage link");
-
-    press("action=repair");
-    press("action=stop-agent&host=compute-6");
-    demo.wait_for_verdict("compute-4", "healthy");
-    demo.wait_for_verdict("compute-6", "agent_down");
-    assert_eq!(demo.fenced_hosts(), json!([]));
-
-    press("action=cut-power&host=compute-1");
-    demo.wait_for_verdict("compute-1", "failed_powered_off");
-    demo.wait_for_text("/incidents", "of 3 recovered");
-    assert_eq!(demo.fenced_hosts(), json!(["compute-1"]));
-
-    press("action=cut-storage&host=compute-3");
-    demo.wait_for_verdict("compute-3", "failed_storage");
-
-    assert_eq!(demo.press("action=repair", "cross-site"), 403);
-    assert_eq!(demo.press("action=cut-power&host=../x", "same-origin"), 400);
-}
-
-#[test]
-fn a_host_is_drained_into_maintenance_and_returned_to_service() {
-    let demo = Demo::start(&[]);
-    demo.wait_for_text(
-        "/coverage",
-        "Host failures that the other hosts have room for",
-    );
-    let plan = demo.compute_ha("drain compute-1 --dry-run");
-    assert_eq!(
-        (&plan["problem"], &plan["incident"]),
-        (&Json::Null, &Json::Null)
-    );
-    assert_eq!(plan["plan"][2]["state"], "planned", "{plan}");
-
-    assert_eq!(
-        demo.press("action=drain&host=compute-1", "same-origin"),
-        303
-    );
-    demo.wait_for_text("/", "Moving the instances to other hosts");
-    demo.wait_for_text("/", "Instances migrated: 3 of 3");
-    assert_eq!(demo.compute_ha("maintenance")[0]["host"], "compute-1");
-    let drained = demo.compute_ha("drain compute-1");
-    assert_eq!(drained["incident"]["state"], "drained", "{drained}");
-
-    assert_eq!(
-        demo.compute_ha("drain compute-1 --end")["host"],
-        "compute-1"
-    );
-    demo.wait_for_text(
-        &format!("/incidents/{}", drained["incident"]["id"]),
-        "The drain has ended",
-    );
-    assert_eq!(demo.compute_ha("maintenance"), json!([]));
-}
-
-#[test]
-fn demo_loads_no_configuration_or_credentials_and_leaves_no_files() {
-    let cloud = TcpListener::bind("127.0.0.1:0").unwrap();
-    cloud.set_nonblocking(true).unwrap();
-    let directory = tempfile::tempdir().unwrap();
-    let clouds_file = directory.path().join("clouds.yaml");
-    let url = format!("http://{}", cloud.local_addr().unwrap());
-    let text = crate::support::openstack::clouds_yaml(&url, "admin", "");
-    crate::support::write_private(&clouds_file, text);
-    let clouds_file = clouds_file.to_str().unwrap();
-    let credentials = directory.path().join("credentials");
-    std::fs::create_dir(&credentials).unwrap();
-    std::fs::write(credentials.join("decider.clouds_file"), clouds_file).unwrap();
-
-    let demo = Demo::start(&[
-        ("OS_DECIDER__CLOUDS_FILE", clouds_file),
-        ("OS_CLIENT_CONFIG_FILE", clouds_file),
-        ("CREDENTIALS_DIRECTORY", credentials.to_str().unwrap()),
-        ("http_proxy", &url),
-    ]);
-    demo.wait_for_text("/coverage", "ci-runner");
-    demo.wait_for_text("/", "their power and Nova are simulated");
-    assert!(cloud.accept().is_err(), "the demo contacted another cloud");
-    assert!(demo.process.terminate().success());
-    let left = std::fs::read_dir(demo.site.path("a b")).unwrap();
-    assert_eq!(left.count(), 0);
-
-    for (arguments, cause) in [
-        (["--demo", "--config-file=ha.conf"], "cannot be used with"),
-        (["--demo", "--config-dir=."], "cannot be used with"),
-        (["--demo", "192.0.2.1:8780"], "expected a loopback address"),
-    ] {
-        let output =
-            run_unchecked(Command::new(program("ceilometer-ha-standalone")).args(arguments));
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.code() == Some(2) && errors.contains(cause),
-            "{errors}"
+    #[test]
+    fn a_host_is_drained_into_maintenance_and_returned_to_service() {
+        let demo = Demo::start(&[]);
+        demo.wait_for_text(
+            "/coverage",
+            "Host failures that the other hosts have room for",
         );
+        let plan = demo.compute_ha("drain compute-1 --dry-run");
+        assert_eq!(
+            (&plan["problem"], &plan["incident"]),
+            (&Json::Null, &Json::Null)
+        );
+        assert_eq!(plan["plan"][2]["state"], "planned", "{plan}");
+
+        assert_eq!(
+            demo.press("action=drain&host=compute-1", "same-origin"),
+            303
+        );
+        demo.wait_for_text("/", "Moving the instances to other hosts");
+        demo.wait_for_text("/", "Instances migrated: 3 of 3");
+        assert_eq!(demo.compute_ha("maintenance")[0]["host"], "compute-1");
+        let drained = demo.compute_ha("drain compute-1");
+        assert_eq!(drained["incident"]["state"], "drained", "{drained}");
+
+        assert_eq!(
+            demo.compute_ha("drain compute-1 --end")["host"],
+            "compute-1"
+        );
+        demo.wait_for_text(
+            &format!("/incidents/{}", drained["incident"]["id"]),
+            "The drain has ended",
+        );
+        assert_eq!(demo.compute_ha("maintenance"), json!([]));
+    }
+
+    #[test]
+    fn demo_loads_no_configuration_or_credentials_and_leaves_no_files() {
+        let cloud = TcpListener::bind("127.0.0.1:0").unwrap();
+        cloud.set_nonblocking(true).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let clouds_file = directory.path().join("clouds.yaml");
+        let url = format!("http://{}", cloud.local_addr().unwrap());
+        let text = crate::support::openstack::clouds_yaml(&url, "admin", "");
+        crate::support::write_private(&clouds_file, text);
+        let clouds_file = clouds_file.to_str().unwrap();
+        let credentials = directory.path().join("credentials");
+        std::fs::create_dir(&credentials).unwrap();
+        std::fs::write(credentials.join("decider.clouds_file"), clouds_file).unwrap();
+
+        let demo = Demo::start(&[
+            ("OS_DECIDER__CLOUDS_FILE", clouds_file),
+            ("OS_CLIENT_CONFIG_FILE", clouds_file),
+            ("CREDENTIALS_DIRECTORY", credentials.to_str().unwrap()),
+            ("http_proxy", &url),
+        ]);
+        demo.wait_for_text("/coverage", "ci-runner");
+        demo.wait_for_text("/", "their power and Nova are simulated");
+        assert!(cloud.accept().is_err(), "the demo contacted another cloud");
+        assert!(demo.process.terminate().success());
+        let left = std::fs::read_dir(demo.site.path("a b")).unwrap();
+        assert_eq!(left.count(), 0);
+
+        for (arguments, cause) in [
+            (["--demo", "--config-file=ha.conf"], "cannot be used with"),
+            (["--demo", "--config-dir=."], "cannot be used with"),
+            (["--demo", "192.0.2.1:8780"], "expected a loopback address"),
+        ] {
+            let output =
+                run_unchecked(Command::new(program("ceilometer-ha-standalone")).args(arguments));
+            let errors = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                output.status.code() == Some(2) && errors.contains(cause),
+                "{errors}"
+            );
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_browser_follows_an_incident_from_failure_to_recovery_without_a_reload() {
+        let demo = Demo::start(&[]);
+        run(script("incident.py").arg(&demo.url));
+        assert_eq!(demo.fenced_hosts(), json!(["compute-4"]));
+        run(script("openapi.py").args([&demo.url, "200:/v1/incidents/1", "200:/v1/coverage"]));
+    }
+
+    #[test]
+    fn power_cut_is_fenced_but_a_stopped_agent_or_shared_outage_is_not() {
+        let demo = Demo::start(&[]);
+        let press = |form: &str| assert_eq!(demo.press(form, "same-origin"), 303);
+        press("action=cut-all-storage");
+        demo.wait_for_verdict("compute-1", "shared_storage_outage");
+        demo.wait_for_text("/", "No host is fenced for this");
+        demo.process.wait_for_log("simulating a storage link");
+
+        press("action=repair");
+        press("action=stop-agent&host=compute-6");
+        demo.wait_for_verdict("compute-4", "healthy");
+        demo.wait_for_verdict("compute-6", "agent_down");
+        assert_eq!(demo.fenced_hosts(), json!([]));
+
+        press("action=cut-power&host=compute-1");
+        demo.wait_for_verdict("compute-1", "failed_powered_off");
+        demo.wait_for_text("/incidents", "of 3 recovered");
+        assert_eq!(demo.fenced_hosts(), json!(["compute-1"]));
+
+        press("action=cut-storage&host=compute-3");
+        demo.wait_for_verdict("compute-3", "failed_storage");
+
+        assert_eq!(demo.press("action=repair", "cross-site"), 403);
+        assert_eq!(demo.press("action=cut-power&host=../x", "same-origin"), 400);
     }
 }

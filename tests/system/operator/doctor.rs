@@ -1,7 +1,9 @@
 //! Tests `compute-ha doctor` with a real collector, broker and databases: a healthy setup has no failures, and each
 //! injected fault is reported with advice.
 
-mod outages;
+mod slow {
+    mod outages;
+}
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

@@ -146,153 +146,157 @@ on_each_engine! {
     }
 }
 
-#[test]
-fn decider_publishes_grace_countdown_and_all_routes_match_the_openapi_spec() {
-    let site = Loopback::new();
-    let http = site.http_address(Daemon::Decider);
-    let _collector = site.collector_with(&format!(
-        "[decider]\nhttp_listen = {http}\ngrace_period = 300"
-    ));
-    let _witness = site.agent();
-    site.wait_for_agent(0);
-    let mut decide = Command::new(program("compute-ha"));
-    decide
-        .args(["decide", "--config-file"])
-        .arg(site.path("collector.conf"));
-    let decider = Process::start(&mut decide, &site.path("decider.log"));
-    let served = Served::start(&Secret::new(format!(
-        "sqlite:///{}",
-        site.database().display()
-    )));
-    let mut seq = 0;
-    let counting = wait_until("a countdown", || {
-        report_storage_loss(&site, &mut seq);
-        let list = served.json("/v1/incidents");
-        let is_counting = list["incidents"][0]["grace_ends_at"].is_string();
-        is_counting
-            .then_some(list.clone())
-            .ok_or(format!("{list:#} {}", decider.log()))
-    });
-    let end = counting["incidents"][0]["grace_ends_at"].as_str().unwrap();
-    let left = UtcTime::parse(end).unwrap().seconds_since(clock::utc());
-    // The grace period is doubled, because only one witness host confirms that the storage is reachable.
-    assert!((540.0..=601.0).contains(&left), "{left}");
-    wait_until("the page to count down", || {
-        report_storage_loss(&site, &mut seq);
-        let page = served.shows("/incidents/1", &["Facts that the decider lacks"]);
-        let texts = [
-            "data-countdown",
-            "Observe mode changes nothing",
-            "last seen here",
-            ">web-1 ",
-        ];
-        texts
-            .iter()
-            .all(|text| page.contains(text))
-            .then_some(())
-            .ok_or(page)
-    });
-    served.validate(&[
-        "--all",
-        "200:/v1/fleet",
-        "200:/v1/hosts?limit=5",
-        "200:/v1/hosts/node-1",
-        "404:/v1/hosts/nobody",
-        "200:/v1/instances",
-        "200:/v1/events?since=1h",
-        "400:/v1/events?since=never",
-        "200:/v1/events/stream",
-        "200:/v1/agents",
-        "200:/v1/deciders",
-        "200:/v1/incidents?host=node-2",
-        "400:/v1/incidents?since=never",
-        "200:/v1/incidents/1",
-        "400:/v1/incidents/one",
-        "404:/v1/incidents/18446744073709551615",
-        "200:/v1/coverage",
-    ]);
+mod quick {
+    use super::*;
 
-    assert!(decider.terminate().success());
-    let stopped = served.wait_for("/v1/incidents/1", "/assessment/is_live", false);
-    assert_eq!(stopped["incident"]["grace_ends_at"], Json::Null);
-    served.shows(
-        "/incidents/1",
-        &["No decider is running", "no current assessment"],
-    );
-}
-
-/// Sends one poll from `node-2`. That host has one instance and cannot reach a gateway that the test site's agent can
-/// reach.
-fn report_storage_loss(site: &Loopback, seq: &mut u64) {
-    for (meter, resource, volume) in [
-        (meters::HEARTBEAT, "node-2", 1),
-        (meters::STORAGE_CONNECTIVITY, "node-2", 0),
-        (meters::GATEWAY_STATUS, "node-2/127.0.0.1", 1),
-        (meters::INSTANCE_STATE, "uuid-1", 1),
-    ] {
-        *seq += 1;
-        let mut one = reading("node-2", *seq);
-        one.sample.meter = meter;
-        one.sample.resource_id = resource.to_owned();
-        one.sample.volume = Volume::Int(volume);
-        one.sample.metadata.insert("name".into(), "web-1".into());
-        one.sample
-            .metadata
-            .insert("gateway".into(), "127.0.0.1".into());
-        site.send(&signed(&one));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mass_outage_pages_are_truncated_and_escape_markup_in_names() {
-    let scratch = Scratch::sqlite();
-    scratch.open().await;
-    let journal = Journal::new(&scratch.url).unwrap();
-    journal.acquire("ctl-1", Duration::ZERO).await.unwrap();
-    let (now, markup) = (clock::utc(), "<img src=x>\u{202e}");
-    let incident = |id: u64| {
-        let closed =
-            (id > 300).then(|| json!({"at": now, "ending": "cancelled", "message": markup}));
-        let needs = (id == 1).then(
-            || json!({"code": "identity", "message": markup, "cause": "identity_unverified"}),
-        );
-        let record = json!({
-            "id": id, "host": format!("{markup}{id}"), "cluster": markup, "verdict": "failed_dead",
-            "failed_at": now, "opened_at": now, "phase": "failed", "phase_since": now,
-            "has_disabled": false, "has_forced_down": false, "closed": closed,
-            "needs": Vec::from_iter(needs), "running": [], "levels_off": [],
-            "instances": {markup: {
-                "name": markup, "state": "planned", "since": now, "detail": markup,
-                "priority": 0, "refusals": 0, "errors": 0, "migration_floor": 0,
-            }},
+    #[test]
+    fn decider_publishes_grace_countdown_and_all_routes_match_the_openapi_spec() {
+        let site = Loopback::new();
+        let http = site.http_address(Daemon::Decider);
+        let _collector = site.collector_with(&format!(
+            "[decider]\nhttp_listen = {http}\ngrace_period = 300"
+        ));
+        let _witness = site.agent();
+        site.wait_for_agent(0);
+        let mut decide = Command::new(program("compute-ha"));
+        decide
+            .args(["decide", "--config-file"])
+            .arg(site.path("collector.conf"));
+        let decider = Process::start(&mut decide, &site.path("decider.log"));
+        let served = Served::start(&Secret::new(format!(
+            "sqlite:///{}",
+            site.database().display()
+        )));
+        let mut seq = 0;
+        let counting = wait_until("a countdown", || {
+            report_storage_loss(&site, &mut seq);
+            let list = served.json("/v1/incidents");
+            let is_counting = list["incidents"][0]["grace_ends_at"].is_string();
+            is_counting
+                .then_some(list.clone())
+                .ok_or(format!("{list:#} {}", decider.log()))
         });
-        Write::Incident(serde_json::from_value(record).unwrap())
-    };
-    let report = Report {
-        writes: (1..=501).map(incident).collect(),
-        ..Report::default()
-    };
-    journal.commit(1, &report).await.unwrap();
+        let end = counting["incidents"][0]["grace_ends_at"].as_str().unwrap();
+        let left = UtcTime::parse(end).unwrap().seconds_since(clock::utc());
+        // The grace period is doubled, because only one witness host confirms that the storage is reachable.
+        assert!((540.0..=601.0).contains(&left), "{left}");
+        wait_until("the page to count down", || {
+            report_storage_loss(&site, &mut seq);
+            let page = served.shows("/incidents/1", &["Facts that the decider lacks"]);
+            let texts = [
+                "data-countdown",
+                "Observe mode changes nothing",
+                "last seen here",
+                ">web-1 ",
+            ];
+            texts
+                .iter()
+                .all(|text| page.contains(text))
+                .then_some(())
+                .ok_or(page)
+        });
+        served.validate(&[
+            "--all",
+            "200:/v1/fleet",
+            "200:/v1/hosts?limit=5",
+            "200:/v1/hosts/node-1",
+            "404:/v1/hosts/nobody",
+            "200:/v1/instances",
+            "200:/v1/events?since=1h",
+            "400:/v1/events?since=never",
+            "200:/v1/events/stream",
+            "200:/v1/agents",
+            "200:/v1/deciders",
+            "200:/v1/incidents?host=node-2",
+            "400:/v1/incidents?since=never",
+            "200:/v1/incidents/1",
+            "400:/v1/incidents/one",
+            "404:/v1/incidents/18446744073709551615",
+            "200:/v1/coverage",
+        ]);
 
-    let served = Served::start(&scratch.url);
-    let quoted = r"confirm-identity $'\x3cimg\x20src\x3dx\x3e\xe2\x80\xae1'";
-    for (path, texts, links) in [
-        ("/", ["Incident 1 on", "Show all 300 open"], 5),
-        ("/incidents", ["First 200 of 300", "Newest 200 closed"], 400),
-        ("/incidents/1", [quoted, "&lt;img src=x&gt;\u{fffd}"], 0),
-        (
-            "/incidents/%3Cimg",
-            ["&lt;img not found", "List incidents"],
-            0,
-        ),
-    ] {
-        let page = served.shows(path, &texts);
-        assert!(
-            !page.contains("<img") && !page.contains('\u{202e}'),
-            "{page}"
+        assert!(decider.terminate().success());
+        let stopped = served.wait_for("/v1/incidents/1", "/assessment/is_live", false);
+        assert_eq!(stopped["incident"]["grace_ends_at"], Json::Null);
+        served.shows(
+            "/incidents/1",
+            &["No decider is running", "no current assessment"],
         );
-        assert_eq!(page.matches("/incidents/").count(), links, "{path}");
     }
-    let list = served.wait_for("/v1/incidents", "/is_truncated", true);
-    assert_eq!(list["incidents"].as_array().unwrap().len(), 500);
+
+    /// Sends one poll from `node-2`. That host has one instance and cannot reach a gateway that the test site's agent
+    /// can reach.
+    fn report_storage_loss(site: &Loopback, seq: &mut u64) {
+        for (meter, resource, volume) in [
+            (meters::HEARTBEAT, "node-2", 1),
+            (meters::STORAGE_CONNECTIVITY, "node-2", 0),
+            (meters::GATEWAY_STATUS, "node-2/127.0.0.1", 1),
+            (meters::INSTANCE_STATE, "uuid-1", 1),
+        ] {
+            *seq += 1;
+            let mut one = reading("node-2", *seq);
+            one.sample.meter = meter;
+            one.sample.resource_id = resource.to_owned();
+            one.sample.volume = Volume::Int(volume);
+            one.sample.metadata.insert("name".into(), "web-1".into());
+            one.sample
+                .metadata
+                .insert("gateway".into(), "127.0.0.1".into());
+            site.send(&signed(&one));
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn mass_outage_pages_are_truncated_and_escape_markup_in_names() {
+        let scratch = Scratch::sqlite();
+        scratch.open().await;
+        let journal = Journal::new(&scratch.url).unwrap();
+        journal.acquire("ctl-1", Duration::ZERO).await.unwrap();
+        let (now, markup) = (clock::utc(), "<img src=x>\u{202e}");
+        let incident = |id: u64| {
+            let closed =
+                (id > 300).then(|| json!({"at": now, "ending": "cancelled", "message": markup}));
+            let needs = (id == 1).then(
+                || json!({"code": "identity", "message": markup, "cause": "identity_unverified"}),
+            );
+            let record = json!({
+                "id": id, "host": format!("{markup}{id}"), "cluster": markup, "verdict": "failed_dead",
+                "failed_at": now, "opened_at": now, "phase": "failed", "phase_since": now,
+                "has_disabled": false, "has_forced_down": false, "closed": closed,
+                "needs": Vec::from_iter(needs), "running": [], "levels_off": [],
+                "instances": {markup: {
+                    "name": markup, "state": "planned", "since": now, "detail": markup,
+                    "priority": 0, "refusals": 0, "errors": 0, "migration_floor": 0,
+                }},
+            });
+            Write::Incident(serde_json::from_value(record).unwrap())
+        };
+        let report = Report {
+            writes: (1..=501).map(incident).collect(),
+            ..Report::default()
+        };
+        journal.commit(1, &report).await.unwrap();
+
+        let served = Served::start(&scratch.url);
+        let quoted = r"confirm-identity $'\x3cimg\x20src\x3dx\x3e\xe2\x80\xae1'";
+        for (path, texts, links) in [
+            ("/", ["Incident 1 on", "Show all 300 open"], 5),
+            ("/incidents", ["First 200 of 300", "Newest 200 closed"], 400),
+            ("/incidents/1", [quoted, "&lt;img src=x&gt;\u{fffd}"], 0),
+            (
+                "/incidents/%3Cimg",
+                ["&lt;img not found", "List incidents"],
+                0,
+            ),
+        ] {
+            let page = served.shows(path, &texts);
+            assert!(
+                !page.contains("<img") && !page.contains('\u{202e}'),
+                "{page}"
+            );
+            assert_eq!(page.matches("/incidents/").count(), links, "{path}");
+        }
+        let list = served.wait_for("/v1/incidents", "/is_truncated", true);
+        assert_eq!(list["incidents"].as_array().unwrap().len(), 500);
+    }
 }

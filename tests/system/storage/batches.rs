@@ -1693,24 +1693,28 @@ mod contract {
         }
     }
 
-    #[test]
-    fn every_documented_query_is_named_and_tested() {
-        let names: Vec<&str> = PAGE
-            .split("```sql\n")
-            .skip(1)
-            .map(|block| block.lines().next().unwrap_or_default())
-            .collect();
-        assert_eq!(
-            names,
-            [
-                "-- name: present",
-                "-- name: paths",
-                "-- name: instances",
-                "-- name: dead_hosts",
-                "-- name: last_six",
-                "-- name: last_six (mysql)",
-                "-- name: hosts_by_cluster"
-            ]
-        );
+    mod quick {
+        use super::*;
+
+        #[test]
+        fn every_documented_query_is_named_and_tested() {
+            let names: Vec<&str> = PAGE
+                .split("```sql\n")
+                .skip(1)
+                .map(|block| block.lines().next().unwrap_or_default())
+                .collect();
+            assert_eq!(
+                names,
+                [
+                    "-- name: present",
+                    "-- name: paths",
+                    "-- name: instances",
+                    "-- name: dead_hosts",
+                    "-- name: last_six",
+                    "-- name: last_six (mysql)",
+                    "-- name: hosts_by_cluster"
+                ]
+            );
+        }
     }
 }

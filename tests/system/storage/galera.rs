@@ -32,80 +32,6 @@ fn wait_for_samples(cluster: &Cluster, node: usize, samples: u64) {
     });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn collectors_on_two_nodes_store_each_reading_once() {
-    const ROUNDS: u64 = 200;
-    let cluster = Cluster::start();
-    let urls = [[0, 1, 2], [1, 2, 0]].map(|nodes| Secret::new(cluster.url(&nodes)));
-    Database::dbsync(&urls[0]).await.unwrap();
-    let feed = |url: Secret| async move {
-        let mut failures = 0;
-        for round in 1..=ROUNDS {
-            // A new connection prepares its statements again. Galera may then roll back without an error.
-            let db = Database::open(&url).await.unwrap();
-            let hosts = (0..10).map(|host| reading_of(&format!("node-{host}"), EPOCH, round));
-            failures += store(&db, &hosts.collect::<Vec<Received>>()).await;
-        }
-        failures
-    };
-    // Opening a reader waits until its node has replicated the tables.
-    Database::open_read_only(&urls[1]).await.unwrap();
-    // Each host reports to both collectors.
-    let [one, two] = urls.map(|url| tokio::spawn(feed(url)));
-    let conflicts = one.await.unwrap() + two.await.unwrap();
-    assert!(conflicts > 0, "the collectors never conflicted");
-    for node in 0..3 {
-        wait_for_samples(&cluster, node, 10 * ROUNDS);
-        assert_eq!(
-            cluster.nodes[node].number("SELECT count(*) FROM resource"),
-            10
-        );
-        let url = Secret::new(cluster.url(&[node]));
-        let reader = Database::open_read_only(&url).await.unwrap();
-        let states = reader.fleet().await.unwrap().states;
-        assert!(states.len() == 10 && states.iter().all(|state| state.seq == ROUNDS));
-    }
-}
-
-#[tokio::test]
-async fn writes_fail_over_from_an_isolated_or_killed_node() {
-    let mut cluster = Cluster::start();
-    let url = Secret::new(cluster.url(&[0, 1, 2]));
-    Database::dbsync(&url).await.unwrap();
-    let db = Database::open(&url).await.unwrap();
-    store(&db, &[reading(1)]).await;
-
-    cluster.nodes[0].isolate(true);
-    let alone = Secret::new(cluster.url(&[0]));
-    let error = Database::open(&alone).await.unwrap_err();
-    assert!(matches!(error, StoreError::OutsideCluster(_)), "{error}");
-    assert_eq!(error.kind(), StoreErrorKind::Passing);
-    store(&db, &[reading(2)]).await;
-    let reader = Database::open_read_only(&url).await.unwrap();
-    assert_eq!(reader.fleet().await.unwrap().states[0].seq, 2);
-    cluster.nodes[0].isolate(false);
-    wait_for_samples(&cluster, 0, 2);
-
-    cluster.nodes[1].kill();
-    store(&db, &[reading(3)]).await;
-    cluster.nodes[1].start_again();
-    cluster.nodes[1].wait_until_ready(true);
-    (0..3).for_each(|node| wait_for_samples(&cluster, node, 3));
-
-    // A restarted collector begins on the first node, and the conflicts bring the other one back to it.
-    let commits_elsewhere =
-        || [1, 2].map(|node| cluster.nodes[node].sql("SHOW STATUS LIKE 'wsrep_local_commits'"));
-    let restarted = Database::open(&url).await.unwrap();
-    for seq in 4.. {
-        let (before, batch) = (commits_elsewhere(), [reading(seq)]);
-        tokio::join!(store(&restarted, &batch), store(&db, &batch));
-        if commits_elsewhere() == before {
-            break;
-        }
-        assert!(seq < 100, "the collectors still write to different nodes");
-    }
-}
-
 #[tokio::test]
 async fn only_persistent_conflicts_count_as_store_errors() {
     let (server, site) = (Server::start(), Loopback::new());
@@ -128,30 +54,109 @@ async fn only_persistent_conflicts_count_as_store_errors() {
     }
 }
 
-#[test]
-fn widening_needs_force_on_a_cluster() {
-    let (cluster, site) = (Cluster::start(), Loopback::new());
-    let config = site.collector_config(&format!("[database]\nconnection = {}", cluster.url(&[0])));
-    let dbsync = |options: &[&str]| {
-        run_unchecked(
-            Command::new(program("ceilometer-collector-ha"))
-                .arg("--config-file")
-                .arg(&config)
-                .arg("dbsync")
-                .args(options),
-        )
-    };
-    let id_type = || {
-        cluster.nodes[0].sql("SELECT data_type FROM information_schema.columns WHERE table_name = 'sample' AND column_name = 'id'")
-    };
-    assert!(
-        dbsync(&["--widen"]).status.success(),
-        "nothing needs copying"
-    );
-    cluster.nodes[0].sql("ALTER TABLE sample MODIFY id INT NOT NULL AUTO_INCREMENT");
-    let refusal = String::from_utf8(dbsync(&["--widen"]).stderr).unwrap();
-    assert!(refusal.contains("stops all writes"), "{refusal}");
-    assert_eq!(id_type(), ["int"]);
-    assert!(dbsync(&["--widen", "--force"]).status.success());
-    assert_eq!(id_type(), ["bigint"]);
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn collectors_on_two_nodes_store_each_reading_once() {
+        const ROUNDS: u64 = 200;
+        let cluster = Cluster::start();
+        let urls = [[0, 1, 2], [1, 2, 0]].map(|nodes| Secret::new(cluster.url(&nodes)));
+        Database::dbsync(&urls[0]).await.unwrap();
+        let feed = |url: Secret| async move {
+            let mut failures = 0;
+            for round in 1..=ROUNDS {
+                // A new connection prepares its statements again. Galera may then roll back without an error.
+                let db = Database::open(&url).await.unwrap();
+                let hosts = (0..10).map(|host| reading_of(&format!("node-{host}"), EPOCH, round));
+                failures += store(&db, &hosts.collect::<Vec<Received>>()).await;
+            }
+            failures
+        };
+        // Opening a reader waits until its node has replicated the tables.
+        Database::open_read_only(&urls[1]).await.unwrap();
+        // Each host reports to both collectors.
+        let [one, two] = urls.map(|url| tokio::spawn(feed(url)));
+        let conflicts = one.await.unwrap() + two.await.unwrap();
+        assert!(conflicts > 0, "the collectors never conflicted");
+        for node in 0..3 {
+            wait_for_samples(&cluster, node, 10 * ROUNDS);
+            assert_eq!(
+                cluster.nodes[node].number("SELECT count(*) FROM resource"),
+                10
+            );
+            let url = Secret::new(cluster.url(&[node]));
+            let reader = Database::open_read_only(&url).await.unwrap();
+            let states = reader.fleet().await.unwrap().states;
+            assert!(states.len() == 10 && states.iter().all(|state| state.seq == ROUNDS));
+        }
+    }
+
+    #[tokio::test]
+    async fn writes_fail_over_from_an_isolated_or_killed_node() {
+        let mut cluster = Cluster::start();
+        let url = Secret::new(cluster.url(&[0, 1, 2]));
+        Database::dbsync(&url).await.unwrap();
+        let db = Database::open(&url).await.unwrap();
+        store(&db, &[reading(1)]).await;
+
+        cluster.nodes[0].isolate(true);
+        let alone = Secret::new(cluster.url(&[0]));
+        let error = Database::open(&alone).await.unwrap_err();
+        assert!(matches!(error, StoreError::OutsideCluster(_)), "{error}");
+        assert_eq!(error.kind(), StoreErrorKind::Passing);
+        store(&db, &[reading(2)]).await;
+        let reader = Database::open_read_only(&url).await.unwrap();
+        assert_eq!(reader.fleet().await.unwrap().states[0].seq, 2);
+        cluster.nodes[0].isolate(false);
+        wait_for_samples(&cluster, 0, 2);
+
+        cluster.nodes[1].kill();
+        store(&db, &[reading(3)]).await;
+        cluster.nodes[1].start_again();
+        cluster.nodes[1].wait_until_ready(true);
+        (0..3).for_each(|node| wait_for_samples(&cluster, node, 3));
+
+        // A restarted collector begins on the first node, and the conflicts bring the other one back to it.
+        let commits_elsewhere =
+            || [1, 2].map(|node| cluster.nodes[node].sql("SHOW STATUS LIKE 'wsrep_local_commits'"));
+        let restarted = Database::open(&url).await.unwrap();
+        for seq in 4.. {
+            let (before, batch) = (commits_elsewhere(), [reading(seq)]);
+            tokio::join!(store(&restarted, &batch), store(&db, &batch));
+            if commits_elsewhere() == before {
+                break;
+            }
+            assert!(seq < 100, "the collectors still write to different nodes");
+        }
+    }
+
+    #[test]
+    fn widening_needs_force_on_a_cluster() {
+        let (cluster, site) = (Cluster::start(), Loopback::new());
+        let config =
+            site.collector_config(&format!("[database]\nconnection = {}", cluster.url(&[0])));
+        let dbsync = |options: &[&str]| {
+            run_unchecked(
+                Command::new(program("ceilometer-collector-ha"))
+                    .arg("--config-file")
+                    .arg(&config)
+                    .arg("dbsync")
+                    .args(options),
+            )
+        };
+        let id_type = || {
+            cluster.nodes[0].sql("SELECT data_type FROM information_schema.columns WHERE table_name = 'sample' AND column_name = 'id'")
+        };
+        assert!(
+            dbsync(&["--widen"]).status.success(),
+            "nothing needs copying"
+        );
+        cluster.nodes[0].sql("ALTER TABLE sample MODIFY id INT NOT NULL AUTO_INCREMENT");
+        let refusal = String::from_utf8(dbsync(&["--widen"]).stderr).unwrap();
+        assert!(refusal.contains("stops all writes"), "{refusal}");
+        assert_eq!(id_type(), ["int"]);
+        assert!(dbsync(&["--widen", "--force"]).status.success());
+        assert_eq!(id_type(), ["bigint"]);
+    }
 }

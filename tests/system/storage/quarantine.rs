@@ -337,6 +337,7 @@ async fn run(scratch: &Scratch, db: &Database, sent: Vec<(u8, bool)>, cuts: Vec<
 }
 
 on_each_engine! {
+    slow on MariaDB:
     async fn valid_messages_are_stored_once_despite_invalid_ones(scratch: Scratch) {
         let db = scratch.open().await;
         scratch.refuse("INSERT", "sample", IS_POISON).await;

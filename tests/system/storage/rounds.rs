@@ -162,6 +162,7 @@ async fn check(scratch: &Scratch, polls: Vec<Poll>) {
 }
 
 on_each_engine! {
+    slow on MariaDB:
     async fn current_state_is_the_same_with_and_without_shared_rows(scratch: Scratch) {
         scratch.open().await;
         let config = ProptestConfig { cases: 60, ..ProptestConfig::default() };

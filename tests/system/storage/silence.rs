@@ -266,41 +266,45 @@ async fn run_seeds(scratch: Scratch, seeds: Range<u8>) {
 }
 
 #[tokio::test]
-async fn a_host_is_silent_only_if_no_collector_receives_from_it_on_sqlite() {
-    run_seeds(Scratch::sqlite(), 0..4).await;
-}
-
-#[tokio::test]
 async fn a_host_is_silent_only_if_no_collector_receives_from_it_on_mariadb() {
     run_seeds(Scratch::mariadb(), 1..3).await;
 }
 
-#[tokio::test]
-async fn listening_period_restarts_if_the_database_loses_a_heartbeat_on_sqlite() {
-    let scratch = Scratch::sqlite();
-    scratch.use_test_clock().await;
-    let database = scratch.open().await;
-    let mut listener = ListeningCollector::new("ctl", "ctl");
-    let mut listened_since_at = async |second: i64| {
-        let now = START_MICROS + second * 1_000_000;
-        let set_clock = format!("UPDATE test_clock SET now = {now}");
-        scratch.run(&set_clock).await;
-        let heartbeat = collector_heartbeat(false);
-        let proved = database.prove_listening(&mut listener, heartbeat);
-        proved.await.unwrap();
-        let rows = scratch.cells("SELECT listened_since FROM ha_collector");
-        let since: i64 = rows.await[0][0].as_ref().unwrap().parse().unwrap();
-        (since - START_MICROS) / 1_000_000
-    };
-    for second in 0..3 {
-        assert_eq!(listened_since_at(second).await, 0);
+mod quick {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_host_is_silent_only_if_no_collector_receives_from_it_on_sqlite() {
+        run_seeds(Scratch::sqlite(), 0..4).await;
     }
-    // Simulate a failover to a replica that is one second behind.
-    let roll_back = "UPDATE ha_collector SET sent_at = sent_at - 1000000; \
-         UPDATE ha_listener SET listened_until = listened_until - 1000000";
-    scratch.run(roll_back).await;
-    assert_eq!(listened_since_at(3).await, 3);
-    assert_eq!(listened_since_at(4).await, 3);
+
+    #[tokio::test]
+    async fn listening_period_restarts_if_the_database_loses_a_heartbeat_on_sqlite() {
+        let scratch = Scratch::sqlite();
+        scratch.use_test_clock().await;
+        let database = scratch.open().await;
+        let mut listener = ListeningCollector::new("ctl", "ctl");
+        let mut listened_since_at = async |second: i64| {
+            let now = START_MICROS + second * 1_000_000;
+            let set_clock = format!("UPDATE test_clock SET now = {now}");
+            scratch.run(&set_clock).await;
+            let heartbeat = collector_heartbeat(false);
+            let proved = database.prove_listening(&mut listener, heartbeat);
+            proved.await.unwrap();
+            let rows = scratch.cells("SELECT listened_since FROM ha_collector");
+            let since: i64 = rows.await[0][0].as_ref().unwrap().parse().unwrap();
+            (since - START_MICROS) / 1_000_000
+        };
+        for second in 0..3 {
+            assert_eq!(listened_since_at(second).await, 0);
+        }
+        // Simulate a failover to a replica that is one second behind.
+        let roll_back = "UPDATE ha_collector SET sent_at = sent_at - 1000000; \
+             UPDATE ha_listener SET listened_until = listened_until - 1000000";
+        scratch.run(roll_back).await;
+        assert_eq!(listened_since_at(3).await, 3);
+        assert_eq!(listened_since_at(4).await, 3);
+    }
 }
 
 mod long {

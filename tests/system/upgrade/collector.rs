@@ -39,24 +39,6 @@ fn assert_refused(site: &Loopback, datagram: &[u8]) {
     });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_installation_refuses_legacy_agents_until_the_option_is_set() {
-    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
-    let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
-    let collector = site.collector_with(&lines);
-    assert_refused(&site, &legacy("node-1", 1));
-    collector.wait_for_log("set [collector] accept_legacy_agents = true");
-
-    site.collector_config(&format!("accept_legacy_agents = true\n{lines}"));
-    collector.signal(Signal::SIGHUP);
-    wait_for("the reload", || {
-        site.send(&legacy("node-1", 2));
-        (site.readings("stored") > 0).then_some(())
-    });
-    wait_for_state(&scratch, "node-1", "2|legacy|0");
-    collector.wait_for_log("unfit for fencing");
-}
-
 on_each_engine! {
     async fn legacy_messages_are_accepted_until_a_migrated_host_authenticates(scratch: Scratch) {
         let (site, mut scratch) = (Loopback::new(), scratch);
@@ -113,4 +95,26 @@ async fn a_skipped_migration_is_retried_on_mariadb() {
         .sql("GRANT ALL ON ceilometer.* TO ceilometer@localhost");
     collector.wait_for_log("applied migration 1");
     wait_for_state(&scratch, "node-3", "1|shared_secret|1");
+}
+
+mod quick {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_new_installation_refuses_legacy_agents_until_the_option_is_set() {
+        let (site, scratch) = (Loopback::new(), Scratch::sqlite());
+        let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
+        let collector = site.collector_with(&lines);
+        assert_refused(&site, &legacy("node-1", 1));
+        collector.wait_for_log("set [collector] accept_legacy_agents = true");
+
+        site.collector_config(&format!("accept_legacy_agents = true\n{lines}"));
+        collector.signal(Signal::SIGHUP);
+        wait_for("the reload", || {
+            site.send(&legacy("node-1", 2));
+            (site.readings("stored") > 0).then_some(())
+        });
+        wait_for_state(&scratch, "node-1", "2|legacy|0");
+        collector.wait_for_log("unfit for fencing");
+    }
 }

@@ -312,61 +312,6 @@ on_each_engine! {
 }
 
 #[tokio::test]
-async fn migration_preserves_incidents_and_dead_hosts() {
-    let mut scratch = Scratch::sqlite();
-    for release in &releases_with(INCIDENT_DUMP) {
-        restore_sqlite(&mut scratch, &fixture(release, INCIDENT_DUMP)).await;
-        let content = Content::read(&scratch).await;
-        let dead = answer(&scratch, release, "dead_hosts").await;
-        assert!(dead[0].starts_with("compute-4|"), "{release}: {dead:?}");
-
-        Database::dbsync(&scratch.url).await.unwrap();
-        content.assert_kept(&scratch, release).await;
-        assert_eq!(answer(&scratch, release, "dead_hosts").await, dead);
-    }
-}
-
-#[tokio::test]
-async fn migration_tolerates_corrupt_metadata_incomplete_rounds_and_custom_views() {
-    let mut scratch = Scratch::sqlite();
-    restore(&mut scratch, "0.1").await;
-    let changes = "UPDATE ha_state SET metadata = '{' WHERE observer = 'node-2';
-         UPDATE ha_round SET completed_at = NULL;
-         CREATE VIEW mine AS SELECT count(*) FROM ha_state";
-    scratch.run(changes).await;
-    Database::dbsync(&scratch.url).await.unwrap();
-    assert_eq!(scratch.query_lines("SELECT * FROM mine").await, ["12"]);
-    let round = "SELECT missing, received_at FROM ha_instance_round";
-    assert_eq!(scratch.query_lines(round).await, ["1|1798194856809000"]);
-}
-
-#[tokio::test]
-async fn the_state_query_of_release_0_1_reports_an_unchanged_host_as_up() {
-    for interval in [1, 9] {
-        let scratch = Scratch::sqlite();
-        let db = scratch.open().await;
-        let start = clock::utc().unix_micros() - 600_000_000;
-        for seq in 1..25_u32 {
-            let at = Some(UtcTime::from_unix_micros(
-                start + i64::from(seq * interval) * 1_000_000,
-            ));
-            let reading = Received {
-                timestamp: at,
-                arrived_at: at,
-                ..reading(seq.into())
-            };
-            db.store(&[reading]).await.unwrap();
-            let rows = answer(&scratch, "0.1", "present").await;
-            let age: f64 = rows[0].split('|').nth(3).unwrap().parse().unwrap();
-            assert!(
-                rows[0].ends_with("|up") && age + f64::from(interval) < 15.0,
-                "{rows:?}"
-            );
-        }
-    }
-}
-
-#[tokio::test]
 async fn an_interrupted_migration_resumes_on_mariadb() {
     interrupt_migration("0.1", false).await;
 }
@@ -408,26 +353,85 @@ async fn dbsync_sends_no_create_table_as_select_on_mariadb() {
     assert_eq!(statements.iter().find(|text| text.contains("SELECT")), None);
 }
 
-#[test]
-fn an_open_incident_from_release_0_3_is_loaded_without_losing_fields() {
-    fn assert_kept(before: &serde_json::Value, after: &serde_json::Value) {
-        match (before.as_object(), before.as_array()) {
-            (Some(fields), _) => {
-                fields
-                    .iter()
-                    .for_each(|(name, it)| assert_kept(it, &after[name]));
-            }
-            (_, Some(items)) => {
-                items
-                    .iter()
-                    .enumerate()
-                    .for_each(|(at, it)| assert_kept(it, &after[at]));
-            }
-            _ => assert_eq!(after, before),
+mod quick {
+    use super::*;
+
+    #[tokio::test]
+    async fn migration_preserves_incidents_and_dead_hosts() {
+        let mut scratch = Scratch::sqlite();
+        for release in &releases_with(INCIDENT_DUMP) {
+            restore_sqlite(&mut scratch, &fixture(release, INCIDENT_DUMP)).await;
+            let content = Content::read(&scratch).await;
+            let dead = answer(&scratch, release, "dead_hosts").await;
+            assert!(dead[0].starts_with("compute-4|"), "{release}: {dead:?}");
+
+            Database::dbsync(&scratch.url).await.unwrap();
+            content.assert_kept(&scratch, release).await;
+            assert_eq!(answer(&scratch, release, "dead_hosts").await, dead);
         }
     }
-    let text = include_str!("../../fixtures/releases/b795a27f-incident.json");
-    let stored: serde_json::Value = text.parse().unwrap();
-    let incident: ha_decider_core::Incident = serde_json::from_value(stored.clone()).unwrap();
-    assert_kept(&stored, &serde_json::to_value(incident).unwrap());
+
+    #[tokio::test]
+    async fn migration_tolerates_corrupt_metadata_incomplete_rounds_and_custom_views() {
+        let mut scratch = Scratch::sqlite();
+        restore(&mut scratch, "0.1").await;
+        let changes = "UPDATE ha_state SET metadata = '{' WHERE observer = 'node-2';
+         UPDATE ha_round SET completed_at = NULL;
+         CREATE VIEW mine AS SELECT count(*) FROM ha_state";
+        scratch.run(changes).await;
+        Database::dbsync(&scratch.url).await.unwrap();
+        assert_eq!(scratch.query_lines("SELECT * FROM mine").await, ["12"]);
+        let round = "SELECT missing, received_at FROM ha_instance_round";
+        assert_eq!(scratch.query_lines(round).await, ["1|1798194856809000"]);
+    }
+
+    #[tokio::test]
+    async fn the_state_query_of_release_0_1_reports_an_unchanged_host_as_up() {
+        for interval in [1, 9] {
+            let scratch = Scratch::sqlite();
+            let db = scratch.open().await;
+            let start = clock::utc().unix_micros() - 600_000_000;
+            for seq in 1..25_u32 {
+                let at = Some(UtcTime::from_unix_micros(
+                    start + i64::from(seq * interval) * 1_000_000,
+                ));
+                let reading = Received {
+                    timestamp: at,
+                    arrived_at: at,
+                    ..reading(seq.into())
+                };
+                db.store(&[reading]).await.unwrap();
+                let rows = answer(&scratch, "0.1", "present").await;
+                let age: f64 = rows[0].split('|').nth(3).unwrap().parse().unwrap();
+                assert!(
+                    rows[0].ends_with("|up") && age + f64::from(interval) < 15.0,
+                    "{rows:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn an_open_incident_from_release_0_3_is_loaded_without_losing_fields() {
+        fn assert_kept(before: &serde_json::Value, after: &serde_json::Value) {
+            match (before.as_object(), before.as_array()) {
+                (Some(fields), _) => {
+                    fields
+                        .iter()
+                        .for_each(|(name, it)| assert_kept(it, &after[name]));
+                }
+                (_, Some(items)) => {
+                    items
+                        .iter()
+                        .enumerate()
+                        .for_each(|(at, it)| assert_kept(it, &after[at]));
+                }
+                _ => assert_eq!(after, before),
+            }
+        }
+        let text = include_str!("../../fixtures/releases/b795a27f-incident.json");
+        let stored: serde_json::Value = text.parse().unwrap();
+        let incident: ha_decider_core::Incident = serde_json::from_value(stored.clone()).unwrap();
+        assert_kept(&stored, &serde_json::to_value(incident).unwrap());
+    }
 }

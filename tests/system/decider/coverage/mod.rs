@@ -100,138 +100,143 @@ impl Setup {
 
 const ON_REQUEST: &str = "clouds_file = clouds.yaml\nstartup_period = 300";
 
-#[test]
-fn coverage_command_shows_gaps_as_table_and_json_on_sqlite() {
-    let setup = Setup::start(ON_REQUEST);
-    assert!(setup.error("coverage --cached").contains("no report yet"));
-    setup.change_first_instance(|server| {
-        server["name"] = json!("vault\x1b[2J");
-        server["flavor"]["extra_specs"]["hw:tpm_version"] = json!("2.0");
-    });
-    let table = run(&mut setup.command("coverage"));
-    println!("{table}");
-    for expected in [
-        "node-0  0 of 40     no_fence_device, vtpm",
-        "node-0, node-1, node-2: no fence device is configured",
-        "vault\u{fffd}[2J (00000000 on node-0): Nova does not evacuate an instance with a vTPM",
-        "3 of 3 hosts are in observe mode",
-        "120 instances on 3 hosts: 0 protected, 0 after approval, 120 unprotected",
-    ] {
-        assert!(table.contains(expected), "{expected}");
-    }
-    assert!(!table.contains(&instance_id(41)));
-    assert!(run(&mut setup.command("coverage --cached --all")).contains(&instance_id(41)));
+mod quick {
+    use super::*;
 
-    let report = setup.json("--cached --host NODE-1.example.org");
-    assert_eq!(report["hosts"].as_array().unwrap().len(), 1);
-    let findings = report["hosts"][0]["findings"].as_array().unwrap();
-    let reasons = Vec::from_iter(findings.iter().map(|it| &it["reason"]));
-    assert_eq!(reasons, ["no_fence_device", "ping_only"]);
-    assert!(report["warning"].is_null() && report["age_seconds"].as_f64() < Some(60.0));
-    let unknown = setup.error("coverage --cached --host nod-1");
-    assert!(unknown.contains("did you mean node-1"), "{unknown}");
+    #[test]
+    fn coverage_command_shows_gaps_as_table_and_json_on_sqlite() {
+        let setup = Setup::start(ON_REQUEST);
+        assert!(setup.error("coverage --cached").contains("no report yet"));
+        setup.change_first_instance(|server| {
+            server["name"] = json!("vault\x1b[2J");
+            server["flavor"]["extra_specs"]["hw:tpm_version"] = json!("2.0");
+        });
+        let table = run(&mut setup.command("coverage"));
+        println!("{table}");
+        for expected in [
+            "node-0  0 of 40     no_fence_device, vtpm",
+            "node-0, node-1, node-2: no fence device is configured",
+            "vault\u{fffd}[2J (00000000 on node-0): Nova does not evacuate an instance with a vTPM",
+            "3 of 3 hosts are in observe mode",
+            "120 instances on 3 hosts: 0 protected, 0 after approval, 120 unprotected",
+        ] {
+            assert!(table.contains(expected), "{expected}");
+        }
+        assert!(!table.contains(&instance_id(41)));
+        assert!(run(&mut setup.command("coverage --cached --all")).contains(&instance_id(41)));
 
-    assert_eq!(setup.api.server.requests("/servers/detail").len(), 1);
-    assert_eq!(
-        query(&setup.site.database(), "SELECT id FROM ha_command").len(),
-        1
-    );
-}
+        let report = setup.json("--cached --host NODE-1.example.org");
+        assert_eq!(report["hosts"].as_array().unwrap().len(), 1);
+        let findings = report["hosts"][0]["findings"].as_array().unwrap();
+        let reasons = Vec::from_iter(findings.iter().map(|it| &it["reason"]));
+        assert_eq!(reasons, ["no_fence_device", "ping_only"]);
+        assert!(report["warning"].is_null() && report["age_seconds"].as_f64() < Some(60.0));
+        let unknown = setup.error("coverage --cached --host nod-1");
+        assert!(unknown.contains("did you mean node-1"), "{unknown}");
 
-#[test]
-fn only_changed_rows_are_written_and_removed_hosts_disappear_on_sqlite() {
-    let setup = Setup::start(ON_REQUEST);
-    let rows = || {
-        let sql = "SELECT name, updated_at FROM ha_decider_data WHERE kind = 'coverage_host' ORDER BY name";
-        query(&setup.site.database(), sql)
-    };
-    let hosts = || setup.api.contents.lock().unwrap();
-    hosts().hosts.push("node-9".to_owned());
-    let report = setup.json("--host node-9");
-    assert_eq!(report["hosts"][0]["findings"][0]["reason"], "no_agent");
-    let count = rows().len();
-    hosts().hosts.pop();
-    setup.json("");
-    let before = rows();
-    assert_eq!(before.len(), count - 1);
-    setup.change_first_instance(|server| server["OS-EXT-STS:vm_state"] = json!("paused"));
-    setup.json("");
-    let after = rows();
-    assert_ne!(after[0], before[0]);
-    assert_eq!(after[1..], before[1..]);
-}
-
-#[test]
-fn api_failures_yield_a_partial_or_stale_report_on_sqlite() {
-    let mut setup = Setup::start(ON_REQUEST);
-    setup.fail("limit=1000", 504);
-    assert_eq!(setup.json("")["summary"]["instances"]["unprotected"], 120);
-    assert_eq!(setup.api.server.requests("/servers/detail").len(), 3);
-
-    setup.fail("placement", 403);
-    let summary = setup.json("")["summary"].take();
-    assert_eq!(summary["findings"][1]["reason"], "capacity_unknown");
-    assert_eq!(summary["instances"]["unprotected"], 120);
-
-    let assert_stale = |setup: &Setup, arguments, why| {
-        let report = setup.json(arguments);
-        assert_eq!(report["summary"], summary);
-        assert!(
-            report["warning"].as_str().unwrap().contains(why),
-            "{}",
-            report["warning"]
+        assert_eq!(setup.api.server.requests("/servers/detail").len(), 1);
+        assert_eq!(
+            query(&setup.site.database(), "SELECT id FROM ha_command").len(),
+            1
         );
-    };
-    setup.change_first_instance(|server| {
-        server
-            .as_object_mut()
-            .unwrap()
-            .remove("OS-EXT-SRV-ATTR:host");
-    });
-    assert_stale(&setup, "", "os-extended-server-attributes");
-    setup.fail("servers", 503);
-    assert_stale(&setup, "", "503");
-    assert_stale(&setup, "--cached", "503");
-    setup.wait_for_metric("decider_coverage_failing", 1);
-    setup.decider.take().unwrap().terminate();
-    assert_stale(&setup, "", "no decider is running");
-}
+    }
 
-#[test]
-fn slow_listing_does_not_block_the_decider_and_updates_metrics_on_sqlite() {
-    let setup = Setup::start("clouds_file = clouds.yaml\nmode = auto\nstartup_period = 3");
-    // The mock API blocks while its contents are locked.
-    let contents = setup.api.contents.lock().unwrap();
-    let logins = || setup.api.server.requests("/auth/tokens").len();
-    wait_for("the report's own login", || (logins() >= 2).then_some(()));
-    let passes = || {
-        let series = "decider_pass_duration_seconds_count";
-        setup.site.metric(Daemon::Decider, series)
-    };
-    let before = passes();
-    wait_for("further passes", || (passes() >= before + 4).then_some(()));
-    assert!(setup.error("coverage --cached").contains("no report yet"));
-    drop(contents);
-    let gaps = "decider_coverage_gaps{mode=\"auto\",reason=\"no_fence_device\"}";
-    setup.wait_for_metric(gaps, 120);
-    let hosts = "decider_coverage_hosts{mode=\"auto\",protection=\"unprotected\"}";
-    setup.wait_for_metric(hosts, 3);
-}
+    #[test]
+    fn only_changed_rows_are_written_and_removed_hosts_disappear_on_sqlite() {
+        let setup = Setup::start(ON_REQUEST);
+        let rows = || {
+            let sql = "SELECT name, updated_at FROM ha_decider_data WHERE kind = 'coverage_host' ORDER BY name";
+            query(&setup.site.database(), sql)
+        };
+        let hosts = || setup.api.contents.lock().unwrap();
+        hosts().hosts.push("node-9".to_owned());
+        let report = setup.json("--host node-9");
+        assert_eq!(report["hosts"][0]["findings"][0]["reason"], "no_agent");
+        let count = rows().len();
+        hosts().hosts.pop();
+        setup.json("");
+        let before = rows();
+        assert_eq!(before.len(), count - 1);
+        setup.change_first_instance(|server| server["OS-EXT-STS:vm_state"] = json!("paused"));
+        setup.json("");
+        let after = rows();
+        assert_ne!(after[0], before[0]);
+        assert_eq!(after[1..], before[1..]);
+    }
 
-#[test]
-fn coverage_command_reports_missing_credentials_on_sqlite() {
-    let error = Setup::start("clouds_file =").error("coverage");
-    assert!(error.contains("no OpenStack credentials"), "{error}");
-}
+    #[test]
+    fn api_failures_yield_a_partial_or_stale_report_on_sqlite() {
+        let mut setup = Setup::start(ON_REQUEST);
+        setup.fail("limit=1000", 504);
+        assert_eq!(setup.json("")["summary"]["instances"]["unprotected"], 120);
+        assert_eq!(setup.api.server.requests("/servers/detail").len(), 3);
 
-#[test]
-fn the_remedy_for_an_unverified_right_names_access_rules_on_sqlite() {
-    let setup = Setup::start(ON_REQUEST);
-    setup.fail("os-volumes", 500);
-    let report = setup.json("").to_string();
-    let doctor = crate::support::diagnostics::DiagnosticReport::by(&mut setup.command("doctor"));
-    for remedy in ["service_type", "--no-access-rules"] {
-        assert!(report.contains(remedy), "{report}");
-        doctor.expect(("host", "rights"), "warn", "attach volumes", remedy);
+        setup.fail("placement", 403);
+        let summary = setup.json("")["summary"].take();
+        assert_eq!(summary["findings"][1]["reason"], "capacity_unknown");
+        assert_eq!(summary["instances"]["unprotected"], 120);
+
+        let assert_stale = |setup: &Setup, arguments, why| {
+            let report = setup.json(arguments);
+            assert_eq!(report["summary"], summary);
+            assert!(
+                report["warning"].as_str().unwrap().contains(why),
+                "{}",
+                report["warning"]
+            );
+        };
+        setup.change_first_instance(|server| {
+            server
+                .as_object_mut()
+                .unwrap()
+                .remove("OS-EXT-SRV-ATTR:host");
+        });
+        assert_stale(&setup, "", "os-extended-server-attributes");
+        setup.fail("servers", 503);
+        assert_stale(&setup, "", "503");
+        assert_stale(&setup, "--cached", "503");
+        setup.wait_for_metric("decider_coverage_failing", 1);
+        setup.decider.take().unwrap().terminate();
+        assert_stale(&setup, "", "no decider is running");
+    }
+
+    #[test]
+    fn slow_listing_does_not_block_the_decider_and_updates_metrics_on_sqlite() {
+        let setup = Setup::start("clouds_file = clouds.yaml\nmode = auto\nstartup_period = 3");
+        // The mock API blocks while its contents are locked.
+        let contents = setup.api.contents.lock().unwrap();
+        let logins = || setup.api.server.requests("/auth/tokens").len();
+        wait_for("the report's own login", || (logins() >= 2).then_some(()));
+        let passes = || {
+            let series = "decider_pass_duration_seconds_count";
+            setup.site.metric(Daemon::Decider, series)
+        };
+        let before = passes();
+        wait_for("further passes", || (passes() >= before + 4).then_some(()));
+        assert!(setup.error("coverage --cached").contains("no report yet"));
+        drop(contents);
+        let gaps = "decider_coverage_gaps{mode=\"auto\",reason=\"no_fence_device\"}";
+        setup.wait_for_metric(gaps, 120);
+        let hosts = "decider_coverage_hosts{mode=\"auto\",protection=\"unprotected\"}";
+        setup.wait_for_metric(hosts, 3);
+    }
+
+    #[test]
+    fn coverage_command_reports_missing_credentials_on_sqlite() {
+        let error = Setup::start("clouds_file =").error("coverage");
+        assert!(error.contains("no OpenStack credentials"), "{error}");
+    }
+
+    #[test]
+    fn the_remedy_for_an_unverified_right_names_access_rules_on_sqlite() {
+        let setup = Setup::start(ON_REQUEST);
+        setup.fail("os-volumes", 500);
+        let report = setup.json("").to_string();
+        let doctor =
+            crate::support::diagnostics::DiagnosticReport::by(&mut setup.command("doctor"));
+        for remedy in ["service_type", "--no-access-rules"] {
+            assert!(report.contains(remedy), "{report}");
+            doctor.expect(("host", "rights"), "warn", "attach volumes", remedy);
+        }
     }
 }

@@ -1,11 +1,14 @@
 //! Tests notifications that the real daemon sends to aiosmtpd and to Python's HTTP server. Python's `email` package
 //! parses the mail.
 
-mod blocked;
 mod configuration;
 mod content;
 mod delivery;
 mod server;
+
+mod slow {
+    mod blocked;
+}
 
 use std::fs;
 use std::net::TcpListener;

@@ -54,31 +54,6 @@ async fn evacuator_role_allows_failover_and_nothing_else() {
     assert_fails(nova.services().await, NotSent, lab.url("keystone"));
 }
 
-#[tokio::test]
-async fn demo_nova_meets_the_same_contract_as_real_nova() {
-    let instance = |(host, id): (&str, u8)| Instance {
-        id: format!("{}{id}", &UNUSED_ID[..35]),
-        metadata: [("born".to_owned(), host.to_owned())].into(),
-        vm_state: if host == "node-1" {
-            "active"
-        } else {
-            "stopped"
-        },
-        ..Instance::new(&format!("from {host}"), host)
-    };
-    let instances = [("node-1", 1), ("node-1", 2), ("node-1", 3), ("node-2", 4)].map(instance);
-    let [a, b, c, stopped] = instances.clone().map(|instance| instance.id);
-    let hosts = ["node-1", "node-2", "node-3"];
-    let cloud = SharedCloud::new(Cloud::new(&hosts, instances.into(), clock::utc()));
-    let subject = Subject {
-        clouds_yaml: serve_nova(cloud.clone()).await.unwrap(),
-        instances: [a, b, c],
-        stopped,
-        set_running: &|is_running| cloud.lock().set_power("node-1", is_running),
-    };
-    subject.check().await;
-}
-
 async fn logs_in(lab: &OpenStack) {
     let services = async |text: &str| client(text, LIMIT).services().await;
     let with = |line| lab.clouds_yaml("evacuator", line);
@@ -169,5 +144,34 @@ fn the_role_has_no_other_rights(lab: &OpenStack, id: &str) {
         let line = line.replace("SERVICE", service["id"].as_str().unwrap());
         let (status, answer) = lab.request("evacuator", "nova", &line.replace("ID", id), &body);
         assert_eq!(status, 403, "{line} {body}: {answer}");
+    }
+}
+
+mod quick {
+    use super::*;
+
+    #[tokio::test]
+    async fn demo_nova_meets_the_same_contract_as_real_nova() {
+        let instance = |(host, id): (&str, u8)| Instance {
+            id: format!("{}{id}", &UNUSED_ID[..35]),
+            metadata: [("born".to_owned(), host.to_owned())].into(),
+            vm_state: if host == "node-1" {
+                "active"
+            } else {
+                "stopped"
+            },
+            ..Instance::new(&format!("from {host}"), host)
+        };
+        let instances = [("node-1", 1), ("node-1", 2), ("node-1", 3), ("node-2", 4)].map(instance);
+        let [a, b, c, stopped] = instances.clone().map(|instance| instance.id);
+        let hosts = ["node-1", "node-2", "node-3"];
+        let cloud = SharedCloud::new(Cloud::new(&hosts, instances.into(), clock::utc()));
+        let subject = Subject {
+            clouds_yaml: serve_nova(cloud.clone()).await.unwrap(),
+            instances: [a, b, c],
+            stopped,
+            set_running: &|is_running| cloud.lock().set_power("node-1", is_running),
+        };
+        subject.check().await;
     }
 }

@@ -1,11 +1,17 @@
 //! Tests the Nova client: its configuration file, its handling of faults, and its behaviour against a real Nova.
 
-mod clouds;
 mod contract;
 mod failover;
-mod faults;
 mod queued;
-mod setup;
+
+mod quick {
+    mod clouds;
+    pub(super) mod faults;
+}
+
+mod slow {
+    mod setup;
+}
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use ha_decider_core::{Departure, Failure, Queued};
 use ha_model::UtcTime;
 use serde_json::{Value as Json, json};
 
-use super::faults::{cloud, server, status};
+use super::quick::faults::{cloud, server, status};
 use super::{UNUSED_ID, assert_fails, client};
 use crate::support::LIMIT;
 use crate::support::openstack::Response;

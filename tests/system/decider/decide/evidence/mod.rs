@@ -17,9 +17,11 @@ use crate::support::store::Scratch;
 macro_rules! on_both_engines {
     ($($name:ident),+ $(,)?) => {$(
         mod $name {
-            #[tokio::test]
-            async fn on_sqlite() {
-                super::$name(super::Scratch::sqlite()).await;
+            mod quick {
+                #[tokio::test]
+                async fn on_sqlite() {
+                    super::super::$name(super::super::Scratch::sqlite()).await;
+                }
             }
 
             #[tokio::test]

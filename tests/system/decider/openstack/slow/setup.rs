@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value as Json, json};
 
-use super::client;
+use crate::decider::openstack::client;
 use crate::support::openstack::{OpenStack, Response};
 use crate::support::{LIMIT, program, run_unchecked, write_private};
 

@@ -57,7 +57,7 @@ fn start_fleet(site: &Loopback) -> [Process; 3] {
     agent.arg("--config-file").arg(site.agent_config());
     agent.envs(site.environment());
     agent.env("OS_COMPUTE__LIBVIRT_URI", "test:///default");
-    let pipeline = include_str!("../../../pipeline_ha.yaml");
+    let pipeline = include_str!("../../../../pipeline_ha.yaml");
     fs::write(site.path("pipeline_ha.yaml"), pipeline).unwrap();
     let agent = Process::start(&mut agent, &site.path("agent.log"));
     let dashboard = Process::start(&mut compute_ha(site, "serve"), &site.path("serve.log"));

@@ -11,7 +11,7 @@ use ha_decider_core::coverage::{
 use ha_support::clock;
 use serde_json::json;
 
-use super::served::Served;
+use crate::operator::served::Served;
 use crate::support::store::Scratch;
 
 /// If `applies`, returns a finding and its effect. Otherwise returns no finding and `Protected`.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
-use super::demo::Demo;
+use crate::operator::demo::Demo;
 use crate::support::{run, wait_within};
 
 const LIMIT: Duration = Duration::from_secs(200);

@@ -15,14 +15,14 @@ use rustls_connector::rustls_pki_types::pem::PemObject;
 use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value as Json, json};
 
-use super::{UNUSED_ID, assert_fails, client};
+use crate::decider::openstack::{UNUSED_ID, assert_fails, client};
 use crate::support::openstack::{HttpServer, Request, Response, clouds_yaml};
 use crate::support::{LIMIT, run};
 
 const LOGIN: &str = "POST /v3/auth/tokens";
 
 /// Starts a server that issues tokens valid for `seconds`, and passes all other requests to `respond`.
-pub(super) fn server(
+pub(crate) fn server(
     tls: Option<ServerConfig>,
     seconds: u8,
     respond: impl Fn(&Request) -> Response + Send + Sync + 'static,
@@ -39,12 +39,12 @@ pub(super) fn server(
 }
 
 /// A `clouds.yaml` with the server as both Keystone and Nova.
-pub(super) fn cloud(server: &HttpServer) -> String {
+pub(crate) fn cloud(server: &HttpServer) -> String {
     let nova = format!("compute_endpoint_override: {}", server.url);
     clouds_yaml(&server.url, "hunter2", &nova)
 }
 
-pub(super) fn status(code: u16) -> Response {
+pub(crate) fn status(code: u16) -> Response {
     Response::json(code, "", &json!({"fault": {"message": "no\u{1b}\nway"}}))
 }
 

@@ -1,7 +1,7 @@
 //! Tests that a decider that cannot act reports this before any host fails.
 
-use super::server::Server;
-use super::{both_channels, compute_ha, start, text};
+use crate::decider::notify::server::Server;
+use crate::decider::notify::{both_channels, compute_ha, start, text};
 use crate::support::loopback::{Daemon, Loopback};
 use crate::support::store::Scratch;
 use crate::support::{LIMIT, run_unchecked, wait_for_value, wait_within};
