@@ -144,7 +144,10 @@ impl NovaNotification {
                 .into_iter()
                 .find(|kind| stored(*kind) == (self.event, marker))
         };
+        // `reason` holds either the marker of a kind or a real reason.
         let event = find(self.reason.as_deref()).or_else(|| find(None))?;
+        let (_, marker) = stored(event);
+        let reason = if marker.is_some() { None } else { self.reason };
         Some(NovaChange {
             message_id: self.message_id,
             sent_at: self.sent_at,
@@ -153,7 +156,7 @@ impl NovaNotification {
             destination: self.destination,
             instance_id: self.instance_id,
             display_name: self.display_name,
-            reason: self.reason.filter(|_| stored(event).1.is_none()),
+            reason,
         })
     }
 }
@@ -177,11 +180,9 @@ mod tests {
 
     #[test]
     fn every_nova_change_round_trips_through_its_stored_form() {
-        let all = NovaChangeKind::ALL.map(|kind| change(kind, None));
-        for change in all
-            .into_iter()
-            .chain([change(NovaChangeKind::Disabled, Some("new disks"))])
-        {
+        let mut changes = NovaChangeKind::ALL.map(|kind| change(kind, None)).to_vec();
+        changes.push(change(NovaChangeKind::Disabled, Some("new disks")));
+        for change in changes {
             assert_eq!(
                 NovaNotification::from(change.clone()).into_change(),
                 Some(change)

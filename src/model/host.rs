@@ -21,9 +21,11 @@ const GENERIC_NAMES: [&str; 7] = [
 /// that a database collation treats two names as equal only if they differ in letter case alone. It must not contain a
 /// slash, which separates the host from the rest of a resource ID. Generic names such as `localhost` are invalid.
 pub fn is_host_name(name: &str) -> bool {
-    let is_fit = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'/';
-    let is_whole = (1..=CHARS_MAX).contains(&name.len()) && name.trim() == name;
-    is_whole && name.bytes().all(is_fit) && !is_generic(name)
+    let is_allowed = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'/';
+    let is_well_formed = (1..=CHARS_MAX).contains(&name.len())
+        && name.trim() == name
+        && name.bytes().all(is_allowed);
+    is_well_formed && !is_generic(name)
 }
 
 /// Whether a reporting host's name can be that of a real host. `compute-ha send-sample` reports under a name that

@@ -40,10 +40,13 @@ impl<'a> HostNames<'a> {
     #[doc(hidden)]
     pub fn resolve(&self, name: &str) -> Resolved<'a> {
         let similar = self.similar(name);
-        match (similar.iter().find(|agent| **agent == name), &similar[..]) {
-            (Some(agent), _) | (None, [agent]) => Resolved::Host(agent),
-            (None, []) => Resolved::Unknown,
-            (None, _) => Resolved::Ambiguous(similar),
+        if let Some(agent) = similar.iter().find(|agent| **agent == name) {
+            return Resolved::Host(agent);
+        }
+        match similar[..] {
+            [] => Resolved::Unknown,
+            [agent] => Resolved::Host(agent),
+            _ => Resolved::Ambiguous(similar),
         }
     }
 
@@ -63,10 +66,13 @@ impl<'a> HostNames<'a> {
                     spellings.entry(agent).or_default().push(name);
                 }
                 Resolved::Host(_) | Resolved::Unknown => {}
-                ambiguous => drop(resolved.insert(name, ambiguous)),
+                ambiguous => {
+                    resolved.insert(name, ambiguous);
+                }
             }
         }
         for (agent, names) in spellings {
+            // Spellings that contradict each other name different hosts, and the agent can be only one of them.
             let fits_all = |name: &&str| names.iter().all(|other| is_same_host(name, other));
             let result = if names.iter().all(fits_all) {
                 Resolved::Host(agent)
@@ -88,10 +94,12 @@ impl<'a> HostNames<'a> {
 
 /// Whether two spellings may denote one host.
 #[doc(hidden)]
-pub fn is_same_host(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|name| name.trim_end_matches('.'));
-    let mut labels = one.split('.').zip(other.split('.'));
-    labels.all(|(a, b)| a.eq_ignore_ascii_case(b)) && is_address(one) == is_address(other)
+pub fn is_same_host(first: &str, second: &str) -> bool {
+    let first = first.trim_end_matches('.');
+    let second = second.trim_end_matches('.');
+    // `zip` ends with the shorter name, so a missing domain suffix makes no difference.
+    let mut labels = first.split('.').zip(second.split('.'));
+    labels.all(|(a, b)| a.eq_ignore_ascii_case(b)) && is_address(first) == is_address(second)
 }
 
 fn is_address(name: &str) -> bool {
@@ -100,8 +108,11 @@ fn is_address(name: &str) -> bool {
 
 /// Returns the first label of a name in lower case. An IP address is not split into labels.
 fn short_name(name: &str) -> String {
-    let label = name.split('.').next().filter(|_| !is_address(name));
-    label.unwrap_or(name).to_ascii_lowercase()
+    if is_address(name) {
+        return name.to_ascii_lowercase();
+    }
+    let label = name.split('.').next().unwrap_or(name);
+    label.to_ascii_lowercase()
 }
 
 #[cfg(test)]

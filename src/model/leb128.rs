@@ -23,6 +23,7 @@ pub fn read(rest: &mut &[u8]) -> Option<u64> {
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *rest.split_off_first()?;
         let low = u64::from(byte & 0x7f);
+        // Bits that the shift would drop do not fit in 64 bits.
         if (low << shift) >> shift != low {
             return None;
         }

@@ -143,10 +143,13 @@ impl Volume {
         }
         let rounded: f64 = format!("{value:.11e}").parse().ok()?;
         let rounded: f64 = format!("{rounded:.6}").parse().ok()?;
-        let whole = (rounded.fract() == 0.0)
-            .then(|| format!("{rounded:.0}").parse().ok())
-            .flatten();
-        Some(whole.map_or(Volume::Float(rounded), Volume::Int))
+        // Parsing fails for a whole number beyond the range of `i64`, which stays a float.
+        if rounded.fract() == 0.0
+            && let Ok(whole) = format!("{rounded:.0}").parse()
+        {
+            return Some(Volume::Int(whole));
+        }
+        Some(Volume::Float(rounded))
     }
 
     /// Returns the value as a double, as the database stores it.

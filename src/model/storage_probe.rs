@@ -124,9 +124,13 @@ pub fn server(name: &str) -> Option<&str> {
 /// If the name is that of a Ceph monitor on one standard port, returns the other, on which it may respond instead.
 #[doc(hidden)]
 pub fn other_port(name: &str) -> Option<u16> {
-    match (ProbeKind::of(name), name.rsplit_once(':')?.1.parse().ok()?) {
-        (ProbeKind::Ceph, CEPH_V1_PORT) => Some(CEPH_V2_PORT),
-        (ProbeKind::Ceph, CEPH_V2_PORT) => Some(CEPH_V1_PORT),
+    if ProbeKind::of(name) != ProbeKind::Ceph {
+        return None;
+    }
+    let (_, port) = name.rsplit_once(':')?;
+    match port.parse().ok()? {
+        CEPH_V1_PORT => Some(CEPH_V2_PORT),
+        CEPH_V2_PORT => Some(CEPH_V1_PORT),
         _ => None,
     }
 }
@@ -153,10 +157,13 @@ pub fn is_shared_directory(store: &str) -> bool {
 /// Whether `disk`, an entry of an instance's `disks`, is on the storage `lost`, an entry of [`LOST_STORAGE`].
 #[doc(hidden)]
 pub fn depends_on(disk: &str, lost: &str) -> bool {
-    match lost {
-        ANY_STORAGE => is_shared(disk),
-        _ if lost.ends_with(':') => disk.starts_with(lost),
-        _ => disk == lost,
+    if lost == ANY_STORAGE {
+        is_shared(disk)
+    } else if lost.ends_with(':') {
+        // The entry names a whole type of storage, or a whole server.
+        disk.starts_with(lost)
+    } else {
+        disk == lost
     }
 }
 

@@ -38,6 +38,17 @@ const WEEKDAYS: [&str; 7] = [
     "sunday",
 ];
 
+/// The names of the days around today, with their distance from it in days.
+const NAMED_DAYS: [(&str, i32); 3] = [("yesterday", -1), ("today", 0), ("tomorrow", 1)];
+
+/// The day of a calendar time.
+#[derive(Clone, Copy)]
+enum Day {
+    Date(Date),
+    /// A number of days from today. Its date depends on the time zone.
+    FromToday(i32),
+}
+
 /// The direction in which an unsigned duration, such as `2h`, counts from now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[doc(hidden)]
@@ -110,14 +121,17 @@ pub fn parse_time_range(
     now: UtcTime,
 ) -> Result<(UtcTime, UtcTime), TimeRangeError> {
     let bound = |text: &str, default| {
-        let text = Some(text.trim()).filter(|text| !text.is_empty());
-        let text = text.unwrap_or(default);
+        let text = match text.trim() {
+            "" => default,
+            given => given,
+        };
         parse_time(text, now, Direction::Past).map_err(|error| {
             let shown: String = text.chars().take(INPUT_BYTES_MAX).collect();
             TimeRangeError::Bound { shown, error }
         })
     };
-    let (from, to) = (bound(since, "24h")?, bound(until, "now")?);
+    let from = bound(since, "24h")?;
+    let to = bound(until, "now")?;
     if from > to {
         return Err(TimeRangeError::Reversed { from, to });
     }
@@ -130,6 +144,7 @@ fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTi
     }
     // Accept the Unicode minus sign, which replaces the hyphen in text copied from a typeset manual.
     let text = text.trim().replace('\u{2212}', "-");
+    // This error is returned only if the text turns out to need the current time.
     let now = now.ok_or(TimeError::Relative).and_then(|now| {
         Timestamp::from_microsecond(now.unix_micros()).map_err(|_| TimeError::OutOfRange)
     });
@@ -145,10 +160,10 @@ fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTi
     } else {
         calendar_time(&text, now)?
     };
-    match Offset::UTC.to_datetime(time).year() {
-        1.. => Ok(UtcTime::from_unix_micros(time.as_microsecond())),
-        _ => Err(TimeError::OutOfRange),
+    if Offset::UTC.to_datetime(time).year() < 1 {
+        return Err(TimeError::OutOfRange);
     }
+    Ok(UtcTime::from_unix_micros(time.as_microsecond()))
 }
 
 fn shifted(time: Timestamp, seconds: f64) -> Result<Timestamp, TimeError> {
@@ -165,14 +180,21 @@ fn is_numeric(c: char) -> bool {
 
 /// An unsigned decimal number.
 fn number(text: &str) -> Option<f64> {
-    text.parse().ok().filter(|_| text.chars().all(is_numeric))
+    // `parse` alone would also accept signs, exponents and words such as `inf`.
+    if !text.chars().all(is_numeric) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// The signed length of a duration such as `-1h`, `2 days ago` or `PT1H`; `None` if the text is not a duration.
 fn seconds_from_now(text: &str, direction: Direction) -> Option<Result<f64, TimeError>> {
     let past = text.strip_prefix('-').or(text.strip_suffix(" ago"));
-    let future = text.strip_prefix('+').or(text.strip_suffix(" left"));
-    let (sign, duration) = match (past, future.or(text.strip_prefix("in ")), direction) {
+    let future = text
+        .strip_prefix('+')
+        .or(text.strip_suffix(" left"))
+        .or(text.strip_prefix("in "));
+    let (sign, duration) = match (past, future, direction) {
         (Some(_), Some(_), _) => return Some(Err(TimeError::Syntax)),
         (Some(duration), None, _) => (-1.0, duration),
         (None, Some(duration), _) => (1.0, duration),
@@ -182,17 +204,22 @@ fn seconds_from_now(text: &str, direction: Direction) -> Option<Result<f64, Time
     let duration = duration.trim();
     let seconds = if duration.starts_with(['P', 'p']) {
         iso_duration(duration)
+    } else if looks_like_systemd_duration(duration) {
+        systemd_duration(duration)
     } else {
-        let is_plain = |c: char| is_numeric(c) || c.is_alphabetic() || c.is_whitespace();
-        let unit = duration.trim_start_matches(is_numeric);
-        let is_duration = unit.len() < duration.len()
-            && duration.chars().all(is_plain)
-            && unit.trim_start().starts_with(char::is_alphabetic)
-            // A `T` after the digits indicates an ISO 8601 basic-format time such as 20260301T0200Z, not a duration.
-            && !unit.starts_with(['T', 't']);
-        is_duration.then(|| systemd_duration(duration))?
+        return None;
     };
     Some(seconds.map(|seconds| sign * seconds))
+}
+
+/// Whether the text starts with a number and a unit, and has none of the punctuation of a date or a time of day.
+fn looks_like_systemd_duration(text: &str) -> bool {
+    let (amount, rest) = split_while(text, is_numeric);
+    // A `T` after the digits indicates an ISO 8601 basic-format time such as 20260301T0200Z, not a duration.
+    let has_unit =
+        rest.trim_start().starts_with(char::is_alphabetic) && !rest.starts_with(['T', 't']);
+    let is_plain = |c: char| is_numeric(c) || c.is_alphabetic() || c.is_whitespace();
+    !amount.is_empty() && has_unit && text.chars().all(is_plain)
 }
 
 fn iso_duration(text: &str) -> Result<f64, TimeError> {
@@ -211,6 +238,7 @@ fn systemd_duration(mut text: &str) -> Result<f64, TimeError> {
         let (amount, rest) = split_while(text, is_numeric);
         let (unit, rest) = split_while(rest.trim_start(), char::is_alphabetic);
         let amount = number(amount).ok_or(TimeError::Syntax)?;
+        // The exact spelling is tried first, because `M` is a month and `m` a minute.
         let find = |unit: &str| UNITS.iter().find(|(names, _)| names.contains(&unit));
         let (_, seconds) = match find(unit).or_else(|| find(&unit.to_lowercase())) {
             Some(found) => found,
@@ -234,36 +262,33 @@ fn calendar_time(text: &str, now: Result<Timestamp, TimeError>) -> Result<Timest
     if weekday.is_some() {
         words.next();
     }
-    let (date, attached) = match words.next_if(|word| !is_time_of_day(word)) {
-        Some(word) if word.starts_with(|c: char| c.is_ascii_digit()) => {
-            let split = word.split_once(['T', 't']);
-            split.map_or((word, None), |(date, time)| (date, Some(time)))
-        }
-        Some(word) => (word, None),
+    let (day_word, attached_time) = match words.next_if(|word| !is_time_of_day(word)) {
+        Some(word) => split_attached_time(word),
         None => ("today", None),
     };
-    let days = ["yesterday", "today", "tomorrow"];
-    let day = (-1..)
-        .zip(days)
-        .find(|(_, day)| date.eq_ignore_ascii_case(day));
-    let date = day.is_none().then(|| calendar_date(date)).transpose()?;
-    let time = attached.or_else(|| words.next_if(|word| word.starts_with(is_numeric)));
-    if date.is_none() && time.is_none() && !days.iter().any(|day| text.to_lowercase().contains(day))
-    {
-        return Err(TimeError::Syntax);
-    }
-    let (time, mut offset) = time.map_or(Ok((Time::midnight(), None)), time_of_day)?;
+    let day = day(day_word)?;
+    let time_word = attached_time.or_else(|| words.next_if(|word| word.starts_with(is_numeric)));
+    // The day defaults to today, but a text with neither a day nor a time is no time at all.
+    let names_a_day = matches!(day, Day::Date(_))
+        || NAMED_DAYS
+            .iter()
+            .any(|(name, _)| text.to_lowercase().contains(name));
+    let (time, mut offset) = match time_word {
+        Some(word) => time_of_day(word)?,
+        None if names_a_day => (Time::midnight(), None),
+        None => return Err(TimeError::Syntax),
+    };
     for word in words {
         let zone = zone(word)?;
-        if offset.replace(zone).is_some_and(|other| other != zone) {
+        if offset.is_some_and(|earlier| earlier != zone) {
             return Err(TimeError::Invalid("conflicting time zones".to_owned()));
         }
+        offset = Some(zone);
     }
     let offset = offset.unwrap_or(Offset::UTC);
-    let date = match date {
-        Some(date) => date,
-        None => {
-            let days = day.map_or(0, |(days, _)| days);
+    let date = match day {
+        Day::Date(date) => date,
+        Day::FromToday(days) => {
             let time = shifted(now?, f64::from(days) * DAY)?;
             offset.to_datetime(time).date()
         }
@@ -273,6 +298,27 @@ fn calendar_time(text: &str, now: Result<Timestamp, TimeError>) -> Result<Timest
     }
     let time = offset.to_timestamp(date.to_datetime(time));
     time.map_err(|_| TimeError::OutOfRange)
+}
+
+/// Splits a word such as `2026-03-01T02:00` into its date and its time.
+fn split_attached_time(word: &str) -> (&str, Option<&str>) {
+    // Only a numeric date is split, because names such as `today` contain a `t` too.
+    let is_numeric_date = word.starts_with(|c: char| c.is_ascii_digit());
+    match word.split_once(['T', 't']) {
+        Some((date, time)) if is_numeric_date => (date, Some(time)),
+        _ => (word, None),
+    }
+}
+
+/// Parses a date, or a name such as `tomorrow`.
+fn day(word: &str) -> Result<Day, TimeError> {
+    match NAMED_DAYS
+        .iter()
+        .find(|(name, _)| word.eq_ignore_ascii_case(name))
+    {
+        Some((_, days)) => Ok(Day::FromToday(*days)),
+        None => calendar_date(word).map(Day::Date),
+    }
 }
 
 /// Parses a weekday name, with Monday as 0.
@@ -296,6 +342,7 @@ fn calendar_date(text: &str) -> Result<Date, TimeError> {
     let is_digits = text
         .chars()
         .all(|c| is_numeric(c) || matches!(c, '-' | '/'));
+    // The lengths of the parts tell the formats apart: 20260301, 2026-03-01, 2026-060 and 2026-W09-7.
     match (&lengths[..], is_digits) {
         ([8], true) => text.parse().map_err(|_| TimeError::BareNumber),
         ([4, 1 | 2, 1 | 2], true) => {
@@ -311,6 +358,7 @@ fn calendar_date(text: &str) -> Result<Date, TimeError> {
 
 /// An ISO 8601 time of day and its offset, if it has one.
 fn time_of_day(text: &str) -> Result<(Time, Option<Offset>), TimeError> {
+    // jiff needs a two-digit hour, and reads an offset only as part of a full timestamp.
     let padding = if text.find(':') == Some(1) { "0" } else { "" };
     let dated = format!("2000-01-01T{padding}{text}");
     let expected = "invalid time of day; expected HH:MM[:SS] from 00:00 to 23:59:59";

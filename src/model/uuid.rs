@@ -12,8 +12,12 @@ const PLACEHOLDERS: [u128; 3] = [
 
 /// Formats 128 bits as a UUID, overwriting six of them with the version and variant.
 pub fn uuid(bits: u128, version: u8) -> String {
-    let version = u128::from(version & 0xf) << 76;
-    hyphenated((bits & !(0xf << 76) & !(0x3 << 62)) | version | (0x2 << 62))
+    const VERSION_SHIFT: u32 = 76;
+    const VARIANT_SHIFT: u32 = 62;
+    let mask: u128 = (0xf << VERSION_SHIFT) | (0b11 << VARIANT_SHIFT);
+    let version = u128::from(version & 0xf) << VERSION_SHIFT;
+    let variant: u128 = 0b10 << VARIANT_SHIFT;
+    hyphenated((bits & !mask) | version | variant)
 }
 
 /// Formats 128 bits as a hyphenated UUID, without setting the version and variant bits.
@@ -23,7 +27,9 @@ pub fn hyphenated(bits: u128) -> String {
     let digits = base16ct::lower::encode_str(&bits.to_be_bytes(), &mut digits).unwrap_or_default();
     let mut text = String::with_capacity(36);
     for group in [0..8, 8..12, 12..16, 16..20, 20..32] {
-        text.extend((group.start > 0).then_some('-'));
+        if group.start > 0 {
+            text.push('-');
+        }
         text.push_str(digits.get(group).unwrap_or_default());
     }
     text
@@ -38,5 +44,6 @@ pub fn is_placeholder(bits: u128) -> bool {
         bytes.sort_unstable();
         bytes
     };
-    bits == bits.rotate_left(8) || PLACEHOLDERS.map(sorted).contains(&sorted(bits))
+    let is_one_repeated_byte = bits == bits.rotate_left(8);
+    is_one_repeated_byte || PLACEHOLDERS.map(sorted).contains(&sorted(bits))
 }
