@@ -62,8 +62,10 @@ impl Draft {
         }
         match file.text() {
             Ok(text) => {
-                let (text, origin) = (text.to_owned(), Origin::SecretFile(file.path.clone()));
+                let text = text.to_owned();
+                let origin = Origin::SecretFile(file.path.clone());
                 self.merged.set(option, vec![RawValue { text, origin }]);
+                // The shared account's file would otherwise conflict with this value.
                 self.merged
                     .set(&DatabaseSettings::connection_file, Vec::new());
             }

@@ -67,7 +67,7 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
         },
         tls: tls(&rabbit, values),
         virtual_host: transport.virtual_host.unwrap_or(rabbit.rabbit_virtual_host),
-        heartbeat: Some(heartbeat_timeout).filter(|heartbeat_timeout| !heartbeat_timeout.is_zero()),
+        heartbeat: (!heartbeat_timeout.is_zero()).then_some(heartbeat_timeout),
         declared: Declared {
             exchange: values.get(&TransportSettings::control_exchange),
             durable: rabbit.amqp_durable_queues || rabbit.rabbit_quorum_queue,
@@ -81,11 +81,11 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
 /// Whether the configuration specifies a supported (RabbitMQ) broker.
 pub(super) fn is_chosen(values: &Values<'_>) -> bool {
     let url = &TransportSettings::transport_url;
-    let is_set = |spec: &OptionSpec| !values.draft.setting(spec).is_empty();
-    !transport::is_foreign(values.get(url).expose())
-        && (is_set(url)
-            || is_set(&RabbitSettings::rabbit_host)
-            || is_set(&RabbitSettings::rabbit_hosts))
+    let draft = values.draft;
+    let names_a_broker = draft.is_set(url)
+        || draft.is_set(&RabbitSettings::rabbit_host)
+        || draft.is_set(&RabbitSettings::rabbit_hosts);
+    names_a_broker && !transport::is_foreign(values.get(url).expose())
 }
 
 /// Applies a URL query parameter, overriding the configuration files. Messages never quote the value, which could be
@@ -148,17 +148,22 @@ fn tls(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Option<BrokerTls> {
     if !rabbit.ssl {
         return None;
     }
-    let (certificate, key) = (&rabbit.ssl_cert_file, &rabbit.ssl_key_file);
-    if certificate.is_some() && key.is_none() {
-        let message = "a client certificate requires its key; set ssl_key_file";
-        values.report(Error, &RabbitSettings::ssl_cert_file, message);
-    }
-    if key.is_some() && certificate.is_none() {
-        let message = "a client key requires its certificate; set ssl_cert_file";
-        values.report(Error, &RabbitSettings::ssl_key_file, message);
-    }
+    let identity = match (&rabbit.ssl_cert_file, &rabbit.ssl_key_file) {
+        (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
+        (Some(_), None) => {
+            let message = "a client certificate requires its key; set ssl_key_file";
+            values.report(Error, &RabbitSettings::ssl_cert_file, message);
+            None
+        }
+        (None, Some(_)) => {
+            let message = "a client key requires its certificate; set ssl_cert_file";
+            values.report(Error, &RabbitSettings::ssl_key_file, message);
+            None
+        }
+        (None, None) => None,
+    };
     Some(BrokerTls {
         ca: rabbit.ssl_ca_file.clone(),
-        identity: certificate.clone().zip(key.clone()),
+        identity,
     })
 }

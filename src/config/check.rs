@@ -24,19 +24,22 @@ impl Draft {
     pub(super) fn check_texts(mut self) -> Result<Loaded, Problems> {
         let mut values = Values::read(&self);
         let mut settings = settings::build(&mut values, &self.host_name);
-        let (options, more) = (values.set, values.problems);
+        let Values {
+            set: options,
+            problems: value_problems,
+            ..
+        } = values;
         let mut problems = std::mem::take(&mut self.problems);
-        problems.extend(more);
+        problems.extend(value_problems);
         // Operator commands run often, so their output is kept short: drop all notes, and drop warnings about options
         // that the command does not use. The same applies to the decider.
-        problems.retain(|problem| {
-            let is_noise = match problem.severity {
-                Severity::Error => false,
-                Severity::Warning => self.ignores(problem),
-                Severity::Note => true,
-            };
-            !(is_noise && matches!(self.scope, Scope::Operator | Scope::Decider))
-        });
+        if matches!(self.scope, Scope::Operator | Scope::Decider) {
+            problems.retain(|problem| match problem.severity {
+                Severity::Error => true,
+                Severity::Warning => !self.ignores(problem),
+                Severity::Note => false,
+            });
+        }
         let is_error = |problem: &&mut Problem| problem.severity == Severity::Error;
         for problem in problems.iter_mut().filter(is_error) {
             if !self.strict && self.tolerates(problem, &mut settings) {
@@ -59,11 +62,8 @@ impl Draft {
         let consumes = match self.scope {
             Scope::Agent | Scope::Operator | Scope::Decider | Scope::Wire => false,
             Scope::Collector | Scope::Everything => {
-                let topics = [
-                    &settings.collector.topics,
-                    &settings.collector.notification_topics,
-                ];
-                topics.iter().any(|topics| !topics.is_empty())
+                let collector = &settings.collector;
+                !collector.topics.is_empty() || !collector.notification_topics.is_empty()
             }
         };
         if !consumes && problem.is_about(BROKER_OPTIONS) {

@@ -160,13 +160,11 @@ impl OptionType for PluginSpec {
     }
 
     fn text(&self) -> String {
-        let (name, format) = (&self.name, self.format);
-        format!("{name} {format} {}", self.command.text())
+        format!("{} {} {}", self.name, self.format, self.command.text())
     }
 
     fn shown(&self) -> String {
-        let (name, format) = (&self.name, self.format);
-        format!("{name} {format} {}", self.command.shown())
+        format!("{} {} {}", self.name, self.format, self.command.shown())
     }
 }
 
@@ -180,6 +178,7 @@ fn split_words(text: &str) -> Result<Vec<String>, InvalidValue> {
         match c {
             '"' => {
                 is_quoted = !is_quoted;
+                // A quote starts a word, so that `""` is an empty one.
                 word.get_or_insert_default();
             }
             blank if blank.is_whitespace() && !is_quoted => words.extend(word.take()),

@@ -159,10 +159,9 @@ impl Connection {
     /// Returns warnings for URL parameters that are ignored although an operator would expect them to have an effect.
     pub(super) fn without_effect(url: &str) -> Vec<&'static str> {
         let rest = url.split_once("://").map_or("", |(_, rest)| rest);
-        let query = split_login(rest)
-            .2
-            .split_once('?')
-            .map_or("", |(_, query)| query);
+        // The login is split off first, because a password may contain `?`.
+        let (_, _, location) = split_login(rest);
+        let query = location.split_once('?').map_or("", |(_, query)| query);
         let mut found = Vec::new();
         for name in query.split('&').filter_map(|pair| pair.split('=').next()) {
             let warning = if name.starts_with("read_default_") {
@@ -201,8 +200,13 @@ impl fmt::Display for Connection {
             Connection::Sqlite(file) => write!(f, "sqlite:///{}", file.display()),
             Connection::Mysql(mysql) => {
                 let endpoints: Vec<_> = mysql.endpoints.iter().map(Endpoint::to_string).collect();
-                let (user, database) = (&mysql.user, &mysql.database);
-                write!(f, "mysql://{user}@{}/{database}", endpoints.join(","))
+                write!(
+                    f,
+                    "mysql://{}@{}/{}",
+                    mysql.user,
+                    endpoints.join(","),
+                    mysql.database
+                )
             }
         }
     }
@@ -278,10 +282,16 @@ fn split_login(rest: &str) -> (&str, Option<&str>, &str) {
     let Some(after) = after.strip_prefix(':') else {
         return no_login;
     };
+    // The password ends at the last `@` before the query. If there is none, the `?` belongs to the password.
     let before_query = after.split('?').next().unwrap_or(after);
     let end = before_query.rfind('@').or_else(|| after.rfind('@'));
-    let parts = end.and_then(|end| Some((after.get(..end)?, after.get(end + 1..)?)));
-    parts.map_or(no_login, |(password, place)| (user, Some(password), place))
+    if let Some(end) = end
+        && let Some(password) = after.get(..end)
+        && let Some(place) = after.get(end + 1..)
+    {
+        return (user, Some(password), place);
+    }
+    no_login
 }
 
 /// Parses comma-separated hosts (MariaDB connector syntax) and repeated `host` parameters (SQLAlchemy syntax).
@@ -318,7 +328,10 @@ pub(super) fn server(text: &str, default_port: u16) -> Option<(String, u16)> {
         }
         _ => (text, default_port),
     };
-    Some((host_in(host)?, port)).filter(|_| port > 0)
+    if port == 0 {
+        return None;
+    }
+    Some((host_in(host)?, port))
 }
 
 /// Parses a host name or IP address. Addresses are returned in canonical form, without brackets.
@@ -403,23 +416,28 @@ fn tls_mode(
         return Ok(TlsMode::Off);
     }
     if let Some(word) = option(options, "ssl_mode") {
-        return mode(word);
+        return parse_ssl_mode(word);
     }
     let checks_cert = parse_bool(options, "ssl_verify_cert")?;
     let checks_host =
         parse_bool(options, "ssl_check_hostname")?.or(parse_bool(options, "ssl_verify_identity")?);
-    Ok(match (checks_cert, checks_host) {
-        (Some(false), _) => TlsMode::Required,
-        (_, Some(true)) | (Some(true), None) => TlsMode::VerifyIdentity,
-        (None, None) if has_ca => TlsMode::VerifyIdentity,
-        (Some(true), Some(false)) => TlsMode::VerifyCa,
-        (None, Some(false)) if has_ca => TlsMode::VerifyCa,
-        _ if has_cert || is_off == Some(false) => TlsMode::Required,
-        _ => TlsMode::Preferred,
-    })
+    if checks_cert == Some(false) {
+        return Ok(TlsMode::Required);
+    }
+    let verifies = has_ca || checks_cert == Some(true) || checks_host == Some(true);
+    let mode = if verifies && checks_host == Some(false) {
+        TlsMode::VerifyCa
+    } else if verifies {
+        TlsMode::VerifyIdentity
+    } else if has_cert || is_off == Some(false) {
+        TlsMode::Required
+    } else {
+        TlsMode::Preferred
+    };
+    Ok(mode)
 }
 
-fn mode(word: &str) -> Result<TlsMode, ConnectionError> {
+fn parse_ssl_mode(word: &str) -> Result<TlsMode, ConnectionError> {
     match word.to_ascii_uppercase().as_str() {
         "DISABLED" => Ok(TlsMode::Off),
         "PREFERRED" => Ok(TlsMode::Preferred),

@@ -20,11 +20,8 @@ pub fn is_dns_name(name: &str) -> bool {
 }
 
 pub(super) fn is_label(label: &str) -> bool {
-    !label.is_empty()
-        && label.len() <= LABEL_BYTES_MAX
-        && !label.starts_with('-')
-        && !label.ends_with('-')
-        && label
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
+    let has_valid_length = (1..=LABEL_BYTES_MAX).contains(&label.len());
+    let has_outer_hyphen = label.starts_with('-') || label.ends_with('-');
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    has_valid_length && !has_outer_hyphen && label.chars().all(is_allowed)
 }

@@ -160,8 +160,9 @@ impl Draft {
             let Some(path) = self.named_file(file) else {
                 continue;
             };
-            let other = self.setting(option).last();
-            if let Some(other) = other.filter(|other| !other.text.is_empty()) {
+            if let Some(other) = self.setting(option).last()
+                && !other.text.is_empty()
+            {
                 let message = format!(
                     "conflicts with {} at {}; set only one of them",
                     option.title(),

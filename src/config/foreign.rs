@@ -110,11 +110,12 @@ static KNOWN: LazyLock<BTreeMap<&str, BTreeMap<&str, &str>>> = LazyLock::new(|| 
         let header = word
             .strip_prefix('[')
             .and_then(|word| word.strip_suffix(']'));
-        group = header.unwrap_or(group);
-        let options = known.entry(group).or_default();
-        if header.is_none() {
+        if let Some(name) = header {
+            group = name;
+            known.entry(group).or_default();
+        } else {
             let (name, default) = word.split_once('=').unwrap_or((word, ""));
-            options.insert(name, default);
+            known.entry(group).or_default().insert(name, default);
         }
     }
     known

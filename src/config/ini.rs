@@ -240,17 +240,14 @@ impl Reader {
 
 /// Removes one pair of enclosing quotes. Like oslo.config, treats a lone quote as an empty quoted string.
 fn without_quotes(value: &str) -> &str {
-    ['"', '\'']
-        .into_iter()
-        .find_map(|quote| {
-            let rest = value.strip_prefix(quote)?;
-            if rest.is_empty() {
-                Some(rest)
-            } else {
-                rest.strip_suffix(quote)
-            }
-        })
-        .unwrap_or(value)
+    for quote in ['"', '\''] {
+        match value.strip_prefix(quote) {
+            Some("") => return "",
+            Some(rest) => return rest.strip_suffix(quote).unwrap_or(value),
+            None => {}
+        }
+    }
+    value
 }
 
 #[cfg(test)]

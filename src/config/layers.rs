@@ -71,16 +71,22 @@ impl Merged {
         let mut merged = Merged::default();
         for (key, value) in config.cache.into_table()? {
             let values = match value.kind {
-                ValueKind::Table(repeated) => BTreeMap::from_iter(repeated).into_values().collect(),
+                ValueKind::Table(repeated) => {
+                    // The keys of a repeatable option's values sort in reading order.
+                    let sorted: BTreeMap<String, Value> = repeated.into_iter().collect();
+                    sorted.into_values().collect()
+                }
                 _ => vec![value],
             };
             let values = values.into_iter().map(RawValue::decode);
             merged.0.insert(key, values.collect::<Result<_, _>>()?);
         }
+        // The list is applied backwards, so that its first entry wins.
         for (group, name, wider) in NARROWER.iter().rev() {
-            let value = merged.last(group, name).cloned();
-            if let Some(value) = value.filter(|value| !value.text.is_empty()) {
-                merged.set(wider, vec![value]);
+            if let Some(value) = merged.last(group, name)
+                && !value.text.is_empty()
+            {
+                merged.set(wider, vec![value.clone()]);
             }
         }
         Ok(merged)

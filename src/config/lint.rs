@@ -22,8 +22,10 @@ pub(super) struct Linter {
     strict: bool,
     hints: Hints,
     problems: Vec<Problem>,
-    /// Ignored foreign sections and options. The flag is `false` for sections, so they sort first.
-    ignored: BTreeSet<(bool, String)>,
+    /// The titles of the foreign sections that are ignored as a whole.
+    ignored_sections: BTreeSet<String>,
+    /// The titles of the foreign options that are ignored in other sections.
+    ignored_options: BTreeSet<String>,
 }
 
 impl Linter {
@@ -82,6 +84,7 @@ impl Linter {
             if find_by_any_name(&group, &name).is_some() || foreign::is_option(&group, &name) {
                 continue;
             }
+            // Other OpenStack services use the same form, so a variable is reported only if it seems meant for us.
             if is_own_section(&group) || OPTIONS.iter().any(|spec| spec.name == name) {
                 let message = format!("unknown option{}", self.hints.option(&group, &name));
                 self.push_unknown(message, shorten(variable));
@@ -91,11 +94,15 @@ impl Linter {
 
     /// Adds one note that lists all ignored foreign names, and returns the collected problems.
     pub(super) fn finish(mut self) -> Vec<Problem> {
-        if !self.ignored.is_empty() {
-            let all = self.ignored.into_iter().map(|(_, title)| title);
+        let ignored: Vec<String> = self
+            .ignored_sections
+            .into_iter()
+            .chain(self.ignored_options)
+            .collect();
+        if !ignored.is_empty() {
             let message = format!(
                 "unused sections and options are ignored: {}",
-                Vec::from_iter(all).join(", ")
+                ignored.join(", ")
             );
             self.problems.push(Problem::new(Severity::Note, message));
         }
@@ -203,19 +210,21 @@ impl Linter {
 
     fn note_foreign(&mut self, group: &str, name: &str) {
         let key = group_key(group);
-        let is_same_option = |known: (&str, &str)| known == (&*key, name);
-        if NARROWER
-            .iter()
-            .any(|(group, name, _)| is_same_option((group, name)))
-            || is_same_option(PARAMETERS)
-        {
-            // This option is supported, so it is not listed as ignored.
-        } else if foreign::is_section(group) {
-            let title = format!("[{}]", shorten(group));
-            self.ignored.insert((false, title));
+        let option = (key.as_str(), name);
+        // These foreign options change one of ours, so they are not listed as ignored.
+        let has_effect = option == PARAMETERS
+            || NARROWER
+                .iter()
+                .any(|(group, name, _)| option == (*group, *name));
+        if has_effect {
+            return;
+        }
+        if foreign::is_section(group) {
+            self.ignored_sections
+                .insert(format!("[{}]", shorten(group)));
         } else {
-            let title = format!("[{group}] {}", shorten(name));
-            self.ignored.insert((true, title));
+            self.ignored_options
+                .insert(format!("[{group}] {}", shorten(name)));
         }
     }
 }
@@ -248,11 +257,13 @@ fn has_comment(spec: &OptionSpec, text: &str) -> bool {
         Form::Command | Form::Multi => &['#'],
         _ => &['#', ';'],
     };
+    let is_host_name = spec.key() == Settings::host.key();
     text.match_indices(markers).any(|(at, _)| {
         let (before, rest) = text.split_at(at);
-        before.ends_with(char::is_whitespace)
-            || rest.chars().nth(1).is_some_and(char::is_whitespace)
-            || (before.is_empty() && !spec.form.is_secret())
-            || spec.key() == Settings::host.key()
+        let is_beside_space = before.ends_with(char::is_whitespace)
+            || rest.chars().nth(1).is_some_and(char::is_whitespace);
+        // A secret may start with any character.
+        let replaces_value = before.is_empty() && !spec.form.is_secret();
+        is_beside_space || replaces_value || is_host_name
     })
 }

@@ -8,8 +8,13 @@ use std::sync::LazyLock;
 use super::options::OPTIONS;
 use super::spec::{DEFAULT, OptionSpec};
 
-/// A section that has an option of some name, that option, and the name's rank.
-type Candidate = (&'static str, &'static OptionSpec, usize);
+/// An option that a name may refer to, depending on the section.
+struct Candidate {
+    section: &'static str,
+    spec: &'static OptionSpec,
+    /// 0 for the option's current name, higher for deprecated ones.
+    rank: usize,
+}
 
 /// The options by current and deprecated name. Every line of a configuration file is looked up here.
 static BY_NAME: LazyLock<BTreeMap<&str, Vec<Candidate>>> = LazyLock::new(|| {
@@ -17,7 +22,11 @@ static BY_NAME: LazyLock<BTreeMap<&str, Vec<Candidate>>> = LazyLock::new(|| {
     for spec in OPTIONS {
         let names = std::iter::once(spec.key()).chain(spec.deprecated.iter().copied());
         for (rank, (section, name)) in names.enumerate() {
-            index.entry(name).or_default().push((section, spec, rank));
+            index.entry(name).or_default().push(Candidate {
+                section,
+                spec,
+                rank,
+            });
         }
     }
     index
@@ -34,13 +43,17 @@ pub fn find(group: &str, name: &str) -> Option<&'static OptionSpec> {
 /// for deprecated ones.
 pub fn find_by_any_name(group: &str, name: &str) -> Option<(&'static OptionSpec, usize)> {
     let mut candidates = BY_NAME.get(name)?.iter();
-    let found = candidates.find(|(section, ..)| same_group(section, group));
-    found.map(|(_, spec, rank)| (*spec, *rank))
+    let found = candidates.find(|candidate| same_group(candidate.section, group))?;
+    Some((found.spec, found.rank))
 }
 
 /// Whether two section names refer to the same section.
 pub fn same_group(a: &str, b: &str) -> bool {
-    a == b || (a != DEFAULT && b != DEFAULT && a.eq_ignore_ascii_case(b))
+    if a == DEFAULT || b == DEFAULT {
+        a == b
+    } else {
+        a.eq_ignore_ascii_case(b)
+    }
 }
 
 #[cfg(test)]

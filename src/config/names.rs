@@ -114,10 +114,12 @@ fn option_suggestion(group: &str, name: &str) -> String {
         }
     };
     let same = elsewhere(&[name]);
+    if !same.is_empty() {
+        return same;
+    }
     match similar_names(group, name).as_slice() {
-        _ if !same.is_empty() => same,
         [] => elsewhere(&all_nearest(name, OPTIONS.iter().map(|spec| spec.name))),
-        [one] => format!("; did you mean {one}"),
+        [suggestion] => format!("; did you mean {suggestion}"),
         several => format!("; did you mean one of {}", several.join(", ")),
     }
 }

@@ -22,6 +22,7 @@ pub fn all_nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>
     let mut best_distance = (count / 3).max(2);
     let mut found: Vec<&str> = Vec::new();
     for candidate in candidates {
+        // The difference in length is a cheap lower bound of the distance.
         if candidate.len().abs_diff(count) > best_distance || found.contains(&candidate) {
             continue;
         }

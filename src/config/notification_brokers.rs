@@ -40,16 +40,19 @@ pub(super) fn check(settings: &Settings, values: &mut Values<'_>) {
     }
     if settings.collector.notification_topics.is_empty() {
         let message = "has no effect unless [collector] notification_topics is set";
-        return values.report(Note, option, message);
+        values.report(Note, option, message);
+        return;
     }
-    values.problems.extend(read(draft).1);
+    let (_, problems) = read(draft);
+    values.problems.extend(problems);
 }
 
 /// Parses `messaging_urls`. An unusable URL is only a warning, because the file may be shared with a Ceilometer
 /// installation that uses other messaging drivers.
 fn read(draft: &Draft) -> (Vec<BrokerSettings>, Vec<Problem>) {
     let option = &NotificationSettings::messaging_urls;
-    let (mut brokers, mut problems) = (Vec::new(), Vec::new());
+    let mut brokers = Vec::new();
+    let mut problems = Vec::new();
     let urls = draft.normalised(option).unwrap_or_default();
     for (index, (url, raw)) in urls.iter().zip(draft.setting(option)).enumerate() {
         let mut warn = |message: String| {

@@ -15,13 +15,13 @@ const INTERFACE_BYTES_MAX: usize = 15;
 
 /// Validates a network interface name, which may be empty.
 pub(super) fn interface(text: &str, _: &Path) -> Result<String, InvalidValue> {
-    let good = text.len() <= INTERFACE_BYTES_MAX
-        && !text.contains(|c: char| c.is_whitespace() || c == '/' || c.is_control());
-    good.then(|| text.to_owned()).ok_or_else(|| {
-        invalid(format!(
+    let is_forbidden = |c: char| c.is_whitespace() || c == '/' || c.is_control();
+    if text.len() > INTERFACE_BYTES_MAX || text.contains(is_forbidden) {
+        return Err(invalid(format!(
             "a network interface name of at most {INTERFACE_BYTES_MAX} characters"
-        ))
-    })
+        )));
+    }
+    Ok(text.to_owned())
 }
 
 /// Validates source addresses: at most one IPv4 and one IPv6 address.
@@ -69,8 +69,11 @@ pub(super) fn keystone_url(text: &str, base: &Path) -> Result<String, InvalidVal
         let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
         number.starts_with(['2', '3']) && number.chars().all(|c| c.is_ascii_digit() || c == '.')
     };
-    let root = url.strip_suffix("/tokens");
-    let root = root.map_or(&*url, |root| root.strip_suffix("/auth").unwrap_or(root));
+    // The token path is `/auth/tokens` in version 3, and `/tokens` in version 2.
+    let root = url
+        .strip_suffix("/auth/tokens")
+        .or_else(|| url.strip_suffix("/tokens"))
+        .unwrap_or(&url);
     Ok(match root.rsplit_once('/') {
         // In `http://v3`, the last segment is a host name and not an API version.
         Some((root, last)) if is_version(last) && !root.ends_with(":/") => {

@@ -21,7 +21,7 @@ use super::options::{
 };
 use super::problem::Severity::{Error, Warning};
 use super::quorum::Quorum;
-use super::spec::OptionSpec;
+use super::spec::{OptionSpec, Reader, TypedOption};
 use super::values::Values;
 use super::weak_secret::{Weakness, weakness};
 use super::{broker, notification_brokers};
@@ -182,14 +182,23 @@ impl HistorySettings {
 
     /// Returns the minimum interval between stored samples. Zero stores every reading.
     pub fn interval(self, is_taken_over: bool) -> Duration {
-        let default = Some(HISTORY_INTERVAL).filter(|_| !is_taken_over);
-        self.interval.or(default).unwrap_or_default()
+        let default = if is_taken_over {
+            Duration::ZERO
+        } else {
+            HISTORY_INTERVAL
+        };
+        self.interval.unwrap_or(default)
     }
 
     /// Returns the retention period, or `None` to keep samples forever.
     pub fn keep(self, is_taken_over: bool) -> Option<Duration> {
-        let default = Some(HISTORY_RETENTION).filter(|_| !is_taken_over);
-        self.keep.or(default).filter(|keep| !keep.is_zero())
+        let default = if is_taken_over {
+            Duration::ZERO
+        } else {
+            HISTORY_RETENTION
+        };
+        let keep = self.keep.unwrap_or(default);
+        (!keep.is_zero()).then_some(keep)
     }
 }
 
@@ -233,6 +242,8 @@ pub(super) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
     settings.log.syslog_facility = syslog_facility(&settings.log, values);
     settings.broker = broker::read(values);
     check_gateways(&mut settings.compute, values);
+    check_storage_probes(&StorageProbeSettings::read(values), values);
+    check_quorum(&settings.compute, values);
     check_ratio(&settings.compute, values);
     check_host_tags(&settings.compute, values);
     check_plugins(&settings.plugins, values);
@@ -263,16 +274,19 @@ fn log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
 
 /// Returns the full facility name if syslog is enabled.
 fn syslog_facility(log: &LogSettings, values: &mut Values<'_>) -> Option<String> {
+    if !log.use_syslog {
+        return None;
+    }
     let text = &log.syslog_log_facility;
     let name = text.to_ascii_uppercase();
     let name = name.strip_prefix("LOG_").unwrap_or(&name);
     let mut known = FACILITIES.to_vec();
     known.retain(|name| !name.is_empty());
-    if log.use_syslog && !known.contains(&name) {
+    if !known.contains(&name) {
         let message = format!("found {text:?}, expected one of {}", known.join(", "));
         values.report(Error, &LogSettings::syslog_log_facility, message);
     }
-    log.use_syslog.then(|| format!("LOG_{name}"))
+    Some(format!("LOG_{name}"))
 }
 
 fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
@@ -292,7 +306,10 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
     let pinged = gateways.iter().filter(|name| is_ping(name)).count();
     values.limit(option, pinged, "gateways", GATEWAYS_MAX);
     values.limit(option, gateways.len() - pinged, "services", SERVICES_MAX);
-    let probes = StorageProbeSettings::read(values);
+    compute.storage_server_address = gateways;
+}
+
+fn check_storage_probes(probes: &StorageProbeSettings, values: &mut Values<'_>) {
     let option = &StorageProbeSettings::storage_paths;
     values.limit(option, probes.storage_paths.len(), "paths", PATHS_MAX);
     if probes.storage_probe_interval > SAFE_PROBE_INTERVAL {
@@ -304,13 +321,16 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
             message,
         );
     }
+}
+
+fn check_quorum(compute: &ComputeSettings, values: &mut Values<'_>) {
+    // The quorum applies to each backend separately, and is capped for those with fewer servers than the largest.
     let mut backends: BTreeMap<&str, usize> = BTreeMap::new();
-    for name in &gateways {
+    for name in &compute.storage_server_address {
         *backends.entry(backend(name)).or_default() += 1;
     }
     let count = backends.values().copied().max().unwrap_or_default();
     let has_pair = backends.values().any(|members| *members == 2);
-    compute.storage_server_address = gateways;
     let option = &ComputeSettings::storage_quorum;
     match compute.storage_quorum {
         Quorum::AtLeast(minimum) if minimum > count => {
@@ -400,20 +420,26 @@ fn warn_duration(
     advised: Duration,
     advice: &str,
 ) {
-    let (found, advised) = (found.as_secs_f64(), advised.as_secs_f64());
+    let found = found.as_secs_f64();
+    let advised = advised.as_secs_f64();
     let message = format!("set to {found} s; use {advised} s {advice}");
     values.report(Warning, option, message);
 }
 
 fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
     let history = database.history();
-    if let Some(interval) = history.interval.filter(|it| *it > HISTORY_INTERVAL) {
+    if let Some(interval) = history.interval
+        && interval > HISTORY_INTERVAL
+    {
         let advice = "or less: a fencing tool that counts samples over 240 s would find too few \
             and treat the host as silent";
         let option = &DatabaseSettings::history_interval;
         warn_duration(values, option, interval, HISTORY_INTERVAL, advice);
     }
-    if let Some(kept) = history.keep(true).filter(|kept| *kept < RETENTION_CALM) {
+    if let Some(kept) = history.keep
+        && !kept.is_zero()
+        && kept < RETENTION_CALM
+    {
         let advice = "or more: samples could expire within a fencing tool's 240 s window, making \
             the host look silent";
         let option = &DatabaseSettings::metering_time_to_live;
@@ -421,8 +447,10 @@ fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
     }
     let option = &DatabaseSettings::connection;
     // oslo.db appends `connection_parameters` to the URL.
-    let parameters = values.draft.merged.last(PARAMETERS.0, PARAMETERS.1);
-    if let Some(parameters) = parameters.filter(|parameters| !parameters.text.is_empty()) {
+    let (group, name) = PARAMETERS;
+    if let Some(parameters) = values.draft.merged.last(group, name)
+        && !parameters.text.is_empty()
+    {
         let url = database.connection.expose();
         let sign = if url.contains('?') { '&' } else { '?' };
         database.connection = Secret::new(format!("{url}{sign}{}", parameters.text));
@@ -467,7 +495,7 @@ fn check_secret(
 ) {
     let count = secret.chars().count();
     let is_set = values.set.iter().any(|set| set.spec.key() == option.key());
-    if let Some(weakness) = weakness(secret).filter(|_| is_set) {
+    if is_set && let Some(weakness) = weakness(secret) {
         // An example secret is only a warning unless `--strict` is set, so that installations that copied one still
         // start after an upgrade.
         let was_accepted = weakness == Weakness::Example && !values.draft.strict;
@@ -500,20 +528,21 @@ fn check_gnocchi(settings: &Settings, values: &mut Values<'_>) {
 
 fn check_dashboard(dashboard: &DashboardSettings, values: &mut Values<'_>) {
     let has_token = dashboard.token.is_some() || dashboard.token_file.is_some();
-    let is_open = !has_token && dashboard.proxies.is_empty();
-    let address = dashboard.http_listen.filter(|it| !it.ip().is_loopback());
-    if let Some(address) = address.filter(|_| is_open) {
-        let message = format!(
-            "{address} would expose the dashboard without authentication; set token or proxies"
-        );
-        values.report(Error, &DashboardSettings::http_listen, message);
-    }
-    let is_readable = dashboard.cert_file.is_none() && dashboard.proxies.is_empty();
-    if let Some(address) = address.filter(|_| has_token && is_readable) {
-        let message = format!(
-            "clients would send the token to {address} unencrypted; set cert_file to enable TLS"
-        );
-        values.report(Warning, &DashboardSettings::http_listen, message);
+    if let Some(address) = dashboard.http_listen
+        && !address.ip().is_loopback()
+        && dashboard.proxies.is_empty()
+    {
+        if !has_token {
+            let message = format!(
+                "{address} would expose the dashboard without authentication; set token or proxies"
+            );
+            values.report(Error, &DashboardSettings::http_listen, message);
+        } else if dashboard.cert_file.is_none() {
+            let message = format!(
+                "clients would send the token to {address} unencrypted; set cert_file to enable TLS"
+            );
+            values.report(Warning, &DashboardSettings::http_listen, message);
+        }
     }
     if dashboard.key_file.is_some() && dashboard.cert_file.is_none() {
         let message = "a private key requires its certificate; set cert_file";
@@ -524,11 +553,8 @@ fn check_dashboard(dashboard: &DashboardSettings, values: &mut Values<'_>) {
 fn check_decider(decider: &DeciderSettings, values: &mut Values<'_>) {
     let modes = &decider.cluster_modes;
     for (index, entry) in modes.iter().enumerate() {
-        if modes
-            .iter()
-            .take(index)
-            .any(|it| it.cluster == entry.cluster)
-        {
+        let mut earlier = modes.iter().take(index);
+        if earlier.any(|other| other.cluster == entry.cluster) {
             let message = format!("duplicate cluster {:?}", entry.cluster);
             values.report(Error, &DeciderSettings::cluster_modes, message);
         }
@@ -543,21 +569,14 @@ fn check_decider(decider: &DeciderSettings, values: &mut Values<'_>) {
         let option = &DeciderSettings::grace_period;
         warn_duration(values, option, grace, GRACE_PERIOD_ADVISED, advice);
     }
-    for (option, projects) in [
-        (
-            &DeciderSettings::included_projects,
-            &decider.included_projects,
-        ),
-        (
-            &DeciderSettings::excluded_projects,
-            &decider.excluded_projects,
-        ),
-        (
-            &DeciderSettings::trusted_projects,
-            &decider.trusted_projects,
-        ),
-    ] {
-        for project in projects.iter().filter(|project| !is_keystone_id(project)) {
+    check_project_ids(&DeciderSettings::included_projects, values);
+    check_project_ids(&DeciderSettings::excluded_projects, values);
+    check_project_ids(&DeciderSettings::trusted_projects, values);
+}
+
+fn check_project_ids(option: &TypedOption<Vec<String>>, values: &mut Values<'_>) {
+    for project in values.get(option) {
+        if !is_keystone_id(&project) {
             let message = format!(
                 "{project:?} does not look like a project's ID, and a name matches no instance; separate IDs by \
                  commas, and find them with `openstack project list`"

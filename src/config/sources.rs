@@ -53,7 +53,8 @@ impl IniFile {
     /// Splits the entries into supported options and all other entries. Supported options are sorted so that current
     /// names come before deprecated ones.
     pub(super) fn entries(&self) -> (Vec<Assignment<'_>>, Vec<&Entry>) {
-        let (mut known, mut others) = (Vec::new(), Vec::new());
+        let mut known = Vec::new();
+        let mut others = Vec::new();
         for entry in &self.document.entries {
             match find_by_any_name(real_section(&entry.section), &entry.key) {
                 Some((spec, rank)) => known.push((rank, spec, entry)),
@@ -63,6 +64,7 @@ impl IniFile {
         known.sort_by_key(|(rank, ..)| *rank);
         let mut best_ranks = HashMap::new();
         let assignments = known.into_iter().map(|(rank, spec, entry)| {
+            // The list is sorted by rank, so an option's first line has its best one.
             let best = *best_ranks.entry(spec.key()).or_insert(rank);
             Assignment {
                 spec,
@@ -90,7 +92,8 @@ impl Source for IniFile {
         let mut values = Map::new();
         let mut repeated: Map<String, Map<String, Value>> = Map::new();
         for (index, line) in assignments.iter().enumerate() {
-            let (key, value) = (key(line.spec.group, line.spec.name), self.value(line.entry));
+            let key = key(line.spec.group, line.spec.name);
+            let value = self.value(line.entry);
             if line.spec.form == Form::Multi {
                 // Repeated values accumulate across files. The crate replaces arrays but merges
                 // tables, so each value gets a unique key that sorts in reading order.
@@ -101,6 +104,7 @@ impl Source for IniFile {
             }
         }
         values.extend(repeated.into_iter().map(|(key, all)| (key, all.into())));
+        // Foreign options are kept too, because a `$name` substitution may refer to them.
         for entry in others {
             let group = real_section(&entry.section);
             if foreign::is_option(group, &entry.key) {

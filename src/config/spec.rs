@@ -221,15 +221,17 @@ impl OptionSpec {
     /// Describes the type, range or keywords of the option, for the reference and the manual page.
     pub fn allowed_values(&self) -> String {
         let words = self.words.join(", ");
-        let (takes, min, max) = (self.takes, self.range.start(), self.range.end());
+        let takes = self.takes;
+        let min = self.range.start();
+        let max = self.range.end();
         match self.form {
             Form::Int | Form::Float if min.is_infinite() => format!("{takes} up to {max}"),
             Form::Int | Form::Float => format!("{takes}, {min} to {max}"),
             Form::Multi if words.is_empty() => format!("{takes}; repeatable"),
             Form::Multi => format!("{words}; repeatable"),
-            _ if words.is_empty() => takes.to_owned(),
-            Form::List => format!("{takes} of {words}"),
-            _ => format!("{takes} {words}"),
+            Form::List if !words.is_empty() => format!("{takes} of {words}"),
+            _ if !words.is_empty() => format!("{takes} {words}"),
+            _ => takes.to_owned(),
         }
     }
 
@@ -240,7 +242,8 @@ impl OptionSpec {
         if self.form != Form::List && text.contains('\n') {
             return Err(invalid("one line; indented lines continue the value"));
         }
-        (self.write)(&(self.rule)(text, base)?, self, base)
+        let checked = (self.rule)(text, base)?;
+        (self.write)(&checked, self, base)
     }
 
     /// Whether a value may contain a secret.

@@ -5,7 +5,7 @@
 //! Ceph's `mon_host` value itself contains commas, so `ceph://` applies to all following addresses up to the next
 //! scheme. The `mon_host` syntax is the one that Ceph's `parse_ip_port_vec` and `entity_addrvec_t::parse` accept.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Component, Path};
 
 use ha_model::storage_probe::{CEPH_V1_PORT, CEPH_V2_PORT, ProbeKind, is_ping};
@@ -32,10 +32,12 @@ pub(super) fn servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let mut names = Vec::new();
     let mut in_mon_host = false;
     for item in split(text, |c| c == ',') {
-        if in_mon_host && !item.contains("://") || is_ceph(item) {
+        let has_scheme = item.contains("://");
+        let continues_mon_host = in_mon_host && !has_scheme;
+        if continues_mon_host || is_ceph(item) {
             in_mon_host = true;
             names.extend(monitors(item)?);
-        } else if item.contains("://") {
+        } else if has_scheme {
             in_mon_host = false;
             names.push(service(item)?);
         } else {
@@ -62,7 +64,8 @@ pub(super) fn paths(text: &str, _: &Path) -> Result<String, InvalidValue> {
         let is_plain = !item.ends_with('/')
             && !item.contains(char::is_control)
             && !path.components().any(|part| part == Component::ParentDir);
-        if !path.is_absolute() || !is_plain || item.contains(" /") {
+        let lacks_comma = item.contains(" /");
+        if !path.is_absolute() || !is_plain || lacks_comma {
             let expected = "absolute paths of files or block devices, separated by commas";
             return Err(invalid_part(item, expected));
         }
@@ -107,10 +110,12 @@ fn without_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
 
 /// Names the cause if an IPv6 address has a zone, as in `fe80::1%eth0`.
 fn refuse_zone(item: &str) -> Result<(), InvalidValue> {
-    let address = item
-        .split_once('%')
-        .and_then(|(it, _)| it.rsplit(['[', '/']).next());
-    if address.is_some_and(|it| it.parse::<std::net::Ipv6Addr>().is_ok()) {
+    let Some((before_zone, _)) = item.split_once('%') else {
+        return Ok(());
+    };
+    // The address may follow a scheme or an opening bracket.
+    let address = before_zone.rsplit(['[', '/']).next().unwrap_or_default();
+    if address.parse::<Ipv6Addr>().is_ok() {
         return Err(invalid_part(
             item,
             "an address without a zone; for a link-local gateway, name its interface in storage_interface",
@@ -184,6 +189,7 @@ fn monitor(word: &str) -> Option<String> {
     }
     let vector = word.strip_prefix('[')?.strip_suffix(']')?;
     let mut addresses: Vec<&str> = split(vector, |c| c == ',').collect();
+    // `false` sorts first, so a msgr2 address comes first. The others must be valid too.
     addresses.sort_by_key(|address| without_prefix(address, "v2:").is_none());
     let names: Option<Vec<String>> = addresses.into_iter().map(monitor_address).collect();
     names?.into_iter().next()

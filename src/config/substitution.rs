@@ -50,11 +50,15 @@ impl<'a> Expansion<'a> {
         text: &str,
         origin: Option<&Origin>,
     ) -> Result<String, String> {
-        match origin {
-            Some(Origin::Credential(_) | Origin::SecretFile(_)) => Ok(text.to_owned()),
-            _ if spec.is_secret() => self.expand(spec.group, Form::Secret, text),
-            _ => self.expand(spec.group, spec.form, text),
+        if matches!(origin, Some(Origin::Credential(_) | Origin::SecretFile(_))) {
+            return Ok(text.to_owned());
         }
+        let form = if spec.is_secret() {
+            Form::Secret
+        } else {
+            spec.form
+        };
+        self.expand(spec.group, form, text)
     }
 
     /// Replaces `$name`, `$group.name` and their braced forms in the text of an option in `group`. `$$` and `\$`
@@ -84,6 +88,7 @@ impl<'a> Expansion<'a> {
 
     /// Returns the value of a supported or foreign option, or `None` if it has no known value.
     fn look_up(&mut self, group: &str, name: &str) -> Result<Option<String>, String> {
+        // A name without a group refers to the option's own group, or else to `[DEFAULT]`.
         let names = match name.split_once('.') {
             Some(full) => vec![full],
             None => vec![(group, name), (DEFAULT, name)],
@@ -140,7 +145,8 @@ fn unknown(form: Form, name: &str) -> String {
 fn reference(after: &str) -> Option<(&str, &str)> {
     if let Some(inside) = after.strip_prefix('{') {
         let (name, rest) = inside.split_once('}')?;
-        return (name_length(name) == name.len() && !name.is_empty()).then_some((name, rest));
+        let is_name = !name.is_empty() && name_length(name) == name.len();
+        return is_name.then_some((name, rest));
     }
     let length = name_length(after);
     (length > 0).then(|| after.split_at(length))

@@ -135,10 +135,9 @@ pub(super) fn parse(url: &str) -> Result<Transport, String> {
     if members.len() > BROKERS_MAX {
         return Err(format!("at most {BROKERS_MAX} brokers"));
     }
-    let complete = members.iter().filter(|(_, is_complete)| *is_complete);
-    let complete = complete.count();
+    let logins = members.iter().filter(|(_, has_login)| *has_login).count();
     Ok(Transport {
-        has_mixed_logins: complete > 0 && complete < members.len(),
+        has_mixed_logins: logins > 0 && logins < members.len(),
         members: members.into_iter().map(|(member, _)| member).collect(),
         virtual_host,
         options: options(query)?,

@@ -194,12 +194,20 @@ fn number<T: FromStr>(
     takes: &str,
     range: &RangeInclusive<f64>,
 ) -> Result<T, InvalidValue> {
-    let is_within = text.parse().is_ok_and(|number| range.contains(&number));
-    let number = text.parse().ok().filter(|_| is_within);
-    number.ok_or_else(|| match (range.start(), range.end()) {
-        (&f64::NEG_INFINITY, maximum) => invalid(format!("{takes} up to {maximum}")),
-        (minimum, maximum) => invalid(format!("{takes} from {minimum} to {maximum}")),
-    })
+    // The range is checked on a float, so that one range type serves every numeric type.
+    let is_within = text
+        .parse::<f64>()
+        .is_ok_and(|number| range.contains(&number));
+    if is_within && let Ok(number) = text.parse() {
+        return Ok(number);
+    }
+    let minimum = *range.start();
+    let maximum = *range.end();
+    if minimum == f64::NEG_INFINITY {
+        Err(invalid(format!("{takes} up to {maximum}")))
+    } else {
+        Err(invalid(format!("{takes} from {minimum} to {maximum}")))
+    }
 }
 
 impl OptionType for IpAddr {
@@ -246,7 +254,8 @@ impl OptionType for (String, String) {
 
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         let (key, value) = text.split_once(':').unwrap_or((text, ""));
-        let (key, value) = (key.trim(), value.trim());
+        let key = key.trim();
+        let value = value.trim();
         if is_label(key) && !value.is_empty() && !value.contains('\n') {
             return Ok((key.to_owned(), value.to_owned()));
         }
@@ -292,7 +301,9 @@ impl<T: OptionType> OptionType for Option<T> {
             return Ok(None);
         }
         let value = T::parse(text, spec, base)?;
-        Ok(Some(value).filter(|value| value.text() != T::UNSET))
+        // Another spelling, such as `0.0`, may also mean that there is no value.
+        let is_set = value.text() != T::UNSET;
+        Ok(is_set.then_some(value))
     }
 
     fn text(&self) -> String {

@@ -51,7 +51,7 @@ impl<'a> Values<'a> {
                     Draft::default().normalised(spec).unwrap_or_default()
                 }
             };
-            let texts: Vec<String> = normalised.into_iter().map(|one| one.text).collect();
+            let texts: Vec<String> = normalised.into_iter().map(|value| value.text).collect();
             values.texts.insert(spec.key(), texts.join("\n"));
         }
         values
@@ -59,14 +59,14 @@ impl<'a> Values<'a> {
 
     /// Records an option's values and their origins, if the option is set.
     fn note_set(&mut self, spec: &'static OptionSpec, normalised: &[Normalised]) {
-        for (one, raw) in normalised.iter().zip(self.draft.setting(spec)) {
+        for (value, raw) in normalised.iter().zip(self.draft.setting(spec)) {
             let default = self.draft.read_text(spec, spec.default, None);
             self.set.push(SetOption {
                 spec,
-                value: Secret::new(one.text.as_str()),
-                shown: one.shown.clone(),
+                value: Secret::new(value.text.as_str()),
+                shown: value.shown.clone(),
                 origin: raw.origin.clone(),
-                is_default: default.is_ok_and(|default| default.text == one.text),
+                is_default: default.is_ok_and(|default| default.text == value.text),
             });
         }
     }
@@ -120,30 +120,31 @@ impl Draft {
     pub(super) fn normalised(&self, spec: &OptionSpec) -> Result<Vec<Normalised>, Vec<Problem>> {
         let setting = self.setting(spec);
         if setting.is_empty() {
-            let default = self.read_text(spec, spec.default, None);
-            return default.map(|one| vec![one]).map_err(|_| Vec::new());
+            return match self.read_text(spec, spec.default, None) {
+                Ok(default) => Ok(vec![default]),
+                Err(_) => Err(Vec::new()),
+            };
         }
+        // The first word of a repeated value is its name, as with plug-ins. Keywords and secrets have no name.
+        let has_names = spec.words.is_empty() && !spec.is_secret();
         let mut all: Vec<Normalised> = Vec::new();
         let mut problems = Vec::new();
         for raw in setting {
-            let normalised = self.read_text(spec, &raw.text, Some(&raw.origin));
-            let name = |one: &Normalised| first_word(&one.text).to_owned();
-            let problem = match normalised {
-                Ok(one)
-                    if spec.words.is_empty()
-                        && !spec.is_secret()
-                        && all.iter().any(|other| name(other) == name(&one)) =>
-                {
-                    format!("duplicate name {:?}", name(&one))
-                }
-                Ok(one) => {
-                    all.push(one);
-                    continue;
-                }
-                Err(problem) => problem,
+            let mut report = |message: String| {
+                let problem = Problem::new(Severity::Error, message);
+                problems.push(problem.set_at(Some(&raw.origin), spec.title()));
             };
-            let problem = Problem::new(Severity::Error, problem);
-            problems.push(problem.set_at(Some(&raw.origin), spec.title()));
+            match self.read_text(spec, &raw.text, Some(&raw.origin)) {
+                Ok(value) => {
+                    let name = first_word(&value.text);
+                    if has_names && all.iter().any(|earlier| first_word(&earlier.text) == name) {
+                        report(format!("duplicate name {name:?}"));
+                    } else {
+                        all.push(value);
+                    }
+                }
+                Err(message) => report(message),
+            }
         }
         if problems.is_empty() {
             Ok(all)

@@ -76,21 +76,23 @@ fn is_placeholder(text: &str) -> bool {
         return false;
     }
     // The offsets at which a token can start, explored from left to right.
-    let mut cuts = vec![0];
-    let mut next = 0;
-    while let Some(&at) = cuts.get(next) {
-        next += 1;
-        let rest = text.get(at..).unwrap_or_default();
+    let mut starts = vec![0];
+    let mut explored = 0;
+    while let Some(&start) = starts.get(explored) {
+        explored += 1;
+        let rest = text.get(start..).unwrap_or_default();
         let Some(first) = rest.chars().next() else {
             return true;
         };
-        let sign = (!first.is_alphabetic()).then_some(first.len_utf8());
-        let words = WORDS
+        // A token is one of the words, or a single character other than a letter.
+        let word_lengths = WORDS
             .split_whitespace()
-            .filter(|word| rest.starts_with(word));
-        for length in words.map(str::len).chain(sign) {
-            if !cuts.contains(&(at + length)) {
-                cuts.push(at + length);
+            .filter(|word| rest.starts_with(word))
+            .map(str::len);
+        let symbol_length = (!first.is_alphabetic()).then_some(first.len_utf8());
+        for length in word_lengths.chain(symbol_length) {
+            if !starts.contains(&(start + length)) {
+                starts.push(start + length);
             }
         }
     }

@@ -143,14 +143,16 @@ fn number<T: FromStr + PartialOrd>(
     let Some(text) = options.get(name) else {
         return Ok(None);
     };
+    // `parse` alone would also accept a sign.
     let is_plain = text.chars().all(|c| c.is_ascii_digit());
-    let number = text.parse().ok().filter(|number| range.contains(number));
-    let number = number.filter(|_| is_plain);
-    number.map(Some).ok_or_else(|| PublisherError::Option {
-        name,
-        found: shown(text),
-        expected,
-    })
+    match text.parse() {
+        Ok(number) if is_plain && range.contains(&number) => Ok(Some(number)),
+        _ => Err(PublisherError::Option {
+            name,
+            found: shown(text),
+            expected,
+        }),
+    }
 }
 
 fn shown(text: &str) -> String {

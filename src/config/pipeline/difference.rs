@@ -64,7 +64,10 @@ fn source_changes(before: &Source, after: &Source) -> Option<String> {
         .into_iter()
         .filter_map(|(part, differs)| differs.then_some(part))
         .collect();
-    (!changed.is_empty()).then(|| format!("source {name} changed {}", changed.join(", ")))
+    if changed.is_empty() {
+        return None;
+    }
+    Some(format!("source {name} changed {}", changed.join(", ")))
 }
 
 #[cfg(test)]

@@ -124,10 +124,14 @@ impl Emitter {
 
 /// Returns the node's configured tags, including `cluster`.
 pub fn tags(settings: &ComputeSettings) -> Metadata {
-    let cluster = settings.cluster.iter();
-    let cluster = cluster.map(|cluster| ("cluster".to_owned(), cluster.clone()));
-    let all = settings.host_tags.iter().cloned().chain(cluster);
-    all.map(|(key, value)| (key, value.into())).collect()
+    let mut tags = Metadata::new();
+    for (key, value) in &settings.host_tags {
+        tags.insert(key.clone(), value.as_str().into());
+    }
+    if let Some(cluster) = &settings.cluster {
+        tags.insert("cluster".to_owned(), cluster.as_str().into());
+    }
+    tags
 }
 
 /// Adds each tag both at the top level and under `user_metadata`. Values set by the pollster are never overwritten.

@@ -82,15 +82,16 @@ impl MeterFilter {
     /// Whether the source may select the meter `name` or any meter that matches `name.*`. The caller does not need to
     /// know which of those meters exist.
     pub fn may_want(&self, name: &str) -> bool {
+        if self.wants(name) {
+            return true;
+        }
         // Build a dummy name that no real meter has. Only an exclusion that covers all of `name.*` matches it.
         let below = format!("{name}.\u{1}");
-        self.wants(name)
-            || (!self.excludes_by_name(&below)
-                && (self.included.is_empty()
-                    || self
-                        .included
-                        .iter()
-                        .any(|pattern| may_match_below(pattern, name))))
+        if self.excludes_by_name(&below) {
+            return false;
+        }
+        let mut patterns = self.included.iter();
+        self.included.is_empty() || patterns.any(|pattern| may_match_below(pattern, name))
     }
 
     /// Returns every name and wildcard in the list, without the `!`. Callers use [`matches`] to find those that no

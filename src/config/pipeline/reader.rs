@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_saphyr::Spanned;
 
-use super::target::ParsedUrl;
+use super::target::{ParsedUrl, options_for_all_collectors};
 use super::url_problem::UrlWarning;
 use super::yaml::{Kind, Node, line_of};
 use super::{
@@ -80,13 +80,17 @@ struct Fields<'n> {
 impl<'n> Fields<'n> {
     /// Returns a field by its current or deprecated name. A null value counts as missing.
     fn get(&self, name: &str) -> Option<&'n Node> {
-        let filled = |name: &str| {
-            let mut entries = self.entries.iter();
-            entries.find(|(key, node)| key.value == name && !matches!(node.value, Kind::Null))
+        let non_null = |name: &str| {
+            self.entries
+                .iter()
+                .find(|(key, node)| key.value == name && !matches!(node.value, Kind::Null))
+                .map(|(_, node)| node)
         };
-        let older = DEPRECATED_KEYS.iter().find(|(_, newer)| *newer == name);
-        let found = filled(name).or_else(|| filled(older?.0));
-        found.map(|(_, node)| node)
+        if let Some(node) = non_null(name) {
+            return Some(node);
+        }
+        let (older, _) = DEPRECATED_KEYS.iter().find(|(_, newer)| *newer == name)?;
+        non_null(older)
     }
 
     /// Whether a field that should hold a list is missing or holds an empty one.
@@ -151,6 +155,7 @@ impl<'a> Reader<'a> {
             let message = format!("Both sources & sinks are required, found no {name}{hint}");
             self.error(subject, message);
         }
+        // The sinks are read first, because the sources refer to them.
         let mut subjects = Vec::new();
         for node in self.bounded_list(&fields, "sinks") {
             if let Some(fields) = self.fields(node, "sink", &SINK_KEYS) {
@@ -212,9 +217,10 @@ impl<'a> Reader<'a> {
             self.error(subject, message);
             return Duration::ZERO;
         };
-        // A value that rounds to a zero `Duration` is rejected like zero.
+        // The conversion fails for a negative or huge number. Both are rejected below.
         let interval = Duration::try_from_secs_f64(number).unwrap_or(INTERVAL_MAX * 2);
         let found = number_text(number);
+        // A value that rounds to a zero `Duration` is rejected like zero.
         if number <= 0.0 || interval.is_zero() {
             self.error(subject, format!("Interval value should > 0, found {found}"));
         } else if interval > INTERVAL_MAX {
@@ -285,13 +291,7 @@ impl<'a> Reader<'a> {
                 continue;
             }
             if defined.iter().all(|known| known.name != sink) {
-                let names = defined.iter().map(|known| known.name.as_str());
-                let mut named = names.filter(|name| !name.is_empty());
-                let hint = match (nearest(sink, named.clone()), named.next()) {
-                    (Some(suggestion), _) => format!("did you mean {}", plain(suggestion)),
-                    (None, Some(first)) => format!("the first defined sink is {}", plain(first)),
-                    (None, None) => "no sinks are defined".to_owned(),
-                };
+                let hint = undefined_sink_hint(sink, defined);
                 let sink = plain(sink);
                 self.error(
                     subject,
@@ -328,15 +328,10 @@ impl<'a> Reader<'a> {
         let mut publishers: Vec<Publisher> = Vec::new();
         for node in nodes {
             let subject = fields.inside("publishers", node);
-            let collectors = self.against.collectors.iter();
-            let url = self.text(fields, "publishers", node);
-            let urls: Vec<String> = match url.and_then(super::target::options_for_all_collectors) {
-                Some(options) if collectors.len() > 0 => collectors
-                    .map(|place| format!("udp://{place}{options}"))
-                    .collect(),
-                _ => url.map(str::to_owned).into_iter().collect(),
+            let Some(url) = self.text(fields, "publishers", node) else {
+                continue;
             };
-            for url in urls {
+            for url in expand_collectors(url, &self.against.collectors) {
                 let Some(publisher) = self.publisher(&subject, &url) else {
                     continue;
                 };
@@ -394,7 +389,8 @@ impl<'a> Reader<'a> {
         };
         let Kind::Map(entries) = &node.value else {
             let is_old = what == "pipeline" && matches!(node.value, Kind::List(_));
-            let (found, known) = (node.value.type_name(), known.join(", "));
+            let found = node.value.type_name();
+            let known = known.join(", ");
             let hint = if is_old { OLD_FORMAT_HINT } else { "" };
             let message = format!("found {found}, expected a map with {known}{hint}");
             self.error(itself, message);
@@ -411,26 +407,29 @@ impl<'a> Reader<'a> {
                 line: line_of(key),
                 ..itself.clone()
             };
-            let name = key.value.as_str();
-            let older = DEPRECATED_KEYS.iter().find(|(older, _)| *older == name);
-            if let Some((older, newer)) = older.filter(|(_, newer)| known.contains(newer)) {
-                self.warn(subject, format!("{older}: deprecated, use {newer}"));
-            } else if EVENT_KEYS.contains(&name) {
-                let message = "belong to an event pipeline, which is not supported";
-                self.report(
-                    self.severity_of_unknown(),
-                    subject,
-                    format!("{name} {message}"),
-                );
-            } else if !known.contains(&name) {
-                let suggestion = nearest(name, known.iter().copied());
-                let hint = suggestion.map(|suggestion| format!("; did you mean {suggestion}"));
-                let hint = hint.unwrap_or_default();
-                let message = format!("unknown field {} is ignored{hint}", quoted(name));
-                self.report(self.severity_of_unknown(), subject, message);
-            }
+            self.check_key(subject, &key.value, known);
         }
         Some(Fields { itself, entries })
+    }
+
+    /// Reports a key that is deprecated, unsupported or unknown.
+    fn check_key(&mut self, subject: Subject, name: &str, known: &[&str]) {
+        let deprecation = DEPRECATED_KEYS.iter().find(|(older, _)| *older == name);
+        if let Some((older, newer)) = deprecation
+            && known.contains(newer)
+        {
+            self.warn(subject, format!("{older}: deprecated, use {newer}"));
+        } else if EVENT_KEYS.contains(&name) {
+            let message = format!("{name} belong to an event pipeline, which is not supported");
+            self.report(self.severity_of_unknown(), subject, message);
+        } else if !known.contains(&name) {
+            let hint = match nearest(name, known.iter().copied()) {
+                Some(suggestion) => format!("; did you mean {suggestion}"),
+                None => String::new(),
+            };
+            let message = format!("unknown field {} is ignored{hint}", quoted(name));
+            self.report(self.severity_of_unknown(), subject, message);
+        }
     }
 
     /// Returns the `name` field, and reports an error if it is a duplicate. If it is missing, reports an error and
@@ -441,13 +440,17 @@ impl<'a> Reader<'a> {
         what: &str,
         mut others: impl Iterator<Item = &'o String>,
     ) -> String {
-        let node = fields.get("name");
-        let name = node.map(|node| self.text(fields, "name", node));
-        if matches!(name, None | Some(Some(""))) {
+        let Some(node) = fields.get("name") else {
             self.required(fields, "name");
-        }
-        let name = name.flatten().unwrap_or_default();
-        if !name.is_empty() && others.any(|other| other == name) {
+            return String::new();
+        };
+        // `text` reports a value that is not a string.
+        let Some(name) = self.text(fields, "name", node) else {
+            return String::new();
+        };
+        if name.is_empty() {
+            self.required(fields, "name");
+        } else if others.any(|other| other == name) {
             let message = format!("Duplicated {what} names: {}", plain(name));
             self.error(fields.itself.clone(), message);
         }
@@ -487,7 +490,8 @@ impl<'a> Reader<'a> {
             return items;
         }
         let (first, rest) = name.split_at(1);
-        let (first, found) = (first.to_ascii_uppercase(), node.value.type_name());
+        let first = first.to_ascii_uppercase();
+        let found = node.value.type_name();
         let message = format!("{first}{rest} should be a list, found {found}");
         self.error(fields.inside(name, node), message);
         &[]
@@ -527,6 +531,32 @@ impl<'a> Reader<'a> {
     fn report(&mut self, severity: Severity, subject: Subject, message: impl Into<String>) {
         let problem = Problem::new(severity, message.into()).in_file(self.path, subject.line);
         self.problems.push(problem.about(subject.title));
+    }
+}
+
+fn undefined_sink_hint(name: &str, defined: &[Sink]) -> String {
+    let names: Vec<&str> = defined
+        .iter()
+        .map(|sink| sink.name.as_str())
+        .filter(|name| !name.is_empty())
+        .collect();
+    if let Some(suggestion) = nearest(name, names.iter().copied()) {
+        format!("did you mean {}", plain(suggestion))
+    } else if let Some(first) = names.first() {
+        format!("the first defined sink is {}", plain(first))
+    } else {
+        "no sinks are defined".to_owned()
+    }
+}
+
+/// Turns a `udp://` URL without a host into one URL for each collector. Any other URL is returned as it is.
+fn expand_collectors(url: &str, collectors: &[String]) -> Vec<String> {
+    match options_for_all_collectors(url) {
+        Some(options) if !collectors.is_empty() => collectors
+            .iter()
+            .map(|collector| format!("udp://{collector}{options}"))
+            .collect(),
+        _ => vec![url.to_owned()],
     }
 }
 

@@ -145,20 +145,24 @@ impl UdpTarget {
             _ => (authority, DEFAULT_UDP_PORT),
         };
         // Reject an IPv6 address without brackets, which was split at its last colon.
-        let is_whole = host.starts_with('[') || !host.contains(':');
-        let host = host_in(host).filter(|_| is_whole);
-        let host = host.ok_or(PublisherError::Host)?.to_ascii_lowercase();
+        if host.contains(':') && !host.starts_with('[') {
+            return Err(PublisherError::Host);
+        }
+        let host = host_in(host)
+            .ok_or(PublisherError::Host)?
+            .to_ascii_lowercase();
         let path = format!("udp://{}", joined(&host, port));
         Ok(UdpTarget { host, port, path })
     }
 }
 
 fn parse_port(text: &str) -> Result<u16, PublisherError> {
-    let digits = text.chars().all(|c| c.is_ascii_digit());
-    text.parse()
-        .ok()
-        .filter(|port| digits && *port > 0)
-        .ok_or_else(|| PublisherError::Port(text.chars().take(8).collect()))
+    // `parse` alone would also accept a sign.
+    let is_plain = text.chars().all(|c| c.is_ascii_digit());
+    match text.parse() {
+        Ok(port) if is_plain && port > 0 => Ok(port),
+        _ => Err(PublisherError::Port(text.chars().take(8).collect())),
+    }
 }
 
 /// Returns the error for an unsupported scheme. Text that does not look like a scheme may be a password and is not
@@ -183,10 +187,12 @@ fn unsupported_scheme(scheme: &str) -> PublisherError {
 /// Parses the text after the host and port. Returns whether the format is compact, and a warning for the first ignored
 /// part.
 fn udp_options(surplus: &str) -> Result<(bool, Option<UrlWarning>), PublisherError> {
-    let (before, fragment) = surplus.split_once('#').unzip();
-    let before = before.unwrap_or(surplus);
-    let (path, query) = before.split_once('?').unwrap_or((before, ""));
-    let (mut is_compact, mut warning) = (false, None);
+    let before_fragment = surplus.split('#').next().unwrap_or(surplus);
+    let (path, query) = before_fragment
+        .split_once('?')
+        .unwrap_or((before_fragment, ""));
+    let mut is_compact = false;
+    let mut warning = None;
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         match (&*name, value.to_ascii_lowercase().as_str()) {
             ("format", "compact") => is_compact = true,
@@ -195,11 +201,11 @@ fn udp_options(surplus: &str) -> Result<(bool, Option<UrlWarning>), PublisherErr
             _ => warning = warning.or(Some(UrlWarning::option(&name))),
         }
     }
-    let has_other_text = !matches!(path, "" | "/") || fragment.is_some();
-    Ok((
-        is_compact,
-        warning.or(has_other_text.then(|| UrlWarning::option(""))),
-    ))
+    let has_other_text = !matches!(path, "" | "/") || surplus.contains('#');
+    if warning.is_none() && has_other_text {
+        warning = Some(UrlWarning::Ignored("unexpected text".to_owned()));
+    }
+    Ok((is_compact, warning))
 }
 
 /// A `udp://` URL without a host stands for all configured collectors. Returns the query string of such a URL, or
