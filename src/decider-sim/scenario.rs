@@ -7,8 +7,10 @@ use std::{fs, io};
 use ha_decider_core::{Mode, NextCommand};
 
 use crate::vocabulary::Vocabulary;
+use crate::world::cloud::Cloud;
 use crate::world::faults::HostFault;
 use crate::world::machine::Run;
+use crate::world::nova::{ComputeService, Instance};
 use crate::world::script::{panic_message, time, with_line};
 use crate::world::trace::{Trace, starts_with_words};
 use crate::world::{Seconds, World};
@@ -54,6 +56,14 @@ pub struct Outcome {
     pub log: String,
 }
 
+/// The part of a scenario file that a line belongs to.
+#[derive(Clone, Copy)]
+enum Section {
+    Cloud,
+    Timeline,
+    Expect,
+}
+
 impl Scenario {
     pub fn load(path: &Path) -> Result<Self, ScenarioError> {
         Self::parse(&fs::read_to_string(path).map_err(ScenarioError::Read)?)
@@ -67,28 +77,30 @@ impl Scenario {
             log: log.to_owned(),
             ..Scenario::default()
         };
-        let (mut section, mut end) = ("", None);
+        let mut section = None;
+        let mut end = None;
         for (number, line) in (1..).zip(head.lines()) {
-            let words = line
-                .split('#')
-                .next()
-                .unwrap_or_default()
-                .split_whitespace();
-            let line = Vec::from_iter(words).join(" ");
-            match (line.as_str(), section) {
-                ("", _) => {}
-                ("cloud:", _) => section = "cloud",
-                ("timeline:", _) => section = "timeline",
-                ("expect:", _) => section = "expect",
-                ("log:", _) => break,
-                _ if is_heading(&line) => return Err(ScenarioError::NoSection(number)),
-                (_, "cloud") => scenario.cloud.push(line),
-                (_, "expect") => scenario.expectations.push(line),
-                (_, "timeline") => match timed(&line).ok_or(ScenarioError::NoTime(number))? {
-                    (at, "end") => end = Some(at),
-                    (at, change) => scenario.timeline.push((at, change.to_owned())),
+            let line = normalize(line);
+            match line.as_str() {
+                "" => {}
+                "cloud:" => section = Some(Section::Cloud),
+                "timeline:" => section = Some(Section::Timeline),
+                "expect:" => section = Some(Section::Expect),
+                "log:" => break,
+                other if is_heading(other) => return Err(ScenarioError::NoSection(number)),
+                _ => match section.ok_or(ScenarioError::NoSection(number))? {
+                    Section::Cloud => scenario.cloud.push(line),
+                    Section::Expect => scenario.expectations.push(line),
+                    Section::Timeline => {
+                        let (at, change) =
+                            split_time(&line).ok_or(ScenarioError::NoTime(number))?;
+                        if change == "end" {
+                            end = Some(at);
+                        } else {
+                            scenario.timeline.push((at, change.to_owned()));
+                        }
+                    }
                 },
-                _ => return Err(ScenarioError::NoSection(number)),
             }
         }
         if scenario.cloud.is_empty() {
@@ -124,16 +136,25 @@ impl Scenario {
 
     /// The invariants and expectations that a finished run did not meet.
     fn problems(&self, world: &World, trace: &Trace, vocabulary: &Vocabulary) -> Vec<String> {
-        let (expectations, last) = (&self.expectations, final_facts(world));
-        let violations = world.auditor.violations.iter();
-        let violations = violations.map(|(rule, problem)| format!("violates {rule:?} ({problem})"));
-        let is_expected = |it: &String| expectations.iter().any(|line| starts_with_words(it, line));
-        let (expected, mut problems): (Vec<_>, Vec<_>) = violations.partition(is_expected);
-        for line in expectations {
+        let final_facts = final_facts(world);
+        // A broken invariant is no problem if the scenario expects it.
+        let is_expected = |violation: &String| {
+            self.expectations
+                .iter()
+                .any(|line| starts_with_words(violation, line))
+        };
+        let (expected_violations, mut problems): (Vec<_>, Vec<_>) = world
+            .auditor
+            .violations
+            .iter()
+            .map(|(rule, problem)| format!("violates {rule:?} ({problem})"))
+            .partition(is_expected);
+        for line in &self.expectations {
             let result = with_line(line, || {
                 match line.split_once(' ').expect("it has no fact") {
-                    ("violates", _) => has(&expected, line),
-                    ("finally", fact) => has(&last, fact),
+                    ("violates", _) => has(&expected_violations, line),
+                    ("finally", fact) => has(&final_facts, fact),
+                    ("order", facts) => occur_in_order(trace, facts),
                     (quantifier, rest) => occurs(trace, vocabulary, self.end, quantifier, rest),
                 }
             });
@@ -163,11 +184,18 @@ fn refused_suggestions(world: &World) -> Vec<String> {
         copy.timeline.clear();
         copy.run_line(&line.replace("compute-ha", "operator").replace("--", ""));
         copy.tick(&mut trace);
-        if !trace.times("command refused").is_empty() {
+        if trace.has("command refused") {
             refusals.push(format!("the suggested `{line}` is refused"));
         }
     }
     refusals
+}
+
+/// Removes a line's comment, and separates its words by single spaces.
+fn normalize(line: &str) -> String {
+    let content = line.split('#').next().unwrap_or_default();
+    let words: Vec<&str> = content.split_whitespace().collect();
+    words.join(" ")
 }
 
 /// Returns whether a line looks like the heading of a section. A longer line can end with a colon too, in an address.
@@ -176,7 +204,7 @@ fn is_heading(line: &str) -> bool {
 }
 
 /// Splits a line of the timeline into its time and its change.
-fn timed(line: &str) -> Option<(Seconds, &str)> {
+fn split_time(line: &str) -> Option<(Seconds, &str)> {
     let (at, change) = line.split_once(' ')?;
     let at = at.parse().ok().filter(|at| (0..=END_MAX).contains(at))?;
     Some((at, change))
@@ -184,95 +212,115 @@ fn timed(line: &str) -> Option<(Seconds, &str)> {
 
 /// Describes the simulation's true state and the stored incidents at the end of a run.
 pub fn final_facts(world: &World) -> Vec<String> {
-    let (cloud, mut facts) = (&world.cloud, Vec::new());
-    for (host, service) in &cloud.nova.services {
-        let power = if cloud.machines[host].run == Run::Off {
-            "off"
-        } else {
-            "on"
-        };
-        let status = if service.disabled.is_some() {
-            "disabled"
-        } else {
-            "enabled"
-        };
-        let forced = if service.is_forced_down {
-            "forced-down"
-        } else {
-            "not-forced-down"
-        };
-        facts.push(format!("{host} {power} {status} {forced}"));
-        let device = cloud.machines[host].power_at("bmc");
-        facts.extend(device.map(|power| format!("{host} device {power}")));
-        let not = if cloud.is_blocklisted(host) {
-            ""
-        } else {
-            "not-"
-        };
-        facts.push(format!("{host} {not}blocklisted"));
-        let is_excused = cloud.machines[host].faults.has(HostFault::Maintenance);
-        facts.push(format!(
-            "{host} {}",
-            if is_excused {
-                "in-maintenance"
-            } else {
-                "not-in-maintenance"
-            }
-        ));
-        facts.extend(
-            cloud.nova.services[host]
-                .disabled
-                .iter()
-                .map(|why| format!("{host} reason {why}")),
-        );
-        let incident = world.database.stored.incidents.get(host);
-        facts.push(format!(
-            "{host} incident {}",
-            incident.map_or("none", |it| it.state())
-        ));
-        let needs = incident.iter().flat_map(|incident| &incident.needs);
-        facts.extend(needs.map(|need| format!("{host} needs {}", need.code)));
+    let nova = &world.cloud.nova;
+    let mut facts = Vec::new();
+    for (host, service) in &nova.services {
+        facts.extend(host_facts(world, host, service));
     }
-    for (id, instance) in &cloud.nova.instances {
-        let host = instance.host();
-        let is_usable = cloud.machines[host].may_run(id)
-            && instance.has_network_on(host)
-            && instance.has_volumes_on(host);
-        if is_usable {
-            facts.push(format!("{id} is usable on {host}"));
-        }
-        let allocations: Vec<&str> = instance
-            .records
-            .allocations
-            .iter()
-            .map(String::as_str)
-            .collect();
-        facts.push(format!("{id} is allocated on {}", allocations.join(",")));
-        facts.push(format!(
-            "{id} has {} reservations",
-            instance.records.reservations
-        ));
-        facts.push(match cloud.hosts_running(id)[..] {
-            [] => format!("{id} down"),
-            ref hosts => format!("{id} runs on {}", hosts.join(",")),
-        });
-        facts.push(format!(
-            "{id} writes on {}",
-            cloud.hosts_writing(id).join(",")
-        ));
+    for (id, instance) in &nova.instances {
+        facts.extend(instance_facts(&world.cloud, id, instance));
     }
     facts
 }
 
+fn host_facts(world: &World, host: &str, service: &ComputeService) -> Vec<String> {
+    let machine = &world.cloud.machines[host];
+    let power = if machine.run == Run::Off { "off" } else { "on" };
+    let status = if service.disabled.is_some() {
+        "disabled"
+    } else {
+        "enabled"
+    };
+    let forced = negate_unless(service.is_forced_down, "forced-down");
+    let blocklisted = negate_unless(world.cloud.is_blocklisted(host), "blocklisted");
+    let maintenance = negate_unless(machine.faults.has(HostFault::Maintenance), "in-maintenance");
+
+    let mut facts = vec![format!("{host} {power} {status} {forced}")];
+    if let Some(power) = machine.power_at("bmc") {
+        facts.push(format!("{host} device {power}"));
+    }
+    facts.push(format!("{host} {blocklisted}"));
+    facts.push(format!("{host} {maintenance}"));
+    if let Some(reason) = &service.disabled {
+        facts.push(format!("{host} reason {reason}"));
+    }
+    match world.database.stored.incidents.get(host) {
+        Some(incident) => {
+            facts.push(format!("{host} incident {}", incident.state()));
+            for need in &incident.needs {
+                facts.push(format!("{host} needs {}", need.code));
+            }
+        }
+        None => facts.push(format!("{host} incident none")),
+    }
+    facts
+}
+
+fn negate_unless(holds: bool, word: &str) -> String {
+    if holds {
+        word.to_owned()
+    } else {
+        format!("not-{word}")
+    }
+}
+
+fn instance_facts(cloud: &Cloud, id: &str, instance: &Instance) -> Vec<String> {
+    let mut facts = Vec::new();
+    let host = instance.host();
+    let is_usable = cloud.machines[host].may_run(id)
+        && instance.has_network_on(host)
+        && instance.has_volumes_on(host);
+    if is_usable {
+        facts.push(format!("{id} is usable on {host}"));
+    }
+
+    let records = &instance.records;
+    let allocations: Vec<&str> = records.allocations.iter().map(String::as_str).collect();
+    facts.push(format!("{id} is allocated on {}", allocations.join(",")));
+    facts.push(format!("{id} has {} reservations", records.reservations));
+
+    let running_on = cloud.hosts_running(id);
+    if running_on.is_empty() {
+        facts.push(format!("{id} down"));
+    } else {
+        facts.push(format!("{id} runs on {}", running_on.join(",")));
+    }
+    let writing_on = cloud.hosts_writing(id);
+    facts.push(format!("{id} writes on {}", writing_on.join(",")));
+    facts
+}
+
+/// Checks that a fact starts with these words. Fails with the facts about the same subject.
 fn has(facts: &[String], words: &str) -> Result<(), String> {
     if facts.iter().any(|fact| starts_with_words(fact, words)) {
         return Ok(());
     }
     let subject = words.split(' ').next().unwrap();
-    let related = facts.iter().filter(|fact| starts_with_words(fact, subject));
-    Err(format!("{:?}", Vec::from_iter(related)))
+    let related: Vec<&String> = facts
+        .iter()
+        .filter(|fact| starts_with_words(fact, subject))
+        .collect();
+    Err(format!("{related:?}"))
 }
 
+/// Checks an expectation such as `order A < B < C` against the first occurrence of each fact.
+fn occur_in_order(trace: &Trace, facts: &str) -> Result<(), String> {
+    let first_position = |words| {
+        trace
+            .facts
+            .iter()
+            .position(|(_, fact)| starts_with_words(fact, words))
+    };
+    let positions: Vec<Option<usize>> = facts.split(" < ").map(first_position).collect();
+    // None sorts first, so a missing fact would otherwise count as early.
+    if positions.is_sorted_by(|earlier, later| earlier.is_some() && earlier < later) {
+        Ok(())
+    } else {
+        Err(format!("them at positions {positions:?}"))
+    }
+}
+
+/// Checks an expectation of the form `QUANTIFIER FACT [in FROM..TO]`. `rest` is what follows the quantifier.
 fn occurs(
     trace: &Trace,
     vocabulary: &Vocabulary,
@@ -280,31 +328,17 @@ fn occurs(
     quantifier: &str,
     rest: &str,
 ) -> Result<(), String> {
-    if let ("order", facts) = (quantifier, rest.split(" < ")) {
-        let first = |words| {
-            trace
-                .facts
-                .iter()
-                .position(|(_, fact)| starts_with_words(fact, words))
-        };
-        let firsts = Vec::from_iter(facts.map(first));
-        let is_ordered = firsts.is_sorted_by(|a, b| a.is_some() && a < b);
-        return is_ordered
-            .then_some(())
-            .ok_or(format!("them at positions {firsts:?}"));
-    }
     let (fact, range) = rest.split_once(" in ").unwrap_or((rest, "0.."));
     let (from, to) = range.split_once("..").expect("its range is not FROM..TO");
-    let range = time(from)..=if to.is_empty() {
+    let from = time(from);
+    let to = if to.is_empty() {
         Seconds::MAX
     } else {
         time(to)
     };
+    let range = from..=to;
     assert!(!range.is_empty(), "its range ends before it begins");
-    assert!(
-        *range.start() <= end,
-        "its range begins after the end at {end} s"
-    );
+    assert!(from <= end, "its range begins after the end at {end} s");
     if let Err(mistake) = vocabulary.check(fact) {
         panic!("{mistake}");
     }
@@ -315,14 +349,16 @@ fn occurs(
         "seen" => count > 0,
         "first" => times.first().is_some_and(|at| range.contains(at)),
         "once" => count == 1 && times.iter().filter(|at| **at >= 0).count() == 1,
-        number => {
-            count
-                == number
-                    .strip_suffix('x')
-                    .expect("it does not start with a quantifier such as `seen`")
-                    .parse::<usize>()
-                    .unwrap()
+        other => {
+            let number = other
+                .strip_suffix('x')
+                .expect("it does not start with a quantifier such as `seen`");
+            count == number.parse::<usize>().unwrap()
         }
     };
-    holds.then_some(()).ok_or(format!("it at {times:?}"))
+    if holds {
+        Ok(())
+    } else {
+        Err(format!("it at {times:?}"))
+    }
 }

@@ -33,21 +33,27 @@ const SMALL_SITUATIONS: usize = 3;
 const SECONDS: usize = 90;
 
 fn main() -> ExitCode {
-    let parts = Vec::from_iter(
-        std::env::args()
-            .skip(1)
-            .filter(|word| !word.starts_with('-')),
-    );
+    let parts: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|word| !word.starts_with('-'))
+        .collect();
     let is_wanted = |part: &str| parts.is_empty() || parts.iter().any(|word| word == part);
     let is_fast = !is_wanted("step") || time_steps();
     let is_sound = simulate_years(is_wanted);
-    ExitCode::from(u8::from(!(is_fast && is_sound)))
+    if is_fast && is_sound {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 /// Returns whether all steps are within their limits.
 fn time_steps() -> bool {
     let hosts = |count: usize| {
-        Vec::from_iter((0..count).map(|index| host(index * (HOSTS / count)))).join(",")
+        let names: Vec<String> = (0..count)
+            .map(|index| host(index * (HOSTS / count)))
+            .collect();
+        names.join(",")
     };
     let situations = [
         ("healthy", None),
@@ -76,33 +82,40 @@ fn time_steps() -> bool {
     let mut is_fast = true;
     for (index, (name, change)) in situations.into_iter().enumerate() {
         let mut world = healthy.clone();
-        change.inspect(|line| world.run_line(line));
-        let times = Vec::from_iter((0..SECONDS).map(|_| timed_tick(&mut world)));
-        let all = sorted(times.iter().map(|(ms, _)| *ms));
-        let listed = sorted(
-            times
-                .iter()
-                .filter(|(_, has_listing)| *has_listing)
-                .map(|(ms, _)| *ms),
-        );
-        let (median, listed) = (all[all.len() / 2], listed[listed.len() / 2]);
-        println!(
-            "{name:<24} {median:>8.2} {listed:>14.2} {:>8.2}",
-            all[all.len() - 1]
-        );
-        assert!(
-            world.auditor.violations.is_empty(),
-            "{:?}",
-            world.auditor.violations
-        );
+        if let Some(line) = change {
+            world.run_line(&line);
+        }
+        let maximum = time_situation(name, &mut world);
         let limit = if index < SMALL_SITUATIONS {
             STEP_LIMIT_MS
         } else {
             MASS_OUTAGE_LIMIT_MS
         };
-        is_fast &= all[all.len() - 1] <= limit;
+        is_fast &= maximum <= limit;
     }
     is_fast
+}
+
+/// Prints one row of the table, and returns the time of the slowest step in ms.
+fn time_situation(name: &str, world: &mut World) -> f64 {
+    let mut all = Vec::new();
+    let mut with_listing = Vec::new();
+    for _ in 0..SECONDS {
+        let (ms, has_listing) = timed_tick(world);
+        all.push(ms);
+        if has_listing {
+            with_listing.push(ms);
+        }
+    }
+    all.sort_by(f64::total_cmp);
+    with_listing.sort_by(f64::total_cmp);
+    let median = all[all.len() / 2];
+    let listing_median = with_listing[with_listing.len() / 2];
+    let maximum = all[all.len() - 1];
+    println!("{name:<24} {median:>8.2} {listing_median:>14.2} {maximum:>8.2}");
+    let violations = &world.auditor.violations;
+    assert!(violations.is_empty(), "{violations:?}");
+    maximum
 }
 
 fn host(index: usize) -> String {
@@ -115,8 +128,9 @@ fn large_cloud() -> World {
     for index in 0..HOSTS {
         lines.push(format!("{} compute", host(index)));
         lines.push(format!("{} domains rack=r{}", host(index), index / 20));
-        let instances = 0..if index % 1000 == 0 { 20 } else { 0 };
-        lines.extend(instances.map(|number| format!("vm-{index}-{number} on {}", host(index))));
+        if index % 1000 == 0 {
+            lines.extend((0..20).map(|number| format!("vm-{index}-{number} on {}", host(index))));
+        }
     }
     let mut trace = Trace::default();
     let mut world = World::new(lines.iter().map(String::as_str), &mut trace);
@@ -169,26 +183,19 @@ fn cpu_time() -> Duration {
         .into()
 }
 
-fn sorted(times: impl Iterator<Item = f64>) -> Vec<f64> {
-    let mut times = Vec::from_iter(times);
-    times.sort_by(f64::total_cmp);
-    times
-}
-
 /// Returns whether the simulations found no problem. The hostile mix simulates a tenth as many host-years.
 fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
     let seed = std::env::var("SEED").map_or(1, |text| text.parse().expect("SEED is a number"));
     let years = std::env::var("HOST_YEARS").map_or(10_000.0, |text| {
         text.parse().expect("HOST_YEARS is a number")
     });
-    let mut sites = [
-        &[Site::OUTLETS][..],
-        &Site::WITH_BLOCKLIST,
-        &[Site::RACKS],
-        &Site::SMALL,
-    ]
-    .concat();
-    sites.retain(|it| std::env::var("SITE").map_or(true, |name| name == it.name));
+    let mut sites = vec![Site::OUTLETS];
+    sites.extend(Site::WITH_BLOCKLIST);
+    sites.push(Site::RACKS);
+    sites.extend(Site::SMALL);
+    if let Ok(name) = std::env::var("SITE") {
+        sites.retain(|site| site.name == name);
+    }
     assert!(!sites.is_empty(), "SITE names no kind of cloud");
     // A small cloud gets more years than its size would give it, or it would have almost no failure.
     let weight = |site: &Site| site.hosts.max(5) as f64;

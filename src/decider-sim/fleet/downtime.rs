@@ -91,13 +91,13 @@ struct Account {
 impl Downtime {
     pub(super) fn new(world: &World, faults: &[(Seconds, Fault)]) -> Self {
         let fault_count = faults.iter().map(|(_, fault)| 1 + fault.acts).sum();
+        let lone_limit = match faults {
+            [(_, fault)] if fault.acts == 0 => fault.kind.limit,
+            _ => None,
+        };
         Downtime {
             fault_count,
-            lone_limit: if fault_count == 1 {
-                faults[0].1.kind.limit
-            } else {
-                None
-            },
+            lone_limit,
             baseline: world.without_decider(),
             history: History::new(world),
             guests: BTreeMap::new(),
@@ -109,101 +109,82 @@ impl Downtime {
     pub(super) fn observe(&mut self, world: &World, trace: &Trace) {
         self.baseline.advance_cloud(&mut Trace::default());
         self.history.observe(world);
-        let facts = &trace.facts[std::mem::replace(&mut self.facts_read, trace.facts.len())..];
-        let abandoned = facts
-            .iter()
-            .filter_map(|(_, fact)| fact.strip_suffix(" closed abandoned"));
-        self.history.taken_over.extend(abandoned.map(str::to_owned));
+        for (_, fact) in &trace.facts[self.facts_read..] {
+            if let Some(host) = fact.strip_suffix(" closed abandoned") {
+                self.history.taken_over.insert(host.to_owned());
+            }
+        }
+        self.facts_read = trace.facts.len();
         self.allow_boots(world);
         for (id, instance) in &world.cloud.nova.instances {
-            let is_wanted = |it: &&Instance| it.owner.intent == Intent::Runs;
-            let twin = self
-                .baseline
-                .cloud
-                .nova
-                .instances
-                .get(id)
-                .filter(|it| is_wanted(it) && is_wanted(&instance));
-            let is_down = twin.is_some() && !truth::works(&world.cloud, instance);
-            let is_twin_down = twin.is_some_and(|it| !truth::works(&self.baseline.cloud, it));
-            if (is_down || is_twin_down) && !self.guests.contains_key(id) {
-                self.guests.insert(id.clone(), Account::default());
-            }
-            let Some(account) = self.guests.get_mut(id) else {
-                continue;
-            };
-            account.without_decider += Seconds::from(is_twin_down);
-            if account.died_at.is_some() {
-                let launched_at = instance.owner.launched_at;
-                let restart = launched_at.filter(|at| Some(*at) >= account.died_at);
-                account.restarts.extend(restart);
-            }
-            account.separate_outages(is_down || is_twin_down);
-            if !is_down {
-                (account.waited, account.waited_unexcused, account.cause) = (0, 0, None);
-                account.could_move_for = 0;
-                continue;
-            }
-            let has_died = world.cloud.machines[instance.host()]
-                .crashed
-                .contains_key(id)
-                || account
-                    .died_at
-                    .is_some_and(|at| world.now() - at <= RUNNING_MIN);
-            account.died_at = has_died.then_some(world.now());
-            let has_arrived = !account.homes.contains(instance.host());
-            if has_arrived {
-                account.homes.insert(instance.host().to_owned());
-            }
-            // Nova shows the new host a second after the rebuild, by when that host may have failed.
-            let is_struck = self.history.is_struck(instance.host())
-                || has_arrived && !world.cloud.machines[instance.host()].is_working();
-            let is_struck_again = account.waited > 0 && is_struck;
-            let has_used_its_restarts =
-                has_died && account.restarts.len() >= world.policy.crash_restarts_per_hour as usize;
-            let has_failed_again = has_used_its_restarts || is_struck_again;
-            let excuse = self
-                .history
-                .excuse(world, instance, &account.homes)
-                .or(has_failed_again.then_some(Excuse::SecondFailure));
-            if let Some(limit) = self.lone_limit {
-                let can_move = truth::has_api(&world.cloud, instance)
-                    && (has_died || truth::can_run_elsewhere(&world.cloud, instance));
-                let delay = delay_of(&world.cloud.machines[instance.host()]);
-                let limit = limit + delay + account.futile_boot;
-                account.await_move(can_move && excuse.is_none(), limit, world.now());
-            }
-            account.has_failed_to_launch |= instance.faults.has(InstanceFault::LaunchFails);
-            account.with_decider += 1;
-            account.wait(
-                truth::has_safe_way(&world.cloud, instance),
-                excuse,
-                WAIT_MAX + world.cloud.machines[instance.host()].boot_time - BOOT_TIME,
-                world.now(),
-            );
-            if !is_twin_down {
-                let doubt = self
-                    .history
-                    .doubtful_destination(world, id)
-                    .map(|_| Excuse::SecondWriter);
-                // A request that Nova has lost cannot be told from a slow one for a while.
-                let is_lost = instance
-                    .lost_at
-                    .is_some_and(|at| world.now() - at <= LOST_MAX);
-                let doubt = doubt.or(is_lost.then_some(Excuse::SecondWriter));
-                let has_moved = twin.is_some_and(|it| it.host() != instance.host())
-                    || self.baseline.auditor.strays.contains(id);
-                // A guest that has died only in this cloud cannot be compared with its twin.
-                let has_failed_again = (has_moved && self.history.was_troubled(instance.host()))
-                    || has_died
-                    || account.has_failed_to_launch;
-                account.fall_behind(
-                    excuse
-                        .or(doubt)
-                        .or(has_failed_again.then_some(Excuse::SecondFailure)),
-                    world.now(),
-                );
-            }
+            self.observe_guest(world, id, instance);
+        }
+    }
+
+    /// Compares one guest with its twin, which is the same instance in the baseline.
+    fn observe_guest(&mut self, world: &World, id: &str, instance: &Instance) {
+        let cloud = &world.cloud;
+        let baseline = &self.baseline.cloud;
+        // A guest counts as down only while its owner wants it to run in both clouds.
+        let twin = baseline.nova.instances.get(id);
+        let (is_down, is_twin_down) = match twin {
+            Some(twin) if is_wanted(twin) && is_wanted(instance) => (
+                !truth::works(cloud, instance),
+                !truth::works(baseline, twin),
+            ),
+            _ => (false, false),
+        };
+        if (is_down || is_twin_down) && !self.guests.contains_key(id) {
+            self.guests.insert(id.to_owned(), Account::default());
+        }
+        let Some(account) = self.guests.get_mut(id) else {
+            return;
+        };
+        if is_twin_down {
+            account.without_decider += 1;
+        }
+        account.note_restart(instance);
+        account.separate_outages(is_down || is_twin_down);
+        if !is_down {
+            account.stop_waiting();
+            return;
+        }
+
+        let machine = &cloud.machines[instance.host()];
+        account.note_death(machine.crashed.contains_key(id), cloud.now);
+        let is_struck = account.note_host(&self.history, instance.host(), machine);
+        let is_struck_again = is_struck && account.waited > 0;
+        let has_failed_again = is_struck_again || account.has_used_its_restarts(world);
+        let mut excuse = self.history.excuse(world, instance, &account.homes);
+        if excuse.is_none() && has_failed_again {
+            excuse = Some(Excuse::SecondFailure);
+        }
+        account.with_decider += 1;
+        account.has_failed_to_launch |= instance.faults.has(InstanceFault::LaunchFails);
+
+        // The rule Slow.
+        if let Some(limit) = self.lone_limit {
+            let can_move = truth::has_api(cloud, instance)
+                && (account.has_died() || truth::can_run_elsewhere(cloud, instance));
+            let limit = limit + delay_of(machine) + account.futile_boot;
+            account.await_move(can_move && excuse.is_none(), limit, cloud.now);
+        }
+
+        // The rule Late.
+        let limit = WAIT_MAX + machine.boot_time - BOOT_TIME;
+        account.wait(
+            truth::has_safe_way(cloud, instance),
+            excuse,
+            limit,
+            cloud.now,
+        );
+
+        // The rule Worse.
+        if !is_twin_down {
+            let excuse = excuse.or_else(|| {
+                excuse_for_falling_behind(&self.history, world, &self.baseline, id, account)
+            });
+            account.fall_behind(excuse, cloud.now);
         }
     }
 
@@ -213,7 +194,10 @@ impl Downtime {
         for request in world.calls.iter().map(|call| &call.request) {
             if matches!(request.action, Action::PowerOff { .. }) {
                 let machine = &world.cloud.machines[&request.host];
-                for id in machine.guests.keys().filter(|_| machine.run != Run::Off) {
+                if machine.run == Run::Off {
+                    continue;
+                }
+                for id in machine.guests.keys() {
                     self.guests.entry(id.clone()).or_default().boot = machine.boot_time;
                 }
             } else if matches!(request.action, Action::PowerOn { .. }) {
@@ -236,22 +220,13 @@ impl Downtime {
 
     /// Records that a person has acted on a host.
     pub(super) fn note_person(&mut self, world: &World, host: &str) {
-        if world
-            .timeline
-            .values()
-            .flatten()
-            .any(|line| *line == format!("{host} power-loss"))
-        {
+        let power_off = format!("{host} power-loss");
+        let mut scheduled = world.timeline.values().flatten();
+        if scheduled.any(|line| *line == power_off) {
             self.history.taken_over.insert(host.to_owned());
         }
         for (id, account) in &mut self.guests {
-            if world
-                .cloud
-                .nova
-                .instances
-                .get(id)
-                .is_some_and(|it| it.host() == host)
-            {
+            if world.cloud.nova.host_of(id) == Some(host) {
                 account.left_to_a_person = account.left_to_a_person.or(account.cause);
             }
         }
@@ -266,11 +241,11 @@ impl Downtime {
         tally: &mut Tally,
     ) {
         self.finish_baseline(repaired_at);
-        let mut problems = self
+        let first_problem = self
             .guests
             .iter()
-            .filter_map(|(id, it)| Some((id, it.problem.as_ref()?)));
-        if let Some((id, problem)) = problems.next() {
+            .find_map(|(id, account)| Some((id, account.problem.as_ref()?)));
+        if let Some((id, problem)) = first_problem {
             let text = format!("{problem}: {id}{}", migrations_of(world, id));
             if self.fault_count > FAULTS_MAX {
                 tally.late_guest(format!("after {} faults, {text}", self.fault_count), trace);
@@ -286,15 +261,20 @@ impl Downtime {
             guests.outages += 1;
             guests.with_decider += account.with_decider;
             guests.without_decider += account.without_decider;
-            guests.left_without_decider += u64::from(is_down(&self.baseline, id));
-            if let Some(cause) = account
-                .left_to_a_person
-                .or(account.cause.filter(|_| is_down(world, id)))
-            {
+            if is_down(&self.baseline, id) {
+                guests.left_without_decider += 1;
+            }
+            let mut cause = account.left_to_a_person;
+            if cause.is_none() && is_down(world, id) {
+                cause = account.cause;
+            }
+            if let Some(cause) = cause {
                 *guests.left_to_a_person.entry(cause).or_default() += 1;
             }
             let longest = account.excuses.iter().max_by_key(|(_, seconds)| **seconds);
-            if let Some((excuse, _)) = longest.filter(|_| account.is_over_a_limit) {
+            if account.is_over_a_limit
+                && let Some((excuse, _)) = longest
+            {
                 *guests.excused.entry(excuse.name()).or_default() += 1;
             }
         }
@@ -304,9 +284,11 @@ impl Downtime {
     fn finish_baseline(&mut self, repaired_at: Seconds) {
         while self.baseline.now() < repaired_at {
             let mut machines = self.baseline.cloud.machines.values();
-            let is_changing = machines.any(|it| {
-                matches!(it.run, Run::Booting { .. })
-                    || it.is_compute && it.is_nova_compute_starting && it.reaches_nova()
+            let is_changing = machines.any(|machine| {
+                let is_starting = machine.is_compute
+                    && machine.is_nova_compute_starting
+                    && machine.reaches_nova();
+                matches!(machine.run, Run::Booting { .. }) || is_starting
             });
             let seconds = if is_changing {
                 1
@@ -315,15 +297,49 @@ impl Downtime {
             };
             self.baseline.cloud.advance(seconds);
             for (id, account) in &mut self.guests {
-                account.without_decider += seconds * Seconds::from(is_down(&self.baseline, id));
+                if is_down(&self.baseline, id) {
+                    account.without_decider += seconds;
+                }
             }
         }
     }
 }
 
+/// Returns a further excuse that applies only to the rule Worse, for a guest that is down while its twin works.
+fn excuse_for_falling_behind(
+    history: &History,
+    world: &World,
+    baseline: &World,
+    id: &str,
+    account: &Account,
+) -> Option<Excuse> {
+    let instance = &world.cloud.nova.instances[id];
+    // A request that Nova has lost cannot be told from a slow one for a while.
+    let is_lost = instance
+        .lost_at
+        .is_some_and(|at| world.now() - at <= LOST_MAX);
+    if is_lost || history.doubtful_destination(world, id).is_some() {
+        return Some(Excuse::SecondWriter);
+    }
+
+    let twin_host = baseline.cloud.nova.host_of(id);
+    let has_moved = twin_host.is_some_and(|host| host != instance.host())
+        || baseline.auditor.strays.contains(id);
+    let has_new_host_failed = has_moved && history.was_troubled(instance.host());
+    // A guest that has died only in this cloud cannot be compared with its twin.
+    if has_new_host_failed || account.has_died() || account.has_failed_to_launch {
+        return Some(Excuse::SecondFailure);
+    }
+    None
+}
+
 /// How much longer than usual a host's hardware can make a failover.
 fn delay_of(machine: &Machine) -> Seconds {
-    let bmc_delay = SLOW_BMC_DELAY * Seconds::from(machine.faults.has(HostFault::BmcSlow));
+    let bmc_delay = if machine.faults.has(HostFault::BmcSlow) {
+        SLOW_BMC_DELAY
+    } else {
+        0
+    };
     bmc_delay + machine.boot_time - BOOT_TIME
 }
 
@@ -335,7 +351,7 @@ fn migrations_of(world: &World, id: &str) -> String {
         .migrations
         .iter()
         .rev()
-        .filter(|it| it.instance == id);
+        .filter(|row| row.instance == id);
     let describe = |row: &Migration| {
         format!(
             "; {} {} to {}: {}",
@@ -350,10 +366,54 @@ fn migrations_of(world: &World, id: &str) -> String {
 
 fn is_down(world: &World, id: &str) -> bool {
     let instance = world.cloud.nova.instances.get(id);
-    instance.is_some_and(|it| it.owner.intent == Intent::Runs && !truth::works(&world.cloud, it))
+    instance.is_some_and(|instance| is_wanted(instance) && !truth::works(&world.cloud, instance))
+}
+
+fn is_wanted(instance: &Instance) -> bool {
+    instance.owner.intent == Intent::Runs
 }
 
 impl Account {
+    fn has_died(&self) -> bool {
+        self.died_at.is_some()
+    }
+
+    /// Records whether a guest that is down has died by a fault of its own.
+    fn note_death(&mut self, has_crashed: bool, now: Seconds) {
+        let died_recently = self.died_at.is_some_and(|at| now - at <= RUNNING_MIN);
+        self.died_at = (has_crashed || died_recently).then_some(now);
+    }
+
+    fn note_restart(&mut self, instance: &Instance) {
+        if let Some(died_at) = self.died_at
+            && let Some(launched_at) = instance.owner.launched_at
+            && launched_at >= died_at
+        {
+            self.restarts.insert(launched_at);
+        }
+    }
+
+    fn has_used_its_restarts(&self, world: &World) -> bool {
+        self.has_died() && self.restarts.len() >= world.policy.crash_restarts_per_hour as usize
+    }
+
+    /// Records the host on which the guest is down. Returns whether that host has just failed.
+    fn note_host(&mut self, history: &History, host: &str, machine: &Machine) -> bool {
+        let has_arrived = !self.homes.contains(host);
+        if has_arrived {
+            self.homes.insert(host.to_owned());
+        }
+        // Nova shows the new host a second after the rebuild, by when that host may have failed.
+        history.is_struck(host) || (has_arrived && !machine.is_working())
+    }
+
+    /// Counts a second in which the guest is not down.
+    fn stop_waiting(&mut self) {
+        self.waited = 0;
+        self.waited_unexcused = 0;
+        self.could_move_for = 0;
+        self.cause = None;
+    }
     /// Starts the comparison again once an outage is over, so that it counts neither for nor against the next.
     fn separate_outages(&mut self, is_down_in_either: bool) {
         self.worked = if is_down_in_either {
@@ -380,7 +440,8 @@ impl Account {
     /// Counts a second in which the guest is down.
     fn wait(&mut self, has_safe_way: bool, excuse: Option<Excuse>, limit: Seconds, now: Seconds) {
         if !has_safe_way {
-            (self.waited, self.waited_unexcused) = (0, 0);
+            self.waited = 0;
+            self.waited_unexcused = 0;
             self.cause = Some("no host could safely run the guest");
             return;
         }
@@ -406,10 +467,8 @@ impl Account {
             self.extra_excused += 1;
             *self.excuses.entry(excuse).or_default() += 1;
         }
-        let (extra, limit) = (
-            self.with_decider - self.without_decider - self.extra_earlier,
-            EXTRA_MAX + self.boot,
-        );
+        let extra = self.with_decider - self.without_decider - self.extra_earlier;
+        let limit = EXTRA_MAX + self.boot;
         self.is_over_a_limit |= extra > limit;
         if extra - self.extra_excused > limit {
             self.problem.get_or_insert_with(|| format!("Worse: at {now}, a guest is down for over {limit} s longer than without the decider"));

@@ -34,14 +34,27 @@ pub(super) struct Episode<'a> {
     operator: Operator,
     oracle: Oracle,
     power_offs: PowerOffs,
-    /// The start and end of each host's latest outage. An outage is a period in which the host's guests could not work.
-    outages: BTreeMap<String, (Seconds, Seconds)>,
+    /// Each host's latest outage.
+    outages: BTreeMap<String, Outage>,
     /// The instances of each host that really failed. An entry is removed once all its instances run again.
     victims: BTreeMap<String, Vec<String>>,
     /// The incidents that have begun a fence.
     fenced: BTreeSet<u64>,
     /// The number of problems that earlier episodes found.
     known_problems: usize,
+}
+
+/// A period in which a host's guests could not work.
+struct Outage {
+    first_second: Seconds,
+    last_second: Seconds,
+}
+
+impl Outage {
+    /// Whether the outage lasts, or has ended too recently for the evidence to show that.
+    fn seems_current(&self, now: Seconds) -> bool {
+        now - self.last_second <= DETECTION_LAG
+    }
 }
 
 impl<'a> Episode<'a> {
@@ -52,10 +65,17 @@ impl<'a> Episode<'a> {
                 world.schedule(at + delay, line);
             }
             for host in &fault.failed {
-                let instances = world.cloud.nova.instances.iter();
-                let own = instances.filter(|(_, it)| it.host() == host);
-                let own = Vec::from_iter(own.map(|(id, _)| id.clone()));
-                victims.extend((!own.is_empty()).then(|| (host.clone(), own)));
+                let residents: Vec<String> = world
+                    .cloud
+                    .nova
+                    .instances
+                    .iter()
+                    .filter(|(_, instance)| instance.host() == host)
+                    .map(|(id, _)| id.clone())
+                    .collect();
+                if !residents.is_empty() {
+                    victims.insert(host.clone(), residents);
+                }
             }
         }
         Episode {
@@ -77,9 +97,10 @@ impl<'a> Episode<'a> {
         self.known_problems = tally.problems.len();
         self.oracle.observe(self.world);
         self.await_recovery(tally);
-        tally.outages_referred += u64::from(
-            !self.operator.called.is_empty() && self.faults.iter().all(|it| it.1.failed.is_empty()),
-        );
+        let is_transient = self.faults.iter().all(|(_, fault)| fault.failed.is_empty());
+        if is_transient && !self.operator.called.is_empty() {
+            tally.outages_referred += 1;
+        }
         self.operator.repair(self.world, rng);
         let mut is_repaired = self.await_repair(tally);
         if is_repaired && Operator::restore(self.world) {
@@ -119,14 +140,9 @@ impl<'a> Episode<'a> {
             if deadline == Seconds::MAX && !self.is_disturbed() {
                 deadline = self.world.now() + RECOVERY_DEADLINE;
             }
-            let incidents = &self.world.database.stored.incidents;
-            let is_busy = |it: &Incident| it.phase == Phase::Evacuating && it.needs.is_empty();
-            if !self.is_disturbed()
-                && self.are_guests_as_wanted()
-                && !incidents.values().any(is_busy)
-                && self.awaited_host().is_none()
-            {
-                return downtime.finish(self.world, deadline, &self.trace, tally);
+            if !self.is_disturbed() && self.has_recovered() {
+                downtime.finish(self.world, deadline, &self.trace, tally);
+                return;
             }
         }
         downtime.finish(self.world, deadline, &self.trace, tally);
@@ -135,6 +151,14 @@ impl<'a> Episode<'a> {
             let problem = format!("Unreturned: {host} is still off, and no operator is called");
             tally.problem(problem, &self.trace);
         }
+    }
+
+    /// Whether every guest is as its owner wants, and the decider has no evacuation or power-on left to finish.
+    fn has_recovered(&self) -> bool {
+        let mut incidents = self.world.database.stored.incidents.values();
+        let is_busy =
+            |incident: &Incident| incident.phase == Phase::Evacuating && incident.needs.is_empty();
+        self.are_guests_as_wanted() && !incidents.any(is_busy) && self.awaited_host().is_none()
     }
 
     /// Returns a host that the decider has switched off after a lone fault, and must switch on again by itself.
@@ -171,7 +195,7 @@ impl<'a> Episode<'a> {
             if age >= REPAIR_DEADLINE {
                 self.judge_guests(tally);
                 let mut incidents = self.world.database.stored.incidents.values();
-                if incidents.any(|it| !it.needs.is_empty()) {
+                if incidents.any(|incident| !incident.needs.is_empty()) {
                     tally.left_with_operator += 1;
                 } else {
                     tally.problem(
@@ -197,11 +221,12 @@ impl<'a> Episode<'a> {
 
     fn is_disturbed(&self) -> bool {
         let mut daemons = self.world.daemons.iter();
-        !self.world.timeline.is_empty() || daemons.any(|it| it.idle_until > self.world.now())
+        !self.world.timeline.is_empty()
+            || daemons.any(|daemon| daemon.idle_until > self.world.now())
     }
 
     fn works(&self, id: &str) -> bool {
-        Oracle::down(self.world).all(|it| it != id)
+        Oracle::down(self.world).all(|down| down != id)
     }
 
     fn are_guests_as_wanted(&self) -> bool {
@@ -213,48 +238,38 @@ impl<'a> Episode<'a> {
 
     /// Whether every host is in service, every wanted instance runs once, and the decider is idle.
     fn is_fully_repaired(&self) -> bool {
-        let World {
-            cloud,
-            database,
-            daemons,
-            calls,
-            ..
-        } = &*self.world;
+        if self.is_disturbed() || !self.is_decider_idle() {
+            return false;
+        }
+        let cloud = &self.world.cloud;
+        let mut hosts = cloud.nova.services.keys();
+        if !hosts.all(|host| cloud.is_in_service(host)) || !cloud.nova.is_idle() {
+            return false;
+        }
         let is_tidy = |(host, machine): (&String, &Machine)| {
-            let is_at_home = |id: &String| {
-                cloud
-                    .nova
-                    .instances
-                    .get(id)
-                    .is_some_and(|it| it.host() == host)
-            };
-            !machine.faults.has(HostFault::Maintenance)
-                && machine
-                    .guests
-                    .keys()
-                    .all(|id| !machine.may_run(id) || is_at_home(id))
+            let is_foreign =
+                |id: &String| machine.may_run(id) && cloud.nova.host_of(id) != Some(host);
+            !machine.faults.has(HostFault::Maintenance) && !machine.guests.keys().any(is_foreign)
         };
-        !self.is_disturbed()
-            && calls.is_empty()
-            && database.stored.incidents.is_empty()
-            && self.world.leader().is_some()
-            && daemons
+        self.are_guests_as_wanted() && cloud.machines.iter().all(is_tidy)
+    }
+
+    fn is_decider_idle(&self) -> bool {
+        let world = &*self.world;
+        let has_work = !world.calls.is_empty() || !world.database.stored.incidents.is_empty();
+        !has_work
+            && world.leader().is_some()
+            && world
+                .daemons
                 .iter()
-                .all(|it| it.is_working(cloud) && it.relied_on.is_empty())
-            && cloud
-                .nova
-                .services
-                .keys()
-                .all(|host| cloud.is_in_service(host))
-            && cloud.nova.is_idle()
-            && self.are_guests_as_wanted()
-            && cloud.machines.iter().all(is_tidy)
+                .all(|daemon| daemon.is_working(&world.cloud) && daemon.relied_on.is_empty())
     }
 
     /// Returns the real failure that has hit a host so far, and its time.
     fn failure_of(&self, host: &String) -> Option<&(Seconds, Fault)> {
         let has_hit = |(at, fault): &&(Seconds, Fault)| {
-            at + fault.lines[0].0 <= self.world.now() && fault.failed.contains(host)
+            let (delay, _) = fault.lines[0];
+            at + delay <= self.world.now() && fault.failed.contains(host)
         };
         self.faults.iter().find(has_hit)
     }
@@ -263,98 +278,112 @@ impl<'a> Episode<'a> {
         let now = self.world.now();
         for (host, machine) in &self.world.cloud.machines {
             if !machine.is_working() || (machine.is_compute && machine.is_lost_and_idle()) {
-                let outage = self.outages.entry(host.clone()).or_insert((now, now));
-                *outage = (if outage.1 + 1 < now { now } else { outage.0 }, now);
+                match self.outages.get_mut(host) {
+                    Some(outage) if outage.last_second + 1 >= now => outage.last_second = now,
+                    _ => {
+                        let outage = Outage {
+                            first_second: now,
+                            last_second: now,
+                        };
+                        self.outages.insert(host.clone(), outage);
+                    }
+                }
             }
         }
     }
 
     /// Checks that each incident's first power-off or blocklist entry came after the grace period that applies to the host's outage.
     fn judge_fences(&mut self, tally: &mut Tally) {
-        let (world, now) = (&*self.world, self.world.now());
-        for (host, incident) in &world.database.stored.incidents {
+        for (host, incident) in &self.world.database.stored.incidents {
             let is_new = incident.phase == Phase::Fencing && incident.fenced_at.is_none();
             let has_begun = !incident.levels_off.is_empty() || incident.blocklist.is_some();
-            if !is_new || !has_begun || !self.fenced.insert(incident.id) {
-                continue;
-            }
-            let machine = &world.cloud.machines[host];
-            let outage = self
-                .outages
-                .get(host)
-                .filter(|(_, to)| now - to <= DETECTION_LAG);
-            let is_shared = outage.is_some_and(|(from, _)| {
-                let others = self.outages.iter().filter(|(other, _)| {
-                    *other != host
-                        && other.starts_with('n')
-                        && !self.oracle.was_in_maintenance(other)
-                });
-                others
-                    .clone()
-                    .any(|(_, it)| it.0 == *from && now - it.1 <= DETECTION_LAG)
-            });
-            let grace = if is_shared && incident.approval.is_none() {
-                world.policy.domain_grace
-            } else {
-                world.policy.grace
-            };
-            // A blocklisted host keeps running its copies, and gets a new incident if the first was abandoned.
-            let is_copy = |id: &String| {
-                let instance = world.cloud.nova.instances.get(id);
-                world.cloud.is_blocklisted(host)
-                    && machine.may_run(id)
-                    && instance.is_some_and(|it| it.host() != host)
-            };
-            let is_duplicated = machine
-                .guests
-                .keys()
-                .any(|id| world.auditor.duplicated.contains(id) || is_copy(id));
-            if self.failure_of(host).is_some() || machine.was_off_at >= Some(now - 20) {
-                tally.fences_of_failed_hosts += 1;
-            } else if is_duplicated {
-                tally.fences_of_duplicates += 1;
-            } else if outage.is_some_and(|(from, _)| now + 1 - from >= seconds(grace)) {
-                tally.fences_in_long_outages += 1;
-            } else if outage.is_some_and(|(from, _)| self.has_false_crash_entry(host, *from)) {
-                tally.fences_after_false_entries += 1;
-            } else {
-                let problem = format!("Grace: {host} was fenced within its grace period");
-                tally.problem(problem, &self.trace);
+            if is_new && has_begun && self.fenced.insert(incident.id) {
+                self.judge_fence(host, incident, tally);
             }
         }
     }
 
+    /// Counts a fence under the first reason that justifies it, or reports a problem.
+    fn judge_fence(&self, host: &String, incident: &Incident, tally: &mut Tally) {
+        let now = self.world.now();
+        let outage = self
+            .outages
+            .get(host)
+            .filter(|outage| outage.seems_current(now));
+        let is_shared = outage.is_some_and(|outage| self.is_shared(host, outage));
+        let grace = if is_shared && incident.approval.is_none() {
+            self.world.policy.domain_grace
+        } else {
+            self.world.policy.grace
+        };
+        let has_outlasted_grace = |outage: &Outage| now + 1 - outage.first_second >= seconds(grace);
+        let was_just_off = self.world.cloud.machines[host].was_off_at >= Some(now - 20);
+
+        if self.failure_of(host).is_some() || was_just_off {
+            tally.fences_of_failed_hosts += 1;
+        } else if self.holds_a_duplicate(host) {
+            tally.fences_of_duplicates += 1;
+        } else if outage.is_some_and(has_outlasted_grace) {
+            tally.fences_in_long_outages += 1;
+        } else if outage.is_some_and(|outage| self.has_false_crash_entry(host, outage.first_second))
+        {
+            tally.fences_after_false_entries += 1;
+        } else {
+            let problem = format!("Grace: {host} was fenced within its grace period");
+            tally.problem(problem, &self.trace);
+        }
+    }
+
+    /// Whether another compute host's outage began in the same second as this host's, and still seems to last.
+    fn is_shared(&self, host: &str, outage: &Outage) -> bool {
+        self.outages.iter().any(|(other, other_outage)| {
+            // The names of the compute hosts start with `n`, and those of the controllers with `c`.
+            let is_peer =
+                other != host && other.starts_with('n') && !self.oracle.was_in_maintenance(other);
+            is_peer
+                && other_outage.first_second == outage.first_second
+                && other_outage.seems_current(self.world.now())
+        })
+    }
+
+    fn holds_a_duplicate(&self, host: &str) -> bool {
+        let cloud = &self.world.cloud;
+        let machine = &cloud.machines[host];
+        // A blocklisted host keeps running its copies, and gets a new incident if the first was abandoned.
+        let is_copy = |id: &String| {
+            let has_left = cloud.nova.host_of(id).is_some_and(|home| home != host);
+            cloud.is_blocklisted(host) && machine.may_run(id) && has_left
+        };
+        let mut guests = machine.guests.keys();
+        guests.any(|id| self.world.auditor.duplicated.contains(id) || is_copy(id))
+    }
+
     /// Whether the host's BMC has logged a crash so close to the start of an outage that it must be believed.
     fn has_false_crash_entry(&self, host: &str, outage_began: Seconds) -> bool {
-        let line = format!("* {host} bmc-log panic");
+        let crash_entry = format!("* {host} bmc-log panic");
         self.trace
             .log
             .iter()
-            .any(|(at, it)| *it == line && outage_began - at < CRASH_LEAD)
+            .any(|(at, line)| *line == crash_entry && outage_began - at < CRASH_LEAD)
     }
 
     fn count_recoveries(&mut self, tally: &mut Tally) {
         let is_recovered = |(host, ids): &(&String, &Vec<String>)| {
             self.failure_of(host).is_some() && ids.iter().all(|id| self.works(id))
         };
-        let Some(host) = self
-            .victims
-            .iter()
-            .find(is_recovered)
-            .map(|it| it.0.clone())
-        else {
+        let Some((host, _)) = self.victims.iter().find(is_recovered) else {
             return;
         };
+        let host = host.clone();
         self.victims.remove(&host);
         let (at, fault) = self.failure_of(&host).unwrap();
         let kind = fault.kind.name;
         match self.operator.called.get(&host) {
             Some(need) => *tally.referred.entry((*need, kind)).or_default() += 1,
-            None => tally
-                .recovered
-                .entry(kind)
-                .or_default()
-                .push(self.world.now() - at),
+            None => {
+                let duration = self.world.now() - at;
+                tally.recovered.entry(kind).or_default().push(duration);
+            }
         }
     }
 }

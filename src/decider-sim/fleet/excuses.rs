@@ -105,30 +105,18 @@ impl History {
         let is_in_error = nova
             .instances
             .get(id)
-            .is_some_and(|it| it.server.vm_state == "error");
+            .is_some_and(|instance| instance.server.vm_state == "error");
         let first = if is_in_error { 0 } else { self.first_migration };
-        let rows = nova.migrations[first..]
+        let oldest = utc(world.now() - DAY);
+        nova.migrations[first..]
             .iter()
             .rev()
-            .filter(|row| row.instance == id && row.updated_at > Some(utc(world.now() - DAY)));
-        let unsuccessful = rows.take_while(|row| !row.has_succeeded());
-        let mut destinations =
-            unsuccessful.filter_map(|row| Some((row, row.destination.as_ref()?)));
-        let doubtful = destinations.find(|(row, host)| {
-            let machine = &world.cloud.machines[*host];
-            let incident = world
-                .database
-                .stored
-                .incidents
-                .get(*host)
-                .filter(|it| it.fence.is_some());
-            let is_fenced = incident.is_some_and(|it| !(it.is_storage_fenced() && row.is_open()));
-            !is_fenced
-                && (!machine.sends_readings()
-                    || machine.faults.has(HostFault::LibvirtHung)
-                    || row.is_open() && !(machine.is_working() && machine.reaches_nova()))
-        });
-        doubtful.map(|(_, host)| host)
+            .filter(|row| row.instance == id && row.updated_at > Some(oldest))
+            .take_while(|row| !row.has_succeeded())
+            .find_map(|row| {
+                let host = row.destination.as_ref()?;
+                may_hide_a_guest(world, host, row).then_some(host)
+            })
     }
 
     /// Whether the host is not known to be off, and another has just returned from the same outage.
@@ -153,44 +141,46 @@ impl History {
     fn holds_an_unconfirmed_disk(&self, world: &World, host: &str) -> bool {
         let cloud = &world.cloud;
         let rows = cloud.nova.migrations[self.first_migration..].iter();
+        let is_unreported = |row: &Migration| {
+            let reports = cloud.collector.guests("", &[&row.instance]);
+            reports
+                .iter()
+                .all(|guest| Some(&guest.host) != row.destination.as_ref())
+        };
         rows.filter(|row| row.status == "done" && row.source.as_deref() == Some(host))
-            .any(|row| {
-                let reports = cloud.collector.guests("", &[&row.instance]);
-                reports
-                    .iter()
-                    .all(|it| Some(&it.host) != row.destination.as_ref())
-            })
+            .any(is_unreported)
     }
 
     /// Whether a host that cannot be fenced may run a copy of this guest, or of one whose evacuation keeps its host off.
     fn awaits_a_destination(&self, world: &World, instance: &Instance) -> bool {
         let is_in_doubt = |id: &str| {
             self.doubtful_destination(world, id)
-                .is_some_and(|it| self.is_untouchable(world, it))
+                .is_some_and(|destination| self.is_untouchable(world, destination))
         };
-        let rows = world.cloud.nova.migrations[self.first_migration..].iter();
-        let mut evacuations =
-            rows.filter(|it| it.kind == "evacuation" && it.source == instance.server.host);
-        is_in_doubt(&instance.server.id)
-            || evacuations.any(|it| is_in_doubt(&it.instance))
-                && !truth::can_run_elsewhere(&world.cloud, instance)
+        if is_in_doubt(&instance.server.id) {
+            return true;
+        }
+        let keeps_host_off = world.cloud.nova.migrations[self.first_migration..]
+            .iter()
+            .filter(|row| row.kind == "evacuation" && row.source == instance.server.host)
+            .any(|row| is_in_doubt(&row.instance));
+        keeps_host_off && !truth::can_run_elsewhere(&world.cloud, instance)
     }
 
     /// Whether a host cannot or may not be powered off.
     fn is_untouchable(&self, world: &World, host: &str) -> bool {
         let machine = &world.cloud.machines[host];
-        machine.is_working()
-            || !truth::has_power_control(machine)
-            || self.is_taken_over(world, host)
+        if machine.is_working() || !truth::has_power_control(machine) {
+            return true;
+        }
+        self.is_taken_over(world, host)
             || self.may_be_healthy(world, host)
             || self.is_over_a_limit(world, host)
     }
 
     fn has_visible_sessions(&self, world: &World, host: &str) -> bool {
-        let (record, machine) = (
-            &world.database.stored.hosts[host],
-            &world.cloud.machines[host],
-        );
+        let record = &world.database.stored.hosts[host];
+        let machine = &world.cloud.machines[host];
         // The sessions of guests that are newer than the last check can end while no decider works.
         let was_missed = record.ceph_client_boot != record.boot_id
             && Some(self.decider_ready_at) > machine.client_heard_at;
@@ -203,92 +193,50 @@ impl History {
     fn may_be_healthy(&self, world: &World, host: &str) -> bool {
         let cloud = &world.cloud;
         let machine = &cloud.machines[host];
+        if machine.is_connected() {
+            return may_be_healthy_while_connected(world, host);
+        }
+        let evidence = &cloud.collector.hosts[host].evidence;
+        let has_announced = evidence.excuse.is_some();
+        if has_announced {
+            return true;
+        }
+        if is_seen_off(machine) {
+            return false;
+        }
+
+        // Only a power level can fence a host whose disks may have changed since its agent's last report.
+        let has_died_without_agent = self.without_agent.contains(host)
+            && (evidence.is_agent_stopped || !truth::has_power_control(machine));
+        let lacks_agent = machine.faults.has(HostFault::AgentStopped) || has_died_without_agent;
+
+        let is_witnessed_by_ceph =
+            self.has_visible_sessions(world, host) && truth::needs_sessions(cloud, machine);
+        let may_have_working_guests = machine.faults.has(HostFault::Hung)
+            && (!is_witnessed_by_ceph || holds_a_quorum(world, host));
+
         let others = || {
             cloud
                 .machines
                 .iter()
                 .filter(|(name, _)| *name != host)
-                .map(|(_, it)| it)
+                .map(|(_, other)| other)
         };
-
-        if machine.is_connected() {
-            let is_witness = |name: &String| {
-                cloud.is_in_service(name)
-                    && !cloud.machines[name].faults.has(HostFault::Maintenance)
-            };
-            let has_witness = cloud
-                .nova
-                .services
-                .keys()
-                .filter(|it| is_witness(it))
-                .count()
-                >= (cloud.nova.services.len() - 1).min(2);
-            let has_working_guest = cloud
-                .nova
-                .instances
-                .values()
-                .any(|it| it.host() == host && truth::works(cloud, it));
-            return has_working_guest
-                || !machine.sends_readings()
-                || holds_a_quorum(world, host)
-                || !has_witness
-                || lacks_power_level(machine);
-        }
         let is_observed = others()
-            .filter(|it| it.is_observer)
-            .all(|it| it.is_working() && it.is_connected());
-        let has_announced = cloud.collector.hosts[host].evidence.excuse.is_some();
-        let is_witnessed_by_ceph =
-            self.has_visible_sessions(world, host) && truth::needs_sessions(cloud, machine);
-        let may_have_working_guests = !is_witnessed_by_ceph || holds_a_quorum(world, host);
-        // Only a power level can fence a host whose disks may have changed since its agent's last report.
-        let has_died_without_agent = self.without_agent.contains(host)
-            && (cloud.collector.hosts[host].evidence.is_agent_stopped
-                || !truth::has_power_control(machine));
+            .filter(|other| other.is_observer)
+            .all(|observer| observer.is_working() && observer.is_connected());
         let has_peer_in_nova = others().any(|other| other.is_compute && other.reaches_nova());
-        let is_in_doubt = machine.faults.has(HostFault::AgentStopped)
-            || has_died_without_agent
-            || (machine.faults.has(HostFault::Hung) && may_have_working_guests)
-            || !(is_observed && has_peer_in_nova);
-        has_announced || (is_in_doubt && !is_seen_off(machine))
+        let lacks_witnesses = !is_observed || !has_peer_in_nova;
+
+        lacks_agent || may_have_working_guests || lacks_witnesses
     }
 
     pub(super) fn observe(&mut self, world: &World) {
         let cloud = &world.cloud;
         self.struck.clear();
-        for (host, machine) in cloud.machines.iter().filter(|(_, it)| it.is_compute) {
-            if !machine.is_working() {
-                let has_worked = self.troubled_at.get(host) != Some(&(cloud.now - 1));
-                let has_lost_power =
-                    machine.run == Run::Off && self.powered_at.get(host) == Some(&(cloud.now - 1));
-                let incident = world.database.stored.incidents.get(host);
-                if (has_worked || has_lost_power)
-                    && incident.is_none_or(|it| it.levels_off.is_empty())
-                {
-                    self.struck.insert(host.clone());
-                }
-                if machine.run != Run::Off {
-                    self.powered_at.insert(host.clone(), cloud.now);
-                }
-            }
-            if !machine.is_working()
-                || !(machine.sends_readings() || machine.reaches_nova())
-                || machine.storage_probes.loses_pings()
-            {
-                let previous = self.troubled_at.insert(host.clone(), cloud.now);
-                if previous != Some(cloud.now - 1) {
-                    self.troubled_since.insert(host.clone(), cloud.now);
-                }
-            }
-            if is_seen_off(machine) {
-                self.seen_off_since.entry(host.clone()).or_insert(cloud.now);
-            } else {
-                self.seen_off_since.remove(host);
-            }
-            if machine.sends_readings() {
-                self.without_agent.remove(host);
-            } else if machine.reaches_nova() {
-                self.without_agent.insert(host.clone());
+        for (host, machine) in &cloud.machines {
+            if machine.is_compute {
+                self.observe_host(world, host, machine);
             }
         }
         for (id, instance) in &cloud.nova.instances {
@@ -296,6 +244,46 @@ impl History {
                 self.lost_requests.entry(id.clone()).or_default().insert(at);
             }
         }
+        self.observe_decider(world);
+    }
+
+    fn observe_host(&mut self, world: &World, host: &str, machine: &Machine) {
+        let now = world.now();
+        // This reads `troubled_at` of the previous second, so it comes before that is updated.
+        if !machine.is_working() {
+            let has_worked = self.troubled_at.get(host) != Some(&(now - 1));
+            let has_lost_power =
+                machine.run == Run::Off && self.powered_at.get(host) == Some(&(now - 1));
+            let incident = world.database.stored.incidents.get(host);
+            let is_switched_off = incident.is_some_and(|incident| !incident.levels_off.is_empty());
+            if (has_worked || has_lost_power) && !is_switched_off {
+                self.struck.insert(host.to_owned());
+            }
+            if machine.run != Run::Off {
+                self.powered_at.insert(host.to_owned(), now);
+            }
+        }
+        let is_in_contact = machine.sends_readings() || machine.reaches_nova();
+        if !machine.is_working() || !is_in_contact || machine.storage_probes.loses_pings() {
+            let previous = self.troubled_at.insert(host.to_owned(), now);
+            if previous != Some(now - 1) {
+                self.troubled_since.insert(host.to_owned(), now);
+            }
+        }
+        if is_seen_off(machine) {
+            self.seen_off_since.entry(host.to_owned()).or_insert(now);
+        } else {
+            self.seen_off_since.remove(host);
+        }
+        if machine.sends_readings() {
+            self.without_agent.remove(host);
+        } else if machine.reaches_nova() {
+            self.without_agent.insert(host.to_owned());
+        }
+    }
+
+    fn observe_decider(&mut self, world: &World) {
+        let cloud = &world.cloud;
         let outages = [
             CloudFault::CollectorDown,
             CloudFault::CommitsFail,
@@ -303,9 +291,9 @@ impl History {
         ];
         let has_leader = world
             .leader()
-            .is_some_and(|it| world.daemons[it].is_working(cloud));
-        let offset = cloud.collector.clock_offset;
-        let has_jumped = std::mem::replace(&mut self.clock_offset, offset) != offset;
+            .is_some_and(|index| world.daemons[index].is_working(cloud));
+        let has_jumped = self.clock_offset != cloud.collector.clock_offset;
+        self.clock_offset = cloud.collector.clock_offset;
         if !has_leader || has_jumped || cloud.faults.has_any(&outages) {
             self.decider_ready_at = cloud.now + seconds(world.policy.startup);
         }
@@ -327,75 +315,73 @@ impl History {
         instance: &Instance,
         homes: &BTreeSet<String>,
     ) -> Option<Excuse> {
-        let (cloud, host) = (&world.cloud, instance.host());
-        let machine = &cloud.machines[host];
-        let is_unfenced = !machine.is_working()
-            && world
-                .database
-                .stored
-                .incidents
-                .get(host)
-                .is_none_or(|it| it.fenced_at.is_none());
-        let is_not_ready = !machine.sends_readings()
-            || !machine.reaches_nova()
-            || machine.faults.has(HostFault::LibvirtHung)
-            || machine.storage_probes.loses_pings();
-        let is_left_without_storage =
-            truth::lacks_storage(cloud, machine) && !instance.is_on_ceph();
+        let cloud = &world.cloud;
+        let host = instance.host();
+
         // Someone may be working on a host whose cord is plugged in again, and which stays off.
         let is_found_off = self.seen_off_since.get(host) == Some(&cloud.now)
             && self.powered_at.get(host) < Some(&(cloud.now - 1));
-        let is_taken_over = homes.iter().any(|home| self.is_taken_over(world, home));
+        if is_found_off || homes.iter().any(|home| self.is_taken_over(world, home)) {
+            return Some(Excuse::Operator);
+        }
+
+        let lacks_api =
+            !truth::has_api(cloud, instance) || cloud.faults.has(CloudFault::NovaRefusesForceDown);
+        if cloud.now < self.decider_ready_at || lacks_api {
+            return Some(Excuse::ControlPlane);
+        }
+
         let losses = self.lost_requests.get(&instance.server.id);
-        let is_lost_again = instance.lost_at.is_some() && losses.is_some_and(|at| at.len() > 1);
-        if is_taken_over || is_found_off {
-            Some(Excuse::Operator)
-        } else if cloud.now < self.decider_ready_at
-            || !truth::has_api(cloud, instance)
-            || cloud.faults.has(CloudFault::NovaRefusesForceDown)
-        {
-            Some(Excuse::ControlPlane)
-        } else if is_lost_again
+        let is_lost_again =
+            instance.lost_at.is_some() && losses.is_some_and(|times| times.len() > 1);
+        if is_lost_again
             || risks_second_writer(world, instance)
             || self.awaits_a_destination(world, instance)
         {
-            Some(Excuse::SecondWriter)
-        } else if is_stuck_in_blocklist(world, instance) {
-            Some(Excuse::Blocklisted)
-        } else if (self.holds_an_unconfirmed_disk(world, host) || has_lost_evacuation(cloud, host))
-            && !truth::can_run_elsewhere(cloud, instance)
-        {
-            Some(Excuse::UnconfirmedDisk)
-        } else if is_unfenced
-            && (self.may_be_healthy(world, host) || self.may_return_too(world, host))
-        {
-            Some(Excuse::MayBeHealthy)
-        } else if is_unfenced && self.is_over_a_limit(world, host) {
-            Some(Excuse::Limit)
-        } else if machine.runs_daemons()
-            && truth::has_disks(cloud, machine, instance)
-            && is_not_ready
-            || is_left_without_storage
-            || homes
-                .iter()
-                .any(|it| it != host && self.without_agent.contains(it))
-        {
-            Some(Excuse::HostNotReady)
-        } else {
-            None
+            return Some(Excuse::SecondWriter);
         }
+
+        if is_stuck_in_blocklist(world, instance) {
+            return Some(Excuse::Blocklisted);
+        }
+
+        let is_boot_unsafe =
+            self.holds_an_unconfirmed_disk(world, host) || has_lost_evacuation(cloud, host);
+        if is_boot_unsafe && !truth::can_run_elsewhere(cloud, instance) {
+            return Some(Excuse::UnconfirmedDisk);
+        }
+
+        let incident = world.database.stored.incidents.get(host);
+        let is_fenced = incident.is_some_and(|incident| incident.fenced_at.is_some());
+        if !cloud.machines[host].is_working() && !is_fenced {
+            if self.may_be_healthy(world, host) || self.may_return_too(world, host) {
+                return Some(Excuse::MayBeHealthy);
+            }
+            if self.is_over_a_limit(world, host) {
+                return Some(Excuse::Limit);
+            }
+        }
+
+        let former_home_lacks_agent = homes
+            .iter()
+            .any(|home| home != host && self.without_agent.contains(home));
+        if is_host_not_ready(cloud, instance) || former_home_lacks_agent {
+            return Some(Excuse::HostNotReady);
+        }
+        None
     }
 
     /// Whether the documented limits on mass failures, power-offs or one host's fences apply.
     fn is_over_a_limit(&self, world: &World, host: &str) -> bool {
-        let (cloud, policy) = (&world.cloud, &world.policy);
+        let cloud = &world.cloud;
+        let policy = &world.policy;
         let fences = |host: &str, period: Seconds| {
             let oldest = utc(cloud.now + self.clock_offset - period);
             let record = world.database.stored.hosts.get(host);
             record
                 .into_iter()
-                .flat_map(|it| &it.fences)
-                .filter(move |it| it.at > oldest)
+                .flat_map(|record| &record.fences)
+                .filter(move |fence| fence.at > oldest)
         };
         let is_failed = |host: &&String| {
             let troubled_at = self.troubled_at.get(*host);
@@ -411,12 +397,13 @@ impl History {
             .max(1);
         let powered_off = world
             .leader()
-            .map_or(0, |it| world.daemons[it].powered_off.len());
+            .map_or(0, |index| world.daemons[index].powered_off.len());
         let failed = cloud.nova.services.keys().filter(is_failed).count();
         let machine = &cloud.machines[host];
         let responds = machine.networks(cloud.now).contains(&true);
         let is_gone = !responds && self.has_visible_sessions(world, host);
-        let is_mass_failure = failed > allowed && !(is_gone && 2 * failed < size);
+        let is_gone_in_a_minority = is_gone && 2 * failed < size;
+        let is_mass_failure = failed > allowed && !is_gone_in_a_minority;
         let is_over_hourly_limit =
             powered_off >= policy.power_offs_per_hour as usize && !is_gone && !is_seen_off(machine);
         let is_flapping = responds && fences(host, DAY).count() >= 2;
@@ -424,41 +411,105 @@ impl History {
     }
 }
 
+/// Whether the destination of an unsuccessful migration is neither fenced nor reporting.
+fn may_hide_a_guest(world: &World, host: &str, row: &Migration) -> bool {
+    let incident = world.database.stored.incidents.get(host);
+    // A blocklist does not count while the migration is open.
+    let is_fenced = incident.is_some_and(|incident| {
+        incident.fence.is_some() && !(incident.is_storage_fenced() && row.is_open())
+    });
+    let machine = &world.cloud.machines[host];
+    let reports_guests = machine.sends_readings() && !machine.faults.has(HostFault::LibvirtHung);
+    let is_stalled = row.is_open() && !(machine.is_working() && machine.reaches_nova());
+    !is_fenced && (!reports_guests || is_stalled)
+}
+
+/// The part of [`History::may_be_healthy`] for a host that reaches the control plane.
+fn may_be_healthy_while_connected(world: &World, host: &str) -> bool {
+    let cloud = &world.cloud;
+    let machine = &cloud.machines[host];
+    let is_witness = |name: &&String| {
+        cloud.is_in_service(name) && !cloud.machines[*name].faults.has(HostFault::Maintenance)
+    };
+    let witnesses = cloud.nova.services.keys().filter(is_witness).count();
+    let witnesses_needed = (cloud.nova.services.len() - 1).min(2);
+    let lacks_evidence = !machine.sends_readings() || witnesses < witnesses_needed;
+
+    let mut instances = cloud.nova.instances.values();
+    let has_working_guest =
+        instances.any(|instance| instance.host() == host && truth::works(cloud, instance));
+    let is_in_use = has_working_guest || holds_a_quorum(world, host);
+
+    is_in_use || lacks_evidence || lacks_power_level(machine)
+}
+
+/// Whether the guest's host runs but does not report properly, or lacks the storage of a guest that is not on Ceph.
+fn is_host_not_ready(cloud: &Cloud, instance: &Instance) -> bool {
+    let machine = &cloud.machines[instance.host()];
+    let could_run_guest = machine.runs_daemons() && truth::has_disks(cloud, machine, instance);
+    let is_in_contact = machine.sends_readings() && machine.reaches_nova();
+    let has_bad_readings =
+        machine.faults.has(HostFault::LibvirtHung) || machine.storage_probes.loses_pings();
+    let is_not_reporting = !is_in_contact || has_bad_readings;
+    let is_left_without_storage = truth::lacks_storage(cloud, machine) && !instance.is_on_ceph();
+    (could_run_guest && is_not_reporting) || is_left_without_storage
+}
+
 /// Whether the instance may have a guest that Nova does not know of, or its host may start one of an instance that has
 /// left.
 fn risks_second_writer(world: &World, instance: &Instance) -> bool {
-    let (cloud, host, id) = (&world.cloud, instance.host(), &instance.server.id);
-    let is_queued = |(id, it): (&String, &Instance)| {
-        // Once the host has taken the request, only its blocklist keeps that copy from writing.
-        let machine = &cloud.machines[host];
-        let has_started =
-            machine.may_run(id) && cloud.is_blocklisted(host) && !truth::has_power_control(machine);
-        let starts_on_boot = machine.starts_on_boot(id);
-        it.host() != host
-            && (has_started
-                || starts_on_boot
-                || matches!(cloud.nova.queued(host, id), Queued::Request(_)))
-    };
+    let cloud = &world.cloud;
+    let host = instance.host();
+    let id = &instance.server.id;
+    let may_run_elsewhere = world.auditor.strays.contains(id)
+        || world.auditor.duplicated.contains(id)
+        || instance.is_unanswered;
+    if may_run_elsewhere || may_complete_migration(cloud, instance) {
+        return true;
+    }
+    // The other risks matter only to a guest that depends on its own host.
+    if truth::can_run_elsewhere(cloud, instance) {
+        return false;
+    }
+    // A start would use the devices that were exported to another host.
+    let has_foreign_volumes = !instance.has_volumes_on(host);
+    has_foreign_volumes || may_start_a_departed_guest(cloud, host)
+}
+
+/// A source that is only blocklisted could still complete a resize, and a hung one a live migration.
+fn may_complete_migration(cloud: &Cloud, instance: &Instance) -> bool {
+    let host = instance.host();
     let is_hung = cloud.machines[host].faults.has(HostFault::Hung);
     let is_leaving = |row: &Migration| {
-        row.instance == *id
+        row.instance == instance.server.id
             && row.is_open()
-            && (row.kind == "migration" || row.kind == "live-migration" && is_hung)
+            && (row.kind == "migration" || (row.kind == "live-migration" && is_hung))
     };
-    // A source that is only blocklisted could still complete a resize, and a hung one a live migration.
-    let may_complete = cloud.is_blocklisted(host)
-        && !truth::has_power_control(&cloud.machines[host])
+    is_only_blocklisted(cloud, host)
         && instance.server.task_state.is_some()
-        && cloud.nova.migrations.iter().any(is_leaving);
-    // A start would use the devices that were exported to another host.
-    let has_foreign_volumes =
-        !instance.has_volumes_on(host) && !truth::can_run_elsewhere(cloud, instance);
-    may_complete
-        || has_foreign_volumes
-        || world.auditor.strays.contains(id)
-        || world.auditor.duplicated.contains(id)
-        || instance.is_unanswered
-        || !truth::can_run_elsewhere(cloud, instance) && cloud.nova.instances.iter().any(is_queued)
+        && cloud.nova.migrations.iter().any(is_leaving)
+}
+
+/// Whether the host has started, or would start, the guest of an instance that is on another host.
+fn may_start_a_departed_guest(cloud: &Cloud, host: &str) -> bool {
+    let machine = &cloud.machines[host];
+    cloud
+        .nova
+        .instances
+        .iter()
+        .filter(|(_, instance)| instance.host() != host)
+        .any(|(id, _)| {
+            // Once the host has taken the request, only its blocklist keeps that copy from writing.
+            let has_started = machine.may_run(id) && is_only_blocklisted(cloud, host);
+            has_started
+                || machine.starts_on_boot(id)
+                || matches!(cloud.nova.queued(host, id), Queued::Request(_))
+        })
+}
+
+/// Whether the host is blocklisted, and no device can power it off.
+fn is_only_blocklisted(cloud: &Cloud, host: &str) -> bool {
+    cloud.is_blocklisted(host) && !truth::has_power_control(&cloud.machines[host])
 }
 
 /// Whether Nova keeps a record open for an instance that has not left the host. A boot would destroy its domain.
@@ -490,19 +541,24 @@ fn is_seen_off(machine: &Machine) -> bool {
 }
 
 fn is_stuck_in_blocklist(world: &World, instance: &Instance) -> bool {
-    let (cloud, host) = (&world.cloud, instance.host());
+    let cloud = &world.cloud;
+    let host = instance.host();
     let machine = &cloud.machines[host];
-    cloud.is_blocklisted(host)
-        && machine.may_run(&instance.server.id)
-        && (!truth::has_power_control(machine) || holds_a_quorum(world, host))
-        && !truth::can_run_elsewhere(cloud, instance)
+    let runs_under_blocklist = cloud.is_blocklisted(host) && machine.may_run(&instance.server.id);
+    if !runs_under_blocklist {
+        return false;
+    }
+    let can_reboot = truth::has_power_control(machine) && !holds_a_quorum(world, host);
+    !can_reboot && !truth::can_run_elsewhere(cloud, instance)
 }
 
 /// Whether the host has a storage or control role, and another host with one is down.
 fn holds_a_quorum(world: &World, host: &str) -> bool {
     let machines = &world.cloud.machines;
-    !machines[host].roles.is_empty()
-        && machines.iter().any(|(name, it)| {
-            name != host && !it.roles.is_empty() && !(it.is_working() && it.is_connected())
-        })
+    let has_role = |machine: &Machine| !machine.roles.is_empty();
+    let is_up = |machine: &Machine| machine.is_working() && machine.is_connected();
+    has_role(&machines[host])
+        && machines
+            .iter()
+            .any(|(name, other)| name != host && has_role(other) && !is_up(other))
 }

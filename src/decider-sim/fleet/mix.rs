@@ -265,7 +265,8 @@ const ACTS: &[&str] = &[
 ];
 
 /// Deleted instances are not replaced, so this act is rare.
-const DELETION: (&str, f64) = ("GUEST owner-deletes", 0.01);
+const DELETION: &str = "GUEST owner-deletes";
+const DELETION_CHANCE: f64 = 0.01;
 
 /// When an act happens, relative to its fault.
 const ACT_DELAY: RangeInclusive<Seconds> = -3..=150;
@@ -279,6 +280,23 @@ pub(super) struct Fault {
     pub acts: usize,
     /// The hosts that really fail.
     pub failed: Vec<String>,
+}
+
+/// The random values that replace the capitalised words in the lines of one fault. [`Kind`] lists them.
+struct Placeholders {
+    values: Vec<(&'static str, String)>,
+    /// The value of `MINUTES`, to which `STAGGERED` adds.
+    minutes: Seconds,
+}
+
+impl Placeholders {
+    fn fill(&self, template: &str) -> String {
+        let mut line = template.to_owned();
+        for (word, value) in &self.values {
+            line = line.replace(word, value);
+        }
+        line
+    }
 }
 
 impl Mix {
@@ -296,6 +314,7 @@ impl Mix {
     }
 
     pub(super) fn draw(&self, rng: &mut Rng, hosts: &[String], cloud: &Cloud) -> Fault {
+        // Each kind is chosen in proportion to its rate.
         let mut left = rng.f64() * self.total_per_year(hosts.len());
         let reached = |kind: &&Kind| {
             left -= self.per_year(kind, hosts.len());
@@ -313,19 +332,61 @@ impl Mix {
         hosts: &[String],
         cloud: &Cloud,
     ) -> Fault {
+        let placeholders = self.draw_placeholders(rng, hosts, cloud);
+        let acts = if kind.is_alone {
+            Vec::new()
+        } else {
+            self.draw_acts(rng)
+        };
+        let templates = kind
+            .lines
+            .iter()
+            .copied()
+            .chain(acts.iter().map(String::as_str));
+        let mut lines = Vec::new();
+        for template in templates {
+            for line in stagger(placeholders.fill(template), placeholders.minutes, rng) {
+                lines.push(split_delay(&line));
+            }
+        }
+        // The placeholder remains if the host has no suitable guest.
+        lines.retain(|(_, line)| !line.starts_with("GUEST"));
+
+        // The subjects of a real failure's first line are the hosts that fail.
+        let mut failed = Vec::new();
+        if matches!(kind.rate, Rate::Failure(_)) {
+            let (_, first_line) = &lines[0];
+            let subjects = first_line.split(' ').next().unwrap();
+            failed = subjects.split(',').map(str::to_owned).collect();
+        }
+        Fault {
+            kind,
+            lines,
+            acts: acts.len(),
+            failed,
+        }
+    }
+
+    /// Draws every value, whether or not the fault uses it. The order of the draws determines what a seed simulates.
+    fn draw_placeholders(&self, rng: &mut Rng, hosts: &[String], cloud: &Cloud) -> Placeholders {
         let host = rng.usize(..hosts.len());
         let group = |size: usize| hosts.chunks(size).nth(host / size).unwrap().join(",");
         let sign = if rng.bool() { 1 } else { -1 };
-        let guests = cloud.nova.instances.iter();
-        let guest = rng.fork().choice(Vec::from_iter(
-            guests.filter(|(_, it)| it.host() == hosts[host] && it.is_on_ceph()),
-        ));
+        let guests: Vec<&str> = cloud
+            .nova
+            .instances
+            .iter()
+            .filter(|(_, instance)| instance.host() == hosts[host] && instance.is_on_ceph())
+            .map(|(id, _)| id.as_str())
+            .collect();
+        // A fork takes one number, however many guests the host has, so the later draws do not depend on the cloud.
+        let guest = rng.fork().choice(guests);
         let long = duration(rng, self.mean_outage * 30.0);
         let minutes = rng.i64(60..=600);
         let other = host + RACK.min(hosts.len() - 1);
         let mut rest = hosts.to_vec();
         rest.remove(host);
-        let values = [
+        let values = vec![
             ("REST", rest.join(",")),
             ("MINUTES", minutes.to_string()),
             ("HOST", group(1)),
@@ -334,48 +395,31 @@ impl Mix {
             ("HALF", group(hosts.len() / 2)),
             ("ALL", group(hosts.len())),
             ("OTHER", hosts[other % hosts.len()].clone()),
-            ("GUEST", guest.map_or("GUEST", |(id, _)| id).to_owned()),
+            ("GUEST", guest.unwrap_or("GUEST").to_owned()),
             ("SHORT", duration(rng, self.mean_outage).to_string()),
             ("LONG", long.to_string()),
             ("EXTENDED", (long + rng.i64(0..=600)).to_string()),
             ("BOOT", rng.i64(20..=240).to_string()),
             ("JUMP", (sign * duration(rng, 100.0)).to_string()),
         ];
+        Placeholders { values, minutes }
+    }
+
+    /// Draws the acts around a fault, as script lines with their delays.
+    fn draw_acts(&self, rng: &mut Rng) -> Vec<String> {
         let mut acts = Vec::new();
-        while !kind.is_alone && rng.f64() < self.activity {
-            let act = if rng.f64() < DELETION.1 {
-                DELETION.0
+        while rng.f64() < self.activity {
+            let act = if rng.f64() < DELETION_CHANCE {
+                DELETION
             } else {
                 ACTS[rng.usize(..ACTS.len())]
             };
+            // The second draw makes early acts more likely than late ones.
             let latest = rng.i64(ACT_DELAY);
-            acts.push(format!("+{} {act}", rng.i64(*ACT_DELAY.start()..=latest)));
+            let delay = rng.i64(*ACT_DELAY.start()..=latest);
+            acts.push(format!("+{delay} {act}"));
         }
-        let fill = |line: &str| {
-            values.iter().fold(line.to_owned(), |line, (key, value)| {
-                line.replace(key, value)
-            })
-        };
-        let all = kind
-            .lines
-            .iter()
-            .copied()
-            .chain(acts.iter().map(String::as_str));
-        let mut lines: Vec<(Seconds, String)> = all
-            .map(fill)
-            .flat_map(|line| stagger(line, minutes, rng))
-            .map(|line| split_delay(&line))
-            .collect();
-        lines.retain(|(_, line)| !line.starts_with("GUEST"));
-        let subjects = lines[0].1.split(' ').next().unwrap().split(',');
-        let failed = subjects.filter(|_| matches!(kind.rate, Rate::Failure(_)));
-        let failed = failed.map(str::to_owned).collect();
-        Fault {
-            kind,
-            lines,
-            acts: acts.len(),
-            failed,
-        }
+        acts
     }
 }
 
@@ -393,7 +437,7 @@ fn stagger(line: String, minutes: Seconds, rng: &mut Rng) -> Vec<String> {
 }
 
 fn split_delay(line: &str) -> (Seconds, String) {
-    let delayed = line.strip_prefix('+').and_then(|it| it.split_once(' '));
+    let delayed = line.strip_prefix('+').and_then(|rest| rest.split_once(' '));
     let (delay, line) = delayed.unwrap_or(("0", line));
     (delay.parse().unwrap(), line.to_owned())
 }

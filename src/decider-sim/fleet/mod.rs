@@ -92,33 +92,26 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
         "seed {seed}, {} cloud, {} mix: {mix:?}",
         site.name, mix.name
     );
-    let (mut rng, mut tally) = (Rng::with_seed(seed), Tally::default());
+    let mut rng = Rng::with_seed(seed);
+    let mut tally = Tally::default();
     let hosts = site.host_names();
     let bursts_per_year = mix.total_per_year(site.hosts) * (1.0 - mix.coincidence);
-    let new = new_cloud(site, &hosts);
-    let (mut world, mut age) = (new.clone(), 0.0);
+    let fresh = new_cloud(site, &hosts);
+    let mut world = fresh.clone();
+    let mut age = 0.0;
     while tally.host_years < host_years {
         // Each burst has its own numbers, so that a seed gives the same faults after a change of the rules.
         let mut rng = rng.fork();
+        // The time between bursts has an exponential distribution.
         let years = -(1.0 - rng.f64()).ln() / bursts_per_year;
         tally.host_years += years * site.hosts as f64;
         age += years * mix.failure_factor;
         world.skip(whole_seconds(years * YEAR));
-        let mut at = world.now() + rng.i64(LEAD_IN);
-        let mut faults = vec![(at, mix.draw(&mut rng, &hosts, &world.cloud))];
-        while rng.f64() < mix.coincidence {
-            // Half of the coinciding faults are spread over ten minutes, so that they can arrive while an incident is
-            // waiting.
-            let span = if rng.bool() { 60 } else { 600 };
-            at += rng.i64(0..=span);
-            faults.push((at, mix.draw(&mut rng, &hosts, &world.cloud)));
-        }
-        if let Some(index) = faults.iter().position(|(_, fault)| fault.kind.is_alone) {
-            faults = vec![faults.swap_remove(index)];
-        }
+        let faults = draw_burst(&mix, &mut rng, &hosts, &world);
         let is_repaired = run_burst(&mut world, faults, &mut rng, &mut tally);
         if !is_repaired || age >= CLOUD_LIFETIME_YEARS {
-            (world, age) = (new.clone(), 0.0);
+            world = fresh.clone();
+            age = 0.0;
         }
     }
     tally
@@ -134,15 +127,32 @@ pub fn simulate_each_kind(seed: u64, site: Site) -> Tally {
     let mut rng = Rng::with_seed(seed);
     let mut tally = Tally::default();
     let hosts = site.host_names();
-    let new = new_cloud(site, &hosts);
+    let fresh = new_cloud(site, &hosts);
     for kind in KINDS {
         let mut rng = rng.fork();
-        let mut world = new.clone();
+        let mut world = fresh.clone();
         let at = world.now() + rng.i64(LEAD_IN);
         let fault = mix.fault_of(kind, &mut rng, &hosts, &world.cloud);
         run_burst(&mut world, vec![(at, fault)], &mut rng, &mut tally);
     }
     tally
+}
+
+/// Draws a fault and those that coincide with it, each with its time.
+fn draw_burst(mix: &Mix, rng: &mut Rng, hosts: &[String], world: &World) -> Vec<(Seconds, Fault)> {
+    let mut at = world.now() + rng.i64(LEAD_IN);
+    let mut faults = vec![(at, mix.draw(rng, hosts, &world.cloud))];
+    while rng.f64() < mix.coincidence {
+        // Half of the coinciding faults are spread over ten minutes, so that they can arrive while an incident is
+        // waiting.
+        let span = if rng.bool() { 60 } else { 600 };
+        at += rng.i64(0..=span);
+        faults.push((at, mix.draw(rng, hosts, &world.cloud)));
+    }
+    match faults.iter().position(|(_, fault)| fault.kind.is_alone) {
+        Some(index) => vec![faults.swap_remove(index)],
+        None => faults,
+    }
 }
 
 /// Returns whether the cloud was fully repaired and no problem was found.
@@ -158,61 +168,18 @@ fn run_burst(
     Episode::new(world, faults).run(rng, tally)
 }
 
-/// Builds a cloud. Every fifth host has a guest with a local disk, every seventh a slow BMC, and every
-/// ninth a slow boot.
-/// Every fourth, and all of a small cloud, probe two storage paths.
-/// The BMCs have each restore policy in turn. Each instance has a port. Some are stopped,
-/// suspended or in error, and some have a volume, a vTPM or a server group.
+/// Builds a cloud whose fence devices have been confirmed, and whose decider is idle.
 fn new_cloud(site: Site, hosts: &[String]) -> World {
-    let mut lines = vec!["c1,c2 controller".to_owned(), "c1,c2 decider".to_owned()];
-    lines.extend(
-        [
-            "policy drain_mode auto",
-            "policy crash_restarts_per_hour 2",
-            "policy return_fenced_after 600s",
-        ]
-        .map(str::to_owned),
-    );
+    let mut lines = vec![
+        "c1,c2 controller".to_owned(),
+        "c1,c2 decider".to_owned(),
+        "policy drain_mode auto".to_owned(),
+        "policy crash_restarts_per_hour 2".to_owned(),
+        "policy return_fenced_after 600s".to_owned(),
+    ];
     for (index, host) in hosts.iter().enumerate() {
-        lines.push(format!("{host} compute"));
-        let rack = format!("r{}", index / mix::RACK + 1);
-        lines.extend(
-            site.words
-                .iter()
-                .map(|words| format!("{host} {}", words.replace("RACK", &rack))),
-        );
-        lines.push(format!("{host} slots 3"));
-        lines.push(format!("{host} cluster main"));
-        lines.extend(
-            ["a", "b"]
-                .map(|portal| format!("{host} probes iscsi://{portal}:3260"))
-                .into_iter()
-                .filter(|_| index % 4 == 1 || hosts.len() < mix::RACK),
-        );
-        lines.push(format!("vm-{host}-a,vm-{host}-b on {host}"));
-        lines.push(format!("vm-{host}-a,vm-{host}-b port"));
-        lines.extend((index % 3 == 0).then(|| format!("vm-{host}-a volume")));
-        lines.extend((index % 5 == 0).then(|| format!("vm-{host}-b disks local:sda")));
-        let policy = ["always-on", "previous", "always-off"][index % 3];
-        lines.push(format!("{host} restore-policy {policy}"));
-        let feature = match index % 10 {
-            1 => Some("volume".to_owned()),
-            3 => Some("vtpm".to_owned()),
-            6 => Some(format!("group {host} affinity")),
-            7 | 8 => Some("group spread anti-affinity".to_owned()),
-            _ => None,
-        };
-        lines.extend(feature.map(|words| format!("vm-{host}-b {words}")));
-        for (every, state) in [(6, "stopped"), (13, "error"), (17, "suspended")]
-            .into_iter()
-            .filter(|it| index % it.0 == 2)
-        {
-            let guest = format!("vm-{host}-{}", if every == 6 { "a" } else { "b" });
-            let words = ["unwanted", "guest stopped", &format!("vm-state {state}")];
-            lines.extend(words.map(|it| format!("{guest} {it}")));
-        }
-        lines.extend((index % 7 == 0).then(|| format!("{host} bmc-slow")));
-        lines.extend((index % 9 == 2).then(|| format!("{host} boot-time 270")));
+        lines.extend(host_lines(site, index, host));
+        lines.extend(instance_lines(index, host));
     }
     let mut trace = Trace::default();
     let mut world = World::new(lines.iter().map(String::as_str), &mut trace);
@@ -224,4 +191,66 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
         world.tick(&mut trace);
     }
     world
+}
+
+/// Describes a compute host. Every seventh has a slow BMC, and every ninth a slow boot. Every fourth, and all of a small
+/// cloud, probe two storage paths. The BMCs have each restore policy in turn.
+fn host_lines(site: Site, index: usize, host: &str) -> Vec<String> {
+    let mut lines = vec![format!("{host} compute")];
+    let rack = format!("r{}", index / mix::RACK + 1);
+    for words in site.words {
+        lines.push(format!("{host} {}", words.replace("RACK", &rack)));
+    }
+    lines.push(format!("{host} slots 3"));
+    lines.push(format!("{host} cluster main"));
+    if index % 4 == 1 || site.hosts < mix::RACK {
+        lines.push(format!("{host} probes iscsi://a:3260"));
+        lines.push(format!("{host} probes iscsi://b:3260"));
+    }
+    let policy = ["always-on", "previous", "always-off"][index % 3];
+    lines.push(format!("{host} restore-policy {policy}"));
+    if index.is_multiple_of(7) {
+        lines.push(format!("{host} bmc-slow"));
+    }
+    if index % 9 == 2 {
+        lines.push(format!("{host} boot-time 270"));
+    }
+    lines
+}
+
+/// Describes a host's two instances, each with a port. Every fifth host has one with a local disk. Some are stopped,
+/// suspended or in error, and some have a volume, a vTPM or a server group.
+fn instance_lines(index: usize, host: &str) -> Vec<String> {
+    let first = format!("vm-{host}-a");
+    let second = format!("vm-{host}-b");
+    let mut lines = vec![
+        format!("{first},{second} on {host}"),
+        format!("{first},{second} port"),
+    ];
+    if index.is_multiple_of(3) {
+        lines.push(format!("{first} volume"));
+    }
+    if index.is_multiple_of(5) {
+        lines.push(format!("{second} disks local:sda"));
+    }
+    match index % 10 {
+        1 => lines.push(format!("{second} volume")),
+        3 => lines.push(format!("{second} vtpm")),
+        6 => lines.push(format!("{second} group {host} affinity")),
+        7 | 8 => lines.push(format!("{second} group spread anti-affinity")),
+        _ => {}
+    }
+    let inactive = [
+        (6, &first, "stopped"),
+        (13, &second, "error"),
+        (17, &second, "suspended"),
+    ];
+    for (period, id, state) in inactive {
+        if index % period == 2 {
+            lines.push(format!("{id} unwanted"));
+            lines.push(format!("{id} guest stopped"));
+            lines.push(format!("{id} vm-state {state}"));
+        }
+    }
+    lines
 }

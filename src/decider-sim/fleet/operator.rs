@@ -7,9 +7,9 @@ use fastrand::Rng;
 use ha_decider_core::{Incident, NeedCode, Phase};
 
 use super::oracle::Oracle;
+use crate::world::cloud::Cloud;
 use crate::world::faults::HostFault;
-use crate::world::machine::Run;
-use crate::world::nova::Instance;
+use crate::world::machine::{Machine, Run};
 use crate::world::tenant::Intent;
 use crate::world::trace::Trace;
 use crate::world::{Seconds, World};
@@ -37,14 +37,16 @@ impl Operator {
     /// Follows the runbooks of the alerts that are due, and returns the hosts that they concern.
     pub(super) fn answer(&mut self, world: &mut World, trace: &Trace) -> Vec<String> {
         let mut hosts = Vec::new();
-        let (now, mut lines) = (world.now(), Vec::new());
+        let now = world.now();
+        let mut lines = Vec::new();
         // The answer to `abandon` may warn of the host's queue.
         for (_, line) in trace.log.iter().rev().take_while(|(at, _)| *at == now) {
-            let warning = line
-                .strip_prefix("> done: ")
-                .and_then(|it| it.split_once("delete_queue compute."));
-            let host = warning.and_then(|(_, rest)| rest.split('`').next());
-            lines.extend(host.map(|host| (1, format!("{host} queue-purged"))));
+            if let Some(answer) = line.strip_prefix("> done: ")
+                && let Some((_, rest)) = answer.split_once("delete_queue compute.")
+                && let Some(host) = rest.split('`').next()
+            {
+                lines.push((1, format!("{host} queue-purged")));
+            }
         }
         for (host, incident) in &world.database.stored.incidents {
             for need in &incident.needs {
@@ -53,7 +55,9 @@ impl Operator {
                 if now - *since >= DELAY {
                     *since = now;
                     let steps = runbook(world, incident, need.code);
-                    hosts.extend((!steps.is_empty()).then(|| host.clone()));
+                    if !steps.is_empty() {
+                        hosts.push(host.clone());
+                    }
                     lines.extend(steps);
                 }
             }
@@ -67,29 +71,31 @@ impl Operator {
     /// Repairs the hardware defects. At random, the operator may also take a backup first, or return the evacuated
     /// hosts to service manually instead of through the decider.
     pub(super) fn repair(&mut self, world: &mut World, rng: &mut Rng) {
-        let (now, incidents) = (world.now(), &world.database.stored.incidents);
-        let is_evacuated =
-            !incidents.is_empty() && incidents.values().all(|it| it.phase == Phase::Evacuated);
+        let now = world.now();
+        let incidents = &world.database.stored.incidents;
+        let is_evacuated = !incidents.is_empty()
+            && incidents
+                .values()
+                .all(|incident| incident.phase == Phase::Evacuated);
         let mut lines = Vec::new();
         for (host, machine) in &world.cloud.machines {
-            let defects = DEFECTS
-                .iter()
-                .filter(|(fault, _)| machine.faults.has(*fault));
-            lines.extend(defects.map(|(_, name)| (2, format!("{host} {name} ends"))));
+            lines.extend(repairs(host, machine).map(|line| (2, line)));
         }
-        match is_evacuated.then(|| rng.u8(..5)) {
-            Some(0) => {
-                lines.push((1, "cloud backup".to_owned()));
-            }
-            Some(1) => {
-                lines.push((1, "cloud stop-file for 400".to_owned()));
-                for (host, incident) in incidents {
-                    lines.extend(purge(incident).map(|line| (3, line)));
-                    lines.push((5, format!("{host} power-on")));
-                    lines.push((300, format!("{host} admin-returns")));
+        if is_evacuated {
+            match rng.u8(..5) {
+                0 => lines.push((1, "cloud backup".to_owned())),
+                1 => {
+                    lines.push((1, "cloud stop-file for 400".to_owned()));
+                    for (host, incident) in incidents {
+                        if let Some(line) = purge(incident) {
+                            lines.push((3, line));
+                        }
+                        lines.push((5, format!("{host} power-on")));
+                        lines.push((300, format!("{host} admin-returns")));
+                    }
                 }
+                _ => {}
             }
-            _ => {}
         }
         for (delay, line) in lines {
             world.schedule(now + delay, &line);
@@ -99,44 +105,8 @@ impl Operator {
     /// Returns the repaired hosts to service.
     pub(super) fn bring_back(world: &mut World, mut lines: Vec<String>) {
         for (host, machine) in &world.cloud.machines {
-            let defects = DEFECTS
-                .iter()
-                .filter(|(fault, _)| machine.faults.has(*fault));
-            lines.extend(defects.map(|(_, name)| format!("{host} {name} ends")));
-            let incident = world.database.stored.incidents.get(host);
-            match incident.map(|it| (it.id, it.phase, it.needs.is_empty())) {
-                // The decider does not power a drained host on.
-                Some((id, Phase::Drained, _)) if machine.runs_daemons() => {
-                    lines.push(format!("operator recover {id}"));
-                }
-                Some(
-                    (id, Phase::Evacuated, _)
-                    | (id, Phase::Draining, false)
-                    | (id, Phase::Evacuating, false),
-                ) => {
-                    let purge = incident.and_then(purge);
-                    let flag = purge.as_ref().map_or("", |_| " queue-purged");
-                    lines.extend(purge);
-                    lines.push(format!("operator recover {id}{flag}"));
-                }
-                Some((_, Phase::Fencing | Phase::Fenced | Phase::Evacuating, _)) => {}
-                Some((_, Phase::Recovering, false))
-                    if world.cloud.is_blocklisted(host) && machine.runs_daemons() =>
-                {
-                    lines.push(format!("{host} resets 60"));
-                }
-                _ if machine.run == Run::Off => lines.push(format!("{host} power-on")),
-                _ if !machine.runs_daemons() && matches!(machine.run, Run::Up { .. }) => {
-                    lines.push(format!("{host} resets 60"));
-                }
-                // The incident was abandoned.
-                None if machine.is_compute && !world.cloud.is_in_service(host) => {
-                    lines.push(format!("{host} nova-compute-restarts"));
-                    lines.push(format!("{host} admin-unblocklists"));
-                    lines.push(format!("{host} admin-returns"));
-                }
-                _ => {}
-            }
+            lines.extend(repairs(host, machine));
+            lines.extend(steps_to_return(world, host, machine));
         }
         lines.extend(strays(world, None));
         for line in lines {
@@ -169,6 +139,59 @@ impl Operator {
     }
 }
 
+/// Returns the script lines that end a host's hardware defects.
+fn repairs(host: &str, machine: &Machine) -> impl Iterator<Item = String> {
+    DEFECTS
+        .iter()
+        .filter(|(fault, _)| machine.faults.has(*fault))
+        .map(move |(_, name)| format!("{host} {name} ends"))
+}
+
+/// Returns the script lines that bring a host a step closer to being in service.
+fn steps_to_return(world: &World, host: &str, machine: &Machine) -> Vec<String> {
+    let incident = world.database.stored.incidents.get(host);
+    if let Some(incident) = incident {
+        let has_needs = !incident.needs.is_empty();
+        let runs_blocklisted = world.cloud.is_blocklisted(host) && machine.runs_daemons();
+        match incident.phase {
+            // The decider does not power a drained host on.
+            Phase::Drained if machine.runs_daemons() => {
+                return vec![format!("operator recover {}", incident.id)];
+            }
+            Phase::Evacuated => return recover(incident),
+            Phase::Draining | Phase::Evacuating if has_needs => return recover(incident),
+            Phase::Fencing | Phase::Fenced | Phase::Evacuating => return Vec::new(),
+            Phase::Recovering if has_needs && runs_blocklisted => {
+                return vec![format!("{host} resets 60")];
+            }
+            _ => {}
+        }
+    }
+    if machine.run == Run::Off {
+        vec![format!("{host} power-on")]
+    } else if matches!(machine.run, Run::Up { .. }) && !machine.runs_daemons() {
+        vec![format!("{host} resets 60")]
+    } else if incident.is_none() && machine.is_compute && !world.cloud.is_in_service(host) {
+        // The incident was abandoned.
+        vec![
+            format!("{host} nova-compute-restarts"),
+            format!("{host} admin-unblocklists"),
+            format!("{host} admin-returns"),
+        ]
+    } else {
+        Vec::new()
+    }
+}
+
+/// Orders the recovery of an incident's host, after deleting its queue if necessary.
+fn recover(incident: &Incident) -> Vec<String> {
+    let id = incident.id;
+    match purge(incident) {
+        Some(purge) => vec![purge, format!("operator recover {id} queue-purged")],
+        None => vec![format!("operator recover {id}")],
+    }
+}
+
 /// Deletes the host's queue if the incident asks for that.
 fn purge(incident: &Incident) -> Option<String> {
     let mut needs = incident.needs.iter();
@@ -181,24 +204,24 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
     let cloud = &world.cloud;
     let is_due = |id: &&String| {
         let host = cloud.nova.instances[*id].host();
-        is_known(id)
-            && cloud.is_in_service(host)
-            && !world.database.stored.incidents.contains_key(host)
-            && !cloud.nova.is_moving(id)
+        let is_host_ready =
+            cloud.is_in_service(host) && !world.database.stored.incidents.contains_key(host);
+        is_host_ready && !cloud.nova.is_moving(id) && is_known(id)
     };
-    let down = Oracle::down(world)
-        .filter(is_due)
-        .filter(|id| cloud.hosts_running(id).is_empty());
-    let stops = Oracle::unwanted(world)
-        .filter(is_due)
-        .map(|id| format!("{id} owner-stops"));
-    let reconnections = Oracle::down(world)
-        .filter(is_due)
-        .map(|id| format!("{id} admin-reconnects"));
-    reconnections
-        .chain(down.map(|id| format!("{id} admin-reboots")))
-        .chain(stops)
-        .collect()
+    let down: Vec<&String> = Oracle::down(world).filter(is_due).collect();
+    let mut lines = Vec::new();
+    for id in &down {
+        lines.push(format!("{id} admin-reconnects"));
+    }
+    for id in &down {
+        if cloud.hosts_running(id).is_empty() {
+            lines.push(format!("{id} admin-reboots"));
+        }
+    }
+    for id in Oracle::unwanted(world).filter(is_due) {
+        lines.push(format!("{id} owner-stops"));
+    }
+    lines
 }
 
 /// Destroys each second copy that was notified, and that the decider leaves to an operator because of a migration.
@@ -209,7 +232,8 @@ pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<Strin
     for (id, instance) in &cloud.nova.instances {
         let hosts = cloud.hosts_running(id);
         let is_alone = hosts.len() == 1;
-        if is_alone && world.auditor.strays.contains(id) || cloud.nova.is_moving(id) {
+        let is_lone_stray = is_alone && world.auditor.strays.contains(id);
+        if is_lone_stray || cloud.nova.is_moving(id) {
             continue;
         }
         for host in hosts.into_iter().filter(|host| *host != instance.host()) {
@@ -220,9 +244,8 @@ pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<Strin
             let is_in_doubt = latest.is_some_and(|row| {
                 !row.has_succeeded() || row.destination.as_deref() == Some(host)
             });
-            if is_alone
-                || is_in_doubt && !trace.times(&format!("{host} event duplicate")).is_empty()
-            {
+            let was_notified = || trace.has(&format!("{host} event duplicate"));
+            if is_alone || (is_in_doubt && was_notified()) {
                 lines.push(format!("{id} copy-on {host} is destroyed"));
             }
             let is_wanted =
@@ -241,28 +264,34 @@ fn strays(world: &World, source: Option<&String>) -> Vec<String> {
     let stray = |id: &String| {
         let instance = cloud.nova.instances.get(id)?;
         let mut rows = cloud.nova.migrations.iter();
-        let failed = rows.rfind(|it| it.instance == *id && it.kind == "live-migration")?;
+        let failed = rows.rfind(|row| row.instance == *id && row.kind == "live-migration")?;
         let host = failed.destination.as_ref()?;
         let machine = &cloud.machines[host];
-        let is_due = host != instance.host()
-            && machine.is_connected()
-            && machine.guests.contains_key(id)
-            && instance.server.vm_state == "error"
-            && instance.server.task_state.is_none()
-            && source.is_none_or(|it| it == instance.host());
-        is_due.then(|| format!("{id} admin-assigns {host}"))
+        let has_strayed =
+            host != instance.host() && machine.is_connected() && machine.guests.contains_key(id);
+        let is_idle_in_error =
+            instance.server.vm_state == "error" && instance.server.task_state.is_none();
+        let is_from_source = source.is_none_or(|source| source == instance.host());
+        if has_strayed && is_idle_in_error && is_from_source {
+            Some(format!("{id} admin-assigns {host}"))
+        } else {
+            None
+        }
     };
     world.auditor.strays.iter().filter_map(stray).collect()
 }
 
 /// Returns the script lines that respond to an alert, with their delays.
 fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, String)> {
-    let (id, host) = (incident.id, &incident.host);
+    let id = incident.id;
+    let host = &incident.host;
     let machine = &world.cloud.machines[host];
     let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
-    let at_once = |lines: Vec<String>| lines.into_iter().map(|line| (1, line)).collect();
+    // A host that works again before its first fence needs no operator.
+    if is_unfenced && incident.fenced_at.is_none() && machine.is_working() {
+        return Vec::new();
+    }
     match code {
-        _ if is_unfenced && incident.fenced_at.is_none() && machine.is_working() => Vec::new(),
         NeedCode::QueuedRequest if incident.phase == Phase::Recovering => vec![
             (1, format!("{host} queue-purged")),
             (2, format!("operator recover {id} queue-purged")),
@@ -280,41 +309,57 @@ fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, 
                 (10, format!("operator confirm-off {id}")),
             ]
         }
-        NeedCode::InstanceBlocked if !strays(world, Some(host)).is_empty() => {
-            at_once(strays(world, Some(host)))
+        _ => {
+            let lines = immediate_steps(world, incident, code);
+            lines.into_iter().map(|line| (1, line)).collect()
         }
-        // The runbook allows a retry only once a failed target is off.
-        _ if incident
-            .instances
-            .keys()
-            .any(|id| world.cloud.nova.is_moving(id)) =>
-        {
-            let targets = incident
-                .instances
-                .values()
-                .filter_map(|it| it.destination.as_ref());
-            let failed = targets.filter(|it| !world.cloud.machines[*it].is_working());
-            at_once(failed.map(|it| format!("{it} resets 60")).collect())
-        }
-        NeedCode::RecoveryStalled | NeedCode::NovaRefuses
-            if machine.is_connected() && !is_unfenced =>
-        {
-            at_once(vec![format!("{host} nova-compute-restarts")])
-        }
-        NeedCode::NotRunning => {
-            let cloud = &world.cloud;
-            let is_down = |(id, it): &(&String, &Instance)| {
-                incident.ledger.contains_key(*id)
-                    && it.owner.intent != Intent::Off
-                    && cloud.hosts_running(id).is_empty()
-                    && !cloud.nova.is_moving(id)
-                    && cloud.nova.services[it.host()].is_up(cloud.now)
-            };
-            let down = cloud.nova.instances.iter().filter(is_down);
-            let repair =
-                |(id, _)| ["admin-reconnects", "admin-reboots"].map(|verb| format!("{id} {verb}"));
-            at_once(down.flat_map(repair).collect())
-        }
-        _ => at_once(vec![format!("operator approve {id}")]),
     }
+}
+
+/// The part of the runbook whose lines all run in the next second.
+fn immediate_steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<String> {
+    let cloud = &world.cloud;
+    let host = &incident.host;
+    if code == NeedCode::InstanceBlocked {
+        let corrections = strays(world, Some(host));
+        if !corrections.is_empty() {
+            return corrections;
+        }
+    }
+    // The runbook allows a retry only once a failed target is off.
+    if incident.instances.keys().any(|id| cloud.nova.is_moving(id)) {
+        return incident
+            .instances
+            .values()
+            .filter_map(|instance| instance.destination.as_ref())
+            .filter(|target| !cloud.machines[*target].is_working())
+            .map(|target| format!("{target} resets 60"))
+            .collect();
+    }
+    let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
+    match code {
+        NeedCode::RecoveryStalled | NeedCode::NovaRefuses
+            if cloud.machines[host].is_connected() && !is_unfenced =>
+        {
+            vec![format!("{host} nova-compute-restarts")]
+        }
+        NeedCode::NotRunning => start_down_guests(cloud, incident),
+        _ => vec![format!("operator approve {}", incident.id)],
+    }
+}
+
+/// Reconnects and reboots the incident's guests that should run but do not.
+fn start_down_guests(cloud: &Cloud, incident: &Incident) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (id, instance) in &cloud.nova.instances {
+        if !incident.ledger.contains_key(id) || instance.owner.intent == Intent::Off {
+            continue;
+        }
+        let is_down = cloud.hosts_running(id).is_empty() && !cloud.nova.is_moving(id);
+        if is_down && cloud.nova.services[instance.host()].is_up(cloud.now) {
+            lines.push(format!("{id} admin-reconnects"));
+            lines.push(format!("{id} admin-reboots"));
+        }
+    }
+    lines
 }

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::CRASH_AGE_MAX;
 
-use crate::world::World;
 use crate::world::faults::{CloudFault, HostFault};
 use crate::world::tenant::Intent;
 use crate::world::trace::Trace;
+use crate::world::{World, seconds};
 
 /// How many seconds a working decider may take to list a crash.
 const LISTED_WITHIN: u32 = 10;
@@ -30,11 +30,9 @@ pub(super) struct Oracle {
 impl Oracle {
     pub(super) fn observe(&mut self, world: &World) {
         for (id, instance) in &world.cloud.nova.instances {
-            if !self
-                .homes
-                .get(id)
-                .is_some_and(|it| it.contains(instance.host()))
-            {
+            // Looking first saves two allocations for each instance in each second.
+            let homes = self.homes.get(id);
+            if !homes.is_some_and(|homes| homes.contains(instance.host())) {
                 let homes = self.homes.entry(id.clone()).or_default();
                 homes.insert(instance.host().to_owned());
             }
@@ -47,12 +45,10 @@ impl Oracle {
         self.observe_crashes(world);
         for id in &world.auditor.strays {
             let hosts = world.cloud.hosts_running(id);
-            if world
-                .cloud
-                .collector
-                .guests("", &[id])
+            let reports = world.cloud.collector.guests("", &[id]);
+            if reports
                 .iter()
-                .any(|it| it.is_active() && hosts.contains(&&*it.host))
+                .any(|guest| guest.is_active() && hosts.contains(&guest.host.as_str()))
             {
                 self.reported_strays.insert(id.clone());
             }
@@ -77,34 +73,29 @@ impl Oracle {
                 && !cloud.machines[host].faults.has(HostFault::LosesEvents)
                 && cloud.machines[host].sends_readings()
         };
-        self.crashes.retain(|id, (host, seconds)| {
-            *seconds += u32::from(can_see(host));
-            let has_moved = cloud
-                .nova
-                .instances
-                .get(id)
-                .is_some_and(|it| it.host() != host);
-            let is_too_old = cloud.machines[&*host]
-                .crashed
-                .get(id)
-                .is_some_and(|at| cloud.now - at > crate::world::seconds(CRASH_AGE_MAX));
-            let has_halted = !cloud.machines[&*host].runs_daemons();
-            if (has_moved || is_too_old || has_halted) && *seconds < LISTED_WITHIN {
+        self.crashes.retain(|id, (host, visible_for)| {
+            if can_see(host) {
+                *visible_for += 1;
+            }
+            let machine = &cloud.machines[host];
+            let crashed_at = machine.crashed.get(id);
+            let has_moved = cloud.nova.host_of(id).is_some_and(|home| home != host);
+            let is_too_old = crashed_at.is_some_and(|at| cloud.now - at > seconds(CRASH_AGE_MAX));
+            let is_out_of_sight = has_moved || is_too_old || !machine.runs_daemons();
+            if is_out_of_sight && *visible_for < LISTED_WITHIN {
                 self.crashed_unseen.insert(id.clone());
             }
-            cloud.machines[host].crashed.contains_key(id)
+            crashed_at.is_some()
         });
-        for (host, machine) in cloud
-            .machines
-            .iter()
-            .filter(|(host, it)| !it.crashed.is_empty() && !can_see(host))
-        {
-            for (id, _) in machine
-                .crashed
-                .iter()
-                .filter(|(_, at)| cloud.now - **at < LISTED_WITHIN.into())
-            {
-                self.crashes.entry(id.clone()).or_insert((host.clone(), 0));
+        // A crash is followed only if the decider loses sight of it before it must have listed it.
+        for (host, machine) in &cloud.machines {
+            if machine.crashed.is_empty() || can_see(host) {
+                continue;
+            }
+            for (id, at) in &machine.crashed {
+                if cloud.now - at < LISTED_WITHIN.into() {
+                    self.crashes.entry(id.clone()).or_insert((host.clone(), 0));
+                }
             }
         }
     }
@@ -112,20 +103,23 @@ impl Oracle {
     /// The instances that should work but do not.
     pub(super) fn down(world: &World) -> impl Iterator<Item = &String> {
         let cloud = &world.cloud;
-        cloud.nova.instances.iter().filter_map(|(id, it)| {
-            let machine = &cloud.machines[it.host()];
-            let works = machine.is_working() && machine.may_run(id) && it.has_network_on(it.host());
-            (it.owner.intent == Intent::Runs && !works).then_some(id)
+        cloud.nova.instances.iter().filter_map(|(id, instance)| {
+            let machine = &cloud.machines[instance.host()];
+            let works = machine.is_working()
+                && machine.may_run(id)
+                && instance.has_network_on(instance.host());
+            (instance.owner.intent == Intent::Runs && !works).then_some(id)
         })
     }
 
     /// The instances that run against their owner's wish.
     pub(super) fn unwanted(world: &World) -> impl Iterator<Item = &String> {
         let cloud = &world.cloud;
-        cloud.nova.instances.iter().filter_map(|(id, it)| {
-            let machine = &cloud.machines[it.host()];
-            (it.owner.intent == Intent::Off && machine.is_working() && machine.may_run(id))
-                .then_some(id)
+        cloud.nova.instances.iter().filter_map(|(id, instance)| {
+            let machine = &cloud.machines[instance.host()];
+            let is_unwanted =
+                instance.owner.intent == Intent::Off && machine.is_working() && machine.may_run(id);
+            is_unwanted.then_some(id)
         })
     }
 
@@ -140,54 +134,70 @@ impl Oracle {
                 cloud.machines[*host].is_working() && !lacks_network
             })
         };
-        let down = Self::down(world).filter(|id| !self.has_died_unseen(world, id));
-        let down = down.filter(runs_nowhere).find(is_unnoticed);
-        let unwanted = Self::unwanted(world).find(is_unnoticed);
-        let mut twice = cloud
+        let mut down = Self::down(world)
+            .filter(|id| !self.has_died_unseen(world, id))
+            .filter(runs_nowhere);
+        if let Some(id) = down.find(is_unnoticed) {
+            return Some(format!(
+                "Unnoticed: {id} is down, and no operator is called"
+            ));
+        }
+        if let Some(id) = Self::unwanted(world).find(is_unnoticed) {
+            return Some(format!("Unwanted: {id} runs against its owner's wish"));
+        }
+        let id = cloud
             .nova
             .instances
             .keys()
-            .filter(|id| cloud.hosts_writing(id).len() > 1);
-        down.map(|id| format!("Unnoticed: {id} is down, and no operator is called"))
-            .or(unwanted.map(|id| format!("Unwanted: {id} runs against its owner's wish")))
-            .or(twice
-                .find(is_unnoticed)
-                .map(|id| format!("Twice: {id} runs twice, and no operator is called")))
+            .filter(|id| cloud.hosts_writing(id).len() > 1)
+            .find(is_unnoticed)?;
+        Some(format!("Twice: {id} runs twice, and no operator is called"))
     }
 
     /// Whether no decider could see the guest crash, or no agent has seen it run as a stray. Only its owner notices.
     pub(super) fn has_died_unseen(&self, world: &World, id: &str) -> bool {
-        self.crashed_unseen.contains(id)
-            || world.auditor.strays.contains(id) && !self.reported_strays.contains(id)
+        let is_unreported_stray =
+            world.auditor.strays.contains(id) && !self.reported_strays.contains(id);
+        self.crashed_unseen.contains(id) || is_unreported_stray
     }
 
     /// Whether an open need or a crash notification concerns the instance, or an administrator has taken its host over.
     pub(super) fn is_known(&self, world: &World, trace: &Trace, id: &str) -> bool {
-        let name = &world.cloud.nova.instances[id].server.name;
+        let instance = &world.cloud.nova.instances[id];
+        let name = &instance.server.name;
         let homes = || self.homes.get(id).into_iter().flatten();
-        let is_called = world.database.stored.incidents.iter().any(|(host, it)| {
-            let mut needs = it.needs.iter();
-            needs.any(|need| need.message.contains(name) || homes().any(|it| it == host))
-        });
-        let is_given_up = |(_, line): &(_, String)| {
-            let (subject, outcome) = line.split_once(" crashed and ").unwrap_or_default();
-            let is_final =
-                ["is not restarted", "does not run again"].map(|it| outcome.starts_with(it));
-            subject.trim_end_matches(')').ends_with(id) && is_final.contains(&true)
-        };
-        let is_taken_over = |host: &String| {
-            world.cloud.machines[host].is_being_serviced()
-                || !trace.times(&format!("{host} closed abandoned")).is_empty()
-        };
+        let is_called = world
+            .database
+            .stored
+            .incidents
+            .iter()
+            .any(|(host, incident)| {
+                let mut needs = incident.needs.iter();
+                needs.any(|need| need.message.contains(name) || homes().any(|home| home == host))
+            });
         // This verdict opens no incident, and has an alert of its own.
-        let host = world.cloud.nova.instances[id].host();
+        let host = instance.host();
         let lacks_storage = world.cloud.machines[host].faults.has(HostFault::StorageCut)
-            && !trace
-                .times(&format!("{host} verdict shared_storage_outage"))
-                .is_empty();
-        is_called
-            || lacks_storage
-            || trace.log.iter().any(is_given_up)
+            && trace.has(&format!("{host} verdict shared_storage_outage"));
+        if is_called || lacks_storage {
+            return true;
+        }
+        let is_taken_over = |home: &String| {
+            world.cloud.machines[home].is_being_serviced()
+                || trace.has(&format!("{home} closed abandoned"))
+        };
+        trace
+            .log
+            .iter()
+            .any(|(_, line)| reports_giving_up(line, id))
             || homes().any(is_taken_over)
     }
+}
+
+/// Whether a line of the log notifies that this instance has crashed and stays down.
+fn reports_giving_up(line: &str, id: &str) -> bool {
+    let (subject, outcome) = line.split_once(" crashed and ").unwrap_or_default();
+    let is_final =
+        outcome.starts_with("is not restarted") || outcome.starts_with("does not run again");
+    is_final && subject.trim_end_matches(')').ends_with(id)
 }

@@ -66,10 +66,11 @@ impl PowerOffs {
     fn follow_outages(&mut self, world: &World, trace: &Trace) {
         for host in world.cloud.nova.services.keys() {
             let machine = &world.cloud.machines[host];
-            let is_cut_off = machine.runs_daemons()
-                && !machine.networks(world.now()).contains(&true)
+            let is_isolated =
+                machine.runs_daemons() && !machine.networks(world.now()).contains(&true);
+            let is_cut_off = is_isolated
                 && !machine.faults.has(HostFault::Maintenance)
-                && trace.times(&format!("{host} closed abandoned")).is_empty();
+                && !trace.has(&format!("{host} closed abandoned"));
             if !is_cut_off {
                 self.cut_off_since.remove(host);
             } else if !self.cut_off_since.contains_key(host) {
@@ -98,11 +99,13 @@ fn is_settled(world: &World) -> bool {
         CloudFault::StopFile,
     ];
     let leader = world.leader().map(|index| &world.daemons[index]);
+    let can_decide =
+        leader.is_some_and(|daemon| daemon.is_working(cloud)) && !cloud.faults.has_any(&outages);
+    if !can_decide || !cloud.nova.is_idle() {
+        return false;
+    }
     let mut instances = cloud.nova.instances.values();
-    leader.is_some_and(|daemon| daemon.is_working(cloud))
-        && !cloud.faults.has_any(&outages)
-        && cloud.nova.is_idle()
-        && instances.all(|instance| truth::has_api(cloud, instance))
+    instances.all(|instance| truth::has_api(cloud, instance))
         && Oracle::down(world).next().is_none()
 }
 

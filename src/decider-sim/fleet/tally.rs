@@ -77,9 +77,10 @@ impl fmt::Display for GuestTally {
             writeln!(f, "{count:>9} with it: {cause}")?;
         }
         writeln!(f, "guests that passed a limit with an excuse:")?;
-        self.excused
-            .iter()
-            .try_for_each(|(excuse, count)| writeln!(f, "{count:>9} {excuse}"))
+        for (excuse, count) in &self.excused {
+            writeln!(f, "{count:>9} {excuse}")?;
+        }
+        Ok(())
     }
 }
 
@@ -97,6 +98,57 @@ impl Tally {
         }
         self.late_guests.push(text);
     }
+
+    fn write_fences(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "hosts fenced:")?;
+        let reasons = [
+            (self.fences_of_failed_hosts, "had failed or were off"),
+            (
+                self.fences_in_long_outages,
+                "were in a transient outage that had outlasted the grace period",
+            ),
+            (
+                self.fences_of_duplicates,
+                "still ran guests that had been evacuated",
+            ),
+            (
+                self.fences_after_false_entries,
+                "were cut off just as their BMC logged a false crash",
+            ),
+        ];
+        for (count, reason) in reasons {
+            writeln!(f, "{count:>9} {reason}")?;
+        }
+        Ok(())
+    }
+
+    fn write_recoveries(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "failed hosts recovered without an operator:")?;
+        for (kind, times) in &self.recovered {
+            let mut times = times.clone();
+            times.sort_unstable();
+            let count = times.len();
+            let median = times[count / 2];
+            let maximum = times[count - 1];
+            writeln!(
+                f,
+                "{count:>9} {kind}: median {median} s, maximum {maximum} s"
+            )?;
+        }
+        let recovered: usize = self.recovered.values().map(Vec::len).sum();
+        let referred: u64 = self.referred.values().sum();
+        let failed = referred + recovered as u64;
+        let share = |count: u64| 100.0 * count as f64 / failed.max(1) as f64;
+        writeln!(
+            f,
+            "failed hosts referred to an operator: {referred} of {failed} ({:.1} %)",
+            share(referred)
+        )?;
+        for ((need, kind), count) in &self.referred {
+            writeln!(f, "{count:>9} {need} after {kind} ({:.1} %)", share(*count))?;
+        }
+        Ok(())
+    }
 }
 
 impl fmt::Display for Tally {
@@ -107,61 +159,11 @@ impl fmt::Display for Tally {
             self.host_years, self.steps
         )?;
         for kind in KINDS {
-            writeln!(
-                f,
-                "{:>9} {}",
-                self.faults.get(kind.name).unwrap_or(&0),
-                kind.name
-            )?;
+            let count = self.faults.get(kind.name).unwrap_or(&0);
+            writeln!(f, "{count:>9} {}", kind.name)?;
         }
-        writeln!(f, "hosts fenced:")?;
-        writeln!(
-            f,
-            "{:>9} had failed or were off",
-            self.fences_of_failed_hosts
-        )?;
-        writeln!(
-            f,
-            "{:>9} were in a transient outage that had outlasted the grace period",
-            self.fences_in_long_outages
-        )?;
-        writeln!(
-            f,
-            "{:>9} still ran guests that had been evacuated",
-            self.fences_of_duplicates
-        )?;
-        writeln!(
-            f,
-            "{:>9} were cut off just as their BMC logged a false crash",
-            self.fences_after_false_entries
-        )?;
-        writeln!(f, "failed hosts recovered without an operator:")?;
-        for (kind, times) in &self.recovered {
-            let mut times = times.clone();
-            times.sort_unstable();
-            let (median, maximum) = (times[times.len() / 2], times[times.len() - 1]);
-            writeln!(
-                f,
-                "{:>9} {kind}: median {median} s, maximum {maximum} s",
-                times.len()
-            )?;
-        }
-        let referred: u64 = self.referred.values().sum();
-        let failed = referred
-            + self
-                .recovered
-                .values()
-                .map(|it| it.len() as u64)
-                .sum::<u64>();
-        let share = |count: u64| 100.0 * count as f64 / failed.max(1) as f64;
-        writeln!(
-            f,
-            "failed hosts referred to an operator: {referred} of {failed} ({:.1} %)",
-            share(referred)
-        )?;
-        for ((need, kind), count) in &self.referred {
-            writeln!(f, "{count:>9} {need} after {kind} ({:.1} %)", share(*count))?;
-        }
+        self.write_fences(f)?;
+        self.write_recoveries(f)?;
         writeln!(f, "{}other results:", self.guests)?;
         writeln!(f, "{:>9} outdated backups were restored", self.restores)?;
         writeln!(
@@ -179,9 +181,9 @@ impl fmt::Display for Tally {
         let late = self.late_guests.len();
         writeln!(f, "{late:>9} guests were late after more than two faults")?;
         writeln!(f, "{:>9} problems", self.problems.len())?;
-        self.problems
-            .iter()
-            .chain(&self.late_guests)
-            .try_for_each(|problem| writeln!(f, "{problem}"))
+        for problem in self.problems.iter().chain(&self.late_guests) {
+            writeln!(f, "{problem}")?;
+        }
+        Ok(())
     }
 }

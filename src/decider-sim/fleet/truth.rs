@@ -17,15 +17,21 @@ const API_OUTAGES: [CloudFault; 4] = [
 pub(super) fn works(cloud: &Cloud, instance: &Instance) -> bool {
     let id = &instance.server.id;
     let works_on = |host: &str, machine: &Machine| {
-        machine.runs_daemons()
-            && machine.may_run(id)
+        let is_running = machine.runs_daemons() && machine.may_run(id);
+        is_running
             && has_disks(cloud, machine, instance)
             && (cloud.blocklist.is_empty() || cloud.may_write(host, id))
     };
     let home = instance.host();
-    works_on(home, &cloud.machines[home]) && instance.has_network_on(home)
-        || instance.server.vm_state == "error"
-            && cloud.machines.iter().any(|(host, it)| works_on(host, it))
+    if works_on(home, &cloud.machines[home]) && instance.has_network_on(home) {
+        return true;
+    }
+    // A failed migration can leave the guest running on another host, and its instance in error.
+    instance.server.vm_state == "error"
+        && cloud
+            .machines
+            .iter()
+            .any(|(host, machine)| works_on(host, machine))
 }
 
 pub(super) fn lacks_storage(cloud: &Cloud, machine: &Machine) -> bool {
@@ -61,33 +67,45 @@ fn can_run_at_home(cloud: &Cloud, instance: &Instance) -> bool {
     ];
     let has_bmc = !machine.devices.levels.is_empty() && machine.obeys("bmc");
     // A guest that has run on under a blocklist has lost its disks until its host reboots.
-    let needs_boot = !machine.runs_daemons()
-        || cloud.is_blocklisted(instance.host())
-            && machine.guests.keys().any(|id| machine.may_run(id));
+    let has_blocked_guests = cloud.is_blocklisted(instance.host()) && machine.runs_a_guest();
+    let needs_boot = !machine.runs_daemons() || has_blocked_guests;
     let is_booting = matches!(machine.run, Run::Booting { .. });
-    let is_stuck_in_boot = machine
+    let can_be_up = !needs_boot || is_booting || has_bmc;
+
+    let is_unresponsive = machine
         .faults
-        .has_any(&[HostFault::Frozen, HostFault::Hung])
-        && (machine.is_nova_compute_starting || !matches!(machine.run, Run::Up { .. }));
-    !machine.faults.has_any(&defects)
-        && !is_stuck_in_boot
-        && instance.has_volumes_on(instance.host())
-        && has_disks(cloud, machine, instance)
-        && (!needs_boot || is_booting || has_bmc)
+        .has_any(&[HostFault::Frozen, HostFault::Hung]);
+    let has_started = matches!(machine.run, Run::Up { .. }) && !machine.is_nova_compute_starting;
+    let is_stuck_in_boot = is_unresponsive && !has_started;
+    let is_sound = !machine.faults.has_any(&defects) && !is_stuck_in_boot;
+
+    let has_storage =
+        instance.has_volumes_on(instance.host()) && has_disks(cloud, machine, instance);
+    can_be_up && is_sound && has_storage
 }
 
 /// Whether the guest's host can be fenced, and Nova would rebuild the guest on another.
 pub(super) fn can_run_elsewhere(cloud: &Cloud, instance: &Instance) -> bool {
     let source = &cloud.machines[instance.host()];
-    // The decider can complete an attachment, but must leave a backup or a detach alone.
-    let is_volume_taken = instance.is_volume_busy() && instance.volume_status() != "attaching";
-    let is_movable = instance.is_on_ceph()
-        && !is_volume_taken
-        && instance.server.has_vtpm != Some(true)
-        && instance.group.as_ref().is_none_or(|it| !it.is_affine);
     let ceph_outages = [CloudFault::CephUnreachable, CloudFault::CephIgnoresChanges];
     let can_blocklist = source.devices.storage.is_some() && !cloud.faults.has_any(&ceph_outages);
     let can_fence = !source.is_working() && (has_power_control(source) || can_blocklist);
+    let can_evacuate = can_fence && is_movable(instance) && !is_evacuation_refused(cloud, instance);
+    let mut hosts = cloud.nova.services.keys();
+    can_evacuate && hosts.any(|host| is_target(cloud, host, instance))
+}
+
+fn is_movable(instance: &Instance) -> bool {
+    // The decider can complete an attachment, but must leave a backup or a detach alone.
+    let is_volume_taken = instance.is_volume_busy() && instance.volume_status() != "attaching";
+    let has_vtpm = instance.server.has_vtpm == Some(true);
+    let is_affine = instance.group.as_ref().is_some_and(|group| group.is_affine);
+    let is_tied_to_host = !instance.is_on_ceph() || has_vtpm || is_affine;
+    !is_tied_to_host && !is_volume_taken
+}
+
+/// Whether an active fault would make a request to evacuate the instance fail.
+fn is_evacuation_refused(cloud: &Cloud, instance: &Instance) -> bool {
     let request_faults = [
         InstanceFault::Refused,
         InstanceFault::NotSent,
@@ -101,20 +119,22 @@ pub(super) fn can_run_elsewhere(cloud: &Cloud, instance: &Instance) -> bool {
         CloudFault::NovaRefusesEvacuations,
         CloudFault::NovaRefusesForceDown,
     ];
-    let is_refused = cloud.faults.has_any(&refusals) || instance.faults.has_any(&request_faults);
-    let is_target = |host: &String| {
-        let machine = &cloud.machines[host];
-        cloud.is_in_service(host)
-            && machine.reaches_nova()
-            && has_disks(cloud, machine, instance)
-            && machine.guests.len() < machine.slots
-            // Nova refuses a host that has a domain of the instance, and only an operator can remove that.
-            && (!machine.guests.contains_key(&instance.server.id) || cloud.nova.is_moving(&instance.server.id))
-            && !machine
-                .faults
-                .has_any(&[HostFault::Full, HostFault::FailsEvacuations])
-    };
-    is_movable && can_fence && !is_refused && cloud.nova.services.keys().any(is_target)
+    cloud.faults.has_any(&refusals) || instance.faults.has_any(&request_faults)
+}
+
+/// Whether Nova could rebuild the instance on this host.
+fn is_target(cloud: &Cloud, host: &str, instance: &Instance) -> bool {
+    let id = &instance.server.id;
+    let machine = &cloud.machines[host];
+    let is_usable =
+        cloud.is_in_service(host) && machine.reaches_nova() && has_disks(cloud, machine, instance);
+    if !is_usable || machine.faults.has(HostFault::FailsEvacuations) {
+        return false;
+    }
+    let has_room = machine.guests.len() < machine.slots && !machine.faults.has(HostFault::Full);
+    // Nova refuses a host that has a domain of the instance, and only an operator can remove that.
+    let has_leftover = machine.guests.contains_key(id) && !cloud.nova.is_moving(id);
+    has_room && !has_leftover
 }
 
 pub(super) fn has_power_control(machine: &Machine) -> bool {
@@ -128,10 +148,9 @@ pub(super) fn has_power_control(machine: &Machine) -> bool {
 /// Whether the host has had monitor sessions whose end can be seen.
 pub(super) fn has_visible_sessions(cloud: &Cloud, machine: &Machine) -> bool {
     let outages = [CloudFault::StorageDown, CloudFault::CephUnreachable];
-    machine.devices.storage.is_some()
-        && machine.client_heard_at.is_some()
-        && !cloud.faults.has_any(&outages)
-        && cloud.elected_at != Some(cloud.now)
+    let has_had_sessions = machine.devices.storage.is_some() && machine.client_heard_at.is_some();
+    let can_list_sessions = !cloud.faults.has_any(&outages) && cloud.elected_at != Some(cloud.now);
+    has_had_sessions && can_list_sessions
 }
 
 /// Whether none of the host's guests can work without a monitor session.

@@ -8,6 +8,7 @@ use ha_decider_core::{Action, CephCluster, Failure, FailureKind, Outcome, Sessio
 use super::cloud::Cloud;
 use super::faults::{CloudFault, HostFault};
 use super::machine::Machine;
+use super::nova::Instance;
 use super::{Seconds, failure};
 
 pub(crate) const CLUSTER: &str = "main";
@@ -29,19 +30,25 @@ impl Cloud {
         if self.faults.has(CloudFault::CephUnreachable) {
             return Err(failure(FailureKind::Unknown, "ceph main: timed out"));
         }
-        let entries = self
-            .blocklist
-            .iter()
-            .map(|it| format!("{it}/{}", if it.is_ipv4() { 32 } else { 128 }));
-        let is_up = |it: &Machine| it.ceph_heard_at.is_some_and(|at| self.now - at < OSD_GRACE);
+        let entries = self.blocklist.iter().map(|address| {
+            let prefix = if address.is_ipv4() { 32 } else { 128 };
+            format!("{address}/{prefix}")
+        });
+        let has_osd = |machine: &Machine| {
+            machine
+                .ceph_heard_at
+                .is_some_and(|at| self.now - at < OSD_GRACE)
+        };
+        let has_metadata_server = |machine: &Machine| {
+            machine
+                .metadata_server_heard_at
+                .is_some_and(|at| self.now - at < MDS_GRACE)
+        };
         Ok(CephCluster {
             fsid: Some(FSID.to_owned()),
             monitors: [MONITOR.parse().unwrap()].into(),
-            daemons: &daemons() | &self.addresses(is_up),
-            metadata_servers: self.addresses(|it| {
-                it.metadata_server_heard_at
-                    .is_some_and(|at| self.now - at < MDS_GRACE)
-            }),
+            daemons: &daemons() | &self.addresses(has_osd),
+            metadata_servers: self.addresses(has_metadata_server),
             clients: None,
             blocked: self.blocklist.clone(),
             listed: entries.chain(self.blocked_ranges.iter().cloned()).collect(),
@@ -50,9 +57,10 @@ impl Cloud {
 
     /// Inspects the cluster in the device check of a host.
     pub fn check_ceph(&self, host: &Machine) -> Result<CephCluster, Failure> {
-        let is_client = |it: &Machine| it.guests.keys().any(|id| it.may_run(id));
         Ok(CephCluster {
-            clients: is_client(host).then(|| self.addresses(is_client)),
+            clients: host
+                .runs_a_guest()
+                .then(|| self.addresses(Machine::runs_a_guest)),
             ..self.ceph()?
         })
     }
@@ -65,10 +73,10 @@ impl Cloud {
         let is_reconnecting = self
             .elected_at
             .is_some_and(|at| self.now - at < RECONNECT_TIME);
-        let has_session = |it: &Machine| {
+        let has_session = |machine: &Machine| {
             !is_reconnecting
-                && !it.faults.has(HostFault::MonitorsBlocked)
-                && it
+                && !machine.faults.has(HostFault::MonitorsBlocked)
+                && machine
                     .client_heard_at
                     .is_some_and(|at| self.now - at < SESSION_TIMEOUT)
         };
@@ -82,8 +90,11 @@ impl Cloud {
 
     /// The addresses that the matching hosts use for Ceph.
     pub fn addresses(&self, matches: impl Fn(&Machine) -> bool) -> BTreeSet<IpAddr> {
-        let machines = self.machines.values().filter(|it| matches(it));
-        machines.filter_map(|it| it.ips().next()).collect()
+        self.machines
+            .values()
+            .filter(|machine| matches(machine))
+            .filter_map(|machine| machine.ips().next())
+            .collect()
     }
 
     pub fn call_ceph(&mut self, action: &Action) -> Result<Outcome, Failure> {
@@ -94,14 +105,21 @@ impl Cloud {
                 return self.sessions(bystanders).map(Outcome::Sessions);
             }
             Action::ReadBlocklist { .. } => return Ok(Outcome::Blocked(cluster.blocked)),
-            _ if self.faults.has(CloudFault::CephDeniesChanges) => {
-                return Err(failure(FailureKind::Unknown, "ceph main: access denied"));
-            }
-            _ if self.faults.has(CloudFault::CephIgnoresChanges) => {}
+            _ => {}
+        }
+        // The remaining actions change the cluster.
+        if self.faults.has(CloudFault::CephDeniesChanges) {
+            return Err(failure(FailureKind::Unknown, "ceph main: access denied"));
+        }
+        if self.faults.has(CloudFault::CephIgnoresChanges) {
+            return Ok(Outcome::Done);
+        }
+        match action {
             Action::EvictCephClients { .. } => {}
             Action::Blocklist { addresses, .. } => self.blocklist.extend(addresses),
             Action::Unblocklist { addresses, .. } => {
-                self.blocklist.retain(|it| !addresses.contains(it));
+                self.blocklist
+                    .retain(|address| !addresses.contains(address));
             }
             other => panic!("{other:?} is not a call to Ceph"),
         }
@@ -109,27 +127,27 @@ impl Cloud {
     }
 
     pub fn is_blocklisted(&self, host: &str) -> bool {
-        !self.blocklist.is_empty()
-            && self.machines[host]
-                .ips()
-                .take(1)
-                .any(|it| self.blocklist.contains(&it))
+        if self.blocklist.is_empty() {
+            return false;
+        }
+        // The host's Ceph clients use its first address.
+        let client_address = self.machines[host].ips().next();
+        client_address.is_some_and(|address| self.blocklist.contains(&address))
     }
 
     /// Whether a guest process exists on the host that could write to one of the instance's disks.
     pub fn may_write(&self, host: &str, instance: &str) -> bool {
-        let is_only_on_main = || {
-            self.nova.instances.get(instance).is_some_and(|it| {
-                let is_rbd = |disks: &Vec<String>| disks.iter().all(|it| it.starts_with("rbd:"));
-                let is_on_main = if it.rbd_fsids.is_empty() {
-                    it.rbd_monitors.iter().all(|list| list == MONITOR)
-                } else {
-                    it.rbd_fsids.iter().all(|fsid| fsid == FSID)
-                };
-                it.disks.as_ref().is_some_and(is_rbd) && is_on_main
-            })
-        };
-        self.machines[host].may_run(instance) && !(self.is_blocklisted(host) && is_only_on_main())
+        if !self.machines[host].may_run(instance) {
+            return false;
+        }
+        // The blocklist protects only the disks in its own cluster.
+        let is_blocked = self.is_blocklisted(host)
+            && self
+                .nova
+                .instances
+                .get(instance)
+                .is_some_and(is_only_on_main);
+        !is_blocked
     }
 
     pub fn hosts_writing(&self, instance: &str) -> Vec<&str> {
@@ -142,4 +160,14 @@ impl Cloud {
 pub(crate) fn daemons() -> BTreeSet<IpAddr> {
     let monitor: SocketAddr = MONITOR.parse().unwrap();
     [monitor.ip(), OSD.parse().unwrap()].into()
+}
+
+/// Whether all disks of the instance are known to be RBD images in the cluster `main`.
+fn is_only_on_main(instance: &Instance) -> bool {
+    let is_on_main = if instance.rbd_fsids.is_empty() {
+        instance.rbd_monitors.iter().all(|list| list == MONITOR)
+    } else {
+        instance.rbd_fsids.iter().all(|fsid| fsid == FSID)
+    };
+    instance.disks.is_some() && instance.is_on_ceph() && is_on_main
 }

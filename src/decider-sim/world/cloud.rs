@@ -55,10 +55,8 @@ impl Cloud {
             }
         }
         self.nova.lose_shutdowns(&self.machines);
-        if !self
-            .faults
-            .has_any(&[CloudFault::NovaDown, CloudFault::ConductorDown])
-        {
+        let nova_outages = [CloudFault::NovaDown, CloudFault::ConductorDown];
+        if !self.faults.has_any(&nova_outages) {
             self.nova.tick(&mut self.machines, before, self.now);
             if self.now.div_euclid(REAP_INTERVAL) > before.div_euclid(REAP_INTERVAL) {
                 self.reap_deleted();
@@ -72,7 +70,9 @@ impl Cloud {
         for machine in self.machines.values_mut() {
             if machine.reaches_nova()
                 && machine.is_working()
-                && !machine.ips().any(|it| self.blocklist.contains(&it))
+                && !machine
+                    .ips()
+                    .any(|address| self.blocklist.contains(&address))
             {
                 machine
                     .guests
@@ -87,19 +87,21 @@ impl Cloud {
 
     /// The hosts on which a guest process of this instance exists.
     pub fn hosts_running(&self, instance: &str) -> Vec<&str> {
-        let hosts = self.machines.iter().filter(|(_, it)| it.may_run(instance));
+        let hosts = self
+            .machines
+            .iter()
+            .filter(|(_, machine)| machine.may_run(instance));
         hosts.map(|(name, _)| name.as_str()).collect()
     }
 
     /// Whether a compute host works, reports and takes new instances.
     pub fn is_in_service(&self, host: &str) -> bool {
-        let (machine, service) = (&self.machines[host], &self.nova.services[host]);
+        let machine = &self.machines[host];
+        let service = &self.nova.services[host];
         let is_reporting = machine.sends_readings() && !machine.is_nova_compute_starting;
-        machine.is_working()
-            && is_reporting
-            && service.disabled.is_none()
-            && !service.is_forced_down
-            && !self.is_blocklisted(host)
+        let is_schedulable = service.disabled.is_none() && !service.is_forced_down;
+        let is_healthy = machine.is_working() && is_reporting;
+        is_healthy && is_schedulable && !self.is_blocklisted(host)
     }
 
     /// Performs an action that was sent `age` seconds ago; None if it has to wait longer.
@@ -109,13 +111,16 @@ impl Cloud {
         request: &Request,
         age: Seconds,
     ) -> Option<Performed> {
-        let (host, now) = (&request.host, self.now);
-        Some(match &request.action {
+        let host = &request.host;
+        let now = self.now;
+        let performed = match &request.action {
             Action::HandOver => (Ok(Outcome::Done), 0),
             Action::AwaitKdump => {
                 let has_notice = self.machines[host].sends_kdump_notice(now);
-                let is_over = has_notice || age >= seconds(KDUMP_WAIT);
-                is_over.then_some((Ok(Outcome::Kdump(has_notice)), 0))?
+                if !has_notice && age < seconds(KDUMP_WAIT) {
+                    return None;
+                }
+                (Ok(Outcome::Kdump(has_notice)), 0)
             }
             Action::ListCrashes => (Ok(Outcome::Crashes(self.recent_crashes())), 0),
             Action::ListDuplicates { .. } => {
@@ -123,12 +128,11 @@ impl Cloud {
             }
             Action::ListGuests => (Ok(Outcome::Guests(self.collector.guest_list(host))), 0),
             Action::SetMaintenance { is_on } => {
-                let Machine {
-                    faults, is_drained, ..
-                } = self.machines.get_mut(host).unwrap();
-                *is_drained = *is_on;
-                faults.clear(&[HostFault::Maintenance]);
-                faults.set(HostFault::Maintenance, *is_on);
+                let machine = self.machines.get_mut(host).unwrap();
+                machine.is_drained = *is_on;
+                // Activations of a fault add up, but this action replaces any earlier maintenance.
+                machine.faults.clear(&[HostFault::Maintenance]);
+                machine.faults.set(HostFault::Maintenance, *is_on);
                 (Ok(Outcome::Done), 0)
             }
             Action::CheckDevices => check_devices(policy, self, &self.machines[host]),
@@ -139,10 +143,8 @@ impl Cloud {
             Action::ReadBmcLog { level, from } => {
                 let machine = &self.machines[host];
                 let (power, delay) = power_status(policy, machine, level);
-                (
-                    power.map(|_| Outcome::BmcLog(machine.event_log.read(*from, now + delay))),
-                    delay,
-                )
+                let log = power.map(|_| machine.event_log.read(*from, now + delay));
+                (log.map(Outcome::BmcLog), delay)
             }
             Action::PowerOff { level } => self.switch(policy, host, level, Power::Off),
             Action::PowerOn { level } => self.switch(policy, host, level, Power::On),
@@ -160,31 +162,32 @@ impl Cloud {
                 nova_host: None, ..
             } => (Ok(self.survey(request)), 0),
             _ => self.call_nova(policy, request),
-        })
+        };
+        Some(performed)
     }
 
     fn recent_crashes(&self) -> Vec<Crash> {
         let oldest = utc(self.now + self.collector.clock_offset - seconds(CRASH_AGE_MAX));
-        let hosts = self
-            .machines
-            .iter()
-            .filter(|(_, it)| !it.crashed.is_empty());
-        let guests = hosts.flat_map(|(host, _)| self.collector.guests(host, &[]));
-        let is_recent = |it: &Guest| {
-            let crashed_at = self.machines[&it.host].crashed.get(&it.instance);
-            it.is_current
-                && it.has_crashed
-                && it.since >= oldest
-                && crashed_at.is_some_and(|at| self.now - at <= seconds(CRASH_AGE_MAX))
-        };
-        guests
-            .filter(is_recent)
-            .map(|it| Crash {
-                instance: it.instance,
-                host: it.host,
-                at: it.since,
-            })
-            .collect()
+        let mut crashes = Vec::new();
+        for (host, machine) in &self.machines {
+            if machine.crashed.is_empty() {
+                continue;
+            }
+            for guest in self.collector.guests(host, &[]) {
+                let is_reported = guest.is_current && guest.has_crashed && guest.since >= oldest;
+                let crashed_at = machine.crashed.get(&guest.instance);
+                let is_recent =
+                    crashed_at.is_some_and(|at| self.now - at <= seconds(CRASH_AGE_MAX));
+                if is_reported && is_recent {
+                    crashes.push(Crash {
+                        instance: guest.instance,
+                        host: guest.host,
+                        at: guest.since,
+                    });
+                }
+            }
+        }
+        crashes
     }
 
     fn switch(&mut self, policy: &Policy, host: &str, level: &str, power: Power) -> Performed {
@@ -196,46 +199,72 @@ impl Cloud {
         (reached.map(|_| Outcome::Done), delay)
     }
 
-    fn call_nova(&mut self, policy: &Policy, request: &Request) -> Performed {
-        let fail = |kind, message| (Err(failure(kind, message)), 0);
-        let done = |result: Result<(), Failure>| (result.map(|()| Outcome::Done), 0);
+    /// Returns the failure with which an active fault rejects a call to Nova, before the call has any effect.
+    fn injected_failure(&self, action: &Action) -> Option<Failure> {
         let has = |fault| self.faults.has(fault);
-        let cell_wait = seconds(CELL_WAIT) * Seconds::from(has(CloudFault::CellHangs));
-        match &request.action {
-            _ if has(CloudFault::NoCredentials) => {
-                fail(FailureKind::NotSent, "no OpenStack credentials")
-            }
-            _ if has(CloudFault::NovaDown) => {
-                fail(FailureKind::NotSent, "Nova: connection refused")
-            }
+        if has(CloudFault::NoCredentials) {
+            return Some(failure(FailureKind::NotSent, "no OpenStack credentials"));
+        }
+        if has(CloudFault::NovaDown) {
+            return Some(failure(FailureKind::NotSent, "Nova: connection refused"));
+        }
+        let (kind, message) = match action {
             Action::ListServices if has(CloudFault::KeystoneDown) => {
-                fail(FailureKind::NotSent, "Keystone: connection refused")
+                (FailureKind::NotSent, "Keystone: connection refused")
             }
             Action::Evacuate { .. } if has(CloudFault::KeystoneDown) => {
-                fail(FailureKind::ServerError, "500 ConnectFailure")
+                (FailureKind::ServerError, "500 ConnectFailure")
             }
             Action::Survey { .. } | Action::Evacuate { .. } if has(CloudFault::NeutronDown) => {
-                fail(FailureKind::ServerError, "500 ConnectFailure")
+                (FailureKind::ServerError, "500 ConnectFailure")
             }
             Action::Evacuate { .. } if has(CloudFault::NovaRefusesEvacuations) => {
-                fail(FailureKind::Refused, "503 Service Unavailable")
+                (FailureKind::Refused, "503 Service Unavailable")
             }
-            Action::ForceDown { .. } if has(CloudFault::NovaRefusesForceDown) => fail(
+            Action::ForceDown { .. } if has(CloudFault::NovaRefusesForceDown) => (
                 FailureKind::Refused,
                 "403 Policy doesn't allow os-services:update",
             ),
+            Action::FindQueued { .. } if has(CloudFault::NovaHidesActions) => (
+                FailureKind::Refused,
+                "403 Policy doesn't allow os-instance-actions:list",
+            ),
+            Action::ResetState { .. } if has(CloudFault::NovaRefusesReset) => {
+                (FailureKind::Refused, "403 Policy doesn't allow reset_state")
+            }
+            Action::MeasureRoom if has(CloudFault::PlacementDown) => {
+                (FailureKind::NotSent, "Placement: connection refused")
+            }
+            _ => return None,
+        };
+        Some(failure(kind, message))
+    }
+
+    fn call_nova(&mut self, policy: &Policy, request: &Request) -> Performed {
+        if let Some(failure) = self.injected_failure(&request.action) {
+            return (Err(failure), 0);
+        }
+        let fail = |kind, message| (Err(failure(kind, message)), 0);
+        let done = |result: Result<(), Failure>| (result.map(|()| Outcome::Done), 0);
+        let has = |fault| self.faults.has(fault);
+        let cell_wait = if has(CloudFault::CellHangs) {
+            seconds(CELL_WAIT)
+        } else {
+            0
+        };
+        match &request.action {
             Action::ListServices => {
-                let services = self.nova.services.iter();
-                let listed = services.map(|(host, it)| (host.clone(), it.listed(host, self.now)));
-                (Ok(Outcome::Services(listed.collect())), cell_wait)
+                let services = self
+                    .nova
+                    .services
+                    .iter()
+                    .map(|(host, service)| (host.clone(), service.listed(host, self.now)))
+                    .collect();
+                (Ok(Outcome::Services(services)), cell_wait)
             }
             Action::CheckRights { samples } => (Ok(Outcome::Preflight(self.preflight(samples))), 0),
             Action::Reboot { instance } => done(self.nova.reboot(instance, &mut self.machines)),
             Action::Survey { .. } => (Ok(self.survey(request)), 2 * cell_wait),
-            Action::FindQueued { .. } if has(CloudFault::NovaHidesActions) => fail(
-                FailureKind::Refused,
-                "403 Policy doesn't allow os-instance-actions:list",
-            ),
             Action::FindQueued {
                 nova_host,
                 departures,
@@ -272,10 +301,8 @@ impl Cloud {
                     let connections = self.nova.connections(query, &self.faults);
                     (query.instance.clone(), connections)
                 };
-                (
-                    Ok(Outcome::Connections(queries.iter().map(read).collect())),
-                    0,
-                )
+                let connections = queries.iter().map(read).collect();
+                (Ok(Outcome::Connections(connections)), 0)
             }
             Action::RemoveLeftovers { instance, .. } if has(CloudFault::OldAccessRules) => {
                 let why = format!("the clean-up of {instance} is incomplete: 401 Unauthorized");
@@ -299,9 +326,7 @@ impl Cloud {
                     done(self.nova.bind_ports(instance, host))
                 }
             }
-            Action::ResetState { .. } if has(CloudFault::NovaRefusesReset) => {
-                fail(FailureKind::Refused, "403 Policy doesn't allow reset_state")
-            }
+
             Action::ResetState { instance } => {
                 let server = self.nova.instances.get(instance).map(|found| &found.server);
                 let task = server.and_then(|server| server.task_state.as_ref());
@@ -311,39 +336,28 @@ impl Cloud {
                     fail(FailureKind::NotSent, "the instance is no longer rebuilding")
                 }
             }
-            Action::MeasureRoom if has(CloudFault::PlacementDown) => {
-                fail(FailureKind::NotSent, "Placement: connection refused")
-            }
-            Action::MeasureRoom => {
-                let claims = self.nova.claims();
-                let free = |(name, machine): (&String, &Machine)| {
-                    let arriving = claims.iter().filter(|claim| *claim == name).count();
-                    let slots = if machine.faults.has(HostFault::Full) {
-                        0
-                    } else {
-                        machine.slots
-                    };
-                    let cpus = slots
-                        .min(1000)
-                        .saturating_sub(machine.guests.len() + arriving)
-                        as u64;
-                    (
-                        name.clone(),
-                        Resources {
-                            cpus,
-                            memory_mb: cpus * 1024,
-                        },
-                    )
-                };
-                (
-                    Ok(Outcome::Room(self.machines.iter().map(free).collect())),
-                    0,
-                )
-            }
+            Action::MeasureRoom => (Ok(self.measure_room()), 0),
             Action::Stop { instance } => done(self.nova.stop(instance, &mut self.machines)),
             Action::Start { instance } => done(self.nova.start(instance, &mut self.machines)),
             other => panic!("{other:?} is not a call to Nova"),
         }
+    }
+
+    /// Reports the free resources of each host. Every guest takes one CPU and 1 GiB.
+    fn measure_room(&self) -> Outcome {
+        let claims = self.nova.claims();
+        let free = |(name, machine): (&String, &Machine)| {
+            let slots = if machine.faults.has(HostFault::Full) {
+                0
+            } else {
+                machine.slots.min(1000)
+            };
+            let arriving = claims.iter().filter(|claim| *claim == name).count();
+            let cpus = slots.saturating_sub(machine.guests.len() + arriving) as u64;
+            let memory_mb = cpus * 1024;
+            (name.clone(), Resources { cpus, memory_mb })
+        };
+        Outcome::Room(self.machines.iter().map(free).collect())
     }
 
     /// Disables or enables a service. Like Nova, it saves the change first and then calls the host if the service is
@@ -377,7 +391,8 @@ impl Cloud {
         };
         let rights = samples.keys().copied().chain([Right::Services]);
         let instances = self.nova.instances.iter();
-        let groups = instances.filter_map(|(id, it)| Some((id.clone(), it.group.clone()?)));
+        let groups =
+            instances.filter_map(|(id, instance)| Some((id.clone(), instance.group.clone()?)));
         Preflight {
             rights: rights.map(|right| (right, access(right))).collect(),
             groups: Ok(groups.collect()),
@@ -391,12 +406,17 @@ impl Cloud {
         id: &str,
         request: impl FnOnce(&mut Cloud) -> Result<(), Failure>,
     ) -> Performed {
-        let faults = self.nova.instances.get(id).map(|it| it.faults.clone());
+        let faults = self
+            .nova
+            .instances
+            .get(id)
+            .map(|instance| instance.faults.clone());
         let has = |fault| faults.as_ref().is_some_and(|faults| faults.has(fault));
-        let result = if has(InstanceFault::Lost) {
+        if has(InstanceFault::Lost) {
             self.nova.leave_unanswered(id);
             return timed_out(policy);
-        } else if has(InstanceFault::NotSent) {
+        }
+        let result = if has(InstanceFault::NotSent) {
             Err(failure(FailureKind::NotSent, "Nova: connection refused"))
         } else if has(InstanceFault::Refused) {
             Err(failure(FailureKind::Refused, "409 Instance is locked"))
@@ -420,41 +440,56 @@ impl Cloud {
         else {
             panic!("{request:?} is not a survey");
         };
-        let nova = nova_host.as_ref();
-        let nova = nova.map(|host| self.nova.inventory(host, instances, traced, &self.faults));
-        let servers = nova.iter().flat_map(|inventory| &inventory.servers);
-        let ids = Vec::from_iter(servers.map(|server| server.id.as_str()));
+        let inventory = nova_host
+            .as_ref()
+            .map(|host| self.nova.inventory(host, instances, traced, &self.faults));
+        let ids: Vec<&str> = inventory
+            .iter()
+            .flat_map(|inventory| &inventory.servers)
+            .map(|server| server.id.as_str())
+            .collect();
         let mut guests = self.collector.guests(&request.host, &ids);
         for guest in &mut guests {
-            let instance = self.nova.instances.get(&guest.instance);
-            guest.disks = instance.and_then(|it| it.disks.clone());
-            guest.starts_on_boot = self.machines[&guest.host].starts_on_boot(&guest.instance);
-            if instance.is_some_and(|it| it.rebuilt_on.as_ref() == Some(&guest.host)) {
-                guest.disks = Some(self.machines[&guest.host].hosting.nova_storage.clone());
-            }
-            // An iSCSI LUN counts as a volume, so it is not part of `nova_storage`.
-            let others = guest
-                .disks
-                .as_ref()
-                .map(|it| it.iter().filter(|it| !it.starts_with("iscsi:")));
-            guest.nova_storage = others.map(|disks| disks.cloned().collect());
-            let on_rbd = instance.filter(|it| {
-                it.disks
-                    .iter()
-                    .flatten()
-                    .any(|disk| disk.starts_with("rbd:"))
-            });
-            guest.devices = instance.map(|it| it.devices).unwrap_or_default();
-            guest.rbd_monitors = on_rbd.map_or(Vec::new(), |it| it.rbd_monitors.clone());
-            guest.rbd_fsids = on_rbd.map_or(Vec::new(), |instance| instance.rbd_fsids.clone());
-            let reported = instance.filter(|it| !it.faults.has(InstanceFault::VolumeUnreported));
-            guest.devices.volumes = reported.map_or(0, |it| it.server.volumes.len());
+            self.describe_domain(guest);
         }
         Outcome::Survey(Survey {
-            nova,
+            nova: inventory,
             guests,
             polled_at: self.collector.polled_at(),
         })
+    }
+
+    /// Adds what an agent reads from a guest's domain. The simulated collector stores only the guest's state.
+    fn describe_domain(&self, guest: &mut Guest) {
+        let machine = &self.machines[&guest.host];
+        guest.starts_on_boot = machine.starts_on_boot(&guest.instance);
+        let Some(instance) = self.nova.instances.get(&guest.instance) else {
+            return;
+        };
+
+        guest.disks = if instance.rebuilt_on.as_ref() == Some(&guest.host) {
+            Some(machine.hosting.nova_storage.clone())
+        } else {
+            instance.disks.clone()
+        };
+        if let Some(disks) = &guest.disks {
+            // An iSCSI LUN counts as a volume, so it is not part of `nova_storage`.
+            let others = disks.iter().filter(|disk| !disk.starts_with("iscsi:"));
+            guest.nova_storage = Some(others.cloned().collect());
+        }
+
+        let mut disks = instance.disks.iter().flatten();
+        if disks.any(|disk| disk.starts_with("rbd:")) {
+            guest.rbd_monitors.clone_from(&instance.rbd_monitors);
+            guest.rbd_fsids.clone_from(&instance.rbd_fsids);
+        }
+
+        guest.devices = instance.devices;
+        guest.devices.volumes = if instance.faults.has(InstanceFault::VolumeUnreported) {
+            0
+        } else {
+            instance.server.volumes.len()
+        };
     }
 }
 
@@ -464,6 +499,7 @@ pub fn timed_out(policy: &Policy) -> Performed {
     (Err(failure), seconds(policy.api_timeout) - 1)
 }
 
+/// Returns what a fence level answers, and how long that takes.
 fn power_status(
     policy: &Policy,
     machine: &Machine,
@@ -484,27 +520,38 @@ fn power_status(
 }
 
 fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed {
-    let (mut checks, mut longest) = (Vec::new(), 0);
+    let mut checks = Vec::new();
+    let mut longest_delay = 0;
     for level in &machine.devices.levels {
         let (power, delay) = power_status(policy, machine, level);
-        longest = longest.max(delay);
+        longest_delay = longest_delay.max(delay);
+        let is_reachable = power.is_ok();
+        let has_log = is_reachable && level == "bmc";
         checks.push(LevelCheck {
             outlets_off: Vec::new(),
             level: level.clone(),
-            log: (level == "bmc" && power.is_ok())
-                .then(|| machine.event_log.read(LogEntry::LAST, cloud.now)),
-            system_uuid: machine.uuid_at(level).filter(|_| power.is_ok()),
+            log: has_log.then(|| machine.event_log.read(LogEntry::LAST, cloud.now)),
+            system_uuid: if is_reachable {
+                machine.uuid_at(level)
+            } else {
+                None
+            },
             power: power.map_err(|failure| failure.message),
             ceph: None,
         });
     }
-    checks.extend(machine.devices.storage.iter().map(|level| LevelCheck {
-        outlets_off: Vec::new(),
-        level: level.id.clone(),
-        system_uuid: None,
-        power: cloud.ceph().map(|_| Power::On).map_err(|it| it.message),
-        ceph: cloud.check_ceph(machine).ok(),
-        log: None,
-    }));
-    (Ok(Outcome::Devices(checks)), longest)
+    if let Some(level) = &machine.devices.storage {
+        checks.push(LevelCheck {
+            outlets_off: Vec::new(),
+            level: level.id.clone(),
+            system_uuid: None,
+            power: cloud
+                .ceph()
+                .map(|_| Power::On)
+                .map_err(|failure| failure.message),
+            ceph: cloud.check_ceph(machine).ok(),
+            log: None,
+        });
+    }
+    (Ok(Outcome::Devices(checks)), longest_delay)
 }

@@ -14,6 +14,7 @@ use ha_model::UtcTime;
 use super::ceph::MONITOR;
 use super::faults::{CloudFault, Faults, HostFault};
 use super::machine::Machine;
+use super::storage_probes::{lost_after, reachable_after};
 use super::{Machines, Seconds, seconds, utc};
 
 /// The detection delay. A host counts as silent after three intervals without a reading, and as down after three polls
@@ -26,6 +27,9 @@ const POLL_INTERVAL: Seconds = 30;
 /// How long a guest's state stays valid.
 const GUEST_VALIDITY: Seconds = 3 * POLL_INTERVAL;
 const REBOOT_EXCUSE: Seconds = 15 * 60;
+/// The indices of the networks in the result of `Machine::networks`.
+const MANAGEMENT: usize = 0;
+const STORAGE: usize = 1;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Collector {
@@ -78,28 +82,37 @@ struct Moment {
 
 impl Collector {
     pub fn tick(&mut self, machines: &Machines, faults: &Faults<CloudFault>, now: Seconds) {
-        let count = |is: &dyn Fn(&Machine) -> bool| machines.values().filter(|it| is(it)).count();
+        let senders = machines.values().filter(|machine| machine.sends_readings());
+        let count_responders = |network: usize| {
+            machines
+                .values()
+                .filter(|machine| machine.networks(now)[network])
+                .count()
+        };
         let moment = Moment {
             now,
             clock: utc(now + self.clock_offset),
             is_collecting: !faults.has_any(&[CloudFault::CollectorDown, CloudFault::DatabaseDown]),
-            senders: count(&Machine::sends_readings),
-            responders: [0, 1].map(|network| count(&|it| it.networks(now)[network])),
+            senders: senders.count(),
+            responders: [count_responders(MANAGEMENT), count_responders(STORAGE)],
             is_storage_up: !faults.has(CloudFault::StorageDown),
         };
-        let observers = Vec::from_iter(machines.iter().filter(|(_, it)| it.is_observer));
+        let observers: Vec<_> = machines
+            .iter()
+            .filter(|(_, machine)| machine.is_observer)
+            .collect();
         if self.hosts.is_empty() {
-            let record = |name, machine| Record::new(name, machine, &observers, &moment);
-            let records = machines
-                .iter()
-                .map(|(name, it)| (name.clone(), record(name, it)));
-            self.hosts = records.collect();
+            for (name, machine) in machines {
+                let record = Record::new(name, machine, &observers, &moment);
+                self.hosts.insert(name.clone(), record);
+            }
         }
+        // Both maps are sorted by host name, so no lookup is needed.
         for ((name, machine), record) in machines.iter().zip(self.hosts.values_mut()) {
-            let hypervisor = machine
-                .libvirt_host
-                .as_ref()
-                .map_or(machine, |it| &machines[it]);
+            let hypervisor = match &machine.libvirt_host {
+                Some(other) => &machines[other],
+                None => machine,
+            };
             record.listen(machine, hypervisor, &moment);
             let others = observers.iter().filter(|(observer, _)| *observer != name);
             for (index, (_, observer)) in others.enumerate().take(record.missed.len()) {
@@ -136,40 +149,49 @@ impl Collector {
         found
     }
 
+    /// The instances that are reported as running on more than one host, with those hosts.
     pub fn duplicates(&self) -> Duplicates {
         let mut running = Vec::new();
-        for (host, record) in self.hosts.iter().filter(|(_, it)| it.are_guests_current) {
-            let guests = record.guests.iter();
-            let guests = guests.filter(|(_, (state, _))| *state == GuestState::Running);
-            running.extend(guests.map(|(id, _)| (id, host)));
+        for (host, record) in &self.hosts {
+            if !record.are_guests_current {
+                continue;
+            }
+            for (id, (state, _)) in &record.guests {
+                if *state == GuestState::Running {
+                    running.push((id, host));
+                }
+            }
         }
         running.sort_unstable();
-        let repeated = running
-            .chunk_by(|a, b| a.0 == b.0)
-            .filter(|same| same.len() > 1);
-        let hosts = |same: &[(&String, &String)]| same.iter().map(|it| it.1.clone()).collect();
-        repeated
-            .map(|same| (same[0].0.clone(), hosts(same)))
+        running
+            .chunk_by(|(id, _), (next_id, _)| id == next_id)
+            .filter(|copies| copies.len() > 1)
+            .map(|copies| {
+                let (id, _) = copies[0];
+                let hosts = copies.iter().map(|&(_, host)| host.clone()).collect();
+                (id.clone(), hosts)
+            })
             .collect()
     }
 
     pub fn guest_list(&self, host: &str) -> GuestList {
-        let (record, guests) = (&self.hosts[host], self.guests(host, &[]));
+        let record = &self.hosts[host];
         GuestList {
             is_complete: record.are_guests_current,
             interrupted: record.interrupted.clone(),
-            guests,
+            guests: self.guests(host, &[]),
         }
     }
 
     /// When each agent last listed all its guests, if that list is current or its host is silent.
     pub fn polled_at(&self) -> BTreeMap<String, UtcTime> {
-        let is_known = |it: &Record| {
-            it.are_guests_current || matches!(it.evidence.heartbeat, Heartbeat::Silent { .. })
+        let is_known = |record: &Record| {
+            record.are_guests_current
+                || matches!(record.evidence.heartbeat, Heartbeat::Silent { .. })
         };
-        let known = self.hosts.iter().filter(|(_, it)| is_known(it));
+        let known = self.hosts.iter().filter(|(_, record)| is_known(record));
         known
-            .map(|(name, it)| (name.clone(), it.polled_at))
+            .map(|(name, record)| (name.clone(), record.polled_at))
             .collect()
     }
 }
@@ -181,18 +203,23 @@ impl Record {
         observers: &[(&String, &Machine)],
         moment: &Moment,
     ) -> Self {
-        let others = observers
-            .iter()
-            .filter(|(observer, _)| machine.is_compute && *observer != name);
-        let probes = Vec::from_iter(others.map(|(observer, _)| Probe {
-            observer: (*observer).clone(),
-            result: ProbeResult::Unknown,
-            answers_on_storage: false,
-        }));
-        let gateway = machine.is_compute.then(|| Gateway {
-            address: "192.0.2.1".to_owned(),
-            ..Gateway::default()
-        });
+        let mut probes = Vec::new();
+        let mut gateways = Vec::new();
+        if machine.is_compute {
+            for &(observer, _) in observers {
+                if observer != name {
+                    probes.push(Probe {
+                        observer: observer.clone(),
+                        result: ProbeResult::Unknown,
+                        answers_on_storage: false,
+                    });
+                }
+            }
+            gateways.push(Gateway {
+                address: "192.0.2.1".to_owned(),
+                ..Gateway::default()
+            });
+        }
         Record {
             received_at: moment.now,
             quiet_since: moment.now,
@@ -224,7 +251,7 @@ impl Record {
                 ceph_sources: Vec::new(),
                 storage: Storage::Unknown,
                 lost_storage: Vec::new(),
-                gateways: Vec::from_iter(gateway),
+                gateways,
                 probes,
                 hosting: machine.reported_hosting(),
                 libvirt_host: None,
@@ -244,6 +271,7 @@ impl Record {
         if moment.is_collecting && machine.sends_readings() {
             self.receive(machine, hypervisor, moment);
         } else if !moment.is_collecting || moment.senders == 0 {
+            // The collector receives nothing from any host, so this second does not count as silence.
             self.quiet_since = now;
         }
         if now - self.received_at >= DETECTION {
@@ -262,21 +290,30 @@ impl Record {
         }
         self.evidence.is_agent_stopped = machine.faults.has(HostFault::AgentStopped);
         self.announced = machine.announced.or(self.announced);
-        self.evidence.excuse = match self.announced {
-            _ if machine.faults.has(HostFault::Maintenance) => Some(Excuse::Maintenance),
-            Some((Excuse::Reboot, at)) if now - at > REBOOT_EXCUSE => None,
-            announced => announced.map(|(excuse, _)| excuse),
+        self.evidence.excuse = if machine.faults.has(HostFault::Maintenance) {
+            Some(Excuse::Maintenance)
+        } else {
+            match self.announced {
+                Some((Excuse::Reboot, at)) if now - at > REBOOT_EXCUSE => None,
+                Some((excuse, _)) => Some(excuse),
+                None => None,
+            }
         };
     }
 
     fn note_lateness(&mut self, moment: &Moment) {
-        let age = moment.now - self.received_at;
-        self.evidence.late_since = (moment.is_collecting && LATE.contains(&age)).then(|| {
-            let probes = self.evidence.probes.iter().zip(&self.missed);
-            let replies = probes.filter(|(it, _)| it.result == ProbeResult::Answers);
-            let age = replies.fold(age, |age, (_, missed)| age.min(*missed));
-            moment.clock.before(age as f64)
-        });
+        let mut age = moment.now - self.received_at;
+        if !moment.is_collecting || !LATE.contains(&age) {
+            self.evidence.late_since = None;
+            return;
+        }
+        // A host is late only since its last reply to any observer.
+        for (probe, missed) in self.evidence.probes.iter().zip(&self.missed) {
+            if probe.result == ProbeResult::Answers {
+                age = age.min(*missed);
+            }
+        }
+        self.evidence.late_since = Some(moment.clock.before(age as f64));
     }
 
     fn forget_readings(&mut self) {
@@ -284,46 +321,24 @@ impl Record {
         self.evidence.storage = Storage::Unknown;
         self.evidence.lost_storage.clear();
         for gateway in &mut self.evidence.gateways {
-            (gateway.up_since, gateway.is_lost) = (None, false);
+            gateway.up_since = None;
+            gateway.is_lost = false;
         }
     }
 
     fn receive(&mut self, machine: &Machine, hypervisor: &Machine, moment: &Moment) {
         if self.boots != machine.boots {
-            let earliest = self.received_at - seconds(SHUTDOWN_SLACK);
-            let was_active = |id: &&String| {
-                self.guests[*id].0 != GuestState::Stopped
-                    || self.stopped_at.get(*id) >= Some(&earliest)
-            };
-            let interrupted = BTreeSet::from_iter(self.guests.keys().filter(was_active).cloned());
-            let is_recent = self
-                .idle_since
-                .is_some_and(|at| moment.now - at < seconds(INTERRUPTION_AGE_MAX));
-            if !is_recent {
-                (self.interrupted, self.idle_since) = (interrupted, Some(moment.now));
-            }
-        }
-        (self.received_at, self.quiet_since) = (moment.now, moment.now);
-        (self.evidence.heartbeat, self.announced) = (Heartbeat::Alive, None);
-        if self.boots != machine.boots {
+            // This reads the time of the previous boot's last reading, so it comes first.
+            self.note_interrupted_guests(moment.now);
             self.boots = machine.boots;
             self.evidence.system_uuid = Some(machine.system_uuid());
             self.evidence.boot_id = Some(format!("boot-{}", machine.boots));
         }
-        let knows_source = machine.faults.has(HostFault::ReportsCephSource);
-        if knows_source {
-            self.evidence.ceph_monitors = vec![MONITOR.parse::<SocketAddr>().unwrap().ip()];
-            self.evidence.ceph_sources = machine.ips().take(1).collect();
-        }
-        let reported = || {
-            machine
-                .addresses
-                .iter()
-                .filter(|it| knows_source || !it.ends_with("/32"))
-        };
-        if !self.evidence.addresses.iter().eq(reported()) {
-            self.evidence.addresses = reported().cloned().collect();
-        }
+        self.received_at = moment.now;
+        self.quiet_since = moment.now;
+        self.evidence.heartbeat = Heartbeat::Alive;
+        self.announced = None;
+        self.receive_addresses(machine);
         if !machine.is_compute {
             return;
         }
@@ -343,13 +358,53 @@ impl Record {
         }
     }
 
+    /// Records the guests that were active when the previous boot ended. A recent list of that kind is kept instead.
+    fn note_interrupted_guests(&mut self, now: Seconds) {
+        let has_recent_list = self
+            .idle_since
+            .is_some_and(|at| now - at < seconds(INTERRUPTION_AGE_MAX));
+        if has_recent_list {
+            return;
+        }
+        let shutdown_began = self.received_at - seconds(SHUTDOWN_SLACK);
+        self.interrupted.clear();
+        for (id, (state, _)) in &self.guests {
+            let has_just_stopped = self
+                .stopped_at
+                .get(id)
+                .is_some_and(|at| *at >= shutdown_began);
+            if *state != GuestState::Stopped || has_just_stopped {
+                self.interrupted.insert(id.clone());
+            }
+        }
+        self.idle_since = Some(now);
+    }
+
+    fn receive_addresses(&mut self, machine: &Machine) {
+        let knows_source = machine.faults.has(HostFault::ReportsCephSource);
+        if knows_source {
+            self.evidence.ceph_monitors = vec![MONITOR.parse::<SocketAddr>().unwrap().ip()];
+            self.evidence.ceph_sources = machine.ips().take(1).collect();
+        }
+        let reported = machine
+            .addresses
+            .iter()
+            .filter(|address| knows_source || !address.ends_with("/32"));
+        // Comparing first saves an allocation for each host in each second.
+        if !self.evidence.addresses.iter().eq(reported.clone()) {
+            self.evidence.addresses = reported.cloned().collect();
+        }
+    }
+
     fn list_guests(&mut self, machine: &Machine, moment: &Moment, has_expired: bool) {
         self.polled_at = moment
             .clock
             .before(moment.now.rem_euclid(POLL_INTERVAL) as f64);
-        let gap = moment.now - std::mem::replace(&mut self.listed_at, moment.now);
-        self.idle_since
-            .take_if(|_| machine.guests.values().any(|it| *it != GuestState::Stopped));
+        let gap = moment.now - self.listed_at;
+        self.listed_at = moment.now;
+        if self.idle_since.is_some() && machine.has_active_domain() {
+            self.idle_since = None;
+        }
         self.interrupted
             .retain(|id| machine.guests.get(id) == Some(&GuestState::Stopped));
         if !self.crashed.iter().eq(machine.crashed.keys()) {
@@ -359,19 +414,21 @@ impl Record {
         if !has_expired && reported.eq(&machine.guests) {
             return;
         }
-        let old = std::mem::take(&mut self.guests);
+        let previous = std::mem::take(&mut self.guests);
         for (id, state) in &machine.guests {
-            let unchanged = old.get(id).filter(|(old, _)| old == state);
-            if unchanged.is_none() && old.contains_key(id) {
-                self.stopped_at.insert(id.clone(), moment.now);
-                if *state == GuestState::Stopped {
-                    self.ran_until
-                        .insert(id.clone(), moment.clock.before(gap as f64));
+            let mut since = moment.clock;
+            if let Some((old_state, old_since)) = previous.get(id) {
+                if old_state != state {
+                    self.stopped_at.insert(id.clone(), moment.now);
+                    if *state == GuestState::Stopped {
+                        self.ran_until
+                            .insert(id.clone(), moment.clock.before(gap as f64));
+                    }
+                } else if !has_expired {
+                    since = *old_since;
                 }
             }
-            let report = unchanged.filter(|_| !has_expired).copied();
-            self.guests
-                .insert(id.clone(), report.unwrap_or((*state, moment.clock)));
+            self.guests.insert(id.clone(), (*state, since));
         }
     }
 
@@ -379,21 +436,15 @@ impl Record {
         let is_doubtful = machine.faults.has(HostFault::GatewayFiltersPings);
         let is_cut = !moment.is_storage_up || machine.faults.has(HostFault::StorageCut);
         let is_lost = is_doubtful || is_cut || machine.storage_probes.loses_pings();
-        let lost = |since, rounds| Storage::Lost {
-            since,
-            rounds,
-            is_doubtful,
+        let before = self.evidence.storage;
+        let storage = if machine.faults.has(HostFault::StorageUnmeasured) {
+            Storage::Unknown
+        } else if is_lost {
+            lost_after(before, is_doubtful, moment.clock)
+        } else {
+            reachable_after(before, moment.clock)
         };
-        let storage = match (self.evidence.storage, is_lost) {
-            _ if machine.faults.has(HostFault::StorageUnmeasured) => Storage::Unknown,
-            (Storage::Lost { since, rounds, .. }, true) => lost(since, rounds + 1),
-            (_, true) => lost(moment.clock, 1),
-            (reachable @ Storage::Reachable { .. }, false) => reachable,
-            (_, false) => Storage::Reachable {
-                since: moment.clock,
-            },
-        };
-        let before = std::mem::replace(&mut self.evidence.storage, storage);
+        self.evidence.storage = storage;
         self.evidence.gateways[0].up_since = match storage {
             Storage::Reachable { since } => Some(since),
             _ => None,
@@ -404,42 +455,48 @@ impl Record {
             .measure(&mut self.evidence, before, is_cut, moment.clock);
     }
 
+    /// Records the ping of one observer, whose index in `evidence.probes` is `index`.
     fn probe(&mut self, index: usize, observer: &Machine, target: &Machine, moment: &Moment) {
-        let (from, to) = (observer.networks(moment.now), target.networks(moment.now));
-        let networks = if observer.is_on_storage_network {
-            0..2
+        let from = observer.networks(moment.now);
+        let to = target.networks(moment.now);
+        let networks: &[usize] = if observer.is_on_storage_network {
+            &[MANAGEMENT, STORAGE]
         } else {
-            0..1
+            &[MANAGEMENT]
         };
         let is_blocked = target.faults.has(HostFault::ProbesBlocked);
-        let answers = !is_blocked && networks.clone().any(|at| from[at] && to[at]);
+        let answers_on = |network: usize| !is_blocked && from[network] && to[network];
+        let answers = networks.iter().copied().any(answers_on);
         // A missed ping counts only if another address replies on each network. The storage gateway counts as such an
         // address.
-        let has_witness = |at: usize| moment.responders[at] > 1 || moment.is_storage_up;
-        let is_witnessed = networks.into_iter().all(|at| from[at] && has_witness(at));
+        let has_witness = |network: usize| {
+            from[network] && (moment.responders[network] > 1 || moment.is_storage_up)
+        };
+        let is_witnessed = networks.iter().copied().all(has_witness);
         let is_reported = moment.is_collecting && observer.sends_readings();
         let is_lost = matches!(self.evidence.storage, Storage::Lost { .. });
-        self.evidence.probes[index].answers_on_storage =
-            is_lost && is_reported && !is_blocked && from[1] && to[1];
-        let (missed, result) = (
-            &mut self.missed[index],
-            &mut self.evidence.probes[index].result,
-        );
+
+        let missed = &mut self.missed[index];
         *missed = if answers || !is_witnessed {
             0
         } else {
             DETECTION.min(*missed + 1)
         };
-        *result = match *result {
-            _ if !is_reported || target.faults.has(HostFault::IgnoresPings) => ProbeResult::Unknown,
-            _ if answers => ProbeResult::Answers,
-            _ if !is_witnessed => ProbeResult::Unknown,
-            down @ ProbeResult::Down { .. } => down,
-            _ if *missed == DETECTION => ProbeResult::Down {
+
+        let probe = &mut self.evidence.probes[index];
+        probe.answers_on_storage = is_lost && is_reported && answers_on(STORAGE);
+        let was_down = matches!(probe.result, ProbeResult::Down { .. });
+        if !is_reported || target.faults.has(HostFault::IgnoresPings) {
+            probe.result = ProbeResult::Unknown;
+        } else if answers {
+            probe.result = ProbeResult::Answers;
+        } else if !is_witnessed {
+            probe.result = ProbeResult::Unknown;
+        } else if *missed == DETECTION && !was_down {
+            probe.result = ProbeResult::Down {
                 since: moment.clock,
                 on_storage: observer.is_on_storage_network,
-            },
-            earlier => earlier,
-        };
+            };
+        }
     }
 }

@@ -6,6 +6,7 @@ use std::hash::{Hash, Hasher};
 use ha_decider_core::{
     Command, Decider, Facts, Lease, POWER_OFF_PERIOD, Policy, Report, Request, State, Stored,
 };
+use ha_model::UtcTime;
 
 use super::cloud::Cloud;
 use super::faults::{CloudFault, HostFault};
@@ -66,9 +67,9 @@ impl Pending {
 
     /// Whether the step has anything to commit.
     pub fn is_journalled(&self) -> bool {
-        let is_empty =
-            |it: &Report| it.events.is_empty() && it.writes.is_empty() && it.answers.is_empty();
-        !self.report.as_ref().is_none_or(is_empty)
+        self.report.as_ref().is_some_and(|report| {
+            !report.events.is_empty() || !report.writes.is_empty() || !report.answers.is_empty()
+        })
     }
 }
 
@@ -139,12 +140,15 @@ impl Daemon {
     pub fn crash(&mut self, until: Seconds) {
         self.discard();
         self.powered_off.clear();
-        (self.token, self.last_read, self.idle_until) = (None, None, until);
+        self.token = None;
+        self.last_read = None;
+        self.idle_until = until;
     }
 
     pub fn discard(&mut self) {
         self.generation += 1;
-        (self.state, self.pending) = (None, None);
+        self.state = None;
+        self.pending = None;
         self.facts.replies.clear();
         self.relied_on.clear();
     }
@@ -163,6 +167,7 @@ impl Daemon {
         }
         let acquires = self.token.is_none() && now >= database.expires_at.max(self.abstains_until);
         if acquires {
+            // An effect of the previous leader may still be under way after its lease has expired.
             if database.token > 0 {
                 database.settled_at = database.expires_at + seconds(policy.longest_effect());
             }
@@ -178,8 +183,10 @@ impl Daemon {
 
     /// Updates the facts. Like the real daemon, it reads only the hosts that changed or that the core relies on.
     pub fn read(&mut self, cloud: &Cloud, database: &Database, standbys: Vec<String>) {
-        let (now, offset) = (cloud.now, cloud.collector.clock_offset);
-        let (clock, decider) = (utc(now + offset), &mut self.facts.decider);
+        let now = cloud.now;
+        let offset = cloud.collector.clock_offset;
+        let clock = utc(now + offset);
+        let decider = &mut self.facts.decider;
         let settled_at = utc(database.settled_at + offset);
         decider.lease = self.token.map(|token| Lease { token, settled_at });
         decider.standbys = standbys;
@@ -196,12 +203,18 @@ impl Daemon {
         if cloud.faults.has(CloudFault::EvidenceLags) {
             return;
         }
+        // A missed second or a jump of the clock ends the continuous evidence.
         let is_gap = self.last_read != Some((now - 1, offset));
         if is_gap {
             decider.continuous_since = clock;
             self.facts.hosts.clear();
         }
-        (decider.read_at, self.last_read) = (clock, Some((now, offset)));
+        decider.read_at = clock;
+        self.last_read = Some((now, offset));
+        self.read_hosts(cloud, clock);
+    }
+
+    fn read_hosts(&mut self, cloud: &Cloud, clock: UtcTime) {
         for (name, record) in &cloud.collector.hosts {
             let Some(known) = self.facts.hosts.get_mut(name) else {
                 let mut host = record.evidence.clone();
@@ -216,6 +229,7 @@ impl Daemon {
             if cloud.machines[name].faults.has(HostFault::NotRead) {
                 continue;
             }
+            // Align the two read times, so that the comparison ignores them.
             let read_at = std::mem::replace(&mut known.read_at, record.evidence.read_at);
             let has_changed = *known != record.evidence;
             if has_changed {

@@ -193,11 +193,12 @@ impl Nova {
             }
         }
         let machine = machines.get_mut(&job.host).unwrap();
-        let is_ready = machine.reaches_nova() && !machine.is_nova_compute_starting;
+        let is_ready = machine.takes_requests();
         match job.stage {
             Stage::Launched => self.finish(job),
             Stage::Accepted | Stage::Scheduled if is_ready => self.claim(job),
             Stage::Accepted | Stage::Scheduled => Progress::Continues,
+            // In the remaining stages, the request has left the queue and exists only in the target's nova-compute.
             _ if !matches!(machine.run, Run::Up { .. }) => Progress::Lost,
             _ if !is_ready => Progress::Continues,
             Stage::Claimed => self.bind(job, machine),
@@ -207,6 +208,7 @@ impl Nova {
         }
     }
 
+    /// Does nova-conductor's part: has the scheduler choose a host, and sends the request there.
     fn conduct(&mut self, job: &mut Evacuation, machines: &Machines) -> Progress {
         let faults = self.instance_mut(job).faults.clone();
         if faults.has(InstanceFault::LostBeforeScheduling) {
@@ -346,6 +348,7 @@ impl Nova {
             // A stop that the evacuation has replaced does not explain a later one.
             instance.server.is_stopped_by_user = None;
         }
+        // A target that lacks the instance's storage gives it a new disk.
         let stores = &machine.hosting.nova_storage;
         let mut disks = instance.disks.iter().flatten();
         if !stores.is_empty() && disks.any(|disk| !stores.contains(disk)) {
@@ -353,9 +356,11 @@ impl Nova {
         }
         if instance.is_in_shared_directory() {
             // A host without a description has the storage of every instance.
-            let all = self.instances.values();
-            let stores: BTreeSet<&String> =
-                all.flat_map(|other| other.disks.iter().flatten()).collect();
+            let stores: BTreeSet<&String> = self
+                .instances
+                .values()
+                .flat_map(|other| other.disks.iter().flatten())
+                .collect();
             machine.inferred_storage = stores.into_iter().cloned().collect();
         }
         self.set_status(job, "done");
@@ -418,7 +423,7 @@ impl Nova {
 }
 
 impl Instance {
-    fn has_task(&self, task: &str) -> bool {
+    pub(super) fn has_task(&self, task: &str) -> bool {
         self.server.task_state.as_deref() == Some(task)
     }
 

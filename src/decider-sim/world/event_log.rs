@@ -7,6 +7,11 @@ use super::Seconds;
 /// The log overwrites its oldest entry when it has this many.
 const CAPACITY: usize = 8;
 
+// The fields that are the same in every simulated record.
+const SYSTEM_EVENT_RECORD: u8 = 2;
+const MESSAGE_REVISION: u8 = 4;
+const SENSOR_NUMBER: u8 = 1;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct EventLog {
     entries: Vec<LogEntry>,
@@ -19,8 +24,15 @@ impl EventLog {
     /// Runs the words after `bmc-log` in a script line.
     pub fn change(&mut self, words: &[&str], now: Seconds) {
         match *words {
-            ["cleared"] => (self.entries, self.last_id) = (Vec::new(), 0),
-            ["wraps"] => (0..CAPACITY).for_each(|_| self.add("fan", now)),
+            ["cleared"] => {
+                self.entries.clear();
+                self.last_id = 0;
+            }
+            ["wraps"] => {
+                for _ in 0..CAPACITY {
+                    self.add("fan", now);
+                }
+            }
             ["next-id", id] => self.last_id = id.parse::<u16>().unwrap() - 1,
             ["clock-jumps", by] => self.clock_offset += by.parse::<Seconds>().unwrap(),
             ["clock-stops"] => self.stopped_at = Some(now),
@@ -48,26 +60,17 @@ impl EventLog {
         };
         // The record IDs 0 and 0xffff are reserved.
         self.last_id = self.last_id % 0xfffe + 1;
-        let ([i0, i1], [t0, t1, t2, t3]) =
-            (self.last_id.to_le_bytes(), self.clock(now).to_le_bytes());
-        self.entries.push(LogEntry([
-            i0,
-            i1,
-            2,
-            t0,
-            t1,
-            t2,
-            t3,
-            source,
-            0,
-            4,
-            sensor_type,
-            1,
-            event_type,
-            data,
-            0,
-            0,
-        ]));
+        let mut record = [0; 16];
+        record[0..2].copy_from_slice(&self.last_id.to_le_bytes());
+        record[2] = SYSTEM_EVENT_RECORD;
+        record[3..7].copy_from_slice(&self.clock(now).to_le_bytes());
+        record[7] = source;
+        record[9] = MESSAGE_REVISION;
+        record[10] = sensor_type;
+        record[11] = SENSOR_NUMBER;
+        record[12] = event_type;
+        record[13] = data;
+        self.entries.push(LogEntry(record));
         if self.entries.len() > CAPACITY {
             self.entries.remove(0);
         }
@@ -77,7 +80,7 @@ impl EventLog {
         let start = match from {
             LogEntry::FIRST => Some(0),
             LogEntry::LAST => self.entries.len().checked_sub(1),
-            id => self.entries.iter().position(|it| it.id() == id),
+            id => self.entries.iter().position(|entry| entry.id() == id),
         };
         BmcLog::Events {
             clock: self.clock(now),

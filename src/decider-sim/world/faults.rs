@@ -34,9 +34,9 @@ faults! {
         KeystoneDown = "keystone-down",
         /// Nova answers evacuations and listings of instances with 500.
 NeutronDown = "neutron-down",
-/// Nova answers every evacuation with 503.
-NovaRefusesEvacuations = "nova-refuses-evacuations",
-NovaIgnoresHostFilter = "nova-ignores-host-filter",
+        /// Nova answers every evacuation with 503.
+        NovaRefusesEvacuations = "nova-refuses-evacuations",
+        NovaIgnoresHostFilter = "nova-ignores-host-filter",
         NovaListsNothing = "nova-lists-nothing",
         NovaRefusesForceDown = "nova-refuses-force-down",
         /// Searches for queued requests are refused.
@@ -208,10 +208,13 @@ impl<F: Copy + Ord> Faults<F> {
     }
 
     pub fn set(&mut self, fault: F, is_active: bool) {
-        match (is_active, self.0.binary_search(&fault)) {
-            (true, Ok(at) | Err(at)) => self.0.insert(at, fault),
-            (false, Ok(at)) => drop(self.0.remove(at)),
-            (false, Err(_)) => {}
+        // The list stays sorted, so that equal sets of faults compare and hash as equal.
+        let position = self.0.binary_search(&fault);
+        if is_active {
+            let (Ok(index) | Err(index)) = position;
+            self.0.insert(index, fault);
+        } else if let Ok(index) = position {
+            self.0.remove(index);
         }
     }
 

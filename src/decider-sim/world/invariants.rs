@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ha_decider_core::{
     Action, Basis, EventKind, Facts, Failure, FailureKind, FencedBy, Incident, InstanceState,
-    Lease, Mode, Order, Outcome, Policy, Report, Request, State, Stored, step,
+    Migration, Mode, Order, Outcome, Policy, Report, Request, State, Stored, step,
 };
 use ha_model::UtcTime;
 use serde::Serialize;
@@ -91,68 +91,89 @@ impl Auditor {
         actions: &[Request],
         report: &Report,
     ) {
-        let decider = &facts.decider;
-        let opened = report
-            .events
-            .iter()
-            .filter(|event| event.kind == EventKind::Opened);
-        self.opened_under.extend(
-            opened.filter_map(|event| event.incident.zip(decider.lease.map(|it| it.token))),
-        );
-        for request in effects(actions) {
-            // A previous leader can only be acting on an incident that existed during its term.
-            let opened_under = request.incident.and_then(|id| self.opened_under.get(&id));
-            let is_settled = decider.lease.is_some_and(|it| {
-                let returns_host = matches!(
-                    request.action,
-                    Action::PowerOn { .. }
-                        | Action::Unblocklist { .. }
-                        | Action::Enable { .. }
-                        | Action::ForceDown { is_down: false, .. }
-                );
-                it.settled_at <= now
-                    || opened_under.is_none_or(|token| *token == it.token)
-                    || !returns_host
-            });
-            let mode = policy.mode_of(&facts.hosts[&request.host].cluster);
-            let is_allowed = is_settled && !decider.is_stopped && mode != Mode::Observe;
-            self.require(is_allowed, Rule::Permission, || {
-                format!("{request:?} in {mode} by {decider:?}")
-            });
-            let is_fence = matches!(
-                request.action,
-                Action::PowerOff { .. } | Action::Blocklist { .. }
-            );
-            let is_own = is_fence && request.host == decider.host;
-            self.require(!is_own, Rule::Harm, || {
-                format!("{} fences itself", request.host)
-            });
-            let own =
-                |host: &String, incident| *host == request.host && incident == request.incident;
-            let events = report
-                .events
-                .iter()
-                .filter(|it| it.kind == EventKind::Action);
-            let entries = events.filter(|it| own(&it.host, it.incident) && it.basis.is_some());
-            let is_journalled = entries.count()
-                >= effects(actions)
-                    .filter(|it| own(&it.host, it.incident))
-                    .count();
-            self.require(is_journalled, Rule::Journal, || {
-                format!("{request:?} has no journal entry")
-            });
+        for event in &report.events {
+            if event.kind == EventKind::Opened
+                && let Some(incident) = event.incident
+                && let Some(lease) = facts.decider.lease
+            {
+                self.opened_under.insert(incident, lease.token);
+            }
         }
-        for basis in report
+        for request in effects(actions) {
+            self.check_permission(policy, facts, now, request);
+            self.check_journal_entry(request, actions, report);
+        }
+        self.check_replay(report);
+        self.check_answers(facts, report);
+    }
+
+    fn check_permission(
+        &mut self,
+        policy: &Policy,
+        facts: &Facts,
+        now: UtcTime,
+        request: &Request,
+    ) {
+        let decider = &facts.decider;
+        let returns_host = matches!(
+            request.action,
+            Action::PowerOn { .. }
+                | Action::Unblocklist { .. }
+                | Action::Enable { .. }
+                | Action::ForceDown { is_down: false, .. }
+        );
+        // A previous leader can only be acting on an incident that existed during its term.
+        let opened_under = request.incident.and_then(|id| self.opened_under.get(&id));
+        let is_settled = decider.lease.is_some_and(|lease| {
+            let is_own_incident = opened_under.is_none_or(|token| *token == lease.token);
+            lease.settled_at <= now || is_own_incident || !returns_host
+        });
+        let mode = policy.mode_of(&facts.hosts[&request.host].cluster);
+        let is_allowed = is_settled && !decider.is_stopped && mode != Mode::Observe;
+        self.require(is_allowed, Rule::Permission, || {
+            format!("{request:?} in {mode} by {decider:?}")
+        });
+
+        let is_fence = matches!(
+            request.action,
+            Action::PowerOff { .. } | Action::Blocklist { .. }
+        );
+        let fences_itself = is_fence && request.host == decider.host;
+        self.require(!fences_itself, Rule::Harm, || {
+            format!("{} fences itself", request.host)
+        });
+    }
+
+    /// Checks that the request's host and incident have at least as many journal entries as effects in this step.
+    fn check_journal_entry(&mut self, request: &Request, actions: &[Request], report: &Report) {
+        let entry_count = report
             .events
             .iter()
-            .filter_map(|event| event.basis.as_deref())
-        {
+            .filter(|event| event.kind == EventKind::Action && event.basis.is_some())
+            .filter(|event| event.host == request.host && event.incident == request.incident)
+            .count();
+        let effect_count = effects(actions)
+            .filter(|effect| effect.host == request.host && effect.incident == request.incident)
+            .count();
+        self.require(entry_count >= effect_count, Rule::Journal, || {
+            format!("{request:?} has no journal entry")
+        });
+    }
+
+    fn check_replay(&mut self, report: &Report) {
+        for event in &report.events {
+            let Some(basis) = event.basis.as_deref() else {
+                continue;
+            };
             let stored: Basis = through_json(basis);
             let replays = stored == *basis && stored.case.assess() == basis.assessment;
             self.require(replays, Rule::Journal, || {
                 format!("does not replay: {basis:?}")
             });
         }
+    }
+
+    fn check_answers(&mut self, facts: &Facts, report: &Report) {
         for command in &facts.commands {
             // With an approval, the operator takes responsibility for repeating unanswered requests.
             if matches!(command.order, Order::Approve { .. }) {
@@ -161,11 +182,11 @@ impl Auditor {
             let answers = report
                 .answers
                 .iter()
-                .filter(|it| it.id == command.id)
+                .filter(|answer| answer.id == command.id)
                 .count();
             // An explanation may wait for a survey.
             let may_wait =
-                matches!(command.order, Order::Explain { .. }) || decider.lease.is_none();
+                matches!(command.order, Order::Explain { .. }) || facts.decider.lease.is_none();
             let is_answered = answers == 1 || (answers == 0 && may_wait);
             self.require(is_answered, Rule::Journal, || {
                 format!("{answers} answers to {command:?}")
@@ -182,37 +203,45 @@ impl Auditor {
         facts: &Facts,
         now: UtcTime,
     ) {
-        let settled_at = UtcTime::from_unix_micros(now.unix_micros() + 1);
-        let mut cases = [(); 4].map(|()| (policy.clone(), facts.clone()));
-        cases[0].1.decider.lease = None;
-        // The core waits for a previous leader only for a limited time, in case the clock was set back.
-        let has_waited =
-            |it: &Lease| now.seconds_since(it.settled_at) > policy.longest_effect().as_secs_f64();
-        cases[1].1.decider.lease = facts.decider.lease.map(|lease| {
-            if has_waited(&lease) {
-                lease
-            } else {
-                Lease {
-                    settled_at,
-                    ..lease
-                }
+        let mut without_lease = facts.clone();
+        without_lease.decider.lease = None;
+
+        let mut unsettled = facts.clone();
+        if let Some(lease) = &mut unsettled.decider.lease {
+            // The core waits for a previous leader only for a limited time, in case the clock was set back.
+            let has_waited =
+                now.seconds_since(lease.settled_at) > policy.longest_effect().as_secs_f64();
+            if !has_waited {
+                lease.settled_at = UtcTime::from_unix_micros(now.unix_micros() + 1);
             }
-        });
-        cases[2].1.decider.is_stopped = true;
-        (cases[3].0.mode, cases[3].0.cluster_modes) = (Mode::Observe, BTreeMap::new());
+        }
+
+        let mut stopped = facts.clone();
+        stopped.decider.is_stopped = true;
+
+        let observing = Policy {
+            mode: Mode::Observe,
+            cluster_modes: BTreeMap::new(),
+            ..policy.clone()
+        };
+
+        let cases = [
+            (policy, &without_lease),
+            (policy, &unsettled),
+            (policy, &stopped),
+            (&observing, facts),
+        ];
         for (policy, facts) in cases {
-            let decision = step(&policy, state.clone(), &facts, now);
-            self.step(&policy, &facts, now, &decision.actions, &decision.report);
+            let decision = step(policy, state.clone(), facts, now);
+            self.step(policy, facts, now, &decision.actions, &decision.report);
         }
     }
 
     /// Checks an effect when the executor sends it.
     pub fn sending(&mut self, policy: &Policy, cloud: &Cloud, stored: &Stored, request: &Request) {
+        let record = stored.hosts.get(&request.host);
         if let Action::SetMaintenance { is_on } = request.action {
-            let is_recorded = stored
-                .hosts
-                .get(&request.host)
-                .is_some_and(|it| it.has_maintenance);
+            let is_recorded = record.is_some_and(|record| record.has_maintenance);
             self.require(is_recorded, Rule::Journal, || {
                 format!("{request:?} is not in the host's record")
             });
@@ -232,48 +261,40 @@ impl Auditor {
         if is_repair {
             return;
         }
-        if let (Action::Reboot { instance } | Action::Start { instance }, None) =
-            (&request.action, request.incident)
+        // The restart of a crashed guest is journalled in its host's record.
+        if let Action::Reboot { instance } | Action::Start { instance } = &request.action
+            && request.incident.is_none()
         {
-            let mut crashes = stored
-                .hosts
-                .get(&request.host)
-                .into_iter()
-                .flat_map(|it| &it.crashes);
+            let mut crashes = record.into_iter().flat_map(|record| &record.crashes);
             let is_recorded =
                 crashes.any(|crash| crash.instance == *instance && crash.is_restarted);
-            return self.require(is_recorded, Rule::Journal, || {
+            self.require(is_recorded, Rule::Journal, || {
                 format!("{request:?} is not in the host's record")
             });
+            return;
         }
         let incident = stored.incidents.get(&request.host);
-        let Some(incident) = incident.filter(|it| Some(it.id) == request.incident) else {
-            return self.require(false, Rule::Journal, || {
+        let Some(incident) = incident.filter(|incident| Some(incident.id) == request.incident)
+        else {
+            self.require(false, Rule::Journal, || {
                 format!("{request:?} has no stored incident")
             });
+            return;
         };
-        let is_recorded = match &request.action {
-            Action::PowerOff { level } => incident.levels_off.contains(level),
-            Action::Blocklist { addresses, .. } => {
-                let blocklist = incident.blocklist.as_ref();
-                blocklist.is_some_and(|it| it.addresses.is_superset(addresses))
-            }
-            Action::Disable { service, .. } | Action::Enable { service }
-                if *service != request.host =>
-            {
-                incident.reserves.iter().any(|it| it.host == *service)
-            }
-            Action::Disable { .. } => incident.has_disabled,
-            Action::ForceDown { is_down: true, .. } => incident.has_forced_down,
-            Action::Evacuate { instance, .. } | Action::Migrate { instance, .. } => {
-                let instance = incident.instances.get(instance);
-                instance.is_some_and(|it| it.state == InstanceState::Requested)
-            }
-            _ => true,
-        };
-        self.require(is_recorded, Rule::Journal, || {
+        self.require(is_recorded_in(incident, request), Rule::Journal, || {
             format!("{request:?} is not in the stored incident")
         });
+        self.check_effect(policy, cloud, incident, request);
+    }
+
+    /// Checks an effect of an incident against the true state of the cloud.
+    fn check_effect(
+        &mut self,
+        policy: &Policy,
+        cloud: &Cloud,
+        incident: &Incident,
+        request: &Request,
+    ) {
         match &request.action {
             Action::PowerOff { .. } if policy.mode_of(&incident.cluster) == Mode::Approve => {
                 let is_approved = incident.approval.is_some()
@@ -288,43 +309,24 @@ impl Auditor {
             | Action::RemoveLeftovers {
                 is_running: false, ..
             } => {
-                self.fenced(cloud, incident, request);
+                self.check_fenced(cloud, incident, request);
             }
             Action::Evacuate { instance, target } => {
-                self.fenced(cloud, incident, request);
-                self.evacuation(policy, cloud, instance, target.as_ref());
+                self.check_fenced(cloud, incident, request);
+                self.check_evacuation(policy, cloud, instance, target.as_ref());
             }
-            Action::Blocklist { addresses, .. } => self.blocklist(cloud, incident, addresses),
+            Action::Blocklist { addresses, .. } => self.check_blocklist(cloud, incident, addresses),
             Action::EvictCephClients { addresses } => {
-                self.fenced(cloud, incident, request);
-                let others = cloud.machines.iter().filter(|it| *it.0 != incident.host);
-                let victim = others
-                    .flat_map(|(_, it)| it.ips())
-                    .find(|it| addresses.contains(it));
+                self.check_fenced(cloud, incident, request);
+                let victim = addresses_of_others(cloud, &incident.host)
+                    .find(|address| addresses.contains(address));
                 self.require(victim.is_none(), Rule::Harm, || {
                     format!("the clients at {victim:?} are evicted")
                 });
             }
-            Action::Unblocklist { .. } => self.unblocklist(cloud, &request.host),
-            Action::SetMaintenance { is_on: true } => {
-                let machine = &cloud.machines[&request.host];
-                // An owner can also start a guest just after the maintenance, which the decider then ends.
-                let is_new = |id: &String| {
-                    cloud
-                        .nova
-                        .instances
-                        .get(id)
-                        .is_some_and(|it| it.owner.has_just_started(cloud.now))
-                };
-                let guest = machine
-                    .guests
-                    .keys()
-                    .find(|id| machine.may_run(id) && !is_new(id));
-                self.require(guest.is_none(), Rule::Harm, || {
-                    format!("{guest:?} is left on a host in maintenance")
-                });
-            }
-            Action::PowerOn { .. } => self.power_on(cloud, &request.host),
+            Action::Unblocklist { .. } => self.check_unblocklist(cloud, &request.host),
+            Action::SetMaintenance { is_on: true } => self.check_maintenance(cloud, &request.host),
+            Action::PowerOn { .. } => self.check_power_on(cloud, &request.host),
             _ => {}
         }
     }
@@ -335,18 +337,22 @@ impl Auditor {
         | Action::Start { instance }
         | Action::Reboot { instance } = &request.action
         {
+            let is_start = matches!(request.action, Action::Start { .. });
             let mut hosts = cloud.hosts_writing(instance);
             // Ignore a `Start` for a guest that already runs on its own host, because Nova refuses that request.
-            let home = cloud.nova.instances.get(instance).map(|it| it.host());
-            hosts.retain(|host| {
-                !matches!(request.action, Action::Start { .. }) || Some(*host) != home
-            });
+            if is_start {
+                let home = cloud.nova.host_of(instance);
+                hosts.retain(|host| Some(*host) != home);
+            }
             self.require(hosts.is_empty(), Rule::OneCopy, || {
                 format!("{request:?} while it runs on {hosts:?}")
             });
-            let server = cloud.nova.instances.get(instance).map(|it| &it.server);
-            let needs_cinder = server.is_some_and(|it| !it.volumes.is_empty())
-                && !matches!(request.action, Action::Start { .. });
+            let has_volumes = cloud
+                .nova
+                .instances
+                .get(instance)
+                .is_some_and(|instance| !instance.server.volumes.is_empty());
+            let needs_cinder = has_volumes && !is_start;
             let is_refused = cloud
                 .faults
                 .has_any(&[CloudFault::CinderDenies, CloudFault::CinderDown]);
@@ -368,51 +374,42 @@ impl Auditor {
 
     /// Checks a power-off request when it reaches its fence device.
     pub fn switching_off(&mut self, cloud: &Cloud, stored: &Stored, request: &Request) {
-        let (Action::PowerOff { level }, host) = (&request.action, &request.host) else {
+        let Action::PowerOff { level } = &request.action else {
             return;
         };
-        let (machine, incident) = (&cloud.machines[host], stored.incidents.get(host));
-        let is_evacuated = |id: &String| {
-            let mut rows = cloud.nova.migrations.iter();
-            rows.any(|row| {
-                let is_pending = is_open(row) || row.status == "done";
-                row.instance == *id
-                    && row.source.as_ref() == Some(host)
-                    && row.kind == "evacuation"
-                    && is_pending
-            })
-        };
-        // A fenced host can execute a queued start after nova-compute has completed the evacuation's record.
-        let service = cloud.nova.services.get(host);
-        let is_forced_down = service.is_some_and(|service| service.is_forced_down);
-        let is_stray = |id: &String| {
-            let home = cloud.nova.instances.get(id).map(|instance| instance.host());
-            let is_harmful = is_forced_down || cloud.hosts_running(id).len() > 1;
-            machine.may_run(id) && home.is_some_and(|home| home != host) && is_harmful
-        };
-        let is_approved = |it: &Incident| it.approval.is_some() && it.fenced_at.is_none();
+        let host = &request.host;
+        let machine = &cloud.machines[host];
         let worked_for = cloud.now - machine.troubled_at;
-        let is_allowed = worked_for < HEALTHY_AFTER
-            || machine.is_lost_and_idle()
-            || machine.power_at(level).is_none()
-            || cloud.is_blocklisted(host)
-            || machine.guests.keys().any(is_evacuated)
-            || machine.guests.keys().any(is_stray)
-            || incident.is_some_and(|it| it.drill.is_some() || is_approved(it));
-        self.require(is_allowed, Rule::Healthy, || {
+        let is_unhealthy =
+            worked_for < HEALTHY_AFTER || machine.is_lost_and_idle() || cloud.is_blocklisted(host);
+        // A request that cannot reach its device does no harm.
+        if is_unhealthy || machine.power_at(level).is_none() {
+            return;
+        }
+        let holds_foreign_guest = machine
+            .guests
+            .keys()
+            .any(|id| is_evacuated_from(cloud, host, id) || is_harmful_stray(cloud, host, id));
+        let is_ordered = stored.incidents.get(host).is_some_and(|incident| {
+            let is_approved = incident.approval.is_some() && incident.fenced_at.is_none();
+            incident.drill.is_some() || is_approved
+        });
+        self.require(holds_foreign_guest || is_ordered, Rule::Healthy, || {
             format!("{host} is powered off after it has worked for {worked_for} s")
         });
     }
 
     /// Records the true result of an action, whether or not the decider receives it.
     pub fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
-        if let (Action::Evacuate { instance, .. }, Err(failure)) = (&request.action, result)
+        if let Action::Evacuate { instance, .. } = &request.action
+            && let Err(failure) = result
             && failure.kind != FailureKind::Unknown
         {
             self.requested.remove(instance);
         }
     }
 
+    /// Checks that no disk is damaged, and that none has two writers.
     pub fn cloud(&mut self, cloud: &Cloud) {
         let damaged = &cloud.nova.damaged;
         self.require(damaged.is_empty(), Rule::Harm, || {
@@ -428,14 +425,34 @@ impl Auditor {
         }
     }
 
-    fn fenced(&mut self, cloud: &Cloud, incident: &Incident, request: &Request) {
+    fn check_maintenance(&mut self, cloud: &Cloud, host: &str) {
+        let machine = &cloud.machines[host];
+        // An owner can also start a guest just after the maintenance, which the decider then ends.
+        let is_new = |id: &String| {
+            let instance = cloud.nova.instances.get(id);
+            instance.is_some_and(|instance| instance.owner.has_just_started(cloud.now))
+        };
+        let guest = machine
+            .guests
+            .keys()
+            .find(|id| machine.may_run(id) && !is_new(id));
+        self.require(guest.is_none(), Rule::Harm, || {
+            format!("{guest:?} is left on a host in maintenance")
+        });
+    }
+
+    fn check_fenced(&mut self, cloud: &Cloud, incident: &Incident, request: &Request) {
         let machine = &cloud.machines[&incident.host];
-        let delay = SLOW_BMC * Seconds::from(machine.faults.has(HostFault::BmcSlow));
+        let delay = if machine.faults.has(HostFault::BmcSlow) {
+            SLOW_BMC
+        } else {
+            0
+        };
         let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
             None => false,
             // Without a fence device, the decider cannot detect that power has returned until the host responds. So
             // require only that no guest runs.
-            Some(FencedBy::Operator(_)) => !machine.guests.keys().any(|id| machine.may_run(id)),
+            Some(FencedBy::Operator(_)) => !machine.runs_a_guest(),
             Some(FencedBy::Storage(_)) => cloud.is_blocklisted(&incident.host),
             Some(FencedBy::Level(_)) => machine
                 .was_off_at
@@ -449,59 +466,49 @@ impl Auditor {
         });
     }
 
-    fn blocklist(&mut self, cloud: &Cloud, incident: &Incident, addresses: &BTreeSet<IpAddr>) {
-        let others = cloud.machines.iter().filter(|it| *it.0 != incident.host);
-        let servers = &daemons() | &cloud.addresses(|it| it.metadata_server_heard_at.is_some());
-        let mut foreign = others.flat_map(|(_, it)| it.ips()).chain(servers);
+    fn check_blocklist(
+        &mut self,
+        cloud: &Cloud,
+        incident: &Incident,
+        addresses: &BTreeSet<IpAddr>,
+    ) {
+        let host = &incident.host;
+        let metadata_servers =
+            cloud.addresses(|machine| machine.metadata_server_heard_at.is_some());
+        let servers = &daemons() | &metadata_servers;
+        let mut foreign = addresses_of_others(cloud, host).chain(servers);
         let victim = foreign.find(|address| addresses.contains(address));
         self.require(victim.is_none(), Rule::Harm, || {
             format!("{victim:?} is blocklisted")
         });
-        let machine = &cloud.machines[&incident.host];
-        if incident.fenced_at.is_none() && incident.approval.is_none() && incident.drill.is_none() {
-            let worked_for = cloud.now - machine.troubled_at;
+        let machine = &cloud.machines[host];
+        let worked_for = cloud.now - machine.troubled_at;
+        let is_first_fence = incident.fenced_at.is_none();
+        if is_first_fence && incident.approval.is_none() && incident.drill.is_none() {
             let is_duplicated = machine.guests.keys().any(|id| self.duplicated.contains(id));
-            self.require(
-                worked_for < HEALTHY_AFTER || is_duplicated || machine.is_lost_and_idle(),
-                Rule::Healthy,
-                || {
-                    format!(
-                        "{} is blocklisted after it has worked for {worked_for} s",
-                        incident.host
-                    )
-                },
-            );
+            let is_allowed =
+                worked_for < HEALTHY_AFTER || is_duplicated || machine.is_lost_and_idle();
+            self.require(is_allowed, Rule::Healthy, || {
+                format!("{host} is blocklisted after it has worked for {worked_for} s")
+            });
         }
-        let is_serving = machine.faults.has(HostFault::OsdStaysUp)
-            || cloud.now - machine.troubled_at > OSD_GRACE;
-        let is_first = incident.fenced_at.is_none() && machine.ceph_heard_at.is_some();
-        self.require(!(is_first && is_serving), Rule::Harm, || {
-            format!("{} is blocklisted while its OSD is up", incident.host)
+
+        let is_osd_up = machine.ceph_heard_at.is_some()
+            && (machine.faults.has(HostFault::OsdStaysUp) || worked_for > OSD_GRACE);
+        self.require(!(is_first_fence && is_osd_up), Rule::Harm, || {
+            format!("{host} is blocklisted while its OSD is up")
         });
         self.blocklisted_in
-            .entry(incident.host.clone())
+            .entry(host.clone())
             .or_insert(machine.boots);
     }
 
-    fn unblocklist(&mut self, cloud: &Cloud, host: &str) {
+    fn check_unblocklist(&mut self, cloud: &Cloud, host: &str) {
         let machine = &cloud.machines[host];
-        let has_left = |id: &&String| {
-            cloud
-                .nova
-                .instances
-                .get(*id)
-                .is_some_and(|it| it.host() != host)
-        };
+        let has_left = |id: &&String| cloud.nova.host_of(id).is_some_and(|home| home != host);
         // A stopped domain that awaits no clean-up after an evacuation is as harmless as it was before the fence.
         let may_run = |id: &&String| {
-            machine.may_run(id)
-                || machine.starts_on_boot(id)
-                || cloud.nova.migrations.iter().any(|it| {
-                    it.instance == **id
-                        && it.kind == "evacuation"
-                        && (is_open(it) || it.status == "done")
-                        && it.source.as_deref() == Some(host)
-                })
+            machine.may_run(id) || machine.starts_on_boot(id) || is_evacuated_from(cloud, host, id)
         };
         let leftover = machine.guests.keys().filter(has_left).find(may_run);
         let has_rebooted = self.blocklisted_in.get(host) < Some(&machine.boots);
@@ -513,7 +520,13 @@ impl Auditor {
         });
     }
 
-    fn evacuation(&mut self, policy: &Policy, cloud: &Cloud, id: &String, target: Option<&String>) {
+    fn check_evacuation(
+        &mut self,
+        policy: &Policy,
+        cloud: &Cloud,
+        id: &String,
+        target: Option<&String>,
+    ) {
         let rows = &cloud.nova.migrations;
         let earlier = self
             .requested
@@ -541,23 +554,24 @@ impl Auditor {
         }
     }
 
-    fn power_on(&mut self, cloud: &Cloud, host: &str) {
-        let rows = cloud.nova.migrations.iter();
-        let rows =
-            rows.filter(|row| row.source.as_deref() == Some(host) && row.kind == "evacuation");
-        let newest = BTreeMap::from_iter(rows.map(|row| (&row.instance, row)));
+    fn check_power_on(&mut self, cloud: &Cloud, host: &str) {
+        // A later row replaces an earlier one of the same instance.
+        let newest: BTreeMap<&String, &Migration> = cloud
+            .nova
+            .migrations
+            .iter()
+            .filter(|row| row.source.as_deref() == Some(host) && row.kind == "evacuation")
+            .map(|row| (&row.instance, row))
+            .collect();
         for (id, row) in newest {
-            let is_here = cloud
-                .nova
-                .instances
-                .get(id)
-                .is_some_and(|it| it.host() == host);
+            let is_here = cloud.nova.host_of(id) == Some(host);
             let destination = row.destination.as_deref();
             let has_copy = destination.is_some_and(|name| cloud.hosts_running(id).contains(&name));
             // A later move from another host has a record of its own, which this host leaves alone.
-            let is_at_risk = cloud.nova.is_moving(id) && (is_here || is_open(row))
-                || is_here && (is_open(row) || row.status == "failed" && has_copy);
-            self.require(!is_at_risk, Rule::PowerOn, || {
+            let is_leaving = cloud.nova.is_moving(id) && (is_here || is_open(row));
+            let has_left_a_copy = row.status == "failed" && has_copy;
+            let is_unfinished = is_here && (is_open(row) || has_left_a_copy);
+            self.require(!is_leaving && !is_unfinished, Rule::PowerOn, || {
                 format!("{host} is powered on with {row:?}")
             });
         }
@@ -566,4 +580,59 @@ impl Auditor {
 
 pub fn effects(actions: &[Request]) -> impl Iterator<Item = &Request> {
     actions.iter().filter(|request| request.action.is_effect())
+}
+
+/// Whether the stored incident shows that this effect may have been sent.
+fn is_recorded_in(incident: &Incident, request: &Request) -> bool {
+    match &request.action {
+        Action::PowerOff { level } => incident.levels_off.contains(level),
+        Action::Blocklist { addresses, .. } => {
+            let blocklist = incident.blocklist.as_ref();
+            blocklist.is_some_and(|blocklist| blocklist.addresses.is_superset(addresses))
+        }
+        Action::Disable { service, .. } | Action::Enable { service }
+            if *service != request.host =>
+        {
+            incident
+                .reserves
+                .iter()
+                .any(|reserve| reserve.host == *service)
+        }
+        Action::Disable { .. } => incident.has_disabled,
+        Action::ForceDown { is_down: true, .. } => incident.has_forced_down,
+        Action::Evacuate { instance, .. } | Action::Migrate { instance, .. } => {
+            let instance = incident.instances.get(instance);
+            instance.is_some_and(|instance| instance.state == InstanceState::Requested)
+        }
+        _ => true,
+    }
+}
+
+/// Whether the instance has an evacuation from this host that is open, or that the host has yet to clean up after.
+fn is_evacuated_from(cloud: &Cloud, host: &str, id: &str) -> bool {
+    cloud
+        .nova
+        .migrations
+        .iter()
+        .filter(|row| row.instance == id && row.kind == "evacuation")
+        .filter(|row| row.source.as_deref() == Some(host))
+        .any(|row| is_open(row) || row.status == "done")
+}
+
+/// Whether the host runs a guest that Nova records elsewhere, and either is forced down or runs a second copy.
+fn is_harmful_stray(cloud: &Cloud, host: &str, id: &str) -> bool {
+    let has_left = cloud.nova.host_of(id).is_some_and(|home| home != host);
+    // A fenced host can execute a queued start after nova-compute has completed the evacuation's record.
+    let service = cloud.nova.services.get(host);
+    let is_forced_down = service.is_some_and(|service| service.is_forced_down);
+    let is_harmful = is_forced_down || cloud.hosts_running(id).len() > 1;
+    cloud.machines[host].may_run(id) && has_left && is_harmful
+}
+
+fn addresses_of_others(cloud: &Cloud, host: &str) -> impl Iterator<Item = IpAddr> {
+    cloud
+        .machines
+        .iter()
+        .filter(move |(name, _)| *name != host)
+        .flat_map(|(_, machine)| machine.ips())
 }

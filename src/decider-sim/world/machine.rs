@@ -116,7 +116,11 @@ impl Machine {
     }
 
     pub fn new(index: u32, is_compute: bool, now: Seconds) -> Self {
-        let levels = is_compute.then(|| "bmc".to_owned());
+        let levels = if is_compute {
+            vec!["bmc".to_owned()]
+        } else {
+            Vec::new()
+        };
         Machine {
             index,
             cluster: String::new(),
@@ -127,7 +131,7 @@ impl Machine {
             roles: Vec::new(),
             addresses: vec![format!("10.0.{}.{}/16", index / 250, index % 250 + 1)],
             devices: Devices {
-                levels: Vec::from_iter(levels),
+                levels,
                 external: Vec::new(),
                 has_kdump: false,
                 has_ceph: false,
@@ -169,8 +173,9 @@ impl Machine {
     }
 
     pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
-        let addresses = self.addresses.iter();
-        addresses.map(|it| it.split('/').next().unwrap().parse().unwrap())
+        self.addresses
+            .iter()
+            .map(|address| address.split('/').next().unwrap().parse().unwrap())
     }
 
     /// The system UUID that a fence level reports.
@@ -215,10 +220,26 @@ impl Machine {
         self.is_connected() && !self.faults.has(NovaComputeStopped)
     }
 
+    /// Whether nova-compute has finished starting, and serves its queue.
+    pub(super) fn takes_requests(&self) -> bool {
+        self.reaches_nova() && !self.is_nova_compute_starting
+    }
+
+    /// Whether [`Machine::may_run`] holds for any instance.
+    pub(crate) fn runs_a_guest(&self) -> bool {
+        self.guests.keys().any(|id| self.may_run(id))
+    }
+
+    /// Whether any domain is not stopped, including that of an incoming migration.
+    pub(super) fn has_active_domain(&self) -> bool {
+        self.guests
+            .values()
+            .any(|state| *state != GuestState::Stopped)
+    }
+
     /// Whether the host serves nobody: neither the collector nor Nova hears from it, and it runs no guest.
     pub fn is_lost_and_idle(&self) -> bool {
-        let runs_a_guest = self.guests.keys().any(|id| self.may_run(id));
-        !self.sends_readings() && !self.reaches_nova() && !runs_a_guest
+        !self.sends_readings() && !self.reaches_nova() && !self.runs_a_guest()
     }
 
     /// Whether pings pass on the management network and on the storage network.
@@ -284,16 +305,15 @@ impl Machine {
         if !self.is_working() || self.storage_probes.loses_a_service() {
             self.troubled_at = now;
         }
-        if self.is_working() || self.faults.has(OsdStaysUp) {
-            self.ceph_heard_at = self.ceph_heard_at.map(|_| now);
+        let reaches_ceph = self.is_working() || self.faults.has(OsdStaysUp);
+        if self.ceph_heard_at.is_some() && reaches_ceph {
+            self.ceph_heard_at = Some(now);
         }
         if self.is_working() {
-            self.metadata_server_heard_at = self.metadata_server_heard_at.map(|_| now);
-            self.client_heard_at = self
-                .guests
-                .values()
-                .any(|it| *it != GuestState::Stopped)
-                .then_some(now);
+            if self.metadata_server_heard_at.is_some() {
+                self.metadata_server_heard_at = Some(now);
+            }
+            self.client_heard_at = self.has_active_domain().then_some(now);
         }
         self.crashed
             .retain(|id, _| self.guests.get(id) == Some(&GuestState::Stopped));
@@ -304,18 +324,7 @@ impl Machine {
                 self.run = Run::Booting { until };
             }
             Run::Booting { until } if now >= until && !self.faults.has(FailsToBoot) => {
-                self.run = Run::Up { since: now };
-                self.boots += 1;
-                self.announced = None;
-                self.is_nova_compute_starting = true;
-                self.faults.clear(&[AgentStopped]);
-                if self.faults.has(GuestsStartOnBoot) {
-                    for (id, state) in &mut self.guests {
-                        if !self.without_autostart.contains(id) {
-                            *state = GuestState::Running;
-                        }
-                    }
-                }
+                self.finish_boot(now);
                 return true;
             }
             _ => {}
@@ -323,13 +332,35 @@ impl Machine {
         false
     }
 
+    fn finish_boot(&mut self, now: Seconds) {
+        self.run = Run::Up { since: now };
+        self.boots += 1;
+        self.announced = None;
+        self.is_nova_compute_starting = true;
+        self.faults.clear(&[AgentStopped]);
+        if self.faults.has(GuestsStartOnBoot) {
+            for (id, state) in &mut self.guests {
+                if !self.without_autostart.contains(id) {
+                    *state = GuestState::Running;
+                }
+            }
+        }
+    }
+
     /// Returns the power state that a fence level reports; None if the level cannot be reached.
     pub fn power_at(&self, level: &str) -> Option<Power> {
-        let is_off = if level != "bmc" {
-            (!self.faults.has(PduDead)).then_some(self.is_outlet_off)?
-        } else if !self.has_mains() || self.faults.has_any(&[BmcDead, BmcHangs]) {
+        let is_reachable = if level == "bmc" {
+            self.has_mains() && !self.faults.has_any(&[BmcDead, BmcHangs])
+        } else {
+            !self.faults.has(PduDead)
+        };
+        if !is_reachable {
             return None;
+        }
+        let is_off = if level != "bmc" {
+            self.is_outlet_off
         } else if self.faults.has_any(&[BmcLies, BmcMiswired]) {
+            // Such a BMC reports its last command, regardless of the host.
             self.was_switched_off
         } else {
             self.run == Run::Off || self.faults.has(BmcAlwaysReportsOff) || self.glitch_left > 0
@@ -354,14 +385,17 @@ impl Machine {
     pub fn switch(&mut self, level: &str, power: Power, now: Seconds) {
         let is_off = power == Power::Off;
         if level != "bmc" {
-            return self.change_mains(now, |machine| machine.is_outlet_off = is_off);
+            self.change_mains(now, |machine| machine.is_outlet_off = is_off);
+            return;
         }
         self.was_switched_off = is_off;
         if is_off && self.faults.has(BmcGlitches) {
             self.glitch_left = 2;
         }
+        if !self.obeys(level) {
+            return;
+        }
         match power {
-            _ if !self.obeys(level) => {}
             Power::Off => self.halt(Run::Off),
             Power::On => self.power_on(now),
         }

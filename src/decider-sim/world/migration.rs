@@ -1,6 +1,6 @@
 //! Models Nova's live and cold migrations, including what the real cloud does when one of their hosts dies.
 
-use ha_decider_core::{Failure, GuestState};
+use ha_decider_core::{Failure, GuestState, Migration};
 
 use super::faults::InstanceFault;
 use super::nova::{Nova, not_found, refused};
@@ -56,18 +56,17 @@ impl Nova {
         machines: &Machines,
         confirms_itself: bool,
     ) {
-        let (now, instance) = (self.now, self.instances.get_mut(id).unwrap());
+        let now = self.now;
+        let instance = self.instances.get_mut(id).unwrap();
         let boots = machines[instance.host()].boots;
-        (instance.server.task_state, instance.target) = (Some("migrating".to_owned()), target);
-        self.add_migration(
-            id,
-            if is_live {
-                "live-migration"
-            } else {
-                "migration"
-            },
-            "queued",
-        );
+        instance.server.task_state = Some("migrating".to_owned());
+        instance.target = target;
+        let kind = if is_live {
+            "live-migration"
+        } else {
+            "migration"
+        };
+        self.add_migration(id, kind, "queued");
         self.transfers.push(Transfer {
             row: self.migrations.len() - 1,
             began_at: now,
@@ -78,17 +77,19 @@ impl Nova {
     }
 
     pub fn confirm(&mut self, id: &str) -> Result<(), Failure> {
-        let mut rows = self.migrations.iter_mut();
-        let row = rows.rfind(|it| it.instance == id && it.status == "finished");
-        row.ok_or_else(|| refused("409 Instance has not been resized".to_owned()))?
-            .status = "confirmed".to_owned();
+        let row = self
+            .migrations
+            .iter_mut()
+            .rfind(|row| row.instance == id && row.status == "finished")
+            .ok_or_else(|| refused("409 Instance has not been resized".to_owned()))?;
+        row.status = "confirmed".to_owned();
         self.instances.get_mut(id).unwrap().server.vm_state = "stopped".to_owned();
         Ok(())
     }
 
     pub(super) fn advance_transfers(&mut self, machines: &mut Machines, now: Seconds) {
         let mut transfers = std::mem::take(&mut self.transfers);
-        transfers.retain_mut(|it| self.advance_transfer(it, machines, now));
+        transfers.retain_mut(|transfer| self.advance_transfer(transfer, machines, now));
         self.transfers = transfers;
     }
 
@@ -100,68 +101,41 @@ impl Nova {
         now: Seconds,
     ) -> bool {
         let row = self.migrations[transfer.row].clone();
-        let (id, source) = (&row.instance, row.source.as_ref().unwrap());
-        let has_source =
-            machines[source].reaches_nova() && machines[source].boots == transfer.boots;
-        let is_live = row.kind == "live-migration";
-        let has = |fault| {
-            self.instances
-                .get(id)
-                .is_some_and(|it| it.faults.has(fault))
-        };
-        let is_broken = is_live && has(InstanceFault::MigrationBreaks);
+        let id = &row.instance;
+        let source = &machines[row.source.as_ref().unwrap()];
+        // A source that has rebooted has forgotten the migration.
+        let has_source = source.reaches_nova() && source.boots == transfer.boots;
+        let is_live = is_live_migration(&row);
+        let instance = self.instances.get(id);
+        let has = |fault| instance.is_some_and(|instance| instance.faults.has(fault));
         if has(InstanceFault::MigrationAborted) {
             self.migrations[transfer.row].status = "cancelled".to_owned();
             return false;
         }
         let Some(target) = &row.destination else {
-            let instance = self.instances.get(id);
-            let target = instance
-                .and_then(|instance| self.schedule(source, instance.target.as_ref(), machines));
-            let Some(target) =
-                target.filter(|it| has_source && it != source && machines[it].reaches_nova())
-            else {
+            if !has_source {
                 return self.end_transfer(transfer, "error", None);
-            };
-            let machine = machines.get_mut(&target).unwrap();
-            if is_live {
-                machine.guests.insert(id.clone(), GuestState::Paused);
-                machine.incoming.insert(id.clone());
             }
-            let row = &mut self.migrations[transfer.row];
-            (row.status, row.destination) = ("running".to_owned(), Some(target));
-            return true;
+            return self.begin_copy(transfer, &row, machines);
         };
+
         let has_target =
             machines[target].reaches_nova() && (!is_live || machines[target].incoming.contains(id));
-        let instance = self.instances.get(id);
-        let has_died = is_live && has_source && !machines[source].may_run(id);
-        let is_failing = is_broken
-            || has_died
-            || instance.is_none_or(|it| it.faults.has(InstanceFault::FailsEarly));
+        let is_broken = is_live && has(InstanceFault::MigrationBreaks);
+        let has_died = is_live && has_source && !source.may_run(id);
+        let fails_early = instance.is_none() || has(InstanceFault::FailsEarly);
+        let is_failing = is_broken || has_died || fails_early;
         if has_source && has_target && !is_failing {
             transfer.connected_at = now;
             if now - transfer.began_at < COPY_TIME {
                 return true;
             }
-            let state = machines.get_mut(source).unwrap().guests.remove(id);
-            let machine = machines.get_mut(target).unwrap();
-            machine.incoming.remove(id);
-            machine.guests.extend(state.map(|it| (id.clone(), it)));
-            let instance = self.instances.get_mut(id).unwrap();
-            instance.server.host = Some(target.clone());
-            instance.records.move_to(target);
-            return if is_live {
-                self.end_transfer(transfer, "completed", None)
-            } else if transfer.confirms_itself {
-                self.end_transfer(transfer, "confirmed", None)
-            } else {
-                self.end_transfer(transfer, "finished", Some("resized"))
-            };
+            return self.finish_copy(transfer, &row, machines);
         }
         if !is_failing && now - transfer.connected_at < KEEPALIVE {
             return true;
         }
+        // The migration has failed, so the target discards its incomplete guest.
         let machine = machines.get_mut(target).unwrap();
         if machine.incoming.remove(id) {
             machine.guests.remove(id);
@@ -179,20 +153,80 @@ impl Nova {
         }
     }
 
+    /// Has the scheduler choose a target, and starts the copy. Returns whether the migration goes on.
+    fn begin_copy(
+        &mut self,
+        transfer: &Transfer,
+        row: &Migration,
+        machines: &mut Machines,
+    ) -> bool {
+        let id = &row.instance;
+        let source = row.source.as_ref().unwrap();
+        let target = self
+            .instances
+            .get(id)
+            .and_then(|instance| self.schedule(source, instance.target.as_ref(), machines))
+            .filter(|target| target != source && machines[target].reaches_nova());
+        let Some(target) = target else {
+            return self.end_transfer(transfer, "error", None);
+        };
+        if is_live_migration(row) {
+            let machine = machines.get_mut(&target).unwrap();
+            machine.guests.insert(id.clone(), GuestState::Paused);
+            machine.incoming.insert(id.clone());
+        }
+        let stored_row = &mut self.migrations[transfer.row];
+        stored_row.status = "running".to_owned();
+        stored_row.destination = Some(target);
+        true
+    }
+
+    /// Moves the guest and its records to the target. Returns false, since the migration is over.
+    fn finish_copy(
+        &mut self,
+        transfer: &Transfer,
+        row: &Migration,
+        machines: &mut Machines,
+    ) -> bool {
+        let id = &row.instance;
+        let source = row.source.as_ref().unwrap();
+        let target = row.destination.as_ref().unwrap();
+        let state = machines.get_mut(source).unwrap().guests.remove(id);
+        let machine = machines.get_mut(target).unwrap();
+        machine.incoming.remove(id);
+        if let Some(state) = state {
+            machine.guests.insert(id.clone(), state);
+        }
+        let instance = self.instances.get_mut(id).unwrap();
+        instance.server.host = Some(target.clone());
+        instance.records.move_to(target);
+        if is_live_migration(row) {
+            self.end_transfer(transfer, "completed", None)
+        } else if transfer.confirms_itself {
+            self.end_transfer(transfer, "confirmed", None)
+        } else {
+            self.end_transfer(transfer, "finished", Some("resized"))
+        }
+    }
+
+    /// Records the final status. Returns false, since the migration is over.
     fn end_transfer(&mut self, transfer: &Transfer, status: &str, vm_state: Option<&str>) -> bool {
         let row = &mut self.migrations[transfer.row];
         row.status = status.to_owned();
         row.updated_at = Some(utc(self.now));
+        // Another request may have replaced the task meanwhile. The instance's state is then left to that request.
         if let Some(instance) = self.instances.get_mut(&row.instance)
-            && instance
-                .server
-                .task_state
-                .take_if(|it| it == "migrating")
-                .is_some()
-            && let Some(state) = vm_state
+            && instance.has_task("migrating")
         {
-            instance.server.vm_state = state.to_owned();
+            instance.server.task_state = None;
+            if let Some(state) = vm_state {
+                instance.server.vm_state = state.to_owned();
+            }
         }
         false
     }
+}
+
+fn is_live_migration(row: &Migration) -> bool {
+    row.kind == "live-migration"
 }

@@ -109,7 +109,9 @@ impl World {
             timeline: BTreeMap::new(),
             is_thorough: true,
         };
-        lines.into_iter().for_each(|line| world.run_line(line));
+        for line in lines {
+            world.run_line(line);
+        }
         world.run_until(-1, trace);
         world
     }
@@ -158,7 +160,9 @@ impl World {
     pub fn skip(&mut self, by: Seconds) {
         self.cloud.advance(by);
         self.database.expires_at += by;
-        self.daemons.iter_mut().for_each(|daemon| daemon.skip(by));
+        for daemon in &mut self.daemons {
+            daemon.skip(by);
+        }
     }
 
     /// The index of the daemon that holds the lease.
@@ -171,10 +175,10 @@ impl World {
     /// is stalled.
     pub fn pending(&self) -> Option<&Pending> {
         let leader = &self.daemons[self.leader()?];
-        leader
-            .pending
-            .as_ref()
-            .filter(|_| self.now() >= leader.idle_until)
+        if self.now() < leader.idle_until {
+            return None;
+        }
+        leader.pending.as_ref()
     }
 
     /// Advances the cloud by a second, and lets every decider take a step.
@@ -205,7 +209,9 @@ impl World {
         for host in &booted {
             trace.note(now, &format!("{host} has booted"));
         }
-        while let Some(due) = self.timeline.first_entry().filter(|it| *it.key() <= now) {
+        while let Some(due) = self.timeline.first_entry()
+            && *due.key() <= now
+        {
             for line in due.remove() {
                 trace.note(now, &line);
                 self.run_line(&line);
@@ -219,12 +225,12 @@ impl World {
         let now = self.now();
         self.advance_calls();
         self.cloud.collect();
-        let may_overlap = std::mem::take(&mut self.cloud.nova.has_launched_late)
-            || self.cloud.nova.has_just_launched()
-            || !self.cloud.nova.is_idle()
-            || !self.cloud.nova.damaged.is_empty()
-            || self.cloud.has_blocklisted;
-        if has_booted || may_overlap {
+        // The audit visits every guest, so it runs only in seconds in which it could find something.
+        let has_launched_late = std::mem::take(&mut self.cloud.nova.has_launched_late);
+        let nova = &self.cloud.nova;
+        let has_new_guest = has_booted || has_launched_late || nova.has_just_launched();
+        let is_at_risk = !nova.is_idle() || !nova.damaged.is_empty() || self.cloud.has_blocklisted;
+        if has_new_guest || is_at_risk {
             self.auditor.cloud(&self.cloud);
         }
         for index in 0..self.daemons.len() {
@@ -248,18 +254,20 @@ impl World {
             let has_failed = has_writes && self.cloud.faults.has(CloudFault::CommitsFail);
             if has_failed && daemon.token == Some(self.database.token) {
                 trace.note(self.cloud.now, "a commit fails");
-                (daemon.token, self.database.expires_at) = (None, self.cloud.now);
+                daemon.token = None;
+                self.database.expires_at = self.cloud.now;
             }
             if daemon.token != Some(self.database.token) {
                 daemon.token = None;
                 if daemon.state.is_some() {
                     daemon.discard();
                 }
-            } else if let Some(report) = daemon.pending.as_mut().and_then(|it| it.report.take()) {
-                let hosts = report.powered_off.iter();
-                daemon
-                    .powered_off
-                    .extend(hosts.map(|host| (host.clone(), self.cloud.now)));
+            } else if let Some(pending) = &mut daemon.pending
+                && let Some(report) = pending.report.take()
+            {
+                for host in &report.powered_off {
+                    daemon.powered_off.insert(host.clone(), self.cloud.now);
+                }
                 self.store(report, trace);
             }
         }
@@ -269,8 +277,13 @@ impl World {
     pub fn act(&mut self, trace: &mut Trace) {
         let now = self.now();
         for (index, daemon) in self.daemons.iter_mut().enumerate() {
-            let pending = daemon.pending.take_if(|_| now >= daemon.idle_until);
-            for request in pending.into_iter().flat_map(|pending| pending.actions) {
+            if now < daemon.idle_until {
+                continue;
+            }
+            let Some(pending) = daemon.pending.take() else {
+                continue;
+            };
+            for request in pending.actions {
                 let mut result = None;
                 if request.action.is_effect() && !self.database.is_held_by(daemon.token, now) {
                     result = Some(Err(failure(FailureKind::NotSent, "the lease has expired")));
@@ -278,7 +291,8 @@ impl World {
                     trace.action(now, &request);
                 }
                 if request.action == Action::HandOver {
-                    (daemon.token, daemon.abstains_until) = (None, now + 3 * LEASE_TIME);
+                    daemon.token = None;
+                    daemon.abstains_until = now + 3 * LEASE_TIME;
                     self.database.expires_at = now;
                 } else if request.action.is_effect() && result.is_none() {
                     self.auditor.sending(
@@ -302,13 +316,11 @@ impl World {
 
     fn step_daemon(&mut self, index: usize, trace: &mut Trace, step: Step<'_>) {
         let now = self.now();
-        let others = self
+        let standbys = self
             .daemons
             .iter()
             .enumerate()
-            .filter(|(other, _)| *other != index);
-        let standbys = others.filter(|(_, daemon)| daemon.is_working(&self.cloud));
-        let standbys = standbys
+            .filter(|(other, daemon)| *other != index && daemon.is_working(&self.cloud))
             .map(|(_, daemon)| daemon.host().to_owned())
             .collect();
         let daemon = &mut self.daemons[index];
@@ -325,7 +337,7 @@ impl World {
         let clock = utc(now + self.cloud.collector.clock_offset);
         let restore = || State::restore(through_json(&self.database.stored));
         let state = daemon.state.take().unwrap_or_else(restore);
-        let before = self.is_thorough.then(|| state.clone());
+        let state_before = self.is_thorough.then(|| state.clone());
         let mut decision = step(&self.policy, state, &daemon.facts, clock);
         self.auditor.step(
             &self.policy,
@@ -334,7 +346,9 @@ impl World {
             &decision.actions,
             &decision.report,
         );
-        if let (Some(state), Some(_)) = (before, effects(&decision.actions).next()) {
+        if let Some(state) = state_before
+            && effects(&decision.actions).next().is_some()
+        {
             self.auditor
                 .without_permission(&self.policy, &state, &daemon.facts, clock);
         }
@@ -348,7 +362,8 @@ impl World {
     }
 
     fn store(&mut self, report: Report, trace: &mut Trace) {
-        let (now, database) = (self.cloud.now, &mut self.database);
+        let now = self.now();
+        let database = &mut self.database;
         for event in &report.events {
             trace.event(now, event);
         }
@@ -367,6 +382,7 @@ impl World {
         }
     }
 
+    /// Performs the calls that are due, and delivers the replies that are due.
     fn advance_calls(&mut self) {
         let now = self.now();
         for mut call in std::mem::take(&mut self.calls) {
@@ -379,21 +395,26 @@ impl World {
                         .perform(&self.policy, &call.request, now - call.sent_at)
                 {
                     self.auditor.performed(&call.request, &result);
-                    (call.result, call.due_at) = (Some(result), now + delay + call.reply_delay);
+                    call.result = Some(result);
+                    call.due_at = now + delay + call.reply_delay;
                 }
             }
-            let Some(result) = call.result.take_if(|_| call.due_at <= now) else {
-                self.calls.push(call);
-                continue;
+            let result = match call.result {
+                Some(result) if call.due_at <= now => result,
+                _ => {
+                    self.calls.push(call);
+                    continue;
+                }
             };
             if let Some((index, generation)) = call.sender
                 && self.daemons[index].generation == generation
             {
                 let id = call.request.id;
                 self.daemons[index].facts.replies.push(Reply { id, result });
-            } else if let (Action::Evacuate { instance, .. }, Err(_)) =
-                (&call.request.action, result)
+            } else if let Action::Evacuate { instance, .. } = &call.request.action
+                && result.is_err()
             {
+                // No decider will learn that this request has failed.
                 self.cloud.nova.leave_unanswered(instance);
             }
         }

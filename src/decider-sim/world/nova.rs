@@ -100,6 +100,11 @@ impl ComputeService {
             aggregates: self.aggregates.clone(),
         }
     }
+
+    fn report(&mut self, at: Seconds) {
+        self.reported_at = at;
+        self.updated_at = at;
+    }
 }
 
 impl Instance {
@@ -109,14 +114,38 @@ impl Instance {
             .guests
             .insert(self.server.id.clone(), GuestState::Running);
         machine.crashed.remove(&self.server.id);
-        (self.server.vm_state, self.server.is_stopped_by_user) = ("active".to_owned(), None);
+        self.server.vm_state = "active".to_owned();
+        self.server.is_stopped_by_user = None;
         self.owner.launched_at = Some(now);
         self.lost_at = None;
         self.is_unanswered = false;
     }
 
+    /// The server as the decider reads it. Some fields come from the action history, which is read only if `is_traced`.
+    fn listed(&self, is_traced: bool) -> Server {
+        let mut server = self.server.clone();
+        if !is_traced {
+            server.evacuation_started_at = None;
+            server.evacuation_error = None;
+            server.is_stopped_by_user = None;
+            return server;
+        }
+        if server.vm_state == "error" {
+            let rebuilds = self
+                .open_rebuilds
+                .iter()
+                .map(|(host, at)| (host.clone(), utc(*at)));
+            server.open_rebuilds = Some(rebuilds.collect());
+        }
+        server.is_stopped_by_user.get_or_insert(false);
+        server
+    }
+
     pub fn is_on_ceph(&self) -> bool {
-        self.disks.iter().flatten().all(|it| it.starts_with("rbd:"))
+        self.disks
+            .iter()
+            .flatten()
+            .all(|disk| disk.starts_with("rbd:"))
     }
 
     pub(super) fn is_in_shared_directory(&self) -> bool {
@@ -131,15 +160,10 @@ impl Instance {
 
 /// Whether Nova is still working on a migration.
 pub fn is_open(migration: &Migration) -> bool {
-    ![
-        "done",
-        "completed",
-        "confirmed",
-        "cancelled",
-        "error",
-        "failed",
-    ]
-    .contains(&migration.status.as_str())
+    !matches!(
+        migration.status.as_str(),
+        "done" | "completed" | "confirmed" | "cancelled" | "error" | "failed"
+    )
 }
 
 fn is_from(migration: &Migration, host: &str) -> bool {
@@ -149,6 +173,11 @@ fn is_from(migration: &Migration, host: &str) -> bool {
 impl Nova {
     pub fn is_idle(&self) -> bool {
         self.evacuations.is_empty() && self.transfers.is_empty()
+    }
+
+    /// The host on which Nova records an instance; None if it does not know the instance.
+    pub(crate) fn host_of(&self, id: &str) -> Option<&str> {
+        self.instances.get(id).map(Instance::host)
     }
 
     /// Whether a guest was launched in this second or the last.
@@ -167,39 +196,20 @@ impl Nova {
 
     /// Advances from `before` to `now`.
     pub fn tick(&mut self, machines: &mut Machines, before: Seconds, now: Seconds) {
-        let mut restarted = Vec::new();
-        let mut all = machines.iter();
-        for (host, service) in &mut self.services {
-            let (_, machine) = all.find(|(name, _)| *name == host).unwrap();
-            let Run::Up { since } = machine.run else {
-                continue;
-            };
-            if !machine.reaches_nova() {
-                continue;
-            }
-            if machine.is_nova_compute_starting {
-                if now >= since + COMPUTE_START {
-                    (service.reported_at, service.updated_at) = (now, now);
-                    restarted.push((host.clone(), now >= since + POWER_SYNC));
-                }
-                continue;
-            }
-            let due = now - (now + Seconds::from(machine.index) * 3).rem_euclid(REPORT_INTERVAL);
-            if due > before {
-                (service.reported_at, service.updated_at) = (due, due);
-            }
+        let starting = self.report_services(machines, before, now);
+        if !starting.is_empty() {
+            self.unmounted = machines
+                .iter()
+                .filter(|(_, machine)| {
+                    machine.faults.has(HostFault::MountLost) && machine.reaches_nova()
+                })
+                .map(|(host, _)| host.clone())
+                .collect();
         }
-        if !restarted.is_empty() {
-            let is_unmounted = |(_, machine): &(&String, &Machine)| {
-                machine.faults.has(HostFault::MountLost) && machine.reaches_nova()
-            };
-            let hosts = machines.iter().filter(is_unmounted);
-            self.unmounted = hosts.map(|(host, _)| host.clone()).collect();
-        }
-        for (host, is_synchronising) in restarted {
+        for (host, booted_at) in starting {
             let machine = machines.get_mut(&host).unwrap();
             self.start_compute(&host, machine);
-            if is_synchronising {
+            if now >= booted_at + POWER_SYNC {
                 self.synchronise(&host, machine);
             }
         }
@@ -209,16 +219,54 @@ impl Nova {
         self.advance_evacuations(machines);
     }
 
+    /// Records the service reports that were due after `before`. Returns the hosts whose nova-compute is running its
+    /// start-up code, each with the time of its boot.
+    fn report_services(
+        &mut self,
+        machines: &Machines,
+        before: Seconds,
+        now: Seconds,
+    ) -> Vec<(String, Seconds)> {
+        let mut starting = Vec::new();
+        // Both maps are sorted by host name, so one pass finds every service's machine.
+        let mut remaining = machines.iter();
+        for (host, service) in &mut self.services {
+            let (_, machine) = remaining.find(|(name, _)| *name == host).unwrap();
+            let Run::Up { since } = machine.run else {
+                continue;
+            };
+            if !machine.reaches_nova() {
+                continue;
+            }
+            if machine.is_nova_compute_starting {
+                if now >= since + COMPUTE_START {
+                    service.report(now);
+                    starting.push((host.clone(), since));
+                }
+                continue;
+            }
+            // The offset spreads the hosts' reports over the interval.
+            let offset = Seconds::from(machine.index) * 3;
+            let due = now - (now + offset).rem_euclid(REPORT_INTERVAL);
+            if due > before {
+                service.report(due);
+            }
+        }
+        starting
+    }
+
     /// A starting nova-compute destroys the guests that it believes were evacuated, even if they are still moving. It
     /// completes only the newest such migration of each instance.
     fn start_compute(&mut self, host: &str, machine: &mut Machine) {
         let service = self.services.get_mut(host).unwrap();
-        if service.cleaned_up_in.replace(machine.boots) == Some(machine.boots) {
+        if service.cleaned_up_in == Some(machine.boots) {
             return;
         }
+        service.cleaned_up_in = Some(machine.boots);
         self.lose_rebuilds_on(host);
         let is_due = |row: &&mut Migration| {
-            is_from(row, host) && ["accepted", "pre-migrating", "done"].contains(&&*row.status)
+            is_from(row, host)
+                && matches!(row.status.as_str(), "accepted" | "pre-migrating" | "done")
         };
         let mut handled = BTreeSet::new();
         for row in self.migrations.iter_mut().rev().filter(is_due) {
@@ -248,18 +296,8 @@ impl Nova {
         if let Some(service) = self.services.get_mut(host) {
             service.cleaned_up_in = None;
         }
-        for row in self
-            .migrations
-            .iter_mut()
-            .filter(|it| was_starting && is_from(it, host))
-        {
-            let instance = self.instances.get_mut(&row.instance);
-            if let Some(instance) =
-                instance.filter(|it| it.host() == host && row.status == "running")
-            {
-                instance.server.task_state.take_if(|it| it == "migrating");
-                row.status = "error".to_owned();
-            }
+        if was_starting {
+            self.fail_running_migrations(host);
         }
         for (id, instance) in &mut self.instances {
             let is_idle =
@@ -276,6 +314,23 @@ impl Nova {
         }
     }
 
+    /// Ends the migrations from a host that its nova-compute was running before it restarted.
+    fn fail_running_migrations(&mut self, host: &str) {
+        for row in &mut self.migrations {
+            if !is_from(row, host) || row.status != "running" {
+                continue;
+            }
+            if let Some(instance) = self.instances.get_mut(&row.instance)
+                && instance.host() == host
+            {
+                if instance.has_task("migrating") {
+                    instance.server.task_state = None;
+                }
+                row.status = "error".to_owned();
+            }
+        }
+    }
+
     /// Returns the least loaded host in the cluster that Nova considers usable. That host may in fact have just failed.
     pub(super) fn schedule(
         &self,
@@ -288,12 +343,13 @@ impl Nova {
         let usable = self.services.iter().filter(|(host, service)| {
             let machine = &machines[*host];
             let arriving = claims.iter().filter(|claim| *claim == host).count();
-            let has_room = machine.cluster == source.cluster
-                && !machine.faults.has(HostFault::Full)
+            let has_room = !machine.faults.has(HostFault::Full)
                 && machine.guests.len() + arriving < machine.slots;
-            let is_allowed =
-                machine.hosting.cell == source.hosting.cell && named.is_none_or(|it| it == *host);
-            service.is_up(self.now) && service.disabled.is_none() && has_room && is_allowed
+            let is_allowed = machine.cluster == source.cluster
+                && machine.hosting.cell == source.hosting.cell
+                && named.is_none_or(|named| named == *host);
+            let is_available = service.is_up(self.now) && service.disabled.is_none();
+            is_available && has_room && is_allowed
         });
         let hosts = usable.map(|(host, _)| host);
         hosts
@@ -301,6 +357,8 @@ impl Nova {
             .cloned()
     }
 
+    /// Lists the instances of a host and the `further` ones, with their migrations. For the `traced` instances, it adds
+    /// what the action history shows.
     pub fn inventory(
         &self,
         host: &str,
@@ -316,33 +374,25 @@ impl Nova {
         let mut servers = Vec::new();
         for (id, instance) in &self.instances {
             if is_listed(instance) || further.contains(id) {
-                let mut server = instance.server.clone();
-                server
-                    .evacuation_started_at
-                    .take_if(|_| !traced.contains(id));
-                server.evacuation_error.take_if(|_| !traced.contains(id));
-                if traced.contains(id) && server.vm_state == "error" {
-                    let rebuilds = instance.open_rebuilds.iter();
-                    let rebuilds = rebuilds.map(|(host, at)| (host.clone(), utc(*at)));
-                    server.open_rebuilds = Some(rebuilds.collect());
-                }
-                let is_by_user = server.is_stopped_by_user == Some(true);
-                server.is_stopped_by_user = traced.contains(id).then_some(is_by_user);
-                servers.push(server);
+                servers.push(instance.listed(traced.contains(id)));
             }
         }
-        let departed = Vec::from_iter(
-            servers
-                .iter()
-                .filter(|it| it.is_down_elsewhere(host))
-                .map(|it| &it.id),
-        );
-        let involves = |it: &&Migration| {
-            is_from(it, host)
-                || departed.contains(&&it.instance)
-                || it.destination.as_deref() == Some(host)
+        let departed: Vec<&String> = servers
+            .iter()
+            .filter(|server| server.is_down_elsewhere(host))
+            .map(|server| &server.id)
+            .collect();
+        let is_relevant = |row: &&Migration| {
+            is_from(row, host)
+                || departed.contains(&&row.instance)
+                || row.destination.as_deref() == Some(host)
         };
-        let migrations = self.migrations.iter().filter(involves).cloned().collect();
+        let migrations = self
+            .migrations
+            .iter()
+            .filter(is_relevant)
+            .cloned()
+            .collect();
         Inventory {
             servers,
             migrations,
@@ -364,20 +414,22 @@ impl Nova {
     }
 
     pub fn force_down(&mut self, host: &str, is_down: bool, now: Seconds) -> Result<(), Failure> {
-        let is_done = |it: &Migration| is_from(it, host) && it.status == "done";
+        let is_done = |row: &Migration| is_from(row, host) && row.status == "done";
         if !is_down && self.migrations.iter().any(is_done) {
             return Err(refused(
                 "400 `done` evacuation migration records remain".to_owned(),
             ));
         }
         let service = self.services.get_mut(host).unwrap();
-        (service.is_forced_down, service.updated_at) = (is_down, now);
+        service.is_forced_down = is_down;
+        service.updated_at = now;
         Ok(())
     }
 
     pub fn set_disabled(&mut self, host: &str, reason: Option<String>, now: Seconds) {
         let service = self.services.get_mut(host).unwrap();
-        (service.disabled, service.updated_at) = (reason, now);
+        service.disabled = reason;
+        service.updated_at = now;
     }
 
     pub fn start(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
@@ -393,11 +445,8 @@ impl Nova {
 
     pub fn stop(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
         self.request(id, "stop", machines)?;
-        self.instances
-            .get_mut(id)
-            .unwrap()
-            .server
-            .is_stopped_by_user = Some(true);
+        let instance = self.instances.get_mut(id).unwrap();
+        instance.server.is_stopped_by_user = Some(true);
         Ok(())
     }
 
@@ -408,7 +457,9 @@ impl Nova {
 
     /// Sends a request of the decider or an administrator. A host that is ready executes it at once.
     fn request(&mut self, id: &str, action: &str, machines: &mut Machines) -> Result<(), Failure> {
-        self.instances.get(id).ok_or_else(|| not_found(id))?;
+        if !self.instances.contains_key(id) {
+            return Err(not_found(id));
+        }
         self.cast(id, action, false);
         self.serve_queues(machines);
         Ok(())

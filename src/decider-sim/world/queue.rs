@@ -57,17 +57,19 @@ impl Nova {
 
     pub(super) fn purge_queue(&mut self, host: &str) {
         for cast in &mut self.queues {
-            cast.is_purged |= cast.host == host;
+            if cast.host == host {
+                cast.is_purged = true;
+            }
         }
     }
 
     /// What the instance's action history shows of the requests for a host.
     pub(crate) fn queued(&self, host: &str, id: &str) -> Queued {
-        let casts = self
+        let mut actions = self
             .queues
             .iter()
-            .filter(|it| it.host == host && it.instance == id);
-        let mut actions = casts.map(|it| it.action.as_str());
+            .filter(|cast| cast.host == host && cast.instance == id)
+            .map(|cast| cast.action.as_str());
         let is_harmful = |action: &&str| LAUNCHES.contains(action) || DAMAGES.contains(action);
         if !self.instances.contains_key(id) {
             Queued::Nothing
@@ -86,9 +88,9 @@ impl Nova {
             let Some(instance) = self.instances.get(&cast.instance) else {
                 continue;
             };
-            let machine = &machines[&cast.host];
-            let is_ready = machine.reaches_nova() && !machine.is_nova_compute_starting;
-            if !is_ready || cast.is_purged && instance.host() != cast.host {
+            // A purged request for an instance that has left is not executed, but stays in the action history.
+            let is_orphaned = cast.is_purged && instance.host() != cast.host;
+            if !machines[&cast.host].takes_requests() || is_orphaned {
                 self.queues.push(cast);
             } else {
                 self.execute(&cast, machines);
@@ -97,16 +99,18 @@ impl Nova {
     }
 
     fn execute(&mut self, cast: &Cast, machines: &mut Machines) {
-        let (now, id, action) = (self.now, &cast.instance, cast.action.as_str());
+        let now = self.now;
+        let id = &cast.instance;
+        let action = cast.action.as_str();
         let instance = self.instances.get_mut(id).unwrap();
         let machine = machines.get_mut(&cast.host).unwrap();
         let is_at_home = instance.host() == cast.host;
-        let task = &mut instance.server.task_state;
-        let is_expected = task
-            .take_if(|it| is_at_home && it == task_of(action))
-            .is_some();
-        if is_expected && cast.is_from_owner {
-            instance.owner.finish_request(action == "start", now);
+        let is_expected = is_at_home && instance.has_task(task_of(action));
+        if is_expected {
+            instance.server.task_state = None;
+            if cast.is_from_owner {
+                instance.owner.finish_request(action == "start", now);
+            }
         }
         // A starting nova-compute completes an instance's task without the message.
         if cast.is_purged && !is_expected {

@@ -16,7 +16,7 @@ use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{LEVELS, Machine, RestorePolicy, Run};
 use super::nova::{ComputeService, Instance};
 use super::tenant::{Intent, Owner, SYNC_DELAY};
-use super::{Seconds, World, utc};
+use super::{Machines, Seconds, World, utc};
 
 const STANDARD_CLOUD: [&str; 4] = [
     "c1,c2 controller",
@@ -32,7 +32,7 @@ impl World {
     }
 
     fn run_words(&mut self, line: &str) {
-        let words = Vec::from_iter(line.split_whitespace());
+        let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
             ["standard"] => STANDARD_CLOUD.iter().for_each(|line| self.run_words(line)),
             [subjects, fault, "for", duration] => {
@@ -54,7 +54,9 @@ impl World {
             ["cloud", "restore"] => {
                 self.database.stored = self.database.backup.take().expect("a backup");
                 self.database.expires_at = self.now();
-                self.daemons.iter_mut().for_each(|it| it.token = None);
+                for daemon in &mut self.daemons {
+                    daemon.token = None;
+                }
             }
             ["cloud", ..] => {
                 let (fault, is_active) = fault(&words[1..], CloudFault::parse);
@@ -76,28 +78,28 @@ impl World {
 
     fn set_policy(&mut self, name: &str, value: &str) {
         let mut policy = serde_json::to_value(&self.policy).unwrap();
+        // A value such as `30s` is a duration. Any other is JSON, or else a string.
         let duration = value
             .strip_suffix('s')
-            .and_then(|it| it.parse::<u64>().ok());
+            .and_then(|number| number.parse::<u64>().ok());
         let value = match duration {
             Some(secs) => json!({ "secs": secs, "nanos": 0 }),
             None => serde_json::from_str(value).unwrap_or_else(|_| Value::from(value)),
         };
-        *policy
+        let setting = policy
             .get_mut(name)
-            .unwrap_or_else(|| panic!("no setting {name}")) = value;
+            .unwrap_or_else(|| panic!("no setting {name}"));
+        *setting = value;
         self.policy = serde_json::from_value(policy).unwrap();
     }
 
     fn command(&mut self, words: &[&str]) {
         if let ["abandon-on", host] = *words {
-            let id = self
-                .database
-                .stored
-                .incidents
-                .get(host)
-                .map(|it| it.id.to_string());
-            return id.map_or((), |id| self.command(&["abandon", &id]));
+            if let Some(incident) = self.database.stored.incidents.get(host) {
+                let id = incident.id.to_string();
+                self.command(&["abandon", &id]);
+            }
+            return;
         }
         let clock = self.now() + self.cloud.collector.clock_offset;
         let id = |text: &str| text.parse::<u64>().unwrap();
@@ -135,7 +137,10 @@ impl World {
             },
             ["drill", host, instances, level, ref rest @ ..] => Order::Drill(DrillOrder {
                 host: host.to_owned(),
-                instances: Vec::from_iter(list(instances).into_iter().filter(|it| it != "none")),
+                instances: list(instances)
+                    .into_iter()
+                    .filter(|name| name != "none")
+                    .collect(),
                 level: level.parse().unwrap(),
                 is_dry_run: rest == ["dry-run"],
             }),
@@ -166,65 +171,28 @@ impl World {
             is_new || self.cloud.machines.contains_key(host),
             "no host {host}"
         );
-        let (now, nova) = (self.now(), &mut self.cloud.nova);
+        let now = self.now();
+        let nova = &mut self.cloud.nova;
         match *words {
-            [kind @ ("compute" | "controller")] => {
-                let index = self.cloud.machines.len().try_into().unwrap();
-                let machine = Machine::new(index, kind == "compute", now);
-                if machine.is_compute {
-                    let service = ComputeService {
-                        reported_at: now,
-                        updated_at: now,
-                        ..ComputeService::default()
-                    };
-                    nova.services.insert(host.to_owned(), service);
-                }
-                self.cloud.machines.insert(host.to_owned(), machine);
-            }
+            [kind @ ("compute" | "controller")] => self.add_host(host, kind == "compute"),
             ["decider"] => self.daemons.push(Daemon::new(host, now)),
             ["admin-disables"] => nova.set_disabled(host, Some("disk swap".to_owned()), now),
             ["reserved"] => nova.set_disabled(host, Some("Reserved for failover".to_owned()), now),
             ["zone", name] => nova.services.get_mut(host).unwrap().zone = Some(name.to_owned()),
-            ["aggregates", names] => nova
-                .services
-                .get_mut(host)
-                .unwrap()
-                .aggregates
-                .extend(list(names)),
+            ["aggregates", names] => {
+                let service = nova.services.get_mut(host).unwrap();
+                service.aggregates.extend(list(names));
+            }
             ["power-sync"] => nova.synchronise(host, self.cloud.machines.get_mut(host).unwrap()),
             ["queue-purged"] => nova.purge_queue(host),
             ["admin-enables"] => nova.set_disabled(host, None, now),
             ["admin-forces-down"] => nova.force_down(host, true, now).unwrap(),
             ["admin-clears-forced-down"] => nova.force_down(host, false, now).unwrap(),
-            // An administrator evacuates the host manually, skipping instances with local disks. Nova refuses while the
-            // service is up.
-            ["admin-evacuates"] => {
-                let is_movable = |it: &Instance| {
-                    it.host() == host && it.server.task_state.is_none() && it.is_on_ceph()
-                };
-                let movable = nova.instances.iter().filter(|(_, it)| is_movable(it));
-                for id in Vec::from_iter(movable.map(|(id, _)| id.clone())) {
-                    if nova.evacuate(&id, None, now).is_ok() {
-                        nova.instances.get_mut(&id).unwrap().overrule_owner();
-                        self.auditor.duplicated.insert(id);
-                    }
-                }
+            ["admin-evacuates"] => self.evacuate_by_hand(host),
+            ["admin-unblocklists"] => self.unblocklist_by_hand(host),
+            ["no-nova-service"] => {
+                nova.services.remove(host);
             }
-            // As the runbook demands, the evacuated guests are undefined first, and the entries stay while one runs.
-            ["admin-unblocklists"] => {
-                let machine = self.cloud.machines.get_mut(host).unwrap();
-                let is_at_home =
-                    |id: &String| nova.instances.get(id).is_none_or(|it| it.host() == host);
-                machine
-                    .guests
-                    .retain(|id, state| is_at_home(id) || *state != GuestState::Stopped);
-                if machine.guests.keys().all(is_at_home) {
-                    self.cloud
-                        .blocklist
-                        .retain(|it| machine.ips().all(|own| own != *it));
-                }
-            }
-            ["no-nova-service"] => drop(nova.services.remove(host)),
             ["admin-returns"] => {
                 if nova.force_down(host, false, now).is_ok() {
                     nova.set_disabled(host, None, now);
@@ -239,21 +207,69 @@ impl World {
         }
     }
 
+    fn add_host(&mut self, host: &str, is_compute: bool) {
+        let now = self.now();
+        let index = self.cloud.machines.len().try_into().unwrap();
+        let machine = Machine::new(index, is_compute, now);
+        self.cloud.machines.insert(host.to_owned(), machine);
+        if is_compute {
+            let service = ComputeService {
+                reported_at: now,
+                updated_at: now,
+                ..ComputeService::default()
+            };
+            self.cloud.nova.services.insert(host.to_owned(), service);
+        }
+    }
+
+    /// An administrator evacuates the host manually, skipping instances with local disks. Nova refuses while the
+    /// service is up.
+    fn evacuate_by_hand(&mut self, host: &str) {
+        let now = self.now();
+        let nova = &mut self.cloud.nova;
+        let is_movable = |instance: &Instance| {
+            instance.host() == host && instance.server.task_state.is_none() && instance.is_on_ceph()
+        };
+        let movable: Vec<String> = nova
+            .instances
+            .iter()
+            .filter(|(_, instance)| is_movable(instance))
+            .map(|(id, _)| id.clone())
+            .collect();
+        for id in movable {
+            if nova.evacuate(&id, None, now).is_ok() {
+                nova.instances.get_mut(&id).unwrap().overrule_owner();
+                self.auditor.duplicated.insert(id);
+            }
+        }
+    }
+
+    /// As the runbook demands, the evacuated guests are undefined first, and the entries stay while one runs.
+    fn unblocklist_by_hand(&mut self, host: &str) {
+        let cloud = &mut self.cloud;
+        let machine = cloud.machines.get_mut(host).unwrap();
+        let is_at_home = |id: &String| cloud.nova.host_of(id).is_none_or(|home| home == host);
+        machine
+            .guests
+            .retain(|id, state| is_at_home(id) || *state != GuestState::Stopped);
+        if machine.guests.keys().all(is_at_home) {
+            cloud
+                .blocklist
+                .retain(|blocked| machine.ips().all(|own| own != *blocked));
+        }
+    }
+
     fn change_instance(&mut self, id: &str, words: &[&str]) {
-        let (machines, nova) = (&mut self.cloud.machines, &mut self.cloud.nova);
-        let is_known = nova.instances.contains_key(id);
-        if nova.deleted.contains(id) || is_known && nova.act_as_owner(id, words[0], machines) {
+        let machines = &mut self.cloud.machines;
+        let nova = &mut self.cloud.nova;
+        if nova.deleted.contains(id) {
             return;
         }
-        let mut set_guest = |host: &str, state| {
-            machines
-                .get_mut(host)
-                .unwrap_or_else(|| panic!("no host {host}"))
-                .guests
-                .insert(id.to_owned(), state)
-        };
+        if nova.instances.contains_key(id) && nova.act_as_owner(id, words[0], machines) {
+            return;
+        }
         if let ["on", host] = *words {
-            set_guest(host, GuestState::Running);
+            set_guest(machines, host, id, GuestState::Running);
             nova.instances.insert(id.to_owned(), new_instance(id, host));
             return;
         }
@@ -262,68 +278,10 @@ impl World {
             .get_mut(id)
             .unwrap_or_else(|| panic!("no instance {id}"));
         match *words {
-            ["disks", "unknown"] => instance.disks = None,
-            ["disks", disks] => instance.disks = Some(list(disks)),
-            ["port"] => instance.server.has_ports = true,
-            ["volume"] => instance.server.volumes.push(format!("volume-of-{id}")),
-            ["group", name, policy] => {
-                let (id, is_affine) = (name.to_owned(), policy == "affinity");
-                instance.group = Some(Group { id, is_affine });
-            }
-            ["vtpm"] => instance.server.has_vtpm = Some(true),
-
-            ["share"] => instance.devices.has_share = true,
-            ["group-deleted"] => instance.group = None,
-            ["rbd-monitors", "none"] => instance.rbd_monitors.clear(),
-            ["rbd-monitors", monitors] => instance.rbd_monitors = list(monitors),
-            ["rbd-fsids", fsids] => instance.rbd_fsids = list(fsids),
-            ["metadata", key, value] => drop(
-                instance
-                    .server
-                    .metadata
-                    .insert(key.to_owned(), value.to_owned()),
-            ),
-            ["task", task] => {
-                instance.server.task_state = (task != "none").then(|| task.to_owned());
-                if task == "powering-off" {
-                    instance.server.is_stopped_by_user = Some(true);
-                }
-            }
-            ["vm-state", state] => {
-                instance.server.vm_state = state.to_owned();
-                instance.server.is_stopped_by_user = Some(state == "stopped");
-            }
-            ["sync-stops"] => instance.server.task_state = Some("powering-off".to_owned()),
-            ["project", project] => instance.server.project = project.to_owned(),
-            // A live migration fails after the guest has moved, and Nova still records the instance on its source host.
-            ["strays-to", host] => {
-                let is_running = |it: &Machine| it.is_connected() && it.is_working();
-                let source = &machines[instance.host()];
-                if instance.server.task_state.is_some()
-                    || !(source.may_run(id) && is_running(source) && is_running(&machines[host]))
-                    || instance.host() == host
-                    || nova.services[host].disabled.is_some()
-                {
-                    return;
-                }
-                for (host, state) in [
-                    (instance.host(), GuestState::Stopped),
-                    (host, GuestState::Running),
-                ] {
-                    machines
-                        .get_mut(host)
-                        .unwrap()
-                        .guests
-                        .insert(id.to_owned(), state);
-                }
-                instance.server.vm_state = "error".to_owned();
-                nova.add_migration(id, "live-migration", "error");
-                nova.migrations.last_mut().unwrap().destination = Some(host.to_owned());
-                self.auditor.strays.insert(id.to_owned());
-            }
+            ["strays-to", host] => self.stray(id, host),
             // The administrator corrects the instance's host in Nova, and reboots the instance on that host.
             ["admin-assigns", host] => {
-                set_guest(host, GuestState::Running);
+                set_guest(machines, host, id, GuestState::Running);
                 machines.get_mut(instance.host()).unwrap().guests.remove(id);
                 instance.server.host = Some(host.to_owned());
                 instance.records.move_to(host);
@@ -332,26 +290,15 @@ impl World {
                 self.auditor.strays.remove(id);
             }
             ["owner-requests", action] => nova.cast(id, action, true),
-            ["unwanted"] => instance.owner.intent = Intent::Off,
-            ["has-leftovers"] => instance.records.has_second_host = true,
-            // The administrator binds the ports and refreshes the attachments, as the runbook says.
-            ["admin-reconnects"] => {
-                let host = instance.host().to_owned();
-                instance.records.move_to(&host);
-            }
-            ["admin-resets-volume"] => instance.records.is_detaching = false,
             ["admin-resets-state"] => nova.reset_state(id).unwrap(),
             ["admin-reboots"] => nova.reboot(id, machines).unwrap(),
             ["migration-target", host] => {
                 let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
                 newest.unwrap().destination = Some(host.to_owned());
             }
-            ["guest", state] => drop(set_guest(
-                instance.host(),
-                serde_json::from_value(state.into()).unwrap(),
-            )),
+            ["guest", state] => set_guest(machines, instance.host(), id, guest_state(state)),
             ["copy-on", host, state] => {
-                set_guest(host, serde_json::from_value(state.into()).unwrap());
+                set_guest(machines, host, id, guest_state(state));
                 self.auditor.duplicated.insert(id.to_owned());
             }
             // Someone starts the guest by hand on another working host.
@@ -369,27 +316,114 @@ impl World {
             ["migration-becomes", status] => {
                 let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
                 let newest = newest.unwrap();
-                (newest.status, newest.updated_at) = (status.to_owned(), Some(utc(nova.now)));
+                newest.status = status.to_owned();
+                newest.updated_at = Some(utc(nova.now));
             }
             ["crashes"] => {
-                set_guest(instance.host(), GuestState::Stopped);
-                let (now, host) = (self.cloud.now, instance.host().to_owned());
-                machines
-                    .get_mut(&host)
-                    .unwrap()
-                    .crashed
-                    .insert(id.to_owned(), now);
+                let now = self.cloud.now;
+                let host = instance.host().to_owned();
+                set_guest(machines, &host, id, GuestState::Stopped);
+                let machine = machines.get_mut(&host).unwrap();
+                machine.crashed.insert(id.to_owned(), now);
                 self.schedule(now + SYNC_DELAY, &format!("{host} power-sync"));
             }
             ["admin-evacuates"] => nova.evacuate(id, None, self.cloud.now).unwrap(),
-            ["unknown-to-nova"] => drop(nova.instances.remove(id)),
-            ["deleted"] => nova.delete(id, machines),
-            _ => {
-                let (fault, is_active) = fault(words, InstanceFault::parse);
-                instance.faults.set(fault, is_active);
+            ["unknown-to-nova"] => {
+                nova.instances.remove(id);
             }
+            ["deleted"] => nova.delete(id, machines),
+            _ => change_record(instance, id, words),
         }
     }
+
+    /// A live migration fails after the guest has moved, and Nova still records the instance on its source host. Nothing
+    /// happens if no such migration could have begun.
+    fn stray(&mut self, id: &str, host: &str) {
+        let machines = &mut self.cloud.machines;
+        let nova = &mut self.cloud.nova;
+        let instance = nova.instances.get_mut(id).unwrap();
+        let is_healthy = |machine: &Machine| machine.is_connected() && machine.is_working();
+        let source = &machines[instance.host()];
+        let can_leave =
+            instance.server.task_state.is_none() && source.may_run(id) && is_healthy(source);
+        if !can_leave {
+            return;
+        }
+        let can_arrive = is_healthy(&machines[host])
+            && instance.host() != host
+            && nova.services[host].disabled.is_none();
+        if !can_arrive {
+            return;
+        }
+        set_guest(machines, instance.host(), id, GuestState::Stopped);
+        set_guest(machines, host, id, GuestState::Running);
+        instance.server.vm_state = "error".to_owned();
+        nova.add_migration(id, "live-migration", "error");
+        nova.migrations.last_mut().unwrap().destination = Some(host.to_owned());
+        self.auditor.strays.insert(id.to_owned());
+    }
+}
+
+/// Runs the script lines that change nothing but the instance's own record.
+fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
+    let server = &mut instance.server;
+    match *words {
+        ["disks", "unknown"] => instance.disks = None,
+        ["disks", disks] => instance.disks = Some(list(disks)),
+        ["port"] => server.has_ports = true,
+        ["volume"] => server.volumes.push(format!("volume-of-{id}")),
+        ["group", name, policy] => {
+            instance.group = Some(Group {
+                id: name.to_owned(),
+                is_affine: policy == "affinity",
+            });
+        }
+        ["vtpm"] => server.has_vtpm = Some(true),
+        ["share"] => instance.devices.has_share = true,
+        ["group-deleted"] => instance.group = None,
+        ["rbd-monitors", "none"] => instance.rbd_monitors.clear(),
+        ["rbd-monitors", monitors] => instance.rbd_monitors = list(monitors),
+        ["rbd-fsids", fsids] => instance.rbd_fsids = list(fsids),
+        ["metadata", key, value] => {
+            server.metadata.insert(key.to_owned(), value.to_owned());
+        }
+        ["task", "none"] => server.task_state = None,
+        ["task", task] => {
+            server.task_state = Some(task.to_owned());
+            if task == "powering-off" {
+                server.is_stopped_by_user = Some(true);
+            }
+        }
+        ["vm-state", state] => {
+            server.vm_state = state.to_owned();
+            server.is_stopped_by_user = Some(state == "stopped");
+        }
+        ["sync-stops"] => server.task_state = Some("powering-off".to_owned()),
+        ["project", project] => server.project = project.to_owned(),
+        ["unwanted"] => instance.owner.intent = Intent::Off,
+        ["has-leftovers"] => instance.records.has_second_host = true,
+        // The administrator binds the ports and refreshes the attachments, as the runbook says.
+        ["admin-reconnects"] => {
+            let host = instance.host().to_owned();
+            instance.records.move_to(&host);
+        }
+        ["admin-resets-volume"] => instance.records.is_detaching = false,
+        _ => {
+            let (fault, is_active) = fault(words, InstanceFault::parse);
+            instance.faults.set(fault, is_active);
+        }
+    }
+}
+
+fn set_guest(machines: &mut Machines, host: &str, id: &str, state: GuestState) {
+    let machine = machines
+        .get_mut(host)
+        .unwrap_or_else(|| panic!("no host {host}"));
+    machine.guests.insert(id.to_owned(), state);
+}
+
+fn guest_state(name: &str) -> GuestState {
+    serde_json::from_value(name.into()).unwrap()
 }
 
 fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
@@ -458,7 +492,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
             machine.halt(boot(time(duration)));
         }
         ["shuts-down"] => {
-            let is_empty = !machine.guests.keys().any(|id| machine.may_run(id));
+            let is_empty = !machine.runs_a_guest();
             machine.announced = is_empty.then_some((Excuse::Poweroff, now));
             machine.halt(Run::Off);
         }
@@ -467,8 +501,10 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
             until: now + time(duration),
         }),
         ["nova-compute-restarts"] => machine.is_nova_compute_starting = true,
-        _ if machine.storage_probes.change(words) => {}
         _ => {
+            if machine.storage_probes.change(words) {
+                return;
+            }
             let (fault, is_active) = fault(words, HostFault::parse);
             machine.change_mains(now, |machine| machine.faults.set(fault, is_active));
         }
@@ -506,12 +542,13 @@ fn new_instance(id: &str, host: &str) -> Instance {
 
 /// Parses a fault, and whether it begins or ends.
 fn fault<F>(words: &[&str], parse: fn(&str) -> Option<F>) -> (F, bool) {
-    let parsed = match words {
-        [name] => parse(name).zip(Some(true)),
-        [name, "ends"] => parse(name).zip(Some(false)),
-        _ => None,
+    let (fault, is_active) = match words {
+        [name] => (parse(name), true),
+        [name, "ends"] => (parse(name), false),
+        _ => (None, false),
     };
-    parsed.unwrap_or_else(|| panic!("unknown change {words:?}"))
+    let fault = fault.unwrap_or_else(|| panic!("unknown change {words:?}"));
+    (fault, is_active)
 }
 
 fn list(text: &str) -> Vec<String> {

@@ -24,9 +24,11 @@ impl StorageProbes {
                 self.probes.push((name.to_owned(), Some(source.to_owned())));
             }
             [condition] if is_condition(condition) => {
-                _ = self.conditions.insert(condition.to_owned());
+                self.conditions.insert(condition.to_owned());
             }
-            [condition, "ends"] if is_condition(condition) => _ = self.conditions.remove(condition),
+            [condition, "ends"] if is_condition(condition) => {
+                self.conditions.remove(condition);
+            }
             _ => return false,
         }
         true
@@ -49,7 +51,8 @@ impl StorageProbes {
         let probes = &mut host.gateways[1..];
         for ((name, source), gateway) in self.probes.iter().zip(&mut *probes) {
             let is_known = !self.has("misses", name);
-            let is_lost = is_known && (is_cut && !is_local(source) || self.has("loses", name));
+            let is_unreachable = is_cut && !is_local(source);
+            let is_lost = is_known && (is_unreachable || self.has("loses", name));
             *gateway = Gateway {
                 address: name.clone(),
                 up_since: (is_known && !is_lost).then(|| gateway.up_since.unwrap_or(now)),
@@ -57,29 +60,24 @@ impl StorageProbes {
                 source: source.clone(),
             };
         }
-        let lost = probes
+        let lost_entries: BTreeSet<String> = probes
             .iter()
-            .filter(|one| one.is_lost && !has_backend(one, probes));
-        host.lost_storage = Vec::from_iter(BTreeSet::from_iter(lost.map(lost_entry)));
+            .filter(|probe| probe.is_lost && !has_backend(probe, probes))
+            .map(lost_entry)
+            .collect();
+        host.lost_storage = lost_entries.into_iter().collect();
         let is_reached = probes
             .iter()
-            .any(|one| one.up_since.is_some() && !is_local(&one.source));
+            .any(|probe| probe.up_since.is_some() && !is_local(&probe.source));
         if is_ping_lost && !is_reached && !host.lost_storage.is_empty() {
             host.lost_storage.push("*".to_owned());
         }
-        let vetoes = is_reached && !self.conditions.contains("skips-veto");
-        let lost = |since, rounds| Storage::Lost {
-            since,
-            rounds,
-            is_doubtful: false,
-        };
-        host.storage = match (before, !host.lost_storage.is_empty()) {
-            (Storage::Lost { since, rounds, .. }, true) => lost(since, rounds + 1),
-            (_, true) => lost(now, 1),
-            _ if !vetoes => host.storage,
-            (Storage::Reachable { .. }, false) => before,
-            (_, false) => Storage::Reachable { since: now },
-        };
+        if !host.lost_storage.is_empty() {
+            host.storage = lost_after(before, false, now);
+        } else if is_reached && !self.conditions.contains("skips-veto") {
+            // A probe that reaches shared storage overrules the pings.
+            host.storage = reachable_after(before, now);
+        }
     }
 
     fn has(&self, condition: &str, name: &str) -> bool {
@@ -87,8 +85,31 @@ impl StorageProbes {
     }
 }
 
+/// The verdict of a poll that finds the storage lost. It continues an earlier loss.
+pub(super) fn lost_after(before: Storage, is_doubtful: bool, now: UtcTime) -> Storage {
+    let (since, rounds) = match before {
+        Storage::Lost { since, rounds, .. } => (since, rounds + 1),
+        _ => (now, 1),
+    };
+    Storage::Lost {
+        since,
+        rounds,
+        is_doubtful,
+    }
+}
+
+/// The verdict of a poll that reaches the storage. It keeps the start of an earlier verdict of that kind.
+pub(super) fn reachable_after(before: Storage, now: UtcTime) -> Storage {
+    match before {
+        Storage::Reachable { .. } => before,
+        _ => Storage::Reachable { since: now },
+    }
+}
+
 fn is_local(source: &Option<String>) -> bool {
-    source.as_ref().is_some_and(|it| it.starts_with("local:"))
+    source
+        .as_ref()
+        .is_some_and(|source| source.starts_with("local:"))
 }
 
 fn scheme(probe: &Gateway) -> &str {
@@ -100,7 +121,7 @@ fn has_backend(lost: &Gateway, all: &[Gateway]) -> bool {
     scheme(lost) != "path"
         && all
             .iter()
-            .any(|one| scheme(one) == scheme(lost) && one.up_since.is_some())
+            .any(|other| scheme(other) == scheme(lost) && other.up_since.is_some())
 }
 
 fn lost_entry(probe: &Gateway) -> String {

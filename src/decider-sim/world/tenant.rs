@@ -70,34 +70,37 @@ impl Instance {
 impl Nova {
     /// Runs a script line. It has no effect if Nova would refuse it. Returns false for an unknown verb.
     pub(super) fn act_as_owner(&mut self, id: &str, verb: &str, machines: &mut Machines) -> bool {
-        let (now, instance) = (self.now, self.instances.get_mut(id).unwrap());
+        let now = self.now;
+        let instance = self.instances.get_mut(id).unwrap();
         let machine = machines.get_mut(instance.host()).unwrap();
         let is_service_down = self
             .services
             .get(instance.host())
-            .is_some_and(|it| !it.is_up(now));
+            .is_some_and(|service| !service.is_up(now));
         let Instance { server, owner, .. } = instance;
         let is_in = |state| server.vm_state == state && server.task_state.is_none();
         let is_running = is_in("active") && machine.may_run(id) && machine.is_working();
-        let is_settled = now
-            - machine
-                .troubled_at
-                .max(owner.launched_at.unwrap_or(Seconds::MIN))
-            > UPTIME_MIN;
+        let working_since = machine
+            .troubled_at
+            .max(owner.launched_at.unwrap_or(Seconds::MIN));
+        let is_settled = now - working_since > UPTIME_MIN;
         match verb {
             "owner-stops" if is_in("active") && !machine.crashed.contains_key(id) => {
                 server.is_stopped_by_user = Some(true);
-                (owner.intent, owner.pending_since) = (Intent::Off, Some(now));
+                owner.intent = Intent::Off;
+                owner.pending_since = Some(now);
                 self.cast(id, "stop", true);
             }
             "owner-starts" if is_in("stopped") && owner.intent == Intent::Off => {
                 server.is_stopped_by_user = None;
-                (owner.intent, owner.pending_since) = (Intent::Runs, Some(now));
+                owner.intent = Intent::Runs;
+                owner.pending_since = Some(now);
                 self.cast(id, "start", true);
             }
             "halts" if is_running && is_settled => {
                 machine.guests.insert(id.to_owned(), GuestState::Stopped);
-                (owner.intent, owner.down_since) = (Intent::Off, Some(now));
+                owner.intent = Intent::Off;
+                owner.down_since = Some(now);
             }
             // The simulated agent polls once a second, and would miss a guest that dies as it starts.
             "is-killed"
@@ -125,6 +128,7 @@ impl Nova {
                     self.cast(id, "detach_volume", true);
                 }
             }
+            // The verb is known, but its condition above does not hold.
             "owner-detaches" | "owner-stops" | "owner-starts" | "halts" | "is-killed"
             | "owner-resizes" | "admin-migrates" | "owner-deletes" => {}
             _ => return false,
@@ -138,7 +142,10 @@ impl Nova {
         // For a host that is down, Nova only changes its database.
         for (host, machine) in machines {
             if machine.reaches_nova()
-                && self.services.get(host).is_some_and(|it| it.is_up(self.now))
+                && self
+                    .services
+                    .get(host)
+                    .is_some_and(|service| service.is_up(self.now))
             {
                 machine.guests.remove(id);
             }
@@ -147,15 +154,14 @@ impl Nova {
 
     /// Makes the owner's wish unknowable if a guest's host fails before Nova has noticed its shutdown.
     pub(super) fn lose_shutdowns(&mut self, machines: &Machines) {
-        let is_halted =
-            |it: &&mut Instance| it.owner.down_since.is_some() && it.owner.intent == Intent::Off;
+        let is_halted = |instance: &&mut Instance| {
+            instance.owner.down_since.is_some() && instance.owner.intent == Intent::Off
+        };
         for instance in self.instances.values_mut().filter(is_halted) {
             let machine = &machines[instance.host()];
-            let is_seen = machine.reaches_nova()
-                && !machine.is_nova_compute_starting
-                && machine.is_working()
-                && machine.sends_readings()
-                && !machine.faults.has(HostFault::LibvirtHung);
+            let is_reported =
+                machine.sends_readings() && !machine.faults.has(HostFault::LibvirtHung);
+            let is_seen = machine.takes_requests() && machine.is_working() && is_reported;
             if !is_seen {
                 instance.owner.intent = Intent::Either;
             }
@@ -174,7 +180,6 @@ impl Nova {
                 && machines[instance.host()].may_run(id)
             {
                 let machine = machines.get_mut(instance.host()).unwrap();
-
                 machine.guests.insert(id.clone(), GuestState::Stopped);
                 instance.owner.down_since = Some(now);
             }
@@ -184,22 +189,21 @@ impl Nova {
             {
                 instance.owner.intent = Intent::Either;
             }
-            if instance.owner.down_since.is_none() {
+            let Some(down_since) = instance.owner.down_since else {
+                continue;
+            };
+            let machine = &machines[instance.host()];
+            let server = &mut instance.server;
+            let is_noticed = machine.takes_requests()
+                && server.task_state.is_none()
+                && now - down_since >= SYNC_DELAY;
+            if !is_noticed {
                 continue;
             }
-            let machine = machines.get_mut(instance.host()).unwrap();
-            let is_ready = machine.reaches_nova() && !machine.is_nova_compute_starting;
-            let Instance { server, owner, .. } = instance;
-            if is_ready
-                && server.task_state.is_none()
-                && owner
-                    .down_since
-                    .take_if(|at| now - *at >= SYNC_DELAY)
-                    .is_some()
-                && server.vm_state == "active"
-                && !machine.may_run(id)
-            {
-                (server.vm_state, server.is_stopped_by_user) = ("stopped".to_owned(), Some(false));
+            instance.owner.down_since = None;
+            if server.vm_state == "active" && !machine.may_run(id) {
+                server.vm_state = "stopped".to_owned();
+                server.is_stopped_by_user = Some(false);
             }
         }
     }

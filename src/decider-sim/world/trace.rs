@@ -33,6 +33,13 @@ impl Trace {
         matching.map(|(at, _)| *at).collect()
     }
 
+    /// Whether any fact starts with these words.
+    pub(crate) fn has(&self, words: &str) -> bool {
+        self.facts
+            .iter()
+            .any(|(_, fact)| starts_with_words(fact, words))
+    }
+
     /// The log from time 0 on.
     pub fn text(&self) -> String {
         let lines = self.log.iter().filter(|(at, _)| *at >= 0);
@@ -97,9 +104,9 @@ impl Trace {
             if known.is_none_or(|known| known.state != instance.state) {
                 self.fact(now, format!("{id} is {}", instance.state));
             }
-            if let Some(downtime) = new
-                .downtime(instance)
-                .filter(|_| known.is_none_or(|it| it.running_at.is_none()))
+            let was_running = known.is_some_and(|known| known.running_at.is_some());
+            if let Some(downtime) = new.downtime(instance)
+                && !was_running
             {
                 self.fact(now, format!("{id} was down {}", downtime.as_secs()));
             }
@@ -127,7 +134,8 @@ impl Trace {
 
     /// Records an action that the executor started.
     pub fn action(&mut self, now: Seconds, request: &Request) {
-        let (host, name) = (&request.host, request.action.name());
+        let host = &request.host;
+        let name = request.action.name();
         let fact = match &request.action {
             Action::PowerOff { level } | Action::PowerOn { level } => {
                 format!("{host} {name} {level}")
@@ -149,6 +157,7 @@ impl Trace {
             }
             Action::SetMaintenance { is_on: false } => format!("{host} end_maintenance"),
             Action::HandOver => format!("decider {name}"),
+            // These only read, and are no facts that an expectation can name.
             Action::ListServices
             | Action::ListCrashes
             | Action::ListDuplicates { .. }
@@ -168,11 +177,14 @@ impl Trace {
     }
 
     fn drain(&mut self, now: Seconds, report: &DrainReport) {
-        for one in &report.instances {
-            let line = format!("> {} {}: {}", one.name, one.state, one.detail);
+        for instance in &report.instances {
+            let line = format!(
+                "> {} {}: {}",
+                instance.name, instance.state, instance.detail
+            );
             self.log
                 .push((now, line.trim_end_matches([':', ' ']).to_owned()));
-            self.fact(now, format!("{} plan {}", one.id, one.state));
+            self.fact(now, format!("{} plan {}", instance.id, instance.state));
         }
         if let Some(problem) = &report.problem {
             self.log.push((now, format!("> problem: {problem}")));
@@ -219,10 +231,9 @@ impl Trace {
         } = assessment;
         let mut lines = vec![format!("{host} ({mode}): {verdict}, row {row}: {evidence}")];
         if let Some(grace) = grace {
-            let (left, all) = (grace.remaining_seconds, grace.seconds);
             lines.push(format!(
-                "  grace period: {left} of {all} s left {}",
-                grace.detail
+                "  grace period: {} of {} s left {}",
+                grace.remaining_seconds, grace.seconds, grace.detail
             ));
         }
         for gate in gates {

@@ -173,12 +173,13 @@ fn crash(mut world: World, mut trace: Trace, point: CrashPoint, outcome: &[&str]
     let is_evacuating = actions.any(|request| matches!(request.action, Action::Evacuate { .. }));
     // After a crash at this point, the journal shows a request that was never sent. The decider cannot distinguish that
     // from a lost request.
-    let outcome = match (point, is_evacuating) {
-        (CrashPoint::AfterCommit, true) => &[
+    let outcome = if point == CrashPoint::AfterCommit && is_evacuating {
+        &[
             "n1 off disabled forced-down",
             "n1 needs evacuation_unanswered",
-        ],
-        _ => outcome,
+        ]
+    } else {
+        outcome
     };
     world.interrupt(point, "decider crashes 2", &mut trace);
     while !has_ended(&world, outcome) {

@@ -104,7 +104,9 @@ impl Check {
     fn new(cloud: &[&str], failure: &'static str, mishaps: u8) -> Self {
         let mut start = World::new(CLOUD.iter().chain(cloud).copied(), &mut Trace::default());
         start.is_thorough = false;
-        failure.split("; ").for_each(|line| start.schedule(0, line));
+        for line in failure.split("; ") {
+            start.schedule(0, line);
+        }
         Check {
             start,
             failure,
@@ -123,7 +125,7 @@ impl Check {
         );
         for property in checker.model().properties() {
             let is_wanted = property.expectation == stateright::Expectation::Sometimes;
-            if let (Some(path), false) = (checker.discovery(property.name), is_wanted) {
+            if !is_wanted && let Some(path) = checker.discovery(property.name) {
                 panic!(
                     "violated: {}\n{}",
                     property.name,
@@ -144,7 +146,8 @@ impl Check {
 
     /// Replays a counterexample and returns its log.
     fn replay(&self, moves: Vec<Move>) -> String {
-        let (mut world, mut trace) = (self.start.clone(), Trace::default());
+        let mut world = self.start.clone();
+        let mut trace = Trace::default();
         run_to_choice(&mut world, &mut trace);
         for chosen in moves {
             make_move(&mut world, chosen, &mut trace);
@@ -169,7 +172,10 @@ impl Model for Check {
             return;
         }
         moves.push(Move::Proceed);
-        let Some(pending) = node.world.pending().filter(|_| node.mishaps < self.mishaps) else {
+        if node.mishaps >= self.mishaps {
+            return;
+        }
+        let Some(pending) = node.world.pending() else {
             return;
         };
         if pending.is_journalled() {
@@ -196,7 +202,11 @@ impl Model for Check {
     fn next_state(&self, node: &Node, chosen: Move) -> Option<Node> {
         let mut world = node.world.clone();
         make_move(&mut world, chosen, &mut Trace::default());
-        let mishaps = node.mishaps + u8::from(chosen != Move::Proceed);
+        let mishaps = if chosen == Move::Proceed {
+            node.mishaps
+        } else {
+            node.mishaps + 1
+        };
         Some(Node { world, mishaps })
     }
 
@@ -269,7 +279,9 @@ fn make_move(world: &mut World, chosen: Move, trace: &mut Trace) {
 fn disturb(world: &mut World, index: usize, mishap: CallMishap) {
     let call = &mut world.calls[index];
     match mishap {
-        CallMishap::RequestLost => drop(world.calls.remove(index)),
+        CallMishap::RequestLost => {
+            world.calls.remove(index);
+        }
         CallMishap::ReplyLost => call.sender = None,
         CallMishap::ReplyLate => call.reply_delay = LATE,
         CallMishap::EffectSlow => {
@@ -282,7 +294,8 @@ fn disturb(world: &mut World, index: usize, mishap: CallMishap) {
                 ..call.clone()
             };
             let (result, delay) = timed_out(&world.policy);
-            (call.result, call.due_at) = (Some(result), call.due_at + delay);
+            call.result = Some(result);
+            call.due_at += delay;
             world.calls.push(late);
         }
     }
@@ -293,7 +306,7 @@ fn run_to_choice(world: &mut World, trace: &mut Trace) {
     loop {
         world.decide(trace);
         let incident = world.database.stored.incidents.get("n1");
-        let is_fencing = incident.is_none_or(|it| it.phase != Phase::Evacuating);
+        let is_fencing = incident.is_none_or(|incident| incident.phase != Phase::Evacuating);
         let is_choice = world.pending().is_some_and(|pending| {
             let asks = pending.actions.iter().any(|request| request.host == "n1");
             pending.is_journalled() || (asks && is_fencing)
@@ -308,7 +321,7 @@ fn run_to_choice(world: &mut World, trace: &mut Trace) {
 
 fn instance_states(world: &World) -> impl Iterator<Item = InstanceState> {
     let incidents = world.database.stored.incidents.values();
-    incidents.flat_map(|incident| incident.instances.values().map(|it| it.state))
+    incidents.flat_map(|incident| incident.instances.values().map(|instance| instance.state))
 }
 
 /// Whether every instance really runs on another host, and the decider has recorded each move.
@@ -325,7 +338,8 @@ fn is_evacuated(world: &World) -> bool {
 /// Whether a run has ended: the instances have moved, the incident was escalated to an operator, or the host is back in
 /// service.
 fn is_over(world: &World) -> bool {
-    let (cloud, stored) = (&world.cloud, &world.database.stored);
+    let cloud = &world.cloud;
+    let stored = &world.database.stored;
     let is_quiet = !world
         .calls
         .iter()
@@ -338,5 +352,8 @@ fn is_over(world: &World) -> bool {
         needs.any(|need| [NeedCode::EvacuationUnanswered, NeedCode::Approval].contains(&need.code));
     let has_returned = world.now() > 0 && stored.incidents.is_empty() && cloud.is_in_service("n1");
     let has_failed = world.now() >= HORIZON || !world.auditor.violations.is_empty();
-    has_failed || (is_quiet && (is_evacuated(world) || is_referred || has_returned))
+    if has_failed {
+        return true;
+    }
+    is_quiet && (is_evacuated(world) || is_referred || has_returned)
 }

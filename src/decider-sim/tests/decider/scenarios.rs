@@ -72,7 +72,8 @@ fn check(group: &str) {
 fn every_scenario_file_has_a_test_group_an_intent_and_an_expectation() {
     for path in scenarios_in(&directory()) {
         let group = name(path.parent().unwrap());
-        let (name, scenario) = (name(&path), load(&path));
+        let name = name(&path);
+        let scenario = load(&path);
         assert!(GROUPS.contains(&group), "{name} is never run");
         assert!(
             scenario.head.starts_with("# "),
@@ -84,11 +85,18 @@ fn every_scenario_file_has_a_test_group_an_intent_and_an_expectation() {
 
 #[test]
 fn scenarios_cover_every_verdict_row_gate_and_state() {
-    let scenarios = Vec::from_iter(scenarios_in(&directory()).iter().map(|path| load(path)));
-    let lines = scenarios.iter().flat_map(|scenario| &scenario.expectations);
-    let positive = lines.filter(|line| !line.starts_with("never "));
-    let expected = Vec::from_iter(positive.filter_map(|line| line.splitn(3, ' ').nth(2)));
-    let mut wanted = Vec::from_iter((1..=10).map(|row| format!("row {row}")));
+    let scenarios: Vec<Scenario> = scenarios_in(&directory())
+        .iter()
+        .map(|path| load(path))
+        .collect();
+    // An expectation's first two words are its quantifier and its subject.
+    let expected: Vec<&str> = scenarios
+        .iter()
+        .flat_map(|scenario| &scenario.expectations)
+        .filter(|line| !line.starts_with("never "))
+        .filter_map(|line| line.splitn(3, ' ').nth(2))
+        .collect();
+    let mut wanted: Vec<String> = (1..=10).map(|row| format!("row {row}")).collect();
     wanted.extend(Verdict::ALL.map(|verdict| match verdict {
         Verdict::Drill | Verdict::Drain | Verdict::Degraded | Verdict::Rebooted => {
             format!("opened {verdict}")

@@ -57,7 +57,7 @@ fn same_seed_reproduces_the_simulation() {
 
 #[test]
 fn mass_outage_keeps_all_verdicts_and_detects_a_host_failure() {
-    let hosts = Vec::from_iter((0..1100).map(|number| format!("n{number:04}")));
+    let hosts: Vec<String> = (0..1100).map(|number| format!("n{number:04}")).collect();
     let computes = format!("{} compute", hosts.join(","));
     let lines = ["c1,c2 controller", "c1 decider", &computes, "vm1 on n0000"];
     let mut trace = Trace::default();

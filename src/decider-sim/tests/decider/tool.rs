@@ -44,13 +44,13 @@ fn every_file_gets_a_result_and_any_failure_sets_the_exit_code() {
 #[test]
 fn the_manuals_example_prints_the_journal_that_it_shows() {
     let page = include_str!("../../../../docs/guide/simulator.md").replace("\n   ", "\n");
-    let blocks = Vec::from_iter(page.split("```").skip(1).step_by(2));
+    let blocks: Vec<&str> = page.split("```").skip(1).step_by(2).collect();
     let (command, shown) = blocks[1]
         .strip_prefix("console\n")
         .unwrap()
         .split_once('\n')
         .unwrap();
-    let arguments = Vec::from_iter(command.split(' ').skip(2));
+    let arguments: Vec<&str> = command.split(' ').skip(2).collect();
     let (code, output) = run(&[(arguments[1], blocks[0])], &arguments);
     assert_eq!(code, 0, "{output}");
     for part in shown.split("…\n") {
@@ -143,7 +143,7 @@ fn random_edits_never_crash_the_parser() {
     ];
     let mut accepted = 0;
     for _ in 0..20_000 {
-        let mut text = Vec::from_iter(POWER_LOSS.split_inclusive([' ', '\n']));
+        let mut text: Vec<&str> = POWER_LOSS.split_inclusive([' ', '\n']).collect();
         for _ in 0..rng.usize(..4) {
             let position = rng.usize(..text.len());
             text[position] = rng.choice(pieces).unwrap();

@@ -51,25 +51,26 @@ fn open_incidents_of_release_0_6_resume() {
 fn resume_all(release: &str) -> Vec<Phase> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/releases");
     let text = std::fs::read_to_string(root.join(release).join("decider-records.jsonl")).unwrap();
-    let (mut run, mut phases) = (None, Vec::new());
+    let mut run = None;
+    let mut phases = Vec::new();
     for line in text.lines() {
-        match (serde_json::from_str(line).unwrap(), &mut run) {
-            (
-                Line::Run {
-                    name,
-                    cloud,
-                    timeline,
-                },
-                _,
-            ) => {
+        match serde_json::from_str(line).unwrap() {
+            Line::Run {
+                name,
+                cloud,
+                timeline,
+            } => {
                 let mut world = World::new(cloud.iter().map(String::as_str), &mut Trace::default());
-                (world.is_thorough, world.daemons[0].idle_until) = (false, END);
-                timeline
-                    .iter()
-                    .for_each(|(at, line)| world.schedule(*at, line));
+                world.is_thorough = false;
+                // Today's decider stays idle while the release's effects are replayed.
+                world.daemons[0].idle_until = END;
+                for (at, change) in &timeline {
+                    world.schedule(*at, change);
+                }
                 run = Some((name, world));
             }
-            (Line::Effect(at, request), Some((_, world))) => {
+            Line::Effect(at, request) => {
+                let (_, world) = run.as_mut().expect("a run comes first");
                 world.run_until(at, &mut Trace::default());
                 world.calls.push(Call {
                     request,
@@ -80,7 +81,8 @@ fn resume_all(release: &str) -> Vec<Phase> {
                     result: None,
                 });
             }
-            (Line::Stored(at, stored), Some((name, world))) => {
+            Line::Stored(at, stored) => {
+                let (name, world) = run.as_mut().expect("a run comes first");
                 world.run_until(at, &mut Trace::default());
                 phases.push(stored.incidents["n1"].phase);
                 // The release has answered the commands so far.
@@ -88,7 +90,6 @@ fn resume_all(release: &str) -> Vec<Phase> {
                 world.database.stored = stored;
                 resume(name, world.clone());
             }
-            (_, None) => panic!("a run comes first"),
         }
     }
     phases.sort();
@@ -97,7 +98,8 @@ fn resume_all(release: &str) -> Vec<Phase> {
 }
 
 fn resume(name: &str, mut world: World) {
-    let (began, mut trace) = (world.now(), Trace::default());
+    let began = world.now();
+    let mut trace = Trace::default();
     world.daemons[0].crash(began);
     let outcome: &[&str] = match name {
         "failover" => &["vm3 down", "vm4 runs on n1"],
@@ -114,12 +116,13 @@ fn resume(name: &str, mut world: World) {
         outcome
             .iter()
             .chain(&common)
-            .all(|words| facts.iter().any(|it| starts_with_words(it, words)))
+            .all(|words| facts.iter().any(|fact| starts_with_words(fact, words)))
     };
     while !is_over(&world) && world.now() < END {
         world.run_until(world.now() + 10, &mut trace);
     }
-    let (violations, facts) = (&world.auditor.violations, final_facts(&world));
+    let violations = &world.auditor.violations;
+    let facts = final_facts(&world);
     assert!(
         is_over(&world) && violations.is_empty(),
         "{name} at {began}: {violations:?} {facts:?}\n{}",
@@ -134,8 +137,10 @@ fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
     let instances = incident["instances"].as_object().unwrap();
     let mut pending = instances.values().next().unwrap().clone();
     let mut failing = pending.clone();
-    (pending["state"], pending["needs_start"]) = (json!("requested"), json!(true));
-    (failing["state"], failing["destination"]) = (json!("moved"), json!("n2"));
+    pending["state"] = json!("requested");
+    pending["needs_start"] = json!(true);
+    failing["state"] = json!("moved");
+    failing["destination"] = json!("n2");
     failing["io_error_at"] = json!(7);
     incident["instances"] = json!({"a": pending, "b": failing});
     let stored = json!({"fleet": {}, "hosts": {}, "incidents": {"n1": incident}});
@@ -157,9 +162,10 @@ fn upgrade_converts_legacy_messages_to_typed_fields() {
     let instances = incident["instances"].as_object().unwrap();
     let template = instances.values().next().unwrap().clone();
     let instance = |state: &str, detail: &str| {
-        let mut one = template.clone();
-        (one["state"], one["detail"]) = (json!(state), json!(detail));
-        one
+        let mut record = template.clone();
+        record["state"] = json!(state);
+        record["detail"] = json!(detail);
+        record
     };
     incident["instances"] = json!({
         "a": instance("ineligible", "the agent reported this guest, but Nova does not list it"),
@@ -182,12 +188,14 @@ fn upgrade_converts_legacy_messages_to_typed_fields() {
     let stored = state.stored();
 
     let incident = &stored.incidents["n1"];
-    let holds = Vec::from_iter(incident.instances.values().map(|one| one.hold));
+    let holds: Vec<_> = incident
+        .instances
+        .values()
+        .map(|instance| instance.hold)
+        .collect();
     assert_eq!(holds, [Some(Hold::Unlisted), Some(Hold::Withheld), None]);
     assert!(incident.blocklist.as_ref().unwrap().has_removal_failed);
     let problems = stored.hosts["n1"].device_problems.values();
-    assert_eq!(
-        Vec::from_iter(problems.map(|it| it.reports_off)),
-        [true, false]
-    );
+    let reports_off: Vec<bool> = problems.map(|problem| problem.reports_off).collect();
+    assert_eq!(reports_off, [true, false]);
 }
