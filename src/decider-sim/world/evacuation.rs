@@ -111,6 +111,12 @@ impl Nova {
             .any(|job| job.stage < Stage::Launched)
     }
 
+    /// Whether a host has begun such an evacuation.
+    pub(super) fn is_rebuilding(&self, id: &str) -> bool {
+        self.evacuations_of(id)
+            .any(|job| (Stage::Claimed..Stage::Launched).contains(&job.stage))
+    }
+
     /// Whether a further request could launch a guest beside one that an earlier request launches.
     pub(super) fn could_launch_twice(&self, id: &str, target: Option<&String>) -> bool {
         let has_task = self

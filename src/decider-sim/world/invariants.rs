@@ -567,8 +567,13 @@ impl Auditor {
             let is_here = cloud.nova.host_of(id) == Some(host);
             let destination = row.destination.as_deref();
             let has_copy = destination.is_some_and(|name| cloud.hosts_running(id).contains(&name));
-            // A later move from another host has a record of its own, which this host leaves alone.
-            let is_leaving = cloud.nova.is_moving(id) && (is_here || is_open(row));
+            // A later move from another host has a record of its own, which this host leaves alone. Once the instance
+            // has left, a request that no host has begun fails at its check of the task, whatever this host does.
+            let is_leaving = if is_here {
+                cloud.nova.is_moving(id)
+            } else {
+                is_open(row) && cloud.nova.is_rebuilding(id)
+            };
             let has_left_a_copy = row.status == "failed" && has_copy;
             let is_unfinished = is_here && (is_open(row) || has_left_a_copy);
             self.require(!is_leaving && !is_unfinished, Rule::PowerOn, || {
