@@ -33,10 +33,10 @@ mod incident;
 mod judge;
 mod memory;
 mod report;
-#[cfg(test)]
-mod safety_checks;
 mod step;
 mod survey;
+#[cfg(test)]
+mod tests;
 mod turn;
 
 use std::time::Duration;
