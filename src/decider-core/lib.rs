@@ -12,9 +12,10 @@
 //! | `step`, `host_step` | which hosts need attention, and what happens for each |
 //! | `incident` | the phases of an incident, its watchdog, and the operator's commands |
 //! | `drain` | emptying a running host |
-//! | `guests` | the ledger of what should run, the loop that makes it so, and evacuations |
+//! | `guests` | the loop that starts the guests that should run, and evacuations |
 //! | `fence` | powering a host off or blocklisting it |
-//! | `host` | a host's wanted state, its evidence and its reboots |
+//! | `ledger` | which guests should run |
+//! | `host` | a host's wanted state, its evidence, its failures and its reboots |
 //! | `turn`, `report` | how a phase reads and acts; every effect passes through `Turn::act` |
 //! | `judge` | verdicts, grace periods and gates |
 //! | `survey` | what Nova and the agents report about a host's instances |
@@ -31,6 +32,7 @@ mod host;
 mod host_step;
 mod incident;
 mod judge;
+mod ledger;
 mod memory;
 mod report;
 mod step;
@@ -61,9 +63,8 @@ use self::data::timer::{
     POWER_AGE_MAX, RETRY_PAUSE_MAX, Timer, backoff, between, retry_pause, seconds,
 };
 pub use self::incident::next_command::NextCommand;
-pub use self::judge::case::{Case, IncidentView, KdumpWait, NovaView};
+pub use self::judge::case::{Case, CephClients, IncidentView, KdumpWait, NovaView};
 pub use self::judge::census::{Peers, Witness};
-pub use self::judge::ceph_witness::CephClients;
 pub use self::judge::identity::is_same_uuid;
 pub use self::memory::services::{History, Listing, ServiceReport};
 pub use self::memory::state::State;

@@ -26,6 +26,9 @@ use super::memory::waits::Waits;
 use super::report::EventKind;
 use super::survey::host_instances::HostInstances;
 
+/// How long a confirmation of the fence counts as recent.
+const CONFIRMATION_AGE_MAX: Duration = seconds(60);
+
 /// Maximum number of concurrent routine reads of one kind. This keeps a mass outage from overloading Nova or the
 /// decider's host. Additional reads wait for a later step.
 const ROUTINE_READS_MAX: usize = 8;
@@ -194,6 +197,17 @@ impl<'a> Turn<'a> {
     /// word counts here, because the limit guards against a forged database.
     fn is_fenced_again(&self) -> bool {
         self.memory.is_evacuated && self.services.is_forced_down(&self.case.name)
+    }
+
+    pub(super) fn report_suspension(&mut self) {
+        let message = if self.case.decider.is_stopped {
+            "the stop file suspends all changes; remove it to continue"
+        } else if self.case.mode() == Mode::Observe {
+            "observe mode suspends all changes; change the mode, or abandon the incident"
+        } else {
+            return;
+        };
+        self.need(NeedCode::Suspended, message);
     }
 
     pub(super) fn report_power_off_limit(&mut self) {
@@ -416,5 +430,15 @@ impl<'a> Turn<'a> {
         } else {
             None
         }
+    }
+}
+
+impl Turn<'_> {
+    /// Whether a device, Ceph or an operator has just confirmed the fence to this leader. The host cannot have been
+    /// returned to service since.
+    pub(super) fn is_fence_recent(&self) -> bool {
+        self.memory
+            .confirmed_at
+            .is_some_and(|at| self.timer.age(at) < CONFIRMATION_AGE_MAX)
     }
 }

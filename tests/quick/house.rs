@@ -1,5 +1,5 @@
-//! Checks the project rules that the compiler cannot: forbidden dependencies, purity, where `unsafe` is allowed, and
-//! that the tests named for each invariant exist.
+//! Checks the project rules that the compiler cannot: forbidden dependencies, purity, the layers of the decider's
+//! core, where `unsafe` is allowed, and that the tests named for each invariant exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -109,6 +109,41 @@ fn files_marked_pure_use_no_io_or_clock() {
         pure > 30,
         "only {pure} files are marked pure: has the marker changed?"
     );
+}
+
+/// The top-level modules of the decider's core in the order of its README, from the highest layer to the lowest.
+fn core_layers() -> Vec<String> {
+    let readme = fs::read_to_string(root().join(PURE_CRATE).join("README.md")).unwrap();
+    let rows = readme.lines().filter_map(|line| line.strip_prefix("| "));
+    rows.skip(1)
+        .map(|row| row.split(' ').next().unwrap().to_owned())
+        .collect()
+}
+
+/// Sees only paths that name a module. A re-export of `lib.rs` or a method call can still hide a dependency.
+#[test]
+fn no_layer_of_the_core_imports_a_higher_one() {
+    let core = root().join(PURE_CRATE);
+    let layers = core_layers();
+    for file in files_below(&core, "rs") {
+        let path = file.strip_prefix(&core).unwrap().with_extension("");
+        let module = path.iter().next().unwrap().to_str().unwrap();
+        if module == "lib" || module == "tests" {
+            continue;
+        }
+        let Some(position) = layers.iter().position(|layer| layer == module) else {
+            panic!("{module} is missing from the layers in {PURE_CRATE}/README.md");
+        };
+        let mut code = code_of(&file);
+        if file.parent() == Some(core.as_path()) || file.ends_with("mod.rs") {
+            code = code.replace("super::", "crate::");
+        }
+        for higher in &layers[..position] {
+            let is_imported = code.contains(&format!("crate::{higher}::"))
+                || code.contains(&format!("crate::{higher};"));
+            assert!(!is_imported, "{} imports {higher}", file.display());
+        }
+    }
 }
 
 #[test]

@@ -285,6 +285,20 @@ pub struct Survey {
     pub polled_at: BTreeMap<String, UtcTime>,
 }
 
+impl Survey {
+    /// Sorts all records by their instance, as `HostInstances` requires. Those of one instance keep their order.
+    pub(crate) fn sorted(mut self) -> Survey {
+        self.guests
+            .sort_by(|left, right| left.instance.cmp(&right.instance));
+        if let Some(nova) = &mut self.nova {
+            nova.servers.sort_by(|left, right| left.id.cmp(&right.id));
+            nova.migrations
+                .sort_by(|left, right| left.instance.cmp(&right.instance));
+        }
+        self
+    }
+}
+
 /// The latest guest report of one host's agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GuestList {

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::codes::codes;
 
+/// The prefixes of `nova_storage` entries that denote shared storage.
+const SHARED_STORES: [&str; 4] = ["rbd:", "nfs:", "cephfs:", "glusterfs:"];
+
 /// A `nova-compute` service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Service {
@@ -29,6 +32,12 @@ pub struct Service {
     /// The names of the host's aggregates. They are read only if some host is reserved.
     #[serde(default)]
     pub aggregates: BTreeSet<String>,
+}
+
+impl Service {
+    pub(crate) fn is_target(&self) -> bool {
+        self.is_enabled && self.is_up && !self.is_forced_down
+    }
 }
 
 /// Indexes the services by the name of the agent on their host. A service without a unique matching agent is indexed by
@@ -223,6 +232,22 @@ impl Guest {
     pub(crate) fn is_running(&self) -> bool {
         self.is_current && matches!(self.state, GuestState::Running | GuestState::IoError)
     }
+
+    /// The shared storage that an evacuation target must have.
+    pub(crate) fn shared_stores(&self) -> impl Iterator<Item = &String> + Clone {
+        let stores = self.nova_storage.iter().flatten();
+        stores.filter(|store| is_shared_store(store))
+    }
+
+    /// The same storage as text for a message.
+    pub(crate) fn shared_store_list(&self) -> String {
+        let stores: Vec<&str> = self.shared_stores().map(String::as_str).collect();
+        stores.join(", ")
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.state != GuestState::Stopped
+    }
 }
 
 /// A guest that libvirt reports as crashed.
@@ -254,4 +279,8 @@ codes! {
         /// Shut off or crashed.
         Stopped = "stopped",
     }
+}
+
+pub(crate) fn is_shared_store(store: &str) -> bool {
+    SHARED_STORES.iter().any(|kind| store.starts_with(kind))
 }

@@ -9,9 +9,17 @@ use serde::{Deserialize, Serialize};
 
 use super::bmc_log::LogMark;
 use super::causes::Cause;
+use super::cloud::Crash;
+use super::facts::Host;
 use super::queue::Departure;
 use super::states::{Ending, Goal, Hold, InstanceState, NeedCode, Phase, Verdict};
-use super::timer::between;
+use super::timer::{Timer, between, seconds};
+
+/// The period of the rate limit.
+const RATE_PERIOD: Duration = seconds(3600);
+
+/// The number of quick retries of a refused, unsent or failed request. An operator is notified after them.
+pub(crate) const RETRIES_MAX: u32 = 3;
 
 /// Everything that a new leader loads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -142,6 +150,49 @@ impl HostRecord {
 
     pub(crate) fn is_fenced_or_abandoned(&self) -> bool {
         self.is_abandoned || !self.fences.is_empty()
+    }
+
+    pub(crate) fn has_handled(&self, crash: &Crash) -> bool {
+        let mut past = self.crashes.iter();
+        past.any(|past| past.instance == crash.instance && past.at == crash.at)
+    }
+
+    /// How often the guest was restarted within the last hour.
+    pub(crate) fn restarts(&self, instance: &str, timer: Timer) -> usize {
+        let own = self
+            .crashes
+            .iter()
+            .filter(|crash| crash.instance == instance);
+        own.filter(|crash| crash.is_restarted && timer.is_within(crash.at, RATE_PERIOD))
+            .count()
+    }
+
+    pub(crate) fn note_crash(
+        &mut self,
+        instance: &str,
+        at: UtcTime,
+        is_restarted: bool,
+        timer: Timer,
+    ) {
+        self.crashes
+            .retain(|crash| timer.is_within(crash.at, RATE_PERIOD));
+        let instance = instance.to_owned();
+        self.crashes.push(PastCrash {
+            instance,
+            at,
+            is_restarted,
+        });
+    }
+
+    pub(crate) fn is_verified(&self, level: &str, host: &Host) -> bool {
+        let Some(verification) = self.verified.get(level) else {
+            return false;
+        };
+        // A different system UUID means that the hardware has changed, so the level may control the old machine.
+        match (&verification.system_uuid, &host.system_uuid) {
+            (Some(verified), Some(current)) => verified == current,
+            _ => true,
+        }
     }
 }
 
@@ -445,6 +496,44 @@ impl Incident {
             None => self.phase.as_str(),
         }
     }
+
+    /// Whether the host is fenced only by the Ceph blocklist, and not by a power-off.
+    pub fn is_storage_fenced(&self) -> bool {
+        self.fence
+            .as_ref()
+            .is_some_and(|fence| matches!(fence.by, FencedBy::Storage(_)))
+    }
+
+    pub(crate) fn is_confirmed_by_operator(&self) -> bool {
+        self.fence
+            .as_ref()
+            .is_some_and(|fence| matches!(fence.by, FencedBy::Operator(_)))
+    }
+
+    /// Whether the incident is in one of the two phases that evacuate instances.
+    pub(crate) fn is_evacuating(&self) -> bool {
+        matches!(self.phase, Phase::Evacuating | Phase::Evacuated)
+    }
+
+    /// Whether the incident is in one of a drain's own phases.
+    pub fn is_draining(&self) -> bool {
+        [Phase::Degraded, Phase::Draining, Phase::Drained].contains(&self.phase)
+    }
+
+    /// Whether a failure or a reboot has interrupted a drain that should continue.
+    pub(crate) fn resumes_drain(&self) -> bool {
+        let drain = self.drain.as_ref();
+        drain.is_some_and(|drain| drain.started_at.is_some() && !drain.is_ended)
+    }
+
+    pub(crate) fn goal(&self, instance: &str) -> Option<Goal> {
+        self.ledger.get(instance).map(|entry| entry.goal)
+    }
+
+    /// Whether the reconciler has a guest to start or to stop.
+    pub(crate) fn owes_guests(&self) -> bool {
+        self.ledger.values().any(Entry::is_due)
+    }
 }
 
 /// Something that only an operator can resolve.
@@ -562,4 +651,45 @@ pub struct Instance {
     pub requested_at: Option<UtcTime>,
     /// When the guest began to run on its new host.
     pub running_at: Option<UtcTime>,
+}
+
+impl Instance {
+    /// Whether the instance is planned and its `hold` equals the given one.
+    pub(crate) fn is_held_by(&self, hold: Option<Hold>) -> bool {
+        self.state == InstanceState::Planned && self.hold == hold
+    }
+
+    /// Whether the instance needs no further action.
+    pub(crate) fn is_settled(&self) -> bool {
+        match self.state {
+            InstanceState::Recovered
+            | InstanceState::Migrated
+            | InstanceState::OptedOut
+            | InstanceState::Deleted => true,
+            InstanceState::DiskReplaced => self.are_disks_accepted,
+            _ => false,
+        }
+    }
+
+    pub(crate) fn is_in_flight(&self) -> bool {
+        matches!(self.state, InstanceState::Requested | InstanceState::Moving)
+    }
+
+    /// Whether the evacuation has failed, and a quick retry is left.
+    pub fn will_be_retried(&self) -> bool {
+        self.state == InstanceState::Failed && self.awaits_retry && self.failures <= RETRIES_MAX
+    }
+
+    /// Whether no other host can take the instance for now.
+    pub(crate) fn is_stranded(&self) -> bool {
+        match self.state {
+            InstanceState::Ineligible
+            | InstanceState::OptedOut
+            | InstanceState::NoCapacity
+            | InstanceState::Refused => true,
+            InstanceState::Failed => !self.will_be_retried(),
+            InstanceState::Planned => matches!(self.hold, Some(Hold::NoTarget | Hold::Repeated)),
+            _ => false,
+        }
+    }
 }

@@ -26,19 +26,6 @@ const CHANGE_TIMEOUT: Duration = seconds(120);
 
 const EXCESS: &str = "too many hosts of the cluster are drained or have failed";
 
-impl Incident {
-    /// Whether the incident is in one of a drain's own phases.
-    pub fn is_draining(&self) -> bool {
-        [Phase::Degraded, Phase::Draining, Phase::Drained].contains(&self.phase)
-    }
-
-    /// Whether a failure or a reboot has interrupted a drain that should continue.
-    pub(crate) fn resumes_drain(&self) -> bool {
-        let drain = self.drain.as_ref();
-        drain.is_some_and(|drain| drain.started_at.is_some() && !drain.is_ended)
-    }
-}
-
 /// Takes one step of the drain, unless a failure, an operator or a reboot has ended or interrupted it.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.case.host.excuse.is_none() {

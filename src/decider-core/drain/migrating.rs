@@ -13,12 +13,12 @@ use std::time::Duration;
 use super::drain_plan;
 use crate::guests::guard::blocker;
 use crate::guests::instances::Change;
-use crate::guests::{evacuating, instances, ledger, placement};
+use crate::guests::{evacuating, instances, placement};
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Guest, Hold, Incident, Instance, InstanceState as State, Migration, NeedCode, Phase,
-    Server, Timer, backoff, name_list, retry_pause, seconds,
+    Server, Timer, backoff, ledger, name_list, retry_pause, seconds,
 };
 
 /// How long Nova's records may show no trace of a request before it is repeated.

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::blocklist::reported;
 use crate::Action;
+use crate::judge::blocklist::reported;
 use crate::turn::Turn;
 use ha_model::UnknownReason;
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use ha_model::{UnknownReason, UtcTime};
 
 use super::ceph_clients;
-use crate::guests::ledger;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::gates::FLAPPING_PERIOD;
 use crate::memory::host_memory::Attempt;
@@ -14,7 +13,7 @@ use crate::memory::requests::Finished;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, DeviceProblem, EventKind, Failure, FailureKind, Fence, FencedBy, Goal, Incident,
-    NeedCode, PastFence, Phase, Power, Verdict, between, seconds,
+    NeedCode, PastFence, Phase, Power, Verdict, between, ledger, seconds,
 };
 
 /// Minimum interval between the two "off" readings that confirm a fence.
@@ -31,9 +30,6 @@ const ANSWER_WAIT: Duration = seconds(25);
 
 /// The pause before the next round of attempts after all fence levels have failed.
 const ROUND_PAUSE: Duration = seconds(60);
-
-/// How long a confirmation of the fence counts as recent.
-const CONFIRMATION_AGE_MAX: Duration = seconds(60);
 
 /// Escalates the incident to an operator once every fence level has failed.
 pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
@@ -495,14 +491,6 @@ pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
     is_quiet && is_off && is_current && evidence_of_running(turn, incident).is_none()
 }
 
-impl Incident {
-    pub(crate) fn is_confirmed_by_operator(&self) -> bool {
-        self.fence
-            .as_ref()
-            .is_some_and(|fence| matches!(fence.by, FencedBy::Operator(_)))
-    }
-}
-
 impl Turn<'_> {
     /// Whether an `off` has been sent in this round, and is not confirmed yet.
     pub(crate) fn is_powering_off(&self) -> bool {
@@ -515,14 +503,6 @@ impl Turn<'_> {
     pub(crate) fn has_booted_since_fence(&self, incident: &Incident) -> bool {
         let fenced_boot = incident.fenced_boot_id.as_ref();
         self.has_rebooted(fenced_boot.or(incident.boot_id.as_ref()))
-    }
-
-    /// Whether a device, Ceph or an operator has just confirmed the fence to this leader. The host cannot have been
-    /// returned to service since.
-    pub(crate) fn is_fence_recent(&self) -> bool {
-        self.memory
-            .confirmed_at
-            .is_some_and(|at| self.timer.age(at) < CONFIRMATION_AGE_MAX)
     }
 
     /// Ends a drill whose host is still running. The `releasing` phase then powers on every level that the drill

@@ -1,6 +1,5 @@
 //! Powers a host off or blocklists it, and confirms that.
 
-pub(super) mod blocklist;
 pub(super) mod ceph_clients;
 pub(super) mod fencing;
 pub(super) mod storage_fence;

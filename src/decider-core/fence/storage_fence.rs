@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use ha_model::UnknownReason;
 
-use super::blocklist::{unfenced_disk, unfenced_instance};
 use super::fencing;
 use super::fencing::CONFIRM_TIMEOUT;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::identity::UNLISTED_CLIENTS;
 use crate::memory::host_memory::Attempt;
+use crate::survey::disks::{unfenced_disk, unfenced_instance};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
@@ -27,15 +27,6 @@ const DAEMON_WAIT: Duration = seconds(30);
 
 /// How often the entries of a host that is also off are read, and added again if they are missing.
 const REINFORCE_INTERVAL: Duration = seconds(60);
-
-impl Incident {
-    /// Whether the host is fenced only by the Ceph blocklist, and not by a power-off.
-    pub fn is_storage_fenced(&self) -> bool {
-        self.fence
-            .as_ref()
-            .is_some_and(|fence| matches!(fence.by, FencedBy::Storage(_)))
-    }
-}
 
 /// Returns the storage level if it is the next to try. A drill uses it only if that is the level under test.
 pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageLevel> {

@@ -3,53 +3,12 @@
 //! A crash opens no incident, because a tenant could then keep one open. A guest leaves that ledger only when it
 //! runs, or its owner or an operator has ruled a restart out. Anything else only delays the restart, and is notified once.
 
-use std::time::Duration;
-
 use ha_model::UtcTime;
 
 use super::progress::Progress;
-use super::{ledger, reconciler};
+use super::reconciler;
 use crate::turn::{Pace, Turn};
-use crate::{
-    Crash, Entry, EventKind, Goal, HostRecord, Incident, PastCrash, Server, Timer, backoff, seconds,
-};
-
-/// The period of the rate limit.
-const RATE_PERIOD: Duration = seconds(3600);
-
-impl HostRecord {
-    pub(crate) fn has_handled(&self, crash: &Crash) -> bool {
-        let mut past = self.crashes.iter();
-        past.any(|past| past.instance == crash.instance && past.at == crash.at)
-    }
-
-    /// How often the guest was restarted within the last hour.
-    pub(crate) fn restarts(&self, instance: &str, timer: Timer) -> usize {
-        let own = self
-            .crashes
-            .iter()
-            .filter(|crash| crash.instance == instance);
-        own.filter(|crash| crash.is_restarted && timer.is_within(crash.at, RATE_PERIOD))
-            .count()
-    }
-
-    pub(crate) fn note_crash(
-        &mut self,
-        instance: &str,
-        at: UtcTime,
-        is_restarted: bool,
-        timer: Timer,
-    ) {
-        self.crashes
-            .retain(|crash| timer.is_within(crash.at, RATE_PERIOD));
-        let instance = instance.to_owned();
-        self.crashes.push(PastCrash {
-            instance,
-            at,
-            is_restarted,
-        });
-    }
-}
+use crate::{Crash, Entry, EventKind, Goal, Incident, Server, backoff, ledger};
 
 /// Enters the new crashes. One stays new while an incident is to start its guest, which may end without having done so.
 pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {

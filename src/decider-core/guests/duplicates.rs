@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
-use super::ledger;
 use crate::memory::duplicates::{Sighting, Standing};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, seconds};
+use crate::{
+    Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, ledger, seconds,
+};
 
 /// How long a notification waits for Nova to show whether the guest is being migrated.
 const NOVA_WAIT: Duration = seconds(5);

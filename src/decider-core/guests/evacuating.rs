@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{dispatch, guard, instance_needs, instances, ledger, lost, reconciler};
+use super::{dispatch, guard, instance_needs, instances, lost, reconciler};
 use crate::fence::fencing;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Entry, FencedBy, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
-    backoff, between, seconds,
+    backoff, between, ledger, seconds,
 };
 
 /// How long the power state of the level that fenced the host may be unreadable. The fence is then repeated, which also
@@ -78,11 +78,6 @@ fn forget_returned(incident: &mut Incident, host_instances: HostInstances<'_>) {
 }
 
 impl Incident {
-    /// Whether the incident is in one of the two phases that evacuate instances.
-    pub(crate) fn is_evacuating(&self) -> bool {
-        matches!(self.phase, Phase::Evacuating | Phase::Evacuated)
-    }
-
     /// Whether an instance has yet to move or to run, or a guest that Nova has on another host has yet to run.
     fn owes_evacuated_guests(&self) -> bool {
         let is_stray =

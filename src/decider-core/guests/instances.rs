@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::lost::LOST_AFTER;
 use super::{connections, placement};
+use crate::data::records::RETRIES_MAX;
 use crate::memory::targets::Fit;
 use crate::survey::disks;
 use crate::survey::disks::{Comparison, NovaClusters};
@@ -25,11 +25,11 @@ use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
     EventKind, Failure, FailureKind, Goal, Hold, Incident, Instance, InstanceState as State,
-    Migration, Phase, Server, between, retry_pause,
+    Migration, Phase, Server, between, retry_pause, seconds,
 };
 
-/// The number of quick retries of a refused, unsent or failed request. An operator is notified after them.
-const RETRIES_MAX: u32 = 3;
+/// A request counts as lost after this long without progress. The value is twice Nova's scheduler timeout.
+pub(crate) const LOST_AFTER: Duration = seconds(120);
 
 /// After the scheduler has found no host this often, retries pause while Placement shows no room.
 const ERRORS_MAX: u32 = 12;
@@ -98,29 +98,6 @@ impl Instance {
             migration_floor,
             ..Instance::default()
         }
-    }
-
-    /// Whether the instance needs no further action.
-    pub(crate) fn is_settled(&self) -> bool {
-        match self.state {
-            State::Recovered | State::Migrated | State::OptedOut | State::Deleted => true,
-            State::DiskReplaced => self.are_disks_accepted,
-            _ => false,
-        }
-    }
-
-    pub(crate) fn is_in_flight(&self) -> bool {
-        matches!(self.state, State::Requested | State::Moving)
-    }
-
-    /// Whether the evacuation has failed, and a quick retry is left.
-    pub fn will_be_retried(&self) -> bool {
-        self.state == State::Failed && self.awaits_retry && self.failures <= RETRIES_MAX
-    }
-
-    /// Whether the instance is planned and its `hold` equals the given one.
-    pub(crate) fn is_held_by(&self, hold: Option<Hold>) -> bool {
-        self.state == State::Planned && self.hold == hold
     }
 
     /// Records and journals what blocks the instance's move. Returns whether nothing does.
@@ -426,6 +403,21 @@ impl Instance {
     fn is_reset_complete(&self, server: &Server, now: UtcTime) -> bool {
         let is_first_lost_request = self.is_stuck(now) && !self.is_repeat;
         is_first_lost_request && self.was_reset && server.is_idle_in_error()
+    }
+
+    /// Whether Nova has accepted the evacuation, and has made no progress with it for too long.
+    pub(crate) fn is_stuck(&self, now: UtcTime) -> bool {
+        self.state == State::Moving && between(self.last_progress(), now) >= LOST_AFTER
+    }
+
+    /// Whether an earlier request may still be running, or may still arrive.
+    pub(crate) fn has_lost_request(&self) -> bool {
+        (self.was_reset || self.unanswered_target.is_some()) && self.destination.is_none()
+    }
+
+    pub(super) fn last_progress(&self) -> UtcTime {
+        self.progressed_at
+            .map_or(self.since, |at| at.max(self.since))
     }
 }
 

@@ -12,18 +12,15 @@
 //! `docs/development/evacuations.md` shows this from Nova's source.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use ha_model::{UtcTime, is_same_host};
 
 use super::instances;
+use super::instances::LOST_AFTER;
 use crate::survey::disks;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Action, Incident, Instance, InstanceState as State, Server, between, seconds};
-
-/// A request counts as lost after this long without progress. The value is twice Nova's scheduler timeout.
-pub(crate) const LOST_AFTER: Duration = seconds(120);
+use crate::{Action, Incident, Instance, InstanceState as State, Server};
 
 /// Where the next request may send an instance.
 pub(crate) enum Repeat {
@@ -33,23 +30,6 @@ pub(crate) enum Repeat {
     NotYet,
     /// Only an operator can rule out a second writer.
     Blocked(String),
-}
-
-impl Instance {
-    /// Whether Nova has accepted the evacuation, and has made no progress with it for too long.
-    pub(crate) fn is_stuck(&self, now: UtcTime) -> bool {
-        self.state == State::Moving && between(self.last_progress(), now) >= LOST_AFTER
-    }
-
-    /// Whether an earlier request may still be running, or may still arrive.
-    pub(crate) fn has_lost_request(&self) -> bool {
-        (self.was_reset || self.unanswered_target.is_some()) && self.destination.is_none()
-    }
-
-    fn last_progress(&self) -> UtcTime {
-        self.progressed_at
-            .map_or(self.since, |at| at.max(self.since))
-    }
 }
 
 /// Ends the evacuations that make no progress. They then count as failed, and are retried like any other.

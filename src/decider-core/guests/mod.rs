@@ -14,7 +14,6 @@ pub(super) mod evacuating;
 pub(super) mod guard;
 pub(super) mod instance_needs;
 pub(super) mod instances;
-pub(super) mod ledger;
 pub(super) mod lost;
 pub(super) mod placement;
 mod progress;

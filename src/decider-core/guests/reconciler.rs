@@ -10,19 +10,13 @@ use super::connections::Check;
 use super::instances::Change;
 use super::progress::Progress;
 use super::{connections, instances, starting};
+use crate::ledger::RUNNING_PERIOD;
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::Turn;
 use crate::{
     Action, Entry, EventKind, Goal, Guest, GuestState, Incident, Instance, InstanceState as State,
     NeedCode, Phase, Server, Timer, between, name_list, seconds,
 };
-
-/// How long an agent must have seen a guest running.
-pub(super) const RUNNING_PERIOD: Duration = seconds(30);
-
-/// How long a recovered guest is still watched for I/O errors and crashes. A guest may not write to its disk until late
-/// in its boot.
-const REVIEW_PERIOD: Duration = seconds(300);
 
 /// A guest that shuts down this long after its start and after its host's return was shut down by its owner.
 const SETTLED_AFTER: Duration = seconds(120);
@@ -356,11 +350,6 @@ impl Entry {
 }
 
 impl Instance {
-    /// Whether the guest has recovered so recently that it is still watched for I/O errors and crashes.
-    pub(crate) fn is_under_review(&self, timer: Timer) -> bool {
-        self.state == State::Recovered && timer.age(self.since) < REVIEW_PERIOD
-    }
-
     /// Derives the state of an evacuated instance from its entry.
     fn follow_guest(
         &mut self,

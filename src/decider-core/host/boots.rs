@@ -73,6 +73,14 @@ impl Turn<'_> {
     pub(crate) fn has_new_boot(&self) -> bool {
         self.has_rebooted(self.case.record.boot_id.as_ref())
     }
+
+    /// Whether the host's boot ID is known to differ from `boot_id`.
+    pub(crate) fn has_rebooted(&self, boot_id: Option<&String>) -> bool {
+        match (boot_id, &self.case.host.boot_id) {
+            (Some(earlier), Some(current)) => earlier != current,
+            _ => false,
+        }
+    }
 }
 
 /// A reboot that has stopped guests.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use crate::judge::census::has_lost_storage;
 use crate::memory::host_memory::HostMemory;
+use crate::memory::storage_loss::has_lost_storage;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Devices, EventKind, Excuse, Failure, Heartbeat, Host, Incident, KdumpWait,

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::fence::blocklist::unfenced_instance;
 use crate::judge::gates;
+use crate::survey::disks::unfenced_instance;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{

@@ -6,12 +6,11 @@ use ha_model::UtcTime;
 
 use super::power;
 use crate::fence::{fencing, storage_fence};
-use crate::guests::ledger;
 use crate::host::observing;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Assessment, Cause, CephClients, Ending, Entry, EventKind, Gate, GateReport, Goal, Incident,
-    Mode, NeedCode, Opener, Phase, Power, Verdict, between, seconds,
+    Assessment, Cause, CephClients, Ending, EventKind, Gate, GateReport, Incident, Mode, NeedCode,
+    Opener, Phase, Power, Verdict, between, ledger, seconds,
 };
 
 /// Delay after an incident opens before closed gates are reported. This gives the first reads time to complete.
@@ -61,44 +60,6 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: &mut Incident) {
     turn.case.peers.is_room_needed = power::is_room_needed(turn, incident);
     if let Some(pace) = observing::gather(turn, Some(incident)) {
         ledger::survey(turn, Some(incident), pace);
-    }
-}
-
-impl Turn<'_> {
-    /// Whether the host has failed, or may run guests that belong on another host.
-    pub(crate) fn must_be_fenced(&self) -> bool {
-        self.finding.verdict.is_failure() || self.case.has_duplicates()
-    }
-
-    /// Handles a repeated failure, or one during a drain, by returning the same incident to the `failed` phase. Reusing
-    /// the incident lets the decider recognise its own earlier changes in Nova.
-    pub(crate) fn fail_again(&mut self, incident: &mut Incident, why: &str) {
-        incident.boot_id.clone_from(&self.case.host.boot_id);
-        incident
-            .instances
-            .retain(|_, instance| instance.is_cold && instance.is_in_flight());
-        // A guest that is still owed a start keeps that goal, but its earlier starts no longer count.
-        incident.ledger.retain(|_, entry| entry.goal == Goal::Start);
-        for entry in incident.ledger.values_mut() {
-            *entry = Entry::new(Goal::Start, entry.since);
-        }
-        incident.failed_at = self.failed_at();
-        incident.drill = None;
-        if !incident.resumes_drain() {
-            incident.drain = None;
-        }
-        incident.reserves.retain(|reserve| !reserve.is_released);
-        incident.approval = None;
-        incident.fenced_at = None;
-        incident.kdump_at = None;
-        incident.migration_floor = None;
-        incident.tried_return_at = None;
-        incident.returns = 0;
-        incident.is_boot_safe = false;
-        incident.must_stay_off = false;
-        self.memory.survey = None;
-        self.case.impact = None;
-        self.enter(incident, Phase::Failed, why);
     }
 }
 

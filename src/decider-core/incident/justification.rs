@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use super::{failed, power};
 use crate::fence::{fencing, storage_fence};
-use crate::guests::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Cause, Guest, Incident, InstanceState, NeedCode, Opener, Phase, Service, Verdict,
-    seconds,
+    ledger, seconds,
 };
 
 /// Delay before an operator is notified if Nova does not show whether a running host still has evacuated guests.

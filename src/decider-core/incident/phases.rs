@@ -23,22 +23,18 @@
 //! `draining` describes the phases of a drain.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use ha_model::UtcTime;
-
-use super::watchdog::UNFENCED_MAX;
 use super::{
     drill, failed, justification, power, queued, recovering, releasing, shared_directory, watchdog,
 };
 use crate::drain::draining;
 use crate::fence::{fencing, storage_fence};
-use crate::guests::{connections, evacuating, ledger, reserves};
+use crate::guests::{connections, evacuating, reserves};
 use crate::host::boots::Reboot;
 use crate::host::wanted;
 use crate::judge::grace;
 use crate::turn::{Pace, Turn};
-use crate::{Action, EventKind, Incident, Mode, NeedCode, Phase, Verdict, backoff};
+use crate::{Action, EventKind, Incident, Phase, Verdict, backoff, ledger};
 
 /// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
@@ -267,102 +263,4 @@ fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
     }
     fencing::report_failure(turn, incident);
-}
-
-impl Turn<'_> {
-    pub(crate) fn new_incident(&self, id: u64, verdict: Verdict) -> Incident {
-        let case = &self.case;
-        let now = self.timer.now;
-        Incident {
-            id,
-            host: case.name.clone(),
-            cluster: case.host.cluster.clone(),
-            verdict,
-            failed_at: self.failed_at(),
-            opened_at: now,
-            phase_since: now,
-            boot_id: self.memory.boot_id.clone(),
-            ..Incident::default()
-        }
-    }
-
-    pub(crate) fn needs_incident(&self) -> bool {
-        self.must_be_fenced() || self.is_missing() || self.has_lost_its_agent()
-    }
-
-    /// Whether the host responds again after what may have been a reboot, but its agent has stayed silent. Only the
-    /// agent can tell which guests to start.
-    pub(crate) fn has_lost_its_agent(&self) -> bool {
-        let Some((Verdict::AgentDown, since)) = self.memory.verdict else {
-            return false;
-        };
-        let is_back = self.memory.may_have_rebooted && self.case.host.answers_pings();
-        is_back && self.timer.has_passed(since, UNFENCED_MAX) && self.is_worth_escalating()
-    }
-
-    pub(crate) fn failed_at(&self) -> UtcTime {
-        let since = self.case.trouble_since().unwrap_or(self.memory.since);
-        since.min(self.timer.now)
-    }
-
-    /// Whether the host has long been unreachable or hung, but the evidence is insufficient for a verdict.
-    pub(crate) fn is_missing(&self) -> bool {
-        let case = &self.case;
-        if self.finding.verdict != Verdict::Unknown || !case.host.is_silent() {
-            return false;
-        }
-        // A hung host gets no verdict while no other compute service reports either.
-        let hung_wait = 2 * case.policy.hung_after;
-        let may_be_hung = case
-            .service_still_for()
-            .is_some_and(|still| still >= hung_wait)
-            && self.has_waited(hung_wait);
-        let is_long_unreachable = !case.host.answers_pings() && self.has_waited(UNFENCED_MAX);
-        may_be_hung || is_long_unreachable
-    }
-
-    /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
-    pub(crate) fn has_waited(&self, period: Duration) -> bool {
-        let since = self.memory.down_since;
-        since.is_some_and(|at| self.timer.has_passed(at, period)) && self.is_worth_escalating()
-    }
-
-    /// Whether the host may have instances, and is not in `observe` mode.
-    fn is_worth_escalating(&self) -> bool {
-        !self.memory.is_empty && self.case.mode() != Mode::Observe
-    }
-
-    /// Whether the host's boot ID is known to differ from `boot_id`.
-    pub(crate) fn has_rebooted(&self, boot_id: Option<&String>) -> bool {
-        match (boot_id, &self.case.host.boot_id) {
-            (Some(earlier), Some(current)) => earlier != current,
-            _ => false,
-        }
-    }
-
-    /// Whether this is the decider's own host and another decider can take over.
-    pub(crate) fn is_handing_over(&self) -> bool {
-        self.case.is_own_host()
-            && self.case.mode() != Mode::Observe
-            && !self.case.decider.standbys.is_empty()
-    }
-
-    pub(crate) fn refer_own_host(&mut self) {
-        if !self.is_handing_over() {
-            let message =
-                "the only decider runs on this host and never fences it; start one on another host";
-            self.need(NeedCode::OwnHost, message);
-        }
-    }
-
-    pub(crate) fn report_suspension(&mut self) {
-        let message = if self.case.decider.is_stopped {
-            "the stop file suspends all changes; remove it to continue"
-        } else if self.case.mode() == Mode::Observe {
-            "observe mode suspends all changes; change the mode, or abandon the incident"
-        } else {
-            return;
-        };
-        self.need(NeedCode::Suspended, message);
-    }
 }

@@ -39,21 +39,6 @@ impl Incident {
     }
 }
 
-impl Instance {
-    /// Whether no other host can take the instance for now.
-    pub(crate) fn is_stranded(&self) -> bool {
-        match self.state {
-            InstanceState::Ineligible
-            | InstanceState::OptedOut
-            | InstanceState::NoCapacity
-            | InstanceState::Refused => true,
-            InstanceState::Failed => !self.will_be_retried(),
-            InstanceState::Planned => matches!(self.hold, Some(Hold::NoTarget | Hold::Repeated)),
-            _ => false,
-        }
-    }
-}
-
 /// Updates [`Incident::is_boot_safe`] and [`Incident::must_stay_off`], if Nova has answered.
 pub(crate) fn assess_boot(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::power::power_on_blocker;
 use super::{booting, shared_directory};
 use crate::fence::{fencing, storage_fence, unblocking};
-use crate::guests::{instance_needs, ledger, reconciler};
+use crate::guests::{instance_needs, reconciler};
 use crate::host::wanted;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Incident, NeedCode, Phase, backoff, seconds};
+use crate::{Incident, NeedCode, Phase, backoff, ledger, seconds};
 
 /// How long a host may take to boot before an operator is notified.
 pub(crate) const BOOT_TIMEOUT: Duration = seconds(30 * 60);

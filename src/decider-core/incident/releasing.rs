@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::drain::{draining, migrating};
-use crate::guests::{ledger, reconciler};
+use crate::guests::reconciler;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Ending, Incident, NeedCode, Verdict, backoff, between, seconds};
+use crate::{Ending, Incident, NeedCode, Verdict, backoff, between, ledger, seconds};
 
 /// Delay before an operator is notified if the host's Nova service cannot be restored.
 const RELEASE_TIMEOUT: Duration = seconds(120);

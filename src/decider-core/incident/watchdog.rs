@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use super::recovering;
 use crate::drain::migrating;
+use crate::host::failure::UNFENCED_MAX;
 use crate::turn::Turn;
 use crate::{Assessment, Cause, Incident, Instance, Mode, Need, NeedCode, Phase, between, seconds};
-
-/// An incident is escalated to an operator if its host has been down for this long without being fenced.
-pub(crate) const UNFENCED_MAX: Duration = seconds(300);
 
 /// Extra delay before an unfenced host is escalated to an operator. It is added to the grace period, which may be
 /// longer than `UNFENCED_MAX`.

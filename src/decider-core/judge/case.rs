@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::census::Peers;
 use crate::{
-    Approval, Cause, CephClients, Decider, Devices, FenceImpact, Heartbeat, History, Host,
-    HostCrash, HostRecord, Listing, Mode, Policy, Power, ProbeResult, ServiceReport, Storage,
-    Timer, between, seconds,
+    Approval, Cause, Decider, Devices, FenceImpact, Heartbeat, History, Host, HostCrash,
+    HostRecord, Listing, Mode, Policy, Power, ProbeResult, ServiceReport, Storage, Timer, between,
+    seconds,
 };
 
 /// Maximum age of the evidence on which an effect may be based.
@@ -329,6 +329,39 @@ impl Case {
             Some(Cause::StaleEvidence)
         } else {
             None
+        }
+    }
+}
+
+/// What the monitors' sessions show about a host that is down.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CephClients {
+    /// Ceph cannot tell, or the readings are in doubt.
+    #[default]
+    Unknown,
+    /// The sessions would not have timed out yet.
+    Awaited,
+    Connected,
+    /// The host has no session, but it ran no guest, or one that works without a session.
+    Absent,
+    /// The host has no session, and each of its guests had one.
+    Gone,
+}
+
+impl CephClients {
+    pub(crate) fn has_no_session(self) -> bool {
+        matches!(self, CephClients::Absent | CephClients::Gone)
+    }
+
+    /// Describes the finding as an addition to a gate's detail.
+    pub(crate) fn remark(self) -> &'static str {
+        match self {
+            CephClients::Unknown => "",
+            CephClients::Awaited => "; waiting for its Ceph sessions to end",
+            CephClients::Connected => "; it still has Ceph sessions",
+            CephClients::Absent => "; it has no Ceph session, but may work without one",
+            CephClients::Gone => "; its Ceph sessions have ended",
         }
     }
 }

@@ -11,14 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::memory::host_memory::HostMemory;
 use crate::memory::hosts_to_process::HostsToProcess;
 use crate::memory::outages::has_companion;
-use crate::memory::storage_loss::Losses;
+use crate::memory::storage_loss::{Losses, has_lost_storage};
 use crate::{
     Facts, Gateway, Host, HostRecord, Incident, Phase, Policy, State, Storage, Timer, Verdict,
     between, seconds, seek,
 };
-
-/// Storage is lost after this many consecutive failed rounds.
-pub(crate) const LOST_ROUNDS: u32 = 3;
 
 /// The number of observers, and of witnesses, that must confirm a failure if the cluster has that many.
 const CONFIRMATIONS: usize = 2;
@@ -628,11 +625,6 @@ fn exceptions<'a>(
 
 fn target(gateway: &Gateway) -> Target<'_> {
     (&gateway.address, gateway.source.as_deref())
-}
-
-pub(crate) fn has_lost_storage(host: &Host) -> bool {
-    matches!(host.storage, Storage::Lost { rounds, .. } if rounds >= LOST_ROUNDS)
-        && host.ping_veto().is_none()
 }
 
 /// Whether the host was fenced within `RECENT_FENCE`, unless it had been found off.

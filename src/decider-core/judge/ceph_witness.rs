@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
+use super::case::CephClients;
 use crate::memory::requests::Finished;
 use crate::survey::host_instances::HostInstances;
 use crate::{
@@ -26,39 +25,6 @@ const ANSWER_WAIT: Duration = seconds(7 * 60);
 
 /// Maximum number of healthy hosts whose sessions a reading must show.
 const BYSTANDERS_MAX: usize = 5;
-
-/// What the monitors' sessions show about a host that is down.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum CephClients {
-    /// Ceph cannot tell, or the readings are in doubt.
-    #[default]
-    Unknown,
-    /// The sessions would not have timed out yet.
-    Awaited,
-    Connected,
-    /// The host has no session, but it ran no guest, or one that works without a session.
-    Absent,
-    /// The host has no session, and each of its guests had one.
-    Gone,
-}
-
-impl CephClients {
-    pub(crate) fn has_no_session(self) -> bool {
-        matches!(self, CephClients::Absent | CephClients::Gone)
-    }
-
-    /// Describes the finding as an addition to a gate's detail.
-    pub(crate) fn remark(self) -> &'static str {
-        match self {
-            CephClients::Unknown => "",
-            CephClients::Awaited => "; waiting for its Ceph sessions to end",
-            CephClients::Connected => "; it still has Ceph sessions",
-            CephClients::Absent => "; it has no Ceph session, but may work without one",
-            CephClients::Gone => "; its Ceph sessions have ended",
-        }
-    }
-}
 
 impl Case {
     /// Whether the host has a session that would have timed out, had it died at its last sign.

@@ -46,17 +46,6 @@ impl DeviceProblem {
 }
 
 impl HostRecord {
-    pub(crate) fn is_verified(&self, level: &str, host: &Host) -> bool {
-        let Some(verification) = self.verified.get(level) else {
-            return false;
-        };
-        // A different system UUID means that the hardware has changed, so the level may control the old machine.
-        match (&verification.system_uuid, &host.system_uuid) {
-            (Some(verified), Some(current)) => verified == current,
-            _ => true,
-        }
-    }
-
     /// Returns the mark in the BMC's log, if that BMC is verified and the host has not rebooted since.
     pub(crate) fn valid_log_mark(&self, host: &Host, devices: &Devices) -> Option<&LogMark> {
         self.log_mark.as_deref().filter(|mark| {

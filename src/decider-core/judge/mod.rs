@@ -1,6 +1,7 @@
 //! Decides whether a host has failed, and whether it may be fenced.
 
 pub(super) mod assessment;
+pub(super) mod blocklist;
 pub(super) mod case;
 pub(super) mod census;
 pub(super) mod ceph_witness;

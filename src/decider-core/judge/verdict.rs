@@ -8,7 +8,7 @@ use ha_model::UtcTime;
 use ha_model::storage_probe::backend;
 
 use super::case::Case;
-use super::census::LOST_ROUNDS;
+use crate::memory::storage_loss::LOST_ROUNDS;
 use crate::{Excuse, Heartbeat, Power, Storage, Verdict, between, seconds};
 
 /// How long a service or path must be lost before witnesses are considered. Hosts detect a hung storage server several

@@ -301,10 +301,6 @@ pub(crate) fn disabled_reason(incident: u64) -> String {
 }
 
 impl Service {
-    pub(crate) fn is_target(&self) -> bool {
-        self.is_enabled && self.is_up && !self.is_forced_down
-    }
-
     /// Whether the service is enabled, or will enable itself when libvirt recovers.
     pub(crate) fn is_open(&self) -> bool {
         let reason = self.disabled_reason.as_deref();

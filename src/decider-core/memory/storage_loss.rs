@@ -12,6 +12,9 @@ use ha_model::storage_probe::{
     self, ANY_STORAGE, LOCAL_DISK, ProbeKind, SHARED_DISKS, UNKNOWN_DISK, backend, is_ping,
 };
 
+/// Storage is lost after this many consecutive failed rounds.
+pub(crate) const LOST_ROUNDS: u32 = 3;
+
 /// How long observers may take to report that a host has left the storage network, or to count as silent.
 const OBSERVER_LAG: Duration = seconds(20);
 
@@ -221,4 +224,9 @@ impl HostMemory {
             .filter(|at| timer.is_within(*at, OBSERVER_LAG));
         *is_doubtful |= self.filtered_at.is_some();
     }
+}
+
+pub(crate) fn has_lost_storage(host: &Host) -> bool {
+    matches!(host.storage, Storage::Lost { rounds, .. } if rounds >= LOST_ROUNDS)
+        && host.ping_veto().is_none()
 }

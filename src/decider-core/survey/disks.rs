@@ -1,19 +1,14 @@
-//! Decides whether an evacuation would preserve an instance's disks, and checks afterwards that it did.
+//! Decides whether an evacuation would preserve an instance's disks, and checks afterwards that it did. Also
+//! decides whether a blocklist covers those disks.
 //!
 //! Nova reattaches Cinder volumes regardless of their transport. Any other disk is preserved only if the new host finds
 //! it in the same place. Otherwise Nova silently rebuilds the disk from the image.
 
 use super::obstacle::Obstacle;
 use crate::data::ceph_identity::DiskCluster;
-use crate::{Guest, Policy, Server};
+use crate::data::cloud::is_shared_store;
+use crate::{Blocklist, CephIdentity, Guest, Policy, Server};
 use ha_model::storage_probe::{LOCAL_DISK, is_shared};
-
-/// The prefixes of `nova_storage` entries that denote shared storage.
-const SHARED_STORES: [&str; 4] = ["rbd:", "nfs:", "cephfs:", "glusterfs:"];
-
-fn is_shared_store(store: &str) -> bool {
-    SHARED_STORES.iter().any(|kind| store.starts_with(kind))
-}
 
 /// Returns an obstacle if one of the instance's disks is not known to be on shared storage.
 pub(crate) fn obstacle(server: &Server, guest: Option<&Guest>) -> Option<Obstacle> {
@@ -36,20 +31,6 @@ pub(crate) fn obstacle(server: &Server, guest: Option<&Guest>) -> Option<Obstacl
         disks.iter().find(|disk| !is_shared(disk))
     };
     unshared.cloned().map(Obstacle::Disk)
-}
-
-impl Guest {
-    /// The shared storage that an evacuation target must have.
-    pub(crate) fn shared_stores(&self) -> impl Iterator<Item = &String> + Clone {
-        let stores = self.nova_storage.iter().flatten();
-        stores.filter(|store| is_shared_store(store))
-    }
-
-    /// The same storage as text for a message.
-    pub(crate) fn shared_store_list(&self) -> String {
-        let stores: Vec<&str> = self.shared_stores().map(String::as_str).collect();
-        stores.join(", ")
-    }
 }
 
 /// The result of comparing a guest's disks before and after an evacuation.
@@ -140,8 +121,65 @@ fn lost_cluster<'a>(
     })
 }
 
+/// Like [`unfenced_disk`], and also for a volume that was attached after the agent's last report.
+pub(crate) fn unfenced_instance(
+    server: Option<&Server>,
+    guest: Option<&Guest>,
+    cluster: CephIdentity<'_>,
+) -> Option<String> {
+    if let Some(why) = unfenced_disk(guest, cluster) {
+        return Some(why);
+    }
+    if let Some(server) = server
+        && let Some(guest) = guest
+        && server.volumes.len() > guest.devices.volumes
+    {
+        return Some("it has a volume that the agent has not reported".to_owned());
+    }
+    None
+}
+
+/// Returns the reason why a disk of the guest may stay writable after its host is blocklisted on this cluster, if any.
+pub(crate) fn unfenced_disk(guest: Option<&Guest>, cluster: CephIdentity<'_>) -> Option<String> {
+    const UNREPORTED: &str = "the agent has not reported its disks";
+    let Some(guest) = guest else {
+        return Some(UNREPORTED.to_owned());
+    };
+    let Some(disks) = &guest.disks else {
+        return Some(UNREPORTED.to_owned());
+    };
+    if let Some(disk) = disks.iter().find(|disk| !disk.starts_with("rbd:")) {
+        return Some(format!("its disk {disk} is not on Ceph"));
+    }
+    // Two clusters may have pools of the same name.
+    if guest.rbd_monitors.is_empty() && !disks.is_empty() {
+        return Some("the agent has not reported which Ceph cluster has its disks".to_owned());
+    }
+    let foreign = guest.ceph_clusters().find(|disks| !cluster.holds(*disks))?;
+    if let Some(fsid) = foreign.fsid
+        && cluster.fsid.is_some()
+    {
+        return Some(format!(
+            "it has a disk on another Ceph cluster (fsid: {fsid})"
+        ));
+    }
+    Some(format!(
+        "it has a disk on another Ceph cluster, or started before the monitors were replaced (monitors: {})",
+        foreign.monitors
+    ))
+}
+
+impl Blocklist {
+    /// Whether the entries keep their host from every disk of the instance.
+    pub(crate) fn covers(&self, server: Option<&Server>, guest: Option<&Guest>) -> bool {
+        unfenced_instance(server, guest, self.identity()).is_none()
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     /// Builds a guest from its `nova_storage`, a monitor and an fsid, separated by spaces.
@@ -181,6 +219,60 @@ mod tests {
                 is_kept,
                 "{old} to {new}"
             );
+        }
+    }
+
+    #[test]
+    fn a_disk_is_on_the_cluster_if_one_of_its_monitors_is() {
+        let monitors = ["10.0.0.1:6789", "[fd00::1]:3300"].map(|address| address.parse().unwrap());
+        for (lists, is_released) in [
+            (&["10.0.0.1:6789"][..], true),
+            (&["10.0.0.9:6789,10.0.0.1:6789", "[fd00::1]:3300"], true),
+            (&["10.0.0.1", "fd00::1"], true),
+            (&["10.0.0.1:6790"], false),
+            (&["10.0.0.1:6789", "10.0.0.9:6789"], false),
+            (&["mon.example.org:6789"], false),
+            (&["unknown"], false),
+            (&[], false),
+        ] {
+            let guest = Guest {
+                disks: Some(vec!["rbd:vms".to_owned()]),
+                rbd_monitors: lists.iter().map(|list| (*list).to_owned()).collect(),
+                ..Guest::default()
+            };
+            let cluster = CephIdentity {
+                fsid: Some("ours"),
+                monitors: &monitors.into(),
+            };
+            let obstacle = unfenced_disk(Some(&guest), cluster);
+            assert_eq!(obstacle.is_none(), is_released, "{lists:?}");
+        }
+    }
+
+    #[test]
+    fn an_fsid_outweighs_the_monitors() {
+        let monitors = BTreeSet::from(["10.0.0.1:6789".parse().unwrap()]);
+        for (list, of_disk, of_cluster, is_released) in [
+            ("10.0.0.9:6789", "ours", Some("ours"), true),
+            ("10.0.0.1:6789", "other", Some("ours"), false),
+            ("10.0.0.9:6789", "unknown", Some("ours"), false),
+            ("10.0.0.1:6789", "unknown", Some("ours"), true),
+            ("10.0.0.9:6789", "ours", None, false),
+            ("10.0.0.1:6789", "ours", None, true),
+        ] {
+            let guest = Guest {
+                disks: Some(vec!["rbd:vms".to_owned()]),
+                rbd_monitors: vec![list.to_owned()],
+                rbd_fsids: vec![of_disk.to_owned()],
+                ..Guest::default()
+            };
+            let cluster = CephIdentity {
+                fsid: of_cluster,
+                monitors: &monitors,
+            };
+            let obstacle = unfenced_disk(Some(&guest), cluster);
+            assert_eq!(obstacle.is_none(), is_released, "{list} {of_disk}");
+            assert_eq!(guest.uses_ceph(cluster), is_released, "{list} {of_disk}");
         }
     }
 }

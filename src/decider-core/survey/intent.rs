@@ -4,7 +4,7 @@ use ha_model::{UtcTime, is_same_host};
 
 use super::copies::CLOCK_SKEW_MAX;
 use super::host_instances::HostInstances;
-use crate::{CRASH_AGE_MAX, Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server, between};
+use crate::{CRASH_AGE_MAX, Entry, Guest, HostRecord, SHUTDOWN_SLACK, Server, between};
 
 /// The states in which Nova expects no guest.
 const DORMANT_STATES: [&str; 4] = ["suspended", "shelved", "shelved_offloaded", "soft-delete"];
@@ -118,12 +118,6 @@ impl<'a> HostInstances<'a> {
     }
 }
 
-impl Guest {
-    pub fn is_active(&self) -> bool {
-        self.state != GuestState::Stopped
-    }
-}
-
 impl Server {
     pub fn is_stopped_or_stopping(&self) -> bool {
         self.vm_state == "stopped" || self.task() == "powering-off"
@@ -143,5 +137,12 @@ impl Server {
         let is_stopped_by_user =
             self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true);
         is_stopped_by_user || self.is_deleting() || DORMANT_STATES.contains(&self.vm_state.as_str())
+    }
+}
+
+impl Entry {
+    /// Whether it is unknown who has stopped an instance that should run.
+    pub(crate) fn is_in_doubt(&self, server: &Server) -> bool {
+        self.should_run() && server.is_stopped_or_stopping() && server.is_stopped_by_user.is_none()
     }
 }

@@ -2,21 +2,7 @@
 //! linear search would cost the square of their number.
 
 use super::host_instances::HostInstances;
-use crate::{Guest, Migration, Server, Survey};
-
-impl Survey {
-    /// Sorts all records by their instance, as [`HostInstances`] requires. Those of one instance keep their order.
-    pub(crate) fn sorted(mut self) -> Survey {
-        self.guests
-            .sort_by(|left, right| left.instance.cmp(&right.instance));
-        if let Some(nova) = &mut self.nova {
-            nova.servers.sort_by(|left, right| left.id.cmp(&right.id));
-            nova.migrations
-                .sort_by(|left, right| left.instance.cmp(&right.instance));
-        }
-        self
-    }
-}
+use crate::{Guest, Migration, Server};
 
 impl<'a> HostInstances<'a> {
     pub(crate) fn server(self, id: &str) -> Option<&'a Server> {
@@ -49,6 +35,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::Survey;
 
     #[test]
     fn all_reports_of_an_instance_are_found_in_an_unsorted_survey() {

@@ -14,13 +14,20 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::reconciler::RUNNING_PERIOD;
 use crate::host::boots::Reboot;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Entry, Goal, Guest, Incident, Instance, InstanceState as State, Mode, Phase, Server, seconds,
+    Entry, Goal, Guest, Incident, Instance, InstanceState as State, Mode, Phase, Server, Timer,
+    seconds,
 };
+
+/// How long an agent must have seen a guest running.
+pub(crate) const RUNNING_PERIOD: Duration = seconds(30);
+
+/// How long a recovered guest is still watched for I/O errors and crashes. A guest may not write to its disk until late
+/// in its boot.
+const REVIEW_PERIOD: Duration = seconds(300);
 
 /// Delay before the action history of an evacuating instance is read. The history can show an error that the migration
 /// record does not.
@@ -35,15 +42,6 @@ const FEW_EVACUATIONS: usize = 8;
 const REVIEWS_PER_SURVEY: usize = 4;
 
 impl Incident {
-    pub(crate) fn goal(&self, instance: &str) -> Option<Goal> {
-        self.ledger.get(instance).map(|entry| entry.goal)
-    }
-
-    /// Whether the reconciler has a guest to start or to stop.
-    pub(crate) fn owes_guests(&self) -> bool {
-        self.ledger.values().any(Entry::is_due)
-    }
-
     /// A clause for a summary if some guest's ports or volumes were not checked; otherwise empty.
     pub(crate) fn unchecked_remark(&self) -> String {
         let entries = self.ledger.values();
@@ -190,14 +188,9 @@ impl Entry {
     }
 
     /// Records a request that starts the guest. That uses up an approval.
-    pub(super) fn note_start(&mut self, now: UtcTime) {
+    pub(crate) fn note_start(&mut self, now: UtcTime) {
         self.started_at = Some(now);
         self.is_approved = false;
-    }
-
-    /// Whether it is unknown who has stopped an instance that should run.
-    pub(crate) fn is_in_doubt(&self, server: &Server) -> bool {
-        self.should_run() && server.is_stopped_or_stopping() && server.is_stopped_by_user.is_none()
     }
 }
 
@@ -327,6 +320,11 @@ impl Instance {
     /// Whether the guest runs on its new host, but does not count as recovered yet.
     fn runs_on_new_host(&self) -> bool {
         self.state == State::Moved && self.running_at.is_some()
+    }
+
+    /// Whether the guest has recovered so recently that it is still watched for I/O errors and crashes.
+    pub(crate) fn is_under_review(&self, timer: Timer) -> bool {
+        self.state == State::Recovered && timer.age(self.since) < REVIEW_PERIOD
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides which addresses a storage fence must blocklist, and which instances are then safe to evacuate.
+//! Decides which addresses a storage fence must blocklist, and what rules that fence out.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -6,10 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use ha_model::Subnet;
 use sha2::{Digest, Sha256};
 
-use crate::{
-    Action, Blocklist, CephCluster, CephIdentity, Facts, Guest, Host, HostRecord, Server,
-    StorageLevel,
-};
+use crate::{Action, Blocklist, CephCluster, Facts, Host, HostRecord, StorageLevel};
 
 impl StorageLevel {
     /// Creates a level. Its ID changes with the addresses, so that an operator's confirmation covers only these
@@ -158,11 +155,6 @@ impl HostRecord {
 }
 
 impl Blocklist {
-    /// Whether the entries keep their host from every disk of the instance.
-    pub(crate) fn covers(&self, server: Option<&Server>, guest: Option<&Guest>) -> bool {
-        unfenced_instance(server, guest, self.identity()).is_none()
-    }
-
     /// Formats the entry, such as `10.0.0.5, 10.0.1.5 on ceph main`.
     pub fn describe(&self) -> String {
         format!("{} on ceph {}", address_list(&self.addresses), self.cluster)
@@ -183,24 +175,6 @@ impl Blocklist {
     }
 }
 
-/// Like [`unfenced_disk`], and also for a volume that was attached after the agent's last report.
-pub(crate) fn unfenced_instance(
-    server: Option<&Server>,
-    guest: Option<&Guest>,
-    cluster: CephIdentity<'_>,
-) -> Option<String> {
-    if let Some(why) = unfenced_disk(guest, cluster) {
-        return Some(why);
-    }
-    if let Some(server) = server
-        && let Some(guest) = guest
-        && server.volumes.len() > guest.devices.volumes
-    {
-        return Some("it has a volume that the agent has not reported".to_owned());
-    }
-    None
-}
-
 impl CephCluster {
     /// Describes the blocklist entry that covers an address, if there is one.
     pub(crate) fn listing(&self, address: IpAddr) -> Option<String> {
@@ -211,36 +185,6 @@ impl CephCluster {
             "{address} is blocklisted, although the host has no incident (the entry covers {range})"
         ))
     }
-}
-
-/// Returns the reason why a disk of the guest may stay writable after its host is blocklisted on this cluster, if any.
-pub(crate) fn unfenced_disk(guest: Option<&Guest>, cluster: CephIdentity<'_>) -> Option<String> {
-    const UNREPORTED: &str = "the agent has not reported its disks";
-    let Some(guest) = guest else {
-        return Some(UNREPORTED.to_owned());
-    };
-    let Some(disks) = &guest.disks else {
-        return Some(UNREPORTED.to_owned());
-    };
-    if let Some(disk) = disks.iter().find(|disk| !disk.starts_with("rbd:")) {
-        return Some(format!("its disk {disk} is not on Ceph"));
-    }
-    // Two clusters may have pools of the same name.
-    if guest.rbd_monitors.is_empty() && !disks.is_empty() {
-        return Some("the agent has not reported which Ceph cluster has its disks".to_owned());
-    }
-    let foreign = guest.ceph_clusters().find(|disks| !cluster.holds(*disks))?;
-    if let Some(fsid) = foreign.fsid
-        && cluster.fsid.is_some()
-    {
-        return Some(format!(
-            "it has a disk on another Ceph cluster (fsid: {fsid})"
-        ));
-    }
-    Some(format!(
-        "it has a disk on another Ceph cluster, or started before the monitors were replaced (monitors: {})",
-        foreign.monitors
-    ))
 }
 
 pub(crate) fn reported(host: &Host) -> impl Iterator<Item = Subnet> {
@@ -273,63 +217,4 @@ fn addresses_of_others<'a>(
 fn address_list(addresses: &BTreeSet<IpAddr>) -> String {
     let texts: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
     texts.join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_disk_is_on_the_cluster_if_one_of_its_monitors_is() {
-        let monitors = ["10.0.0.1:6789", "[fd00::1]:3300"].map(|address| address.parse().unwrap());
-        for (lists, is_released) in [
-            (&["10.0.0.1:6789"][..], true),
-            (&["10.0.0.9:6789,10.0.0.1:6789", "[fd00::1]:3300"], true),
-            (&["10.0.0.1", "fd00::1"], true),
-            (&["10.0.0.1:6790"], false),
-            (&["10.0.0.1:6789", "10.0.0.9:6789"], false),
-            (&["mon.example.org:6789"], false),
-            (&["unknown"], false),
-            (&[], false),
-        ] {
-            let guest = Guest {
-                disks: Some(vec!["rbd:vms".to_owned()]),
-                rbd_monitors: lists.iter().map(|list| (*list).to_owned()).collect(),
-                ..Guest::default()
-            };
-            let cluster = CephIdentity {
-                fsid: Some("ours"),
-                monitors: &monitors.into(),
-            };
-            let obstacle = unfenced_disk(Some(&guest), cluster);
-            assert_eq!(obstacle.is_none(), is_released, "{lists:?}");
-        }
-    }
-
-    #[test]
-    fn an_fsid_outweighs_the_monitors() {
-        let monitors = BTreeSet::from(["10.0.0.1:6789".parse().unwrap()]);
-        for (list, of_disk, of_cluster, is_released) in [
-            ("10.0.0.9:6789", "ours", Some("ours"), true),
-            ("10.0.0.1:6789", "other", Some("ours"), false),
-            ("10.0.0.9:6789", "unknown", Some("ours"), false),
-            ("10.0.0.1:6789", "unknown", Some("ours"), true),
-            ("10.0.0.9:6789", "ours", None, false),
-            ("10.0.0.1:6789", "ours", None, true),
-        ] {
-            let guest = Guest {
-                disks: Some(vec!["rbd:vms".to_owned()]),
-                rbd_monitors: vec![list.to_owned()],
-                rbd_fsids: vec![of_disk.to_owned()],
-                ..Guest::default()
-            };
-            let cluster = CephIdentity {
-                fsid: of_cluster,
-                monitors: &monitors,
-            };
-            let obstacle = unfenced_disk(Some(&guest), cluster);
-            assert_eq!(obstacle.is_none(), is_released, "{list} {of_disk}");
-            assert_eq!(guest.uses_ceph(cluster), is_released, "{list} {of_disk}");
-        }
-    }
 }

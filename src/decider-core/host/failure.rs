@@ -1,0 +1,126 @@
+//! Decides whether a host needs an incident, and provides what a failover and a drain share when it fails.
+
+use std::time::Duration;
+
+use ha_model::UtcTime;
+
+use crate::turn::Turn;
+use crate::{Entry, Goal, Incident, Mode, NeedCode, Phase, Verdict, seconds};
+
+/// An incident is escalated to an operator if its host has been down for this long without being fenced.
+pub(crate) const UNFENCED_MAX: Duration = seconds(300);
+
+impl Turn<'_> {
+    /// Whether the host has failed, or may run guests that belong on another host.
+    pub(crate) fn must_be_fenced(&self) -> bool {
+        self.finding.verdict.is_failure() || self.case.has_duplicates()
+    }
+
+    pub(crate) fn needs_incident(&self) -> bool {
+        self.must_be_fenced() || self.is_missing() || self.has_lost_its_agent()
+    }
+
+    /// Whether the host responds again after what may have been a reboot, but its agent has stayed silent. Only the
+    /// agent can tell which guests to start.
+    pub(crate) fn has_lost_its_agent(&self) -> bool {
+        let Some((Verdict::AgentDown, since)) = self.memory.verdict else {
+            return false;
+        };
+        let is_back = self.memory.may_have_rebooted && self.case.host.answers_pings();
+        is_back && self.timer.has_passed(since, UNFENCED_MAX) && self.is_worth_escalating()
+    }
+
+    /// Whether the host has long been unreachable or hung, but the evidence is insufficient for a verdict.
+    pub(crate) fn is_missing(&self) -> bool {
+        let case = &self.case;
+        if self.finding.verdict != Verdict::Unknown || !case.host.is_silent() {
+            return false;
+        }
+        // A hung host gets no verdict while no other compute service reports either.
+        let hung_wait = 2 * case.policy.hung_after;
+        let may_be_hung = case
+            .service_still_for()
+            .is_some_and(|still| still >= hung_wait)
+            && self.has_waited(hung_wait);
+        let is_long_unreachable = !case.host.answers_pings() && self.has_waited(UNFENCED_MAX);
+        may_be_hung || is_long_unreachable
+    }
+
+    /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
+    pub(crate) fn has_waited(&self, period: Duration) -> bool {
+        let since = self.memory.down_since;
+        since.is_some_and(|at| self.timer.has_passed(at, period)) && self.is_worth_escalating()
+    }
+
+    /// Whether the host may have instances, and is not in `observe` mode.
+    fn is_worth_escalating(&self) -> bool {
+        !self.memory.is_empty && self.case.mode() != Mode::Observe
+    }
+
+    pub(crate) fn new_incident(&self, id: u64, verdict: Verdict) -> Incident {
+        let case = &self.case;
+        let now = self.timer.now;
+        Incident {
+            id,
+            host: case.name.clone(),
+            cluster: case.host.cluster.clone(),
+            verdict,
+            failed_at: self.failed_at(),
+            opened_at: now,
+            phase_since: now,
+            boot_id: self.memory.boot_id.clone(),
+            ..Incident::default()
+        }
+    }
+
+    pub(crate) fn failed_at(&self) -> UtcTime {
+        let since = self.case.trouble_since().unwrap_or(self.memory.since);
+        since.min(self.timer.now)
+    }
+
+    /// Whether this is the decider's own host and another decider can take over.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.case.is_own_host()
+            && self.case.mode() != Mode::Observe
+            && !self.case.decider.standbys.is_empty()
+    }
+
+    pub(crate) fn refer_own_host(&mut self) {
+        if !self.is_handing_over() {
+            let message =
+                "the only decider runs on this host and never fences it; start one on another host";
+            self.need(NeedCode::OwnHost, message);
+        }
+    }
+
+    /// Handles a repeated failure, or one during a drain, by returning the same incident to the `failed` phase. Reusing
+    /// the incident lets the decider recognise its own earlier changes in Nova.
+    pub(crate) fn fail_again(&mut self, incident: &mut Incident, why: &str) {
+        incident.boot_id.clone_from(&self.case.host.boot_id);
+        incident
+            .instances
+            .retain(|_, instance| instance.is_cold && instance.is_in_flight());
+        // A guest that is still owed a start keeps that goal, but its earlier starts no longer count.
+        incident.ledger.retain(|_, entry| entry.goal == Goal::Start);
+        for entry in incident.ledger.values_mut() {
+            *entry = Entry::new(Goal::Start, entry.since);
+        }
+        incident.failed_at = self.failed_at();
+        incident.drill = None;
+        if !incident.resumes_drain() {
+            incident.drain = None;
+        }
+        incident.reserves.retain(|reserve| !reserve.is_released);
+        incident.approval = None;
+        incident.fenced_at = None;
+        incident.kdump_at = None;
+        incident.migration_floor = None;
+        incident.tried_return_at = None;
+        incident.returns = 0;
+        incident.is_boot_safe = false;
+        incident.must_stay_off = false;
+        self.memory.survey = None;
+        self.case.impact = None;
+        self.enter(incident, Phase::Failed, why);
+    }
+}
