@@ -75,10 +75,11 @@ pub mod pipeline {
 }
 
 pub mod query {
-    pub use ha_status::query::{
-        Answer, CONDITIONS_MAX, Column, Comparison, Condition, Field, Filter, Format, GROUPS,
-        Literal, METERS, QueryError, RESOURCES, Row, SAMPLES, STATISTICS, group,
+    pub use ha_model::query::{
+        CONDITIONS_MAX, Comparison, Condition, Field, Filter, GROUPS, Literal, QueryError, Row,
+        group,
     };
+    pub use ha_status::query::{Answer, Column, Format, METERS, RESOURCES, SAMPLES, STATISTICS};
 }
 
 #[cfg(feature = "storage")]

@@ -5,8 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use ha_app::key_files;
-use ha_support::files::read_whole;
+use ha_support::files::{self, read_whole};
 use nix::unistd::{AccessFlags, Group, Uid, User, access};
 
 /// The user and group of the packaged decider.
@@ -69,9 +68,9 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
     let group = Group::from_name(DECIDER).ok().flatten();
     match group {
         Some(group) if Uid::effective().is_root() => {
-            key_files::replace(path, text, 0o640, Some((0, group.gid.as_raw())))
+            files::replace(path, text, 0o640, Some((0, group.gid.as_raw())))
         }
-        _ => key_files::replace(path, text, 0o600, None),
+        _ => files::replace(path, text, 0o600, None),
     }
 }
 

@@ -1,8 +1,9 @@
-//! Defines the shared data types: samples, readings, reason codes, current state, time and secrets.
+//! Defines the shared data types: samples, readings, reason codes, current state, history queries, time and secrets.
 //!
 //! Pure: no I/O and no clock. It uses no other crate of this project.
 //!
-//! `ceilometer_ha::model` re-exports the released items. Every other public item is `#[doc(hidden)]`.
+//! `ceilometer_ha::model` and `ceilometer_ha::query` re-export the released items. Every other public item is
+//! `#[doc(hidden)]`.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
@@ -20,6 +21,7 @@ pub mod meter_properties;
 mod nova;
 mod probe_targets;
 mod quarantine;
+pub mod query;
 mod reading;
 mod reason;
 mod sample;

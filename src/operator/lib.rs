@@ -9,4 +9,5 @@ pub mod cli;
 mod coverage_text;
 pub mod dashboard;
 pub mod doctor;
+mod fleet_status;
 mod incident_summary;

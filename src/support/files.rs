@@ -1,8 +1,12 @@
-//! Reads files up to a size limit, and decodes their text.
+//! Reads files up to a size limit, decodes their text, and writes files durably.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+
+/// The mode of a file that only its owner can read and write.
+pub const OWNER_ONLY: u32 = 0o600;
 
 /// Reads a whole file. A file of more than `bytes_max` bytes, a whole number of MiB, is an error and is never cut short.
 pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
@@ -42,6 +46,42 @@ pub fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
         [0xef, 0xbb, 0xbf, utf8 @ ..] => utf8.to_vec(),
         _ => bytes,
     }
+}
+
+/// Replaces or creates a file atomically, with this mode and, if given, this user and group.
+pub fn replace(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(format!(".{}.new", std::process::id()));
+    let temporary = path.with_file_name(name);
+    let written =
+        write_new(&temporary, text, mode, owner).and_then(|()| fs::rename(&temporary, path));
+    if written.is_err() {
+        let _ = fs::remove_file(&temporary);
+    }
+    written?;
+
+    // The rename survives a crash only once the directory is synced.
+    let directory = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    File::open(directory)?.sync_all()
+}
+
+/// Creates and syncs a file with this mode and, if given, this user and group. Fails if the file exists.
+pub fn write_new(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
+    // Create the file as private, and apply the requested mode only once it has its owner.
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(OWNER_ONLY)
+        .open(path)?;
+    if let Some((user, group)) = owner {
+        std::os::unix::fs::fchown(&file, Some(user), Some(group))?;
+    }
+    file.set_permissions(fs::Permissions::from_mode(mode))?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
 }
 
 fn utf16_to_utf8(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> Vec<u8> {

@@ -1,4 +1,4 @@
-//! Provides the clock, metrics, log throttling, bounded file reads and terminal text.
+//! Provides the clock, metrics, log throttling, file reads and writes, and terminal text.
 //!
 //! It may not know the configuration, a transport or the database. No other crate may read a clock.
 #![forbid(unsafe_code)]

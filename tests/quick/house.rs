@@ -222,6 +222,8 @@ fn no_crate_has_a_forbidden_dependency() {
         ),
         ("collector", "agent decider virt-sys"),
         ("decider", "agent collector"),
+        ("db", "status"),
+        ("fence", "app"),
         // Only the agent's packages declare the licence of libvirt's bindings.
         ("operator", "virt-sys"),
     ] {

@@ -1,17 +1,14 @@
 //! Writes host key files and other private files.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use ha_support::files::decode_text;
+use ha_support::files::{OWNER_ONLY, decode_text, replace, write_new};
 use ha_wire::keys::{HostKey, KeyRing};
 
 use super::key_format::{check_version, with_version};
-
-/// The file mode of a key file.
-const OWNER_ONLY: u32 = 0o600;
 
 /// Appends a line to a keys file, creating the file if necessary. Writes and syncs a copy with the same mode and owner,
 /// and then renames it over the original.
@@ -41,26 +38,6 @@ pub fn append(path: &Path, line: &str) -> io::Result<()> {
     replace(path, &text, mode, owner)
 }
 
-/// Replaces or creates a file atomically, with this mode and, if given, this user and group.
-pub fn replace(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(format!(".{}.new", std::process::id()));
-    let temporary = path.with_file_name(name);
-    let written =
-        write_new(&temporary, text, mode, owner).and_then(|()| fs::rename(&temporary, path));
-    if written.is_err() {
-        let _ = fs::remove_file(&temporary);
-    }
-    written?;
-
-    // The rename survives a crash only once the directory is synced.
-    let directory = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    File::open(directory)?.sync_all()
-}
-
 /// Writes a host's key to a new file.
 pub fn write_host_key(path: &Path, key: &HostKey) -> io::Result<()> {
     write_private_file(path, &with_version(&key.issued()))
@@ -69,19 +46,4 @@ pub fn write_host_key(path: &Path, key: &HostKey) -> io::Result<()> {
 /// Creates a file that only its owner can access. Fails if the file exists.
 pub fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
     write_new(path, text, OWNER_ONLY, None)
-}
-
-fn write_new(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
-    // Create the file as private, and apply the requested mode only once it has its owner.
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(OWNER_ONLY)
-        .open(path)?;
-    if let Some((user, group)) = owner {
-        std::os::unix::fs::fchown(&file, Some(user), Some(group))?;
-    }
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
 }

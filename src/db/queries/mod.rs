@@ -15,9 +15,8 @@ mod timeline;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ha_model::query::{Field, Filter, Row};
 use ha_model::{ChangeRow, FigureRow, Fleet, LivenessRows, NovaNotification, StateRow, UtcTime};
-use ha_status::FleetStatus;
-use ha_status::query::{Field, Filter, Row};
 
 use self::export::StoredSample;
 use self::fleet::{ChangeCursor, Extent, FleetChanges};
@@ -44,13 +43,6 @@ impl Database {
     #[doc(hidden)]
     pub async fn fleet_of(&self, observers: &[String]) -> Result<Fleet, StoreError> {
         with_reader!(self, |session| fleet::read_hosts(session, observers))
-    }
-
-    /// The fleet as `compute-ha status` shows it.
-    #[doc(hidden)]
-    pub async fn status(&self) -> Result<FleetStatus, StoreError> {
-        let fleet = self.fleet().await?;
-        Ok(FleetStatus::new(&fleet, self.liveness().await?))
     }
 
     /// The liveness of hosts that are not up or have a special condition; None until the schema is migrated. Call this

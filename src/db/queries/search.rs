@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use ha_model::UtcTime;
-use ha_status::query::{Comparison, Condition, Field, Filter, GROUPS, Literal, Row};
+use ha_model::query::{Comparison, Condition, Field, Filter, GROUPS, Literal, Row};
 use serde_json::Value;
 use sqlx::AssertSqlSafe;
 
@@ -116,7 +116,7 @@ pub(crate) async fn samples(
 struct SampleRow {
     id: i64,
     timestamp: Option<String>,
-    /// The cells, in the order of [`ha_status::query::SAMPLES`].
+    /// The cells, in the order of `ha_status::query::SAMPLES`.
     cells: Vec<Value>,
 }
 
@@ -417,7 +417,7 @@ impl FromRow for Sums {
 }
 
 impl Sums {
-    /// Returns the cells in the order of [`ha_status::query::STATISTICS`].
+    /// Returns the cells in the order of `ha_status::query::STATISTICS`.
     fn cells(self, periods: Option<Periods>, groups: &[Field]) -> Row {
         let Sums { first, last, .. } = self;
         let (period_seconds, start, end) = match periods {

@@ -9,6 +9,7 @@ use ha_status::i18n::Language;
 use ha_support::clock;
 
 use super::with_database;
+use crate::fleet_status;
 
 /// The arguments of `compute-ha events`.
 #[derive(Debug, clap::Args)]
@@ -61,7 +62,7 @@ async fn read(
     database: &Database,
     args: &EventsArgs,
 ) -> Result<Result<Vec<DetailedEvent>, String>, StoreError> {
-    let status = database.status().await?;
+    let status = fleet_status::read(database).await?;
     // `run` has validated the range against the local clock. Evaluate it again, because the stored times come from the
     // database's clock.
     let range = parse_time_range(&args.since, &args.until, status.now);

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::{Database, Resources, Samples, StoreError};
-use ha_status::query::{self, Answer, Column, Comparison, Condition, Field, Filter, Format, Row};
+use ha_model::query::{Comparison, Condition, Field, Filter, QueryError, Row, group};
+use ha_status::query::{self, Answer, Column, Format};
 use ha_support::clock;
 
 use super::with_database;
@@ -25,7 +26,7 @@ pub struct Question {
     format: Format,
 }
 
-fn filter(text: &str) -> Result<Filter, query::QueryError> {
+fn filter(text: &str) -> Result<Filter, QueryError> {
     Filter::parse_at(text, Some(clock::utc()))
 }
 
@@ -70,7 +71,7 @@ pub struct StatisticsArgs {
     period: u32,
 
     /// Group by resource_id, user_id, project_id or source; repeatable
-    #[arg(short, long, value_name = "FIELD", value_parser = query::group)]
+    #[arg(short, long, value_name = "FIELD", value_parser = group)]
     groupby: Vec<Field>,
 }
 

@@ -19,6 +19,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::with_database;
+use crate::fleet_status;
 use crate::incident_summary::{FleetWithIncidents, summarize};
 
 /// The arguments of `compute-ha status`.
@@ -82,7 +83,10 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
 pub async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
     let database = Database::open_read_only(connection);
     let what = "reading host status";
-    with_database(what, database, async |database| database.status().await).await
+    with_database(what, database, async |database| {
+        fleet_status::read(database).await
+    })
+    .await
 }
 
 /// What the deciders add to the status.

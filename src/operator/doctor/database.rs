@@ -15,6 +15,7 @@ use ha_support::log::Chain;
 use ha_support::text::{age, counted};
 
 use super::Controller;
+use crate::fleet_status;
 
 /// Warning threshold for the total duration of the five short status queries. A slower database delays every batch that
 /// the collector writes.
@@ -145,7 +146,7 @@ fn retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
 async fn fleet(controller: &Controller, database: &Database) -> Vec<Diagnosis> {
     let trust = &controller.settings.collector.trust;
     let read = async {
-        let status = database.status().await?;
+        let status = fleet_status::read(database).await?;
         let clocks = database.clocks_in_history().await?;
         Ok::<_, StoreError>((status, clocks))
     };

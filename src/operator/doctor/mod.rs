@@ -37,6 +37,8 @@ use ha_support::clock;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
+use crate::fleet_status;
+
 /// The groups of checks, which run in parallel. Findings with the same verdict are shown in this order, so the parts
 /// that others depend on come first.
 const GROUPS: &[Group<Controller>] = &[
@@ -87,7 +89,7 @@ impl Controller {
             let database = Database::open_read_only(&self.settings.database.connection)
                 .await
                 .ok()?;
-            let status = database.status().await;
+            let status = fleet_status::read(&database).await;
             database.close().await;
             status.ok()
         };

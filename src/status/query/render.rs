@@ -4,10 +4,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::query::Row;
 use ha_support::text::{columns as width_of, escaped, pad_right, printable, sanitize};
 use serde_json::Value;
 
-use super::{Column, Row};
+use super::Column;
 
 /// The output format of a history query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ha_db::{Database, Expired, Reach, Resources, Samples, StoreError, StoreErrorKind, Sweep};
 use ha_model::Secret;
-use ha_status::query::Filter;
+use ha_model::query::Filter;
 
 use super::mysql::{error_text, free_port, on_port, url_of};
 use crate::support::mariadb::{Server, USER, sequence};

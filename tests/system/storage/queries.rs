@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_db::{Database, Resources, Samples};
+use ha_model::query::{Field, Filter, Row};
 use ha_model::{Received, ReceivedMeter, UtcTime, Value};
-use ha_status::query::{self, Field, Filter, Row};
+use ha_status::query;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use serde_json::Value as Json;

@@ -8,6 +8,7 @@ use ha_status::ProblemKind;
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
 use super::*;
+use crate::fleet_status;
 
 const START: i64 = 1_800_000_000;
 
@@ -112,7 +113,7 @@ impl Fixture {
         if let Some(overview) = overview {
             self.status = Some(overview.status);
         }
-        let mut expected = self.database.status().await.unwrap();
+        let mut expected = fleet_status::read(&self.database).await.unwrap();
         expected.view.instances.clear();
         for details in expected.host_details.values_mut() {
             details.residents = [].into();

@@ -4,9 +4,8 @@
 
 use std::str::FromStr;
 
-use ha_model::{Direction, UtcTime, parse_absolute_time, parse_time};
-
 use super::{Comparison, Condition, Field, Filter, Literal};
+use crate::{Direction, UtcTime, parse_absolute_time, parse_time};
 
 /// Maximum number of conditions per query. All conditions go into one SQL statement. A query with more conditions is
 /// rejected; only a script is likely to generate that many.
