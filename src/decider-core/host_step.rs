@@ -1,10 +1,7 @@
 //! Runs one step for one host: applies commands and advances its incident.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-
-use ha_model::UtcTime;
 
 use super::data::cloud::Crash;
 use super::data::commands::{Command, Order, Response};
@@ -13,7 +10,7 @@ use super::data::records::{HostRecord, Incident, Need, Write};
 use super::data::states::{Phase, Verdict};
 use super::data::timer::seconds;
 use super::drain::{degradation, drain_order};
-use super::guests::{connections, crashes, duplicates};
+use super::guests::{crashes, duplicates};
 use super::host::{boots, observing, wanted};
 use super::incident::{drill, failed, orders, phases};
 use super::judge::case::Case;
@@ -24,7 +21,7 @@ use super::memory::clock_jump;
 use super::memory::state::State;
 use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
 use super::survey::host_instances::{Fences, HostInstances};
-use super::turn::{Pace, Turn};
+use super::turn::{Outbox, Pace, Turn};
 
 /// How long `explain` waits for the listing of the host's instances and for the permission test.
 const EXPLAIN_WAIT: Duration = seconds(6);
@@ -73,9 +70,9 @@ pub(super) fn run(
         .is_some_and(|incident| context.is_inherited(state, incident));
 
     // `HostInstances` borrows these copies, because the turn may change the originals.
-    let preflight = memory.preflight();
+    let preflight = memory.reads.preflight();
     let hosting = case.host.hosting.clone();
-    let survey = memory.survey().cloned();
+    let survey = memory.reads.survey().cloned();
     let fences = Fences {
         records: &state.stored.hosts,
         incidents: &state.stored.incidents,
@@ -98,14 +95,8 @@ pub(super) fn run(
         ),
         fleet: &mut state.stored.fleet,
         is_inherited,
-        has_powered_off: false,
-        waits: BTreeSet::new(),
-        connection_queries: Vec::new(),
         other_incidents: &state.stored.incidents,
-        requests: &mut state.requests,
-        events: Vec::new(),
-        needs: Vec::new(),
-        listing_interval: output.listing_interval,
+        outbox: Outbox::new(&mut state.requests, output.listing_interval),
     };
 
     turn.refresh(incident.as_ref());
@@ -115,20 +106,21 @@ pub(super) fn run(
     turn.refresh(incident.as_ref());
     advance(&mut turn, incident.as_mut());
     handle_crashes(&mut turn, incident.as_ref(), &new_crashes);
-    connections::send_queries(&mut turn);
+    turn.send_connection_queries();
     explain(&mut turn, incident.as_ref(), commands, output);
     let is_watched = summarize(&mut turn, incident.as_ref(), &mut output.report);
-    if turn.has_powered_off {
+    if turn.outbox.has_powered_off() {
         output.report.powered_off.insert(name.to_owned());
     }
-    output.listing_interval = turn.listing_interval;
+    output.listing_interval = turn.outbox.listing_interval();
 
     let Turn {
         case,
         memory,
-        events,
+        outbox,
         ..
     } = turn;
+    let events = outbox.into_events();
     let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
     if is_watched && is_known {
         state.host_memories.insert(name.to_owned(), memory);
@@ -196,9 +188,8 @@ fn handle_crashes(turn: &mut Turn<'_>, incident: Option<&Incident>, new_crashes:
 /// Adds the host to the report. Returns whether the host's `HostMemory` must be kept for the next step.
 fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Report) -> bool {
     let timer = turn.timer;
-    let is_expired = |since: &mut UtcTime| timer.age(*since) > drill::CHECKS_KEPT;
-    turn.memory.drill_since.take_if(is_expired);
-    turn.memory.planning_since.take_if(is_expired);
+    turn.memory.drill_checks.expire(drill::CHECKS_KEPT, timer);
+    turn.memory.drain_checks.expire(drill::CHECKS_KEPT, timer);
 
     let name = &turn.case.name;
     let memory = &turn.memory;
@@ -208,7 +199,7 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
     if is_troubled {
         report.verdicts.push((name.clone(), verdict));
     }
-    for (id, sighting) in &memory.duplicates {
+    for (id, sighting) in memory.duplicates() {
         if sighting.is_journalled {
             report.duplicates.insert(id.clone());
         }
@@ -231,7 +222,7 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
 
     // The host's memory is dropped when its incident closes.
     let has_closed = incident.is_some() && !is_open;
-    let is_suspect = !memory.faulty_paths.is_empty() || memory.service_down_at.is_some();
+    let is_suspect = !memory.faulty_paths.is_empty() || memory.observed.service_down_at().is_some();
     !has_closed && (needs_evidence || is_suspect)
 }
 
@@ -240,11 +231,11 @@ fn is_waiting(turn: &Turn<'_>) -> bool {
     let memory = &turn.memory;
     let record = &turn.case.record;
     let has_stored_work = record.has_work() || record.is_abandoned;
-    let awaits_agent = turn.case.host.is_late() || memory.booted_at.is_some();
-    let is_checking_for_command = memory.explaining_since.is_some()
-        || memory.drill_since.is_some()
-        || memory.planning_since.is_some();
-    has_stored_work || awaits_agent || is_checking_for_command || !memory.duplicates.is_empty()
+    let awaits_agent = turn.case.host.is_late() || memory.observed.booted_at().is_some();
+    let is_checking_for_command = memory.explain_checks.are_running()
+        || memory.drill_checks.are_running()
+        || memory.drain_checks.are_running();
+    has_stored_work || awaits_agent || is_checking_for_command || !memory.duplicates().is_empty()
 }
 
 /// Whether a verdict, the end of a grace period or the confirmation of a fence is imminent.
@@ -272,14 +263,11 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
         }
         phases::advance(turn, incident);
     }
-    let mut needs = std::mem::take(&mut turn.needs);
+    let mut needs = turn.take_needs();
     if incident.closed.is_some() {
         needs.clear();
     }
-    let waits = std::mem::take(&mut turn.waits);
-    for reason in turn.memory.waits.update(waits, turn.timer.now) {
-        turn.log(EventKind::Wait, format!("waiting: {reason}"));
-    }
+    turn.journal_waits();
     // Ignore `cause` in the comparison, because a `Need` stored by an earlier release has none.
     let is_known = |need: &Need| {
         incident
@@ -327,11 +315,11 @@ fn apply_command(
         _ => {}
     }
     // The journal shows the command before the entries that it causes.
-    let position = turn.events.len();
+    let position = turn.outbox.event_count();
     match orders::apply(turn, incident.as_mut(), command) {
         Ok(done) => {
             let message = format!("{}: {done}", command.author());
-            turn.events.insert(position, (EventKind::Command, message));
+            turn.log_at(position, EventKind::Command, message);
             Response::Done(done)
         }
         Err(why) => Response::Refused(why),
@@ -346,16 +334,12 @@ fn explain(
     commands: &[&Command],
     output: &mut Output,
 ) {
-    let since = turn
-        .memory
-        .explaining_since
-        .take()
-        .unwrap_or(turn.timer.now);
+    let since = turn.memory.explain_checks.end().unwrap_or(turn.timer.now);
     for command in commands.iter().filter(|command| is_explain(command)) {
         let is_unchecked = turn.case.impact.is_some_and(|impact| impact.is_unchecked);
-        let lacks_data = turn.memory.survey.is_none() || is_unchecked;
+        let lacks_data = turn.memory.reads.last_survey().is_none() || is_unchecked;
         if lacks_data && turn.service().is_some() && turn.timer.age(since) < EXPLAIN_WAIT {
-            turn.memory.explaining_since = Some(since);
+            turn.memory.explain_checks.begin(since);
             if is_unchecked {
                 turn.poll_rights();
             } else {

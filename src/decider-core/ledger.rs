@@ -277,7 +277,7 @@ fn instances_to_review<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a S
         .map(|(id, _)| id)
         .collect();
     if incident.any_instance(Instance::is_in_flight) {
-        keep_next(&mut ids, &turn.memory.surveyed);
+        keep_next(&mut ids, turn.memory.reads.surveyed());
     }
     ids
 }

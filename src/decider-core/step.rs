@@ -330,7 +330,7 @@ fn defer_surplus(
         if is_urgent || index / TURNS_MAX == state.rotation {
             kept.push((name, commands));
         } else if let Some(memory) = seek(&mut host_memories, &name)
-            && let Some(verdict) = memory.verdict()
+            && let Some(verdict) = memory.observed.verdict()
         {
             report.verdicts.push((name, verdict));
         }

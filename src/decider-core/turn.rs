@@ -19,10 +19,10 @@ use super::data::states::{Ending, NeedCode, Phase};
 use super::data::timer::{POWER_AGE_MAX, Timer, retry_pause, seconds};
 use super::judge::case::{Case, IncidentView};
 use super::judge::verdict::Finding;
-use super::memory::host_memory::{Attempt, FenceRound, HostMemory};
+use super::memory::attempts::Attempt;
+use super::memory::host_memory::HostMemory;
 use super::memory::requests::{Finished, Requests};
 use super::memory::services::Services;
-use super::memory::waits::Waits;
 use super::report::EventKind;
 use super::survey::host_instances::HostInstances;
 
@@ -83,21 +83,68 @@ pub(super) struct Turn<'a> {
     pub(super) fleet: &'a mut FleetRecord,
     /// Whether a previous leader handled the incident and its last request may still be running.
     pub(super) is_inherited: bool,
-    /// Whether this step has fenced the host while it may have been running.
-    pub(super) has_powered_off: bool,
-    pub(super) requests: &'a mut Requests,
-    pub(super) events: Vec<(EventKind, String)>,
-    pub(super) needs: Vec<Need>,
-    pub(super) waits: BTreeSet<String>,
+    pub(super) outbox: Outbox<'a>,
+}
+
+/// What a turn has sent, journalled and asked for. It changes only through the methods of [`Turn`].
+pub(super) struct Outbox<'a> {
+    requests: &'a mut Requests,
+    events: Vec<(EventKind, String)>,
+    needs: Vec<Need>,
+    waits: BTreeSet<String>,
     /// The instances whose ports and volumes are read at the end of the turn.
-    pub(super) connection_queries: Vec<ConnectionQuery>,
+    connection_queries: Vec<ConnectionQuery>,
     /// How often this host needs Nova's service list.
-    pub(super) listing_interval: Duration,
+    listing_interval: Duration,
+    /// Whether this step has fenced the host while it may have been running.
+    has_powered_off: bool,
+}
+
+impl<'a> Outbox<'a> {
+    pub(super) fn new(requests: &'a mut Requests, listing_interval: Duration) -> Outbox<'a> {
+        Outbox {
+            requests,
+            events: Vec::new(),
+            needs: Vec::new(),
+            waits: BTreeSet::new(),
+            connection_queries: Vec::new(),
+            listing_interval,
+            has_powered_off: false,
+        }
+    }
+
+    pub(super) fn requests(&self) -> &Requests {
+        self.requests
+    }
+
+    pub(super) fn event_count(&self) -> usize {
+        self.events.len()
+    }
+
+    pub(super) fn needs(&self) -> &[Need] {
+        &self.needs
+    }
+
+    pub(super) fn connection_queries(&self) -> &[ConnectionQuery] {
+        &self.connection_queries
+    }
+
+    pub(super) fn listing_interval(&self) -> Duration {
+        self.listing_interval
+    }
+
+    pub(super) fn has_powered_off(&self) -> bool {
+        self.has_powered_off
+    }
+
+    pub(super) fn into_events(self) -> Vec<(EventKind, String)> {
+        self.events
+    }
 }
 
 impl<'a> Turn<'a> {
     pub(super) fn log(&mut self, kind: EventKind, message: impl Into<String>) {
-        self.events.push((kind, message.into()));
+        self.outbox.events.push((kind, message.into()));
     }
 
     pub(super) fn need(&mut self, code: NeedCode, message: impl Into<String>) {
@@ -105,7 +152,7 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn need_for(&mut self, code: NeedCode, cause: Option<Cause>, message: String) {
-        self.needs.push(Need {
+        self.outbox.needs.push(Need {
             code,
             message,
             cause,
@@ -114,7 +161,56 @@ impl<'a> Turn<'a> {
 
     /// Records why the incident makes no progress in this step. The reason must contain no changing numbers.
     pub(super) fn wait(&mut self, reason: impl Into<String>) {
-        self.waits.insert(reason.into());
+        self.outbox.waits.insert(reason.into());
+    }
+
+    /// Journals an entry before those that were added since [`Outbox::event_count`] returned `position`.
+    pub(super) fn log_at(&mut self, position: usize, kind: EventKind, message: String) {
+        self.outbox.events.insert(position, (kind, message));
+    }
+
+    pub(super) fn raise(&mut self, need: Need) {
+        self.outbox.needs.push(need);
+    }
+
+    /// Replaces this turn's needs by those of the previous step.
+    pub(super) fn keep_needs(&mut self, incident: &Incident) {
+        self.outbox.needs.clone_from(&incident.needs);
+    }
+
+    /// Like [`Turn::wait`], for a reason that supersedes all others so far.
+    pub(super) fn wait_only_for(&mut self, reason: &str) {
+        self.outbox.waits = BTreeSet::from([reason.to_owned()]);
+    }
+
+    pub(super) fn discard_needs_and_waits(&mut self) {
+        self.outbox.needs.clear();
+        self.outbox.waits.clear();
+    }
+
+    pub(super) fn take_needs(&mut self) -> Vec<Need> {
+        std::mem::take(&mut self.outbox.needs)
+    }
+
+    /// Journals those of this turn's waits that have lasted long enough.
+    pub(super) fn journal_waits(&mut self) {
+        let waits = std::mem::take(&mut self.outbox.waits);
+        for reason in self.memory.journalled.note_waits(waits, self.timer.now) {
+            self.log(EventKind::Wait, format!("waiting: {reason}"));
+        }
+    }
+
+    /// Adds an instance to the read that [`Turn::send_connection_queries`] sends.
+    pub(super) fn query_connections(&mut self, query: ConnectionQuery) {
+        self.outbox.connection_queries.push(query);
+    }
+
+    /// Sends one read for the instances that this step has asked for.
+    pub(super) fn send_connection_queries(&mut self) {
+        let queries = std::mem::take(&mut self.outbox.connection_queries);
+        if !queries.is_empty() {
+            self.read(Action::ReadConnections { queries }, Pace::URGENT);
+        }
     }
 
     /// Updates the gates' view of an incident that has just been opened or changed.
@@ -135,23 +231,13 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn enter(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
-        self.memory.phase_mark = self.requests.mark();
         // A new phase does not act on earlier reads, except that the evacuation may use those of `fenced`.
         let begins_evacuation = incident.phase == Phase::Fenced && phase == Phase::Evacuating;
-        if !begins_evacuation {
-            self.memory.read_mark = self.memory.phase_mark;
-        }
+        self.memory
+            .on_phase_change(self.outbox.requests.mark(), begins_evacuation);
         incident.phase = phase;
         incident.phase_since = self.timer.now;
-        self.memory.round = FenceRound::default();
-        self.memory.settled_survey = None;
-        self.memory.waits = Waits::default();
         self.refresh(Some(incident));
-        // Keep the answers to moves across the phase change, because they determine whether a request may be retried.
-        self.memory.attempts.retain(|action, attempt| {
-            *attempt == Attempt::Pending || action.moved_instance().is_some()
-        });
-        self.memory.attempt_counts.clear();
         self.log(EventKind::Phase, format!("{phase}: {why}"));
     }
 
@@ -184,11 +270,11 @@ impl<'a> Turn<'a> {
                 return false;
             }
             if self.case.may_be_working() {
-                self.has_powered_off = true;
+                self.outbox.has_powered_off = true;
             }
         }
         self.log(EventKind::Action, what);
-        self.memory.begin_attempt(&action);
+        self.memory.attempts.begin(&action);
         self.send(action);
         true
     }
@@ -196,7 +282,7 @@ impl<'a> Turn<'a> {
     /// Whether a fence would repeat one on which evacuations rely. The hourly limit must not hold that back. Only Nova's
     /// word counts here, because the limit guards against a forged database.
     fn is_fenced_again(&self) -> bool {
-        self.memory.is_evacuated && self.services.is_forced_down(&self.case.name)
+        self.memory.observed.is_evacuated() && self.services.is_forced_down(&self.case.name)
     }
 
     pub(super) fn report_suspension(&mut self) {
@@ -220,7 +306,7 @@ impl<'a> Turn<'a> {
     /// Like [`Turn::act`], but for an idempotent effect, which is repeated on the retry schedule.
     pub(super) fn ensure(&mut self, action: Action, what: &str) -> bool {
         let ended_at = self.ended(&action).map(|ended| ended.at);
-        let pause = retry_pause(self.memory.attempt_count(&action));
+        let pause = retry_pause(self.memory.attempts.count(&action));
         self.timer.is_due(ended_at, pause) && self.act(action, what)
     }
 
@@ -243,7 +329,7 @@ impl<'a> Turn<'a> {
         };
         let is_power_status = matches!(action, Action::PowerStatus { .. });
         let mut pending = 0;
-        for request in self.requests.like(&action) {
+        for request in self.outbox.requests.like(&action) {
             pending += 1;
             // A fence level that hangs must not hold up the readings of the host's other levels.
             let is_other_level = is_power_status && request.action != action;
@@ -258,7 +344,8 @@ impl<'a> Turn<'a> {
     /// A request belongs to the host's incident, like its journal entry, even if that incident has not caused it.
     fn send(&mut self, action: Action) {
         let incident = self.case.incident.as_ref().map(|incident| incident.id);
-        self.requests
+        self.outbox
+            .requests
             .send(&self.case.name, incident, action, self.timer.now);
     }
 
@@ -268,49 +355,49 @@ impl<'a> Turn<'a> {
             return true;
         };
         let is_urgent = matches!(pace, Pace::Urgent(_));
-        let predates_phase = last.id <= self.memory.read_mark;
+        let predates_phase = last.id <= self.memory.reads.read_mark();
         self.timer.age(last.at) >= pace.interval() || (is_urgent && predates_phase)
     }
 
-    /// The result of a read that was sent after `HostMemory::read_mark` and answered within `age_max`.
+    /// The result of a read that was sent after `Reads::read_mark` and answered within `age_max`.
     fn fresh<'r, T>(&self, read: Option<&'r Finished<T>>, age_max: Duration) -> Option<&'r T> {
         let read = read?;
-        if read.id <= self.memory.read_mark || self.timer.age(read.at) > age_max {
+        if read.id <= self.memory.reads.read_mark() || self.timer.age(read.at) > age_max {
             return None;
         }
         read.result.as_ref().ok()
     }
 
     pub(super) fn poll_power(&mut self, level: &str, pace: Pace) {
-        if self.is_due(self.memory.power.get(level), pace) {
+        if self.is_due(self.memory.reads.power(level), pace) {
             let level = level.to_owned();
             self.read(Action::PowerStatus { level }, pace);
         }
     }
 
     pub(super) fn fresh_power(&self, level: &str) -> Option<Power> {
-        self.fresh(self.memory.power.get(level), POWER_AGE_MAX)
+        self.fresh(self.memory.reads.power(level), POWER_AGE_MAX)
             .copied()
     }
 
     pub(super) fn poll_bmc_log(&mut self, pace: Pace) {
         let case = &self.case;
         if let Some(mark) = case.record.valid_log_mark(&case.host, &case.devices)
-            && self.is_due(self.memory.bmc_log.as_ref(), pace)
+            && self.is_due(self.memory.reads.bmc_log(), pace)
         {
             self.read(mark.read(), pace);
         }
     }
 
     pub(super) fn poll_blocklist(&mut self, cluster: &str, pace: Pace) {
-        if self.is_due(self.memory.blocked.as_ref(), pace) {
+        if self.is_due(self.memory.reads.blocked(), pace) {
             let cluster = cluster.to_owned();
             self.read(Action::ReadBlocklist { cluster }, pace);
         }
     }
 
     pub(super) fn fresh_blocklist(&self) -> Option<&BTreeSet<IpAddr>> {
-        self.fresh(self.memory.blocked.as_ref(), POWER_AGE_MAX)
+        self.fresh(self.memory.reads.blocked(), POWER_AGE_MAX)
     }
 
     pub(super) fn poll_survey(&mut self, pace: Pace) {
@@ -326,8 +413,8 @@ impl<'a> Turn<'a> {
         traced: Vec<String>,
     ) {
         let nova_host = self.service().map(|service| service.host.clone());
-        if nova_host.is_some() && self.is_due(self.memory.survey.as_ref(), pace) {
-            instances.extend(self.memory.duplicates.keys().cloned());
+        if nova_host.is_some() && self.is_due(self.memory.reads.last_survey(), pace) {
+            instances.extend(self.memory.duplicates().keys().cloned());
             self.read(
                 Action::Survey {
                     nova_host,
@@ -340,14 +427,14 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn poll_guests(&mut self) {
-        if self.is_due(self.memory.guests.as_ref(), Pace::URGENT) {
+        if self.is_due(self.memory.reads.guests(), Pace::URGENT) {
             self.read(Action::ListGuests, Pace::URGENT);
         }
     }
 
     /// The host's guests, if they were read recently and no earlier than `since`.
     pub(super) fn guests_since(&self, since: UtcTime) -> Option<&GuestList> {
-        let read = self.memory.guests.as_ref()?;
+        let read = self.memory.reads.guests()?;
         let age_max = self.timer.age(since).min(NOVA_AGE_MAX);
         if self.timer.age(read.sent_at) > age_max {
             return None;
@@ -357,18 +444,18 @@ impl<'a> Turn<'a> {
 
     /// The latest survey.
     pub(super) fn host_instances(&self) -> Option<HostInstances<'a>> {
-        self.memory.survey().and(self.surveyed)
+        self.memory.reads.survey().and(self.surveyed)
     }
 
     /// The latest survey, if it is recent enough to act on.
     pub(super) fn fresh_host_instances(&self) -> Option<HostInstances<'a>> {
-        self.fresh(self.memory.survey.as_ref(), NOVA_AGE_MAX)
+        self.fresh(self.memory.reads.last_survey(), NOVA_AGE_MAX)
             .and(self.surveyed)
     }
 
     /// Periodically retests the permissions that the host's instances need.
     pub(super) fn poll_rights(&mut self) {
-        let preflight = self.memory.preflight();
+        let preflight = self.memory.reads.preflight();
         let mut rights = preflight
             .iter()
             .flat_map(|preflight| preflight.rights.values());
@@ -379,7 +466,7 @@ impl<'a> Turn<'a> {
         } else {
             DENIED_INTERVAL
         };
-        if self.is_due(self.memory.rights.as_ref(), Pace::Routine(interval)) {
+        if self.is_due(self.memory.reads.rights(), Pace::Routine(interval)) {
             self.check_rights(false);
         }
     }
@@ -398,7 +485,7 @@ impl<'a> Turn<'a> {
 
     /// Repeats an older test during the fence, since a service may have failed in the grace period. Nothing waits for it.
     pub(super) fn refresh_rights(&mut self) {
-        if let Some(test) = &self.memory.rights
+        if let Some(test) = self.memory.reads.rights()
             && self.timer.age(test.at) >= DENIED_INTERVAL
         {
             self.check_rights(false);
@@ -406,12 +493,12 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn are_rights_recent(&self) -> bool {
-        let checked = self.memory.rights.as_ref();
+        let checked = self.memory.reads.rights();
         checked.is_some_and(|test| self.timer.age(test.at) <= 2 * GRANTED_INTERVAL)
     }
 
     pub(super) fn poll_services(&mut self, pace: Pace) {
-        self.listing_interval = self.listing_interval.min(pace.interval());
+        self.outbox.listing_interval = self.outbox.listing_interval.min(pace.interval());
     }
 
     pub(super) fn service(&self) -> Option<&'a Service> {
@@ -438,7 +525,8 @@ impl Turn<'_> {
     /// returned to service since.
     pub(super) fn is_fence_recent(&self) -> bool {
         self.memory
-            .confirmed_at
+            .observed
+            .confirmed_at()
             .is_some_and(|at| self.timer.age(at) < CONFIRMATION_AGE_MAX)
     }
 }

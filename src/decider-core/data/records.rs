@@ -15,8 +15,8 @@ use super::queue::Departure;
 use super::states::{Ending, Goal, Hold, InstanceState, NeedCode, Phase, Verdict};
 use super::timer::{Timer, between, seconds};
 
-/// The period of the rate limit.
-const RATE_PERIOD: Duration = seconds(3600);
+/// The period of the rate limit on restarts of a crashed guest.
+const RESTART_PERIOD: Duration = seconds(3600);
 
 /// The number of quick retries of a refused, unsent or failed request. An operator is notified after them.
 pub(crate) const RETRIES_MAX: u32 = 3;
@@ -163,7 +163,7 @@ impl HostRecord {
             .crashes
             .iter()
             .filter(|crash| crash.instance == instance);
-        own.filter(|crash| crash.is_restarted && timer.is_within(crash.at, RATE_PERIOD))
+        own.filter(|crash| crash.is_restarted && timer.is_within(crash.at, RESTART_PERIOD))
             .count()
     }
 
@@ -175,24 +175,13 @@ impl HostRecord {
         timer: Timer,
     ) {
         self.crashes
-            .retain(|crash| timer.is_within(crash.at, RATE_PERIOD));
+            .retain(|crash| timer.is_within(crash.at, RESTART_PERIOD));
         let instance = instance.to_owned();
         self.crashes.push(PastCrash {
             instance,
             at,
             is_restarted,
         });
-    }
-
-    pub(crate) fn is_verified(&self, level: &str, host: &Host) -> bool {
-        let Some(verification) = self.verified.get(level) else {
-            return false;
-        };
-        // A different system UUID means that the hardware has changed, so the level may control the old machine.
-        match (&verification.system_uuid, &host.system_uuid) {
-            (Some(verified), Some(current)) => verified == current,
-            _ => true,
-        }
     }
 }
 

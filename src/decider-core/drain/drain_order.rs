@@ -15,17 +15,17 @@ pub(crate) fn start(
     if let Some(why) = refusal(turn, order, incident.as_ref()) {
         return Response::Refused(why);
     }
-    if turn.memory.planning_since.is_none() {
-        turn.memory.planning_since = Some(turn.timer.now);
+    if !turn.memory.drain_checks.are_running() {
+        turn.memory.drain_checks.begin(turn.timer.now);
         // Discard the earlier reads, so that the plan is newer than the command.
-        turn.memory.survey = None;
-        turn.memory.rights = None;
-        turn.memory.room = None;
+        turn.memory.reads.discard_survey();
+        turn.memory.reads.discard_rights();
+        turn.memory.reads.discard_room();
     }
     let Some(mut report) = drain_plan::check(turn, order.moves_stopped) else {
         return Response::Pending;
     };
-    turn.memory.planning_since = None;
+    turn.memory.drain_checks.end();
     if order.is_dry_run || report.problem.is_some() {
         return Response::Drain(Box::new(report));
     }

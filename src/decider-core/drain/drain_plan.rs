@@ -21,11 +21,11 @@ const CHECK_AGE_MAX: Duration = seconds(30);
 /// Refreshes the host's instances, the rights and the free capacity. Returns the plan once all have arrived.
 pub(crate) fn check(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainReport> {
     turn.service()?;
-    let is_room_measured = is_recent(turn, turn.memory.room.as_ref());
+    let is_room_measured = is_recent(turn, turn.memory.reads.room());
     if !is_room_measured {
         turn.read(Action::MeasureRoom, Pace::URGENT);
     }
-    if !is_recent(turn, turn.memory.survey.as_ref()) {
+    if !is_recent(turn, turn.memory.reads.last_survey()) {
         turn.poll_survey(Pace::URGENT);
         return None;
     }
@@ -51,12 +51,12 @@ pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
         .residents()
         .map(|server| (server, host_instances.own_guest(&server.id)));
     let samples = sampling::drain_samples(residents, &turn.case.policy);
-    let is_complete = turn.memory.preflight().is_none_or(|tested| {
+    let is_complete = turn.memory.reads.preflight().is_none_or(|tested| {
         samples
             .keys()
             .all(|right| tested.rights.contains_key(right))
     });
-    let is_tested = is_complete && is_recent(turn, turn.memory.rights.as_ref());
+    let is_tested = is_complete && is_recent(turn, turn.memory.reads.rights());
     if !is_tested {
         turn.read(Action::CheckRights { samples }, Pace::URGENT);
     }
@@ -110,7 +110,7 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
 
 /// Returns what prevents the whole drain.
 fn problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
-    let tested = match &turn.memory.rights.as_ref()?.result {
+    let tested = match &turn.memory.reads.rights()?.result {
         Ok(tested) => tested,
         Err(failure) => return Some(format!("the decider's rights are untested: {failure}")),
     };
@@ -141,8 +141,8 @@ fn free_capacity(
 ) -> Result<Vec<Resources>, String> {
     let read = turn
         .memory
-        .room
-        .as_ref()
+        .reads
+        .room()
         .ok_or("Placement has not answered")?;
     let free = read.result.as_ref().map_err(ToString::to_string)?;
     let targets = host_instances.candidates().all().filter(|target| {

@@ -115,7 +115,7 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     }
     let Some(report) = drain_plan::check(turn, false) else {
         // The earlier needs stay while the checks are repeated.
-        turn.needs.clone_from(&incident.needs);
+        turn.keep_needs(incident);
         return;
     };
     if mode == Mode::Observe {
@@ -237,8 +237,8 @@ fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
 fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
     let listed_at = turn
         .memory
-        .guests
-        .as_ref()
+        .reads
+        .guests()
         .map_or(incident.phase_since, |list| list.at);
     if turn.timer.age(listed_at) >= REVIEW_INTERVAL {
         turn.read(Action::ListGuests, Pace::Routine(REVIEW_INTERVAL));

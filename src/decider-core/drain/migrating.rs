@@ -93,7 +93,7 @@ fn has_arrival(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> bool {
         .any(|row| match host_instances.server(&row.instance) {
             Some(server) => server.task_state.is_some() && !host_instances.is_here(server),
             // Only a read by its ID shows that the instance was deleted.
-            None => !turn.memory.surveyed.contains(&row.instance),
+            None => !turn.memory.reads.surveyed().contains(&row.instance),
         })
 }
 
@@ -177,7 +177,7 @@ fn follow_requests(
             .server(id)
             .filter(|server| server.host.is_some())
         {
-            None if instance.is_settled() || !turn.memory.surveyed.contains(id) => None,
+            None if instance.is_settled() || !turn.memory.reads.surveyed().contains(id) => None,
             None => Some((State::Deleted, String::new())),
             Some(server) if !host_instances.is_here(server) => {
                 // Confirm only the drain's own cold migration, and never an owner's resize.
@@ -333,7 +333,7 @@ fn migrate(
         return false;
     }
     let is_live = server.vm_state != "stopped";
-    let survey = turn.memory.survey.as_ref();
+    let survey = turn.memory.reads.last_survey();
     if !is_live && survey.is_none_or(|survey| turn.timer.age(survey.at) >= COLD_SURVEY_AGE_MAX) {
         return false;
     }
@@ -385,7 +385,7 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
 }
 
 fn describe_stall(turn: &Turn<'_>, remaining: &[&Instance]) -> String {
-    if turn.memory.survey().is_none() {
+    if turn.memory.reads.survey().is_none() {
         return "Nova does not list the host's instances".to_owned();
     }
     if remaining.is_empty() {

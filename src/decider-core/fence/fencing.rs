@@ -8,7 +8,7 @@ use ha_model::{UnknownReason, UtcTime};
 use super::ceph_clients;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::gates::FLAPPING_PERIOD;
-use crate::memory::host_memory::Attempt;
+use crate::memory::attempts::Attempt;
 use crate::memory::requests::Finished;
 use crate::turn::{Pace, Turn};
 use crate::{
@@ -33,7 +33,7 @@ const ROUND_PAUSE: Duration = seconds(60);
 
 /// Escalates the incident to an operator once every fence level has failed.
 pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
-    if !turn.memory.round.has_failed {
+    if !turn.memory.round.has_failed() {
         return;
     }
     let cause = if turn.case.levels().next().is_some() {
@@ -61,8 +61,10 @@ pub(crate) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// The first verified power level that has not failed in this round. A deferred one comes last.
 pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
     let mut last_resort = None;
-    for level in turn.case.levels().filter(|level| !has_failed(turn, level)) {
-        if turn.memory.round.deferred.as_ref() != Some(level) {
+    let round = &turn.memory.round;
+    let levels = turn.case.levels();
+    for level in levels.filter(|level| !round.has_level_failed(level)) {
+        if round.deferred() != Some(level) {
             return Some(level.clone());
         }
         last_resort = Some(level);
@@ -75,19 +77,11 @@ pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
 pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
     let since = turn.case.host.silent_since()?;
     let level = turn.case.levels().next()?;
-    let is_unresponsive = match turn.memory.power.get(level) {
+    let is_unresponsive = match turn.memory.reads.power(level) {
         Some(reading) => reading.result.is_err(),
         None => turn.timer.held(since) >= ANSWER_WAIT,
     };
     is_unresponsive.then(|| level.clone())
-}
-
-pub(crate) fn has_failed(turn: &Turn<'_>, level: &str) -> bool {
-    turn.memory
-        .round
-        .failed
-        .iter()
-        .any(|failed| failed == level)
 }
 
 /// Waits after a round in which every level has failed, and then begins the next round.
@@ -100,13 +94,7 @@ fn pause(turn: &mut Turn<'_>, incident: &Incident) {
     } else {
         ROUND_PAUSE
     };
-    let round = &mut turn.memory.round;
-    round.has_failed = true;
-    let exhausted_at = *round.exhausted_at.get_or_insert(turn.timer.now);
-    if turn.timer.age(exhausted_at) >= length {
-        round.failed.clear();
-        round.exhausted_at = None;
-    }
+    turn.memory.round.on_all_levels_failed(length, turn.timer);
 }
 
 /// Sends `off` to a level, and follows it until the fence is confirmed or the level has failed.
@@ -138,13 +126,11 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         turn.abort_drill(incident, why);
         return;
     }
-    turn.memory.attempts.remove(&off);
-    turn.memory.round.off_at = None;
-    turn.memory.round.off_mark = None;
+    turn.memory.attempts.forget(&off);
     if ended.result.is_err() {
         incident.is_switched_off = false;
     }
-    turn.memory.round.failed.push(level);
+    turn.memory.round.on_power_level_failed(level);
 }
 
 /// Sends `off`, or watches the one that is pending.
@@ -177,10 +163,10 @@ fn await_confirmation(
     let contradiction = match obstacle(turn, level, mark) {
         None => {
             // Entering `fenced` outdates all earlier reads, but those since the host was seen off remain valid.
-            let off_mark = turn.memory.round.off_mark;
+            let off_mark = turn.memory.round.off_mark();
             confirm(turn, incident, FencedBy::Level(level.to_owned()));
             if let Some(off_mark) = off_mark {
-                turn.memory.read_mark = off_mark;
+                turn.memory.reads.keep_reads_after(off_mark);
             }
             return None;
         }
@@ -213,8 +199,8 @@ fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     let is_bmc = verification.is_some_and(|verification| verification.by.is_none());
     let is_due = (WATCH_INTERVAL..CONFIRM_GAP).contains(&turn.timer.age(incident.phase_since));
     if turn.fresh_power(level) == Some(Power::Off) {
-        turn.memory.round.off_at.get_or_insert(turn.timer.now);
-    } else if is_bmc && is_due && !turn.memory.off_since.contains_key(level) {
+        turn.memory.round.on_reported_off(turn.timer.now);
+    } else if is_bmc && is_due && turn.memory.reads.off_since(level).is_none() {
         turn.poll_power(level, Pace::Urgent(WATCH_INTERVAL));
     }
 }
@@ -222,26 +208,28 @@ fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
 /// When the level gave the first of its two "off" readings. That may precede the power-off, if the host had lost its
 /// power by itself.
 fn first_off(turn: &Turn<'_>, level: &str) -> Option<UtcTime> {
-    let off_since = turn.memory.off_since.get(level).copied();
-    off_since.into_iter().chain(turn.memory.round.off_at).min()
+    let off_since = turn.memory.reads.off_since(level);
+    off_since
+        .into_iter()
+        .chain(turn.memory.round.off_at())
+        .min()
 }
 
 /// Surveys a host that has been seen off while its fence is still being confirmed.
 fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     if incident.fenced_at.is_some() || first_off(turn, level).is_none() {
-        turn.memory.round.off_mark = None;
+        turn.memory.round.discard_off_mark();
         return;
     }
-    let mark = *turn
+    let mark = turn
         .memory
         .round
-        .off_mark
-        .get_or_insert(turn.requests.mark());
+        .mark_seen_off(turn.outbox.requests().mark());
     // The evacuation can use only a survey that was sent after the mark, so the first one is due at once.
     let is_surveyed = turn
         .memory
-        .survey
-        .as_ref()
+        .reads
+        .last_survey()
         .is_some_and(|survey| survey.id > mark);
     let pace = if is_surveyed {
         Pace::URGENT
@@ -274,8 +262,8 @@ enum Unconfirmed {
 fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
     let reading = turn
         .memory
-        .power
-        .get(level)
+        .reads
+        .power(level)
         .filter(|reading| reading.id > mark)
         .cloned();
     let first_off_at = first_off(turn, level);
@@ -285,13 +273,13 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
     };
     let contradicted = |why: &str| Some(Unconfirmed::Contradicted(why.to_owned()));
     if reading.result != Ok(Power::Off) {
-        turn.memory.round.off_at = None;
+        turn.memory.round.on_not_reported_off();
         return match &reading.result {
             Ok(_) => contradicted("it reports power on"),
             Err(failure) => contradicted(&failure.message),
         };
     }
-    turn.memory.round.off_at.get_or_insert(reading.at);
+    turn.memory.round.on_reported_off(reading.at);
 
     // The device's word is not enough, because it may control another machine.
     let host = &turn.case.host;
@@ -329,7 +317,7 @@ fn poll_second_reading(
         let follows_off_mark = turn
             .memory
             .round
-            .off_mark
+            .off_mark()
             .is_none_or(|mark| reading.id > mark);
         keeps_gap && follows_off_mark
     });
@@ -345,7 +333,7 @@ fn poll_second_reading(
 /// must not be powered off again.
 fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
     // A host that has just lost its power counts as alive for a few more seconds.
-    let off_at = turn.memory.round.off_at;
+    let off_at = turn.memory.round.off_at();
     let has_long_reported_off = off_at.is_some_and(|at| turn.timer.held(at) >= CONFIRM_TIMEOUT / 2);
     if turn.case.host.is_alive() && has_long_reported_off {
         let problem = DeviceProblem::off(true);
@@ -361,7 +349,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     record_drill_result(turn, incident, &by);
     // Once its outlets are on again, the host may still have to be powered on through its BMC.
     if matches!(by, FencedBy::Level(_))
-        && let Some(skipped) = &turn.memory.round.deferred
+        && let Some(skipped) = turn.memory.round.deferred()
         && !incident.levels_off.contains(skipped)
     {
         incident.levels_off.insert(0, skipped.clone());
@@ -374,11 +362,10 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
             entry.set(Goal::Start, now);
         }
     }
-    turn.memory.confirmed_at = Some(now);
+    let shows_power = turn.case.host.responds() || turn.case.power == Some(Power::On);
+    turn.memory.observed.on_fence_confirmed(now, shows_power);
     incident.fenced_boot_id.clone_from(&turn.case.host.boot_id);
     incident.tried_return_at = None;
-    turn.memory.powered_at = None;
-    turn.memory.was_unpowered = !turn.case.host.responds() && turn.case.power != Some(Power::On);
     let why = match &by {
         FencedBy::Level(level) => {
             format!("{level} reported off twice, and heartbeats and pings have stopped")
@@ -450,7 +437,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         .case
         .nova
         .report()
-        .is_some_and(|report| report.after.id > turn.memory.phase_mark);
+        .is_some_and(|report| report.after.id > turn.memory.reads.phase_mark());
     let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
     // No device would contradict a confirmation from a backup.
     let is_by_operator = incident.is_confirmed_by_operator();
@@ -472,7 +459,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
 /// Returns the incident to the `fencing` phase, in which no further evacuations are requested.
 pub(crate) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     incident.fence = None;
-    turn.memory.off_since.clear();
+    turn.memory.reads.discard_off_series();
     turn.enter(incident, Phase::Fencing, why);
 }
 
@@ -496,7 +483,7 @@ impl Turn<'_> {
     pub(crate) fn is_powering_off(&self) -> bool {
         self.memory
             .attempts
-            .keys()
+            .actions()
             .any(|action| matches!(action, Action::PowerOff { .. }))
     }
 

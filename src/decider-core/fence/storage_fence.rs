@@ -13,7 +13,7 @@ use super::fencing;
 use super::fencing::CONFIRM_TIMEOUT;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::identity::UNLISTED_CLIENTS;
-use crate::memory::host_memory::Attempt;
+use crate::memory::attempts::Attempt;
 use crate::survey::disks::{unfenced_disk, unfenced_instance};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
@@ -31,7 +31,7 @@ const REINFORCE_INTERVAL: Duration = seconds(60);
 /// Returns the storage level if it is the next to try. A drill uses it only if that is the level under test.
 pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageLevel> {
     let level = turn.case.devices.storage.as_ref()?;
-    if fencing::has_failed(turn, &level.id) {
+    if turn.memory.round.has_level_failed(&level.id) {
         return None;
     }
     let is_next = match &incident.drill {
@@ -40,8 +40,9 @@ pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageL
             // The storage level follows the power levels, but precedes one that has not answered.
             let round = &turn.memory.round;
             let power_level = fencing::next_level(turn);
-            let are_power_levels_used_up = power_level.is_none() || power_level == round.deferred;
-            round.is_storage_first || are_power_levels_used_up
+            let are_power_levels_used_up =
+                power_level.is_none() || power_level.as_ref() == round.deferred();
+            round.is_storage_first() || are_power_levels_used_up
         }
     };
     is_next.then(|| level.clone())
@@ -67,7 +68,7 @@ pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
         .case
         .levels()
         .all(|power_level| Some(power_level) == unresponsive.as_ref());
-    if is_first && turn.is_due(turn.memory.ceph.as_ref(), pace) {
+    if is_first && turn.is_due(turn.memory.reads.ceph(), pace) {
         turn.read(Action::InspectCeph { cluster }, pace);
     }
 }
@@ -90,7 +91,7 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
         return;
     };
     if let Some(action) = &sent {
-        turn.memory.attempts.remove(action);
+        turn.memory.attempts.forget(action);
     }
     let message = format!("{} did not fence the host: {why}", level.id);
     // Once an entry may have been added, the host's guests may have lost their disks, so a drill has to go on.
@@ -99,8 +100,7 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
         return;
     }
     turn.log(EventKind::ActionFailed, message);
-    turn.memory.round.awaits_ceph_since = None;
-    turn.memory.round.failed.push(level.id.clone());
+    turn.memory.round.on_storage_level_failed(level.id.clone());
 }
 
 /// Blocklists a host that is off, so that it cannot write even if it is switched on while no decider can react.
@@ -109,7 +109,7 @@ pub(crate) fn reinforce(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     };
     let is_off = incident.fence.is_some() && !incident.is_storage_fenced();
-    let last_attempt = turn.memory.round.reinforced_at;
+    let last_attempt = turn.memory.round.reinforced_at();
     // An older confirmation may come from a backup, and the host may be in service again.
     let is_known_off = is_off && turn.is_fence_recent();
     if !is_known_off || !turn.timer.is_due(last_attempt, REINFORCE_INTERVAL) {
@@ -124,7 +124,7 @@ pub(crate) fn reinforce(turn: &mut Turn<'_>, incident: &mut Incident) {
     let result = send(turn, incident, &level);
     let adding = incident.blocklist.as_ref().map(Blocklist::adding);
     if result.is_err() || adding.is_some_and(|action| turn.is_pending(&action)) {
-        turn.memory.round.reinforced_at = Some(turn.timer.now);
+        turn.memory.round.on_reinforcement_ended(turn.timer.now);
     }
     // The attempt is repeated every minute, so only a failure of the first is journalled.
     if let Err(why) = result
@@ -143,9 +143,9 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     }
     let timer = turn.timer;
     // Each inspection is used once, so that another attempt reads the cluster again.
-    let inspection = turn.memory.ceph.take();
+    let inspection = turn.memory.reads.take_ceph();
     let Some(read) = inspection.filter(|read| timer.age(read.at) <= POWER_AGE_MAX) else {
-        if turn.memory.round.awaits_ceph_since.is_some() {
+        if turn.memory.round.awaits_ceph() {
             turn.wait("Ceph has not marked the host's monitor or OSD as down");
         }
         let cluster = level.cluster.clone();
@@ -166,7 +166,7 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
         && let Some(address) = clients.intersection(&cluster.daemons).next()
     {
         turn.wait("Ceph has not marked the host's monitor or OSD as down");
-        let since = *turn.memory.round.awaits_ceph_since.get_or_insert(timer.now);
+        let since = turn.memory.round.await_ceph(timer.now);
         return if timer.age(since) < DAEMON_WAIT {
             Ok(())
         } else {
@@ -251,8 +251,8 @@ fn read_back(
     let Some(blocklist) = &incident.blocklist else {
         return Ok(());
     };
-    turn.memory.blocked.take_if(|read| read.id <= mark);
-    let obstacle = match turn.memory.blocked.as_ref().map(|read| &read.result) {
+    turn.memory.reads.discard_blocklist_up_to(mark);
+    let obstacle = match turn.memory.reads.blocked().map(|read| &read.result) {
         Some(Err(failure)) => failure.message.clone(),
         Some(Ok(blocked)) => match blocklist.addresses.difference(blocked).next() {
             Some(address) => format!("{address} is not in the blocklist"),
@@ -284,7 +284,7 @@ pub(crate) fn restore_entries(turn: &mut Turn<'_>, incident: &mut Incident) -> b
     );
     fencing::repeat(turn, incident, &why);
     // Try the storage level first, because the host may be writing now and the power levels have already failed.
-    turn.memory.round.is_storage_first = true;
+    turn.memory.round.put_storage_first();
     true
 }
 
@@ -297,7 +297,7 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         return false;
     };
     if turn.fresh_blocklist().is_some() {
-        turn.memory.confirmed_at = Some(turn.timer.now);
+        turn.memory.observed.on_seen_fenced(turn.timer.now);
     }
     // Each evacuation request needs a fresh reading, so poll faster while an instance is ready for one.
     let is_waiting = incident.any_instance(|instance| instance.is_held_by(None));
@@ -309,7 +309,7 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(interval));
 
     let is_running = turn.case.host.responds();
-    if incident.phase == Phase::Evacuated && is_running && turn.memory.round.has_failed {
+    if incident.phase == Phase::Evacuated && is_running && turn.memory.round.has_failed() {
         let message = "the host is blocklisted but still running, and its copies of the evacuated guests may use the network; power it off";
         turn.need(NeedCode::FenceFailed, message);
     }
@@ -339,8 +339,8 @@ fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
     // While the blocklist cannot be read, it releases no instance at all.
     let is_unreadable = turn
         .memory
-        .blocked
-        .as_ref()
+        .reads
+        .blocked()
         .is_some_and(|read| read.result.is_err());
     is_unreadable && incident.any_instance(|instance| instance.is_held_by(None))
 }

@@ -43,7 +43,7 @@ pub(crate) fn lift(
     // A guest may have been evacuated or deleted. The next survey reads it by its ID.
     let is_unread = |guest: &Guest| {
         host_instances.server(&guest.instance).is_none()
-            && !turn.memory.surveyed.contains(&guest.instance)
+            && !turn.memory.reads.surveyed().contains(&guest.instance)
     };
     if host_instances.own_guests().any(is_unread) {
         return None;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use ha_model::is_same_host;
 
-use crate::memory::host_memory::Attempt;
+use crate::memory::attempts::Attempt;
 use crate::survey::host_instances::HostInstances;
-use crate::turn::{Pace, Turn};
+use crate::turn::Turn;
 use crate::{
     Action, Attachment, AttachmentState, ConnectionQuery, Connections, Goal, Incident, Lookup,
     Port, Server, backoff, seconds,
@@ -202,7 +202,7 @@ pub(crate) fn watch(turn: &mut Turn<'_>, incident: &Incident) {
         let may_be_stranded = incident.goal(id) == Some(Goal::Start)
             && instance.is_stranded()
             && !can_start_at_home(turn, id);
-        let read_at = turn.memory.connections.get(id).map(|reading| reading.at);
+        let read_at = turn.memory.reads.connections(id).map(|reading| reading.at);
         let interval = backoff(turn.timer.age(instance.since)).max(READING_AGE_MAX);
         if (may_be_stranded || obstacle(turn, server).is_some())
             && turn.timer.is_due(read_at, interval)
@@ -228,19 +228,11 @@ pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
 
 /// Discards what is known of an instance, because a request is about to change it.
 pub(crate) fn forget(turn: &mut Turn<'_>, server: &Server) {
-    turn.memory.connections.remove(&server.id);
+    turn.memory.reads.discard_connections(&server.id);
     for action in repairs(server) {
         if !turn.is_pending(&action) {
-            turn.memory.attempts.remove(&action);
+            turn.memory.attempts.forget(&action);
         }
-    }
-}
-
-/// Sends one read for the instances that this step has asked for.
-pub(crate) fn send_queries(turn: &mut Turn<'_>) {
-    let queries = std::mem::take(&mut turn.connection_queries);
-    if !queries.is_empty() {
-        turn.read(Action::ReadConnections { queries }, Pace::URGENT);
     }
 }
 
@@ -291,7 +283,7 @@ fn are_volumes_in_doubt(
 }
 
 fn latest<'a>(turn: &'a Turn<'_>, id: &str) -> Option<&'a Connections> {
-    turn.memory.connections.get(id)?.result.as_ref().ok()
+    turn.memory.reads.connections(id)?.result.as_ref().ok()
 }
 
 /// Like [`read`], but returns only a current reading.
@@ -302,7 +294,7 @@ fn current(turn: &mut Turn<'_>, server: &Server) -> Option<Connections> {
 
 /// Returns the latest reading, and asks for another unless it is current.
 fn read(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
-    let finished = turn.memory.connections.get(&server.id);
+    let finished = turn.memory.reads.connections(&server.id);
     let mut is_current = finished.is_some_and(|read| turn.timer.age(read.at) <= READING_AGE_MAX);
     let mut is_repairing = false;
     for action in repairs(server) {
@@ -324,12 +316,12 @@ fn read(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
     })
 }
 
-/// Adds the instance to the read that [`send_queries`] sends at the end of the turn.
+/// Adds the instance to the read that [`Turn::send_connection_queries`] sends at the end of the turn.
 fn ask(turn: &mut Turn<'_>, server: &Server) {
-    let queries = &mut turn.connection_queries;
+    let queries = turn.outbox.connection_queries();
     let is_asked = queries.iter().any(|query| query.instance == server.id);
     if !is_asked && queries.len() < QUERIES_MAX {
-        queries.push(ConnectionQuery {
+        turn.query_connections(ConnectionQuery {
             instance: server.id.clone(),
             has_ports: server.has_ports,
             volumes: server.volumes.clone(),

@@ -63,7 +63,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
         // The time limit starts again when the host becomes healthy.
         let waiting_since = turn
             .memory
-            .healthy_since
+            .observed
+            .healthy_since()
             .map_or(entry.since, |at| at.max(entry.since));
         let is_overdue = timer.held(waiting_since) >= progress.time_limit();
         let is_over = matches!(progress, Progress::Reached | Progress::Declined(_));
@@ -81,8 +82,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 
 /// Whether the latest survey has read the instance by its ID, and was requested no earlier than `since`.
 fn is_surveyed_since(turn: &Turn<'_>, id: &String, since: UtcTime) -> bool {
-    let survey = turn.memory.survey.as_ref();
-    turn.memory.surveyed.contains(id) && survey.is_some_and(|survey| survey.sent_at >= since)
+    let survey = turn.memory.reads.last_survey();
+    turn.memory.reads.surveyed().contains(id)
+        && survey.is_some_and(|survey| survey.sent_at >= since)
 }
 
 fn describe(progress: Progress, entry: &Entry) -> String {

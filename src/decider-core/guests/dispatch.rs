@@ -173,7 +173,7 @@ fn evacuate(
     instance.note_request(id, target, host_instances, now);
     // This instance takes room, so one that should not run has to wait for a new reading of Placement.
     if incident.goal(id) == Some(Goal::Start) {
-        turn.memory.room = None;
+        turn.memory.reads.discard_room();
     }
     if let Some(entry) = incident.ledger.get_mut(id) {
         entry.evacuate(server, now);
@@ -275,7 +275,7 @@ fn find_delay(
         Some("an instance with a higher priority is not running yet")
     } else if !should_run && are_others_being_placed(turn, incident) {
         Some("instances that should run are placed first")
-    } else if !should_run && turn.memory.room.is_none() {
+    } else if !should_run && turn.memory.reads.room().is_none() {
         Some("Placement has not answered")
     } else if is_group_moving(turn, incident, instance) {
         Some("another member of a server group is moving")

@@ -29,7 +29,7 @@ struct Copies<'a> {
 
 /// Follows the host's duplicates, and sets `Case::misplaced`.
 pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Duplicates) {
-    let mut known = std::mem::take(&mut turn.memory.duplicates);
+    let mut known = turn.memory.take_duplicates();
     for (id, hosts) in listed {
         // A duplicate on other hosts than before is a new one.
         let same = known.remove(&id).filter(|sighting| sighting.hosts == hosts);
@@ -39,16 +39,16 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Du
             ..Sighting::default()
         });
         follow(turn, &id, &mut sighting);
-        turn.memory.duplicates.insert(id, sighting);
+        turn.memory.on_duplicate_seen(id, sighting);
     }
     let ages = turn
         .memory
-        .duplicates
+        .duplicates()
         .values()
         .map(|sighting| turn.timer.age(sighting.since));
     if let Some(age) = ages.min() {
         let is_new = |sighting: &Sighting| sighting.standing.is_none() && !sighting.is_journalled;
-        let interval = if turn.memory.duplicates.values().any(is_new) {
+        let interval = if turn.memory.duplicates().values().any(is_new) {
             Duration::ZERO
         } else {
             backoff(age)
@@ -110,9 +110,9 @@ fn survey_since_sighting<'a>(
     id: &String,
     sighting: &Sighting,
 ) -> Option<HostInstances<'a>> {
-    let survey = turn.memory.survey.as_ref()?;
+    let survey = turn.memory.reads.last_survey()?;
     let is_newer = turn.timer.age(survey.sent_at) <= turn.timer.age(sighting.since);
-    if is_newer && turn.memory.surveyed.contains(id) {
+    if is_newer && turn.memory.reads.surveyed().contains(id) {
         turn.host_instances()
     } else {
         None

@@ -55,7 +55,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             return turn.enter(incident, Phase::Evacuated, &summary(incident));
         }
     }
-    if incident.phase == Phase::Evacuating && turn.memory.survey().is_none() {
+    if incident.phase == Phase::Evacuating && turn.memory.reads.survey().is_none() {
         turn.wait("Nova has not listed the host's instances");
     }
     poll(turn, incident);
@@ -95,7 +95,7 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_idle = incident.phase == Phase::Evacuated && !is_moving && !is_planned;
     let interval = if is_moving && quiet_for < FAST_POLL_PERIOD {
         // A slow survey competes with the evacuations for Nova.
-        let survey = turn.memory.survey.as_ref();
+        let survey = turn.memory.reads.last_survey();
         let took = survey.map_or(Duration::ZERO, |survey| between(survey.sent_at, survey.at));
         took.clamp(seconds(1), seconds(3))
     } else if is_planned {
@@ -104,7 +104,7 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
         backoff(quiet_for)
     };
 
-    if is_idle && turn.memory.survey().is_some() {
+    if is_idle && turn.memory.reads.survey().is_some() {
         let is_reviewing = incident.any_instance(|instance| instance.is_under_review(turn.timer));
         let idle_interval = if is_reviewing {
             REVIEW_INTERVAL
@@ -138,14 +138,14 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// Whether a power level has fenced the host, and its latest reading has failed.
 fn is_fence_unreadable(turn: &Turn<'_>, incident: &Incident, level: &str) -> bool {
     let fenced_by = incident.fence.as_ref().map(|fence| &fence.by);
-    let reading = turn.memory.power.get(level);
+    let reading = turn.memory.reads.power(level);
     matches!(fenced_by, Some(FencedBy::Level(_)))
         && reading.is_some_and(|reading| reading.result.is_err())
 }
 
 /// Applies the answers to evacuation and migration requests.
 pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let attempts = turn.memory.attempts.keys();
+    let attempts = turn.memory.attempts.actions();
     let moves: Vec<Action> = attempts
         .filter(|action| action.moved_instance().is_some())
         .cloned()
@@ -155,7 +155,7 @@ pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
             && let Some(ended) = turn.ended(&action)
         {
             let result = ended.result.clone();
-            turn.memory.attempts.remove(&action);
+            turn.memory.attempts.forget(&action);
             if let Some(instance) = incident.instances.get_mut(id) {
                 let change = instance.answered(result, turn.timer.now);
                 instances::apply(turn, id, instance, change);
@@ -183,7 +183,8 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstan
         .filter(|guest| guest.is_active())
     {
         let id = &guest.instance;
-        let is_missing = turn.memory.surveyed.contains(id) && host_instances.server(id).is_none();
+        let is_missing =
+            turn.memory.reads.surveyed().contains(id) && host_instances.server(id).is_none();
         if is_missing && !incident.instances.contains_key(id) && !incident.ledger.contains_key(id) {
             let mut instance = Instance::new("unknown to Nova", 0, floor, now);
             instance.hold = Some(Hold::Unlisted);
@@ -196,9 +197,7 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstan
 
 /// Updates each instance from the survey, and plans the retries that are due.
 fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
-    let targets = turn.case.nova.targets;
-    let previous_targets = turn.memory.targets.replace(targets);
-    let has_new_target = previous_targets.is_some_and(|previous| targets > previous);
+    let has_new_target = turn.memory.evacuation.note_targets(turn.case.nova.targets);
     let staying: BTreeSet<&String> = host_instances
         .residents()
         .filter(|server| stays(turn, incident, server, host_instances))
@@ -246,7 +245,7 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInst
 /// has listed it before.
 fn is_deleted(turn: &Turn<'_>, id: &String, instance: &Instance) -> bool {
     !instance.is_settled()
-        && turn.memory.surveyed.contains(id)
+        && turn.memory.reads.surveyed().contains(id)
         && instance.hold != Some(Hold::Unlisted)
 }
 
@@ -256,7 +255,7 @@ fn has_server_error_left_nothing(turn: &Turn<'_>, instance: &Instance) -> bool {
     let Some(error_at) = instance.server_error_at else {
         return false;
     };
-    let survey = turn.memory.survey.as_ref();
+    let survey = turn.memory.reads.last_survey();
     instance.state == State::Requested && survey.is_some_and(|survey| survey.sent_at > error_at)
 }
 
@@ -284,21 +283,20 @@ fn is_complete(
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let is_accounted =
-        |id: &String| incident.instances.contains_key(id) || turn.memory.surveyed.contains(id);
+    let is_accounted = |id: &String| {
+        incident.instances.contains_key(id) || turn.memory.reads.surveyed().contains(id)
+    };
     let is_settled = !incident.owes_evacuated_guests()
         && host_instances
             .own_guests()
             .all(|guest| is_accounted(&guest.instance));
     if !is_settled {
-        turn.memory.settled_survey = None;
+        turn.memory.evacuation.discard_settled_survey();
         return false;
     }
     // A listing can be incomplete, so a later one has to agree with the first that showed nothing.
-    let latest = turn.memory.survey.as_ref().map(|survey| survey.id);
-    let first = turn.memory.settled_survey.or(latest);
-    turn.memory.settled_survey = first;
-    first != latest
+    let latest = turn.memory.reads.last_survey().map(|survey| survey.id);
+    turn.memory.evacuation.note_settled(latest)
 }
 
 fn summary(incident: &Incident) -> String {

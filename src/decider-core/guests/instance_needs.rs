@@ -36,7 +36,7 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
         }
     }
 
-    let survey = turn.memory.survey.as_ref();
+    let survey = turn.memory.reads.last_survey();
     let has_survey_failed = survey.is_some_and(|survey| survey.result.is_err());
     if has_survey_failed && incident.phase != Phase::Evacuated && is_unchanged() {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
@@ -46,7 +46,7 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
     // A need that lasts keeps its message, so it replaces the new one with its code.
     for need in lasting_needs(turn, incident) {
         groups.remove(&need.code);
-        turn.needs.push(need);
+        turn.raise(need);
     }
     for (code, group) in groups {
         let names: Vec<&str> = group
@@ -78,7 +78,7 @@ fn lasting_needs(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
         NeedCode::InstanceBlocked => is_repeating,
         _ => false,
     };
-    let is_raised = |code| turn.needs.iter().any(|need| need.code == code);
+    let is_raised = |code| turn.outbox.needs().iter().any(|need| need.code == code);
     incident
         .needs
         .iter()

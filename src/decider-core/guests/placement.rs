@@ -68,10 +68,10 @@ pub(crate) fn has_room(
     host_instances: HostInstances<'_>,
 ) -> Option<bool> {
     let pace = Pace::Routine(ROOM_INTERVAL);
-    if turn.is_due(turn.memory.room.as_ref(), pace) {
+    if turn.is_due(turn.memory.reads.room(), pace) {
         turn.read(Action::MeasureRoom, pace);
     }
-    let Ok(free) = &turn.memory.room.as_ref()?.result else {
+    let Ok(free) = &turn.memory.reads.room()?.result else {
         return Some(true);
     };
     let targets = host_instances
@@ -92,7 +92,7 @@ fn full_targets<'a>(
     id: &str,
     host_instances: HostInstances<'a>,
 ) -> BTreeSet<&'a String> {
-    let Some(Ok(free)) = turn.memory.room.as_ref().map(|reading| &reading.result) else {
+    let Some(Ok(free)) = turn.memory.reads.room().map(|reading| &reading.result) else {
         return BTreeSet::new();
     };
     let Some(server) = host_instances.residents().find(|server| server.id == id) else {

@@ -33,7 +33,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
                 .needs
                 .iter()
                 .filter(|need| need.code == NeedCode::NotRunning);
-            turn.needs.extend(earlier.cloned());
+            for need in earlier {
+                turn.raise(need.clone());
+            }
         }
         return;
     };
@@ -47,7 +49,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     for (id, mut entry) in entries {
         let Some(server) = host_instances.server(&id) else {
             // A listing can be incomplete, so only a read by its ID shows that the instance was deleted.
-            if turn.memory.surveyed.contains(&id) {
+            if turn.memory.reads.surveyed().contains(&id) {
                 entry.set(Goal::Off, turn.timer.now);
                 incident.ledger.insert(id, entry);
             }
@@ -280,7 +282,7 @@ fn was_shut_down_unseen(
         .ran_until
         .is_some_and(|until| between(last_disturbance, until) > SETTLED_AFTER);
     let was_shut_down = has_run_undisturbed && !guest.has_crashed;
-    let is_unseen = guest.since < turn.memory.since;
+    let is_unseen = guest.since < turn.memory.since();
     was_shut_down && is_unseen && !incident.has_need(NeedCode::NotRunning)
 }
 
@@ -317,7 +319,7 @@ fn is_active_again_after(turn: &Turn<'_>, stop: &Action, server: &Server) -> boo
     let Some(accepted) = turn.ended(stop).filter(|ended| ended.result.is_ok()) else {
         return false;
     };
-    let survey = turn.memory.survey.as_ref();
+    let survey = turn.memory.reads.last_survey();
     let is_surveyed_since = survey.is_some_and(|survey| survey.sent_at > accepted.at);
     is_surveyed_since && server.vm_state == "active" && server.task_state.is_none()
 }

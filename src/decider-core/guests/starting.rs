@@ -207,7 +207,7 @@ fn reports_while_forced_down(turn: &Turn<'_>, incident: Option<&Incident>) -> bo
     let has_reported = case
         .nova
         .report()
-        .is_some_and(|report| report.after.id > turn.memory.phase_mark);
+        .is_some_and(|report| report.after.id > turn.memory.reads.phase_mark());
     let is_stale = case
         .service_still_for()
         .is_some_and(|still_for| still_for >= case.stale_period());
@@ -353,7 +353,7 @@ fn check_reboot_rights(
     if server.volumes.is_empty() {
         return Ok(());
     }
-    let last_test = turn.memory.rights.as_ref();
+    let last_test = turn.memory.reads.rights();
     let is_test_recent = last_test.is_some_and(|test| turn.timer.age(test.at) <= RIGHTS_AGE_MAX);
     if !is_test_recent {
         turn.check_rights(false);

@@ -93,10 +93,10 @@ pub(crate) struct Reboot {
 /// Returns the guests that a reboot has stopped, if any. Each reboot is reported once.
 pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<Reboot> {
     if !turn.has_new_boot() || !turn.case.host.is_alive() {
-        turn.memory.booted_at = None;
+        turn.memory.observed.forget_new_boot();
         return None;
     }
-    let booted_at = *turn.memory.booted_at.get_or_insert(turn.timer.now);
+    let booted_at = turn.memory.observed.on_new_boot(turn.timer.now);
     let is_overdue = turn.timer.age(booted_at) >= LIST_WAIT;
     let list = turn.guests_since(booted_at);
     let Some(list) = list.filter(|list| list.is_complete || is_overdue) else {
@@ -118,7 +118,7 @@ pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<Reboot> {
     turn.case.record.relisted_at = inactive.map(|guest| guest.since).max();
     let ended_boot = turn.case.record.boot_id.take();
     turn.case.record.boot_id = turn.case.host.boot_id.clone();
-    turn.memory.booted_at = None;
+    turn.memory.observed.forget_new_boot();
     if stopped.is_empty() {
         return None;
     }

@@ -23,10 +23,10 @@ impl Turn<'_> {
     /// Whether the host responds again after what may have been a reboot, but its agent has stayed silent. Only the
     /// agent can tell which guests to start.
     pub(crate) fn has_lost_its_agent(&self) -> bool {
-        let Some((Verdict::AgentDown, since)) = self.memory.verdict else {
+        let Some((Verdict::AgentDown, since)) = self.memory.observed.verdict_since() else {
             return false;
         };
-        let is_back = self.memory.may_have_rebooted && self.case.host.answers_pings();
+        let is_back = self.memory.observed.may_have_rebooted() && self.case.host.answers_pings();
         is_back && self.timer.has_passed(since, UNFENCED_MAX) && self.is_worth_escalating()
     }
 
@@ -48,13 +48,13 @@ impl Turn<'_> {
 
     /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
     pub(crate) fn has_waited(&self, period: Duration) -> bool {
-        let since = self.memory.down_since;
+        let since = self.memory.observed.down_since();
         since.is_some_and(|at| self.timer.has_passed(at, period)) && self.is_worth_escalating()
     }
 
     /// Whether the host may have instances, and is not in `observe` mode.
     fn is_worth_escalating(&self) -> bool {
-        !self.memory.is_empty && self.case.mode() != Mode::Observe
+        !self.memory.observed.has_no_instances() && self.case.mode() != Mode::Observe
     }
 
     pub(crate) fn new_incident(&self, id: u64, verdict: Verdict) -> Incident {
@@ -68,13 +68,13 @@ impl Turn<'_> {
             failed_at: self.failed_at(),
             opened_at: now,
             phase_since: now,
-            boot_id: self.memory.boot_id.clone(),
+            boot_id: self.memory.observed.boot_id().cloned(),
             ..Incident::default()
         }
     }
 
     pub(crate) fn failed_at(&self) -> UtcTime {
-        let since = self.case.trouble_since().unwrap_or(self.memory.since);
+        let since = self.case.trouble_since().unwrap_or(self.memory.since());
         since.min(self.timer.now)
     }
 
@@ -119,7 +119,7 @@ impl Turn<'_> {
         incident.returns = 0;
         incident.is_boot_safe = false;
         incident.must_stay_off = false;
-        self.memory.survey = None;
+        self.memory.reads.discard_survey();
         self.case.impact = None;
         self.enter(incident, Phase::Failed, why);
     }

@@ -2,14 +2,9 @@
 
 use std::time::Duration;
 
-use ha_model::UtcTime;
-
-use crate::memory::host_memory::HostMemory;
-use crate::memory::storage_loss::has_lost_storage;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Devices, EventKind, Excuse, Failure, Heartbeat, Host, Incident, KdumpWait,
-    POWER_AGE_MAX, Phase, Power, ProbeResult, Storage, Verdict, backoff, seconds,
+    Action, EventKind, Incident, KdumpWait, POWER_AGE_MAX, Phase, Power, Verdict, backoff, seconds,
 };
 
 /// A verdict that opens no incident is journalled only after it has lasted this long, so that brief interruptions leave
@@ -22,147 +17,27 @@ const KDUMP_PAUSE: Duration = seconds(5);
 /// How often a healthy host is surveyed while Nova would evacuate it.
 const SERVICE_DOWN_INTERVAL: Duration = seconds(30);
 
-/// How long that continues after its service is up or its excuse has ended, since it may have been evacuated before.
-const SERVICE_DOWN_SLACK: Duration = seconds(90);
-
-impl HostMemory {
-    /// Records this step's evidence that the host is running.
-    pub(crate) fn observe(&mut self, host: &Host, now: UtcTime) {
-        if host.answers_pings() {
-            self.answered_at = Some(now);
-        }
-        if self.boot_id.is_none() {
-            self.boot_id.clone_from(&host.boot_id);
-        }
-        let has_failed_probe = host
-            .probes
-            .iter()
-            .any(|probe| matches!(probe.result, ProbeResult::Down { .. }));
-        let is_unreachable = has_failed_probe && !host.answers_pings();
-        if host.is_alive() {
-            self.may_have_rebooted = false;
-            self.kdump = None;
-            self.bmc_log = None;
-        } else if is_unreachable || host.excuse == Some(Excuse::Reboot) {
-            self.may_have_rebooted = true;
-        }
-        // An "off" counts only if no sign of the host has followed it.
-        if host.responds() && !host.is_late() {
-            self.off_since.clear();
-        }
-        if let Some(last_sign) = host.silent_since().max(host.late_since) {
-            self.off_since.retain(|_, at| *at >= last_sign);
-        }
-        // The clock may have been set back.
-        self.off_since.retain(|_, at| *at <= now);
-        self.round.off_at.take_if(|at| *at > now);
-    }
-
-    /// Notices that the power of a silent host has returned. `reading` is its BMC's latest answer.
-    pub(crate) fn follow_power(
-        &mut self,
-        host: &Host,
-        reading: Option<&Result<Power, Failure>>,
-        now: UtcTime,
-    ) {
-        if host.is_alive() {
-            self.was_unpowered = false;
-            self.powered_at = None;
-            return;
-        }
-        let shows_power = host.answers_pings() || reading == Some(&Ok(Power::On));
-        if shows_power {
-            if self.was_unpowered {
-                self.powered_at.get_or_insert(now);
-            }
-        } else if reading.is_some() {
-            // A failed reading counts like an "off", because a BMC dies with its host's power.
-            self.was_unpowered = true;
-        }
-    }
-
-    /// Updates `down_since`. If an outage has just ended without a fence, returns the start time of that outage.
-    pub(crate) fn follow_outage(
-        &mut self,
-        host: &Host,
-        incident: Option<&Incident>,
-    ) -> Option<UtcTime> {
-        if host.excuse.is_some() || self.verdict() == Some(Verdict::AgentDown) {
-            self.down_since = None;
-            return None;
-        }
-        if host.is_healthy() {
-            let began = self.down_since.take();
-            let was_fenced = incident.is_some_and(|incident| incident.fenced_at.is_some());
-            return if was_fenced { None } else { began };
-        }
-        let since = match (&host.heartbeat, host.storage) {
-            (Heartbeat::Silent { since }, _) => Some(*since),
-            (_, Storage::Lost { since, .. }) if has_lost_storage(host) => Some(since),
-            (Heartbeat::Unusable { .. }, _) => None,
-            _ => return None,
-        };
-        // A new leader learns from the incident when the outage began.
-        let is_first_turn = self.verdict.is_none();
-        if is_first_turn
-            && let Some(incident) = incident
-            && incident.returned_at.is_none()
-            && !incident.is_draining()
-        {
-            self.down_since.get_or_insert(incident.failed_at);
-        }
-        self.down_since = self.down_since.or(since);
-        None
-    }
-
-    pub(crate) fn kdump_wait(&self, devices: &Devices, incident: Option<&Incident>) -> KdumpWait {
-        if !devices.has_kdump {
-            return KdumpWait::Over;
-        }
-        let Some(last_wait) = &self.kdump else {
-            return KdumpWait::Listening;
-        };
-        let has_notice = last_wait.result == Ok(true);
-        if !has_notice {
-            return KdumpWait::Over;
-        }
-        let first_notice_at = incident.and_then(|incident| incident.kdump_at);
-        KdumpWait::Dumping(first_notice_at.unwrap_or(last_wait.at))
-    }
-}
-
 /// Tracks and journals changes of the verdict. A failure verdict without an incident is skipped here, because it is
 /// journalled when the incident opens.
 pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let verdict = turn.finding.verdict;
-    let now = turn.timer.now;
-    let memory = &mut turn.memory;
-    let since = match memory.verdict {
-        Some((previous, since)) if previous == verdict => since,
-        _ => now,
-    };
-    memory.verdict = Some((verdict, since));
-    memory.healthy_since = match verdict {
-        Verdict::Healthy => memory.healthy_since.or(Some(now)),
-        Verdict::Suspect => memory.healthy_since,
-        _ => None,
-    };
-    if turn.services.is_evacuable(&turn.case.name) || turn.case.host.excuse.is_some() {
-        memory.service_down_at = Some(now);
-    } else {
-        memory
-            .service_down_at
-            .take_if(|at| turn.timer.age(*at) > SERVICE_DOWN_SLACK);
-    }
+    let observed = &mut turn.memory.observed;
+    let since = observed.follow_verdict(verdict, turn.timer.now);
+    let is_down_or_excused =
+        turn.services.is_evacuable(&turn.case.name) || turn.case.host.excuse.is_some();
+    observed.follow_service(is_down_or_excused, turn.timer);
     if verdict == Verdict::Healthy && incident.is_none() && !turn.case.record.has_maintenance {
         turn.case.record.is_abandoned = false;
     }
     let is_due =
         verdict.is_failure() || verdict == Verdict::Healthy || turn.timer.age(since) >= LOG_AFTER;
-    if !is_due || memory.logged == verdict {
+    if !is_due {
         return;
     }
-    memory.logged = verdict;
+    let is_new = turn.memory.journalled.note_verdict(verdict);
+    if !is_new {
+        return;
+    }
     let belongs_in_journal = match incident {
         Some(incident) => incident.phase == Phase::Failed,
         None => !verdict.is_failure(),
@@ -188,7 +63,7 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
     let is_troubled = is_silent || verdict.is_failure() || has_incident;
     if !is_troubled {
         // Nova evacuates any host whose service is down, even a healthy one.
-        if turn.memory.service_down_at.is_some() && turn.case.host.excuse.is_none() {
+        if turn.memory.observed.service_down_at().is_some() && turn.case.host.excuse.is_none() {
             turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
         }
         if turn.case.host.is_late() {
@@ -203,11 +78,11 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
     let is_service_down = turn.service().is_some_and(|service| !service.is_up);
     if has_incident {
         turn.poll_rights();
-    } else if is_service_down || turn.memory.survey().is_none() {
+    } else if is_service_down || turn.memory.reads.survey().is_none() {
         turn.poll_survey(pace);
     }
     let answers_nowhere = is_silent && !turn.case.host.answers_pings();
-    if answers_nowhere && !has_incident && turn.memory.rights.is_none() {
+    if answers_nowhere && !has_incident && turn.memory.reads.rights().is_none() {
         // Test the rights during the grace period, so that the fence need not wait for them.
         turn.poll_rights();
     }
@@ -222,7 +97,7 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
         await_kdump(turn, incident);
     } else {
         // A power reading from an earlier outage must not be used in the next one.
-        turn.memory.power.clear();
+        turn.memory.reads.discard_power();
     }
     Some(pace)
 }
@@ -230,17 +105,17 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
 /// Drops the survey of an excused host unless something uses it. Such a host is not surveyed, so it would go stale.
 fn discard_unused_survey(turn: &mut Turn<'_>) {
     let is_in_use = !turn.case.record.ledger.is_empty()
-        || !turn.memory.duplicates.is_empty()
-        || turn.memory.explaining_since.is_some();
+        || !turn.memory.duplicates().is_empty()
+        || turn.memory.explain_checks.are_running();
     if turn.case.host.excuse.is_some() && !is_in_use {
-        turn.memory.survey = None;
+        turn.memory.reads.discard_survey();
     }
 }
 
 /// Returns the pace of the reads about a troubled host, which slows down as the trouble lasts.
 fn polling_pace(turn: &Turn<'_>) -> Pace {
     let nova = &turn.case.nova;
-    let mut since = turn.case.trouble_since().unwrap_or(turn.memory.since);
+    let mut since = turn.case.trouble_since().unwrap_or(turn.memory.since());
     // The wait for a stale service begins with the first listing of this leader, or when the reports resume.
     if let Some(history) = &nova.history
         && history.report.is_none()
@@ -259,7 +134,7 @@ fn poll_service_reports(turn: &mut Turn<'_>, pace: Pace) {
     if turn.finding.verdict != Verdict::Unknown {
         return;
     }
-    if !turn.memory.is_empty {
+    if !turn.memory.observed.has_no_instances() {
         // Poll at Nova's report interval, because the next service reports may decide the verdict.
         turn.poll_services(Pace::Routine(turn.case.policy.nova_report_interval));
     }
@@ -276,7 +151,7 @@ fn read_ahead(turn: &mut Turn<'_>) {
     }
     turn.poll_services(Pace::URGENT);
     // A lost heartbeat is common, and listing a host's instances is costly for Nova.
-    if !turn.memory.off_since.is_empty() {
+    if turn.memory.reads.is_any_level_off() {
         turn.poll_survey(Pace::Routine(POWER_AGE_MAX));
         turn.poll_rights();
     }
@@ -310,7 +185,7 @@ fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
                 let message = format!("the host is writing a crash dump; waiting up to {limit} s");
                 turn.log(EventKind::Kdump, message);
             }
-            let last_wait = turn.memory.kdump.as_ref();
+            let last_wait = turn.memory.reads.kdump();
             let has_paused = last_wait.is_some_and(|wait| turn.timer.age(wait.at) >= KDUMP_PAUSE);
             if has_paused && turn.timer.held(since) < turn.case.policy.kdump_max {
                 turn.read(Action::AwaitKdump, Pace::URGENT);

@@ -84,9 +84,9 @@ pub(crate) fn is_taken_back(turn: &Turn<'_>, incident: &Incident) -> bool {
         .drain
         .as_ref()
         .is_some_and(|drain| drain.was_disabled);
-    let is_inherited = incident.phase_since < turn.memory.since;
+    let is_inherited = incident.phase_since < turn.memory.since();
     let is_outdated =
-        is_inherited && between(incident.changed_at(), turn.memory.since) >= OUTDATED_AFTER;
+        is_inherited && between(incident.changed_at(), turn.memory.since()) >= OUTDATED_AFTER;
     (was_disabled || is_outdated)
         && turn
             .fresh_service()
@@ -123,7 +123,7 @@ fn end_maintenance(turn: &mut Turn<'_>) -> bool {
     let start = Action::SetMaintenance { is_on: true };
     let end = Action::SetMaintenance { is_on: false };
     if turn.ended(&end).is_some_and(|ended| ended.result.is_ok()) {
-        turn.memory.attempts.remove(&end);
+        turn.memory.attempts.forget(&end);
         turn.case.record.has_maintenance = false;
     }
     // A start that is still pending could overtake the end.
@@ -140,7 +140,7 @@ fn is_seen_empty(turn: &mut Turn<'_>) -> bool {
     if let Some(host_instances) = turn.fresh_host_instances() {
         return !host_instances.own_guests().any(Guest::is_active);
     }
-    if let Some(list) = turn.guests_since(turn.memory.since) {
+    if let Some(list) = turn.guests_since(turn.memory.since()) {
         return !list.guests.iter().any(Guest::is_active);
     }
     turn.read(Action::ListGuests, Pace::URGENT);
@@ -174,7 +174,7 @@ fn disable(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     // Unless this decider confirmed the fence itself, require that Nova shows the service as down. The incident may
     // have been restored from a backup after its host returned to service.
-    let has_confirmed_fence = turn.memory.confirmed_at.is_some();
+    let has_confirmed_fence = turn.memory.observed.confirmed_at().is_some();
     let dead_service = turn
         .service()
         .filter(|service| has_confirmed_fence || !service.is_up);
@@ -235,7 +235,7 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_off_pending = turn
         .memory
         .attempts
-        .keys()
+        .actions()
         .any(|action| matches!(action, Action::PowerOff { .. }) && turn.is_pending(action));
     if is_off_pending {
         return;

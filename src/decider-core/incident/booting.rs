@@ -41,7 +41,7 @@ pub(crate) fn interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<S
         None => reason_to_stop_waiting(turn, incident)?.to_owned(),
     };
     let may_interrupt = turn.may_act()
-        && !turn.requests.has_effect(&incident.host)
+        && !turn.outbox.requests().has_effect(&incident.host)
         && turn.case.host.excuse.is_none();
     may_interrupt.then_some(why)
 }
@@ -56,7 +56,7 @@ fn reports_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
     let should_have_power = incident.levels_off.is_empty()
         && turn
             .timer
-            .is_due(turn.memory.switched_on_at(), POWER_ON_LAG);
+            .is_due(turn.memory.attempts.switched_on_at(), POWER_ON_LAG);
     if should_have_power && turn.fresh_power(&level) == Some(Power::Off) {
         return Some(format!("{level} reports power off"));
     }
@@ -124,8 +124,8 @@ fn booting_for(turn: &Turn<'_>, incident: &Incident) -> Duration {
     let timer = turn.timer;
     let restarts = [
         turn.case.host.silent_since(),
-        turn.memory.powered_at,
-        turn.memory.switched_on_at(),
+        turn.memory.observed.powered_at(),
+        turn.memory.attempts.switched_on_at(),
     ];
     let mut shortest = timer.held(incident.phase_since);
     for at in restarts.into_iter().flatten() {

@@ -46,7 +46,7 @@ pub(crate) fn order(
     if !gather(turn) {
         return Response::Pending;
     }
-    turn.memory.drill_since = None;
+    turn.memory.drill_checks.end();
     let host_instances = turn.host_instances();
     let devices = &turn.case.devices;
     // The command numbers the levels from 1.
@@ -92,11 +92,11 @@ pub(crate) fn order(
 /// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results have arrived.
 fn gather(turn: &mut Turn<'_>) -> bool {
     // Only results from after the command count.
-    if turn.memory.drill_since.is_none() {
-        turn.memory.survey = None;
-        turn.memory.rights = None;
+    if !turn.memory.drill_checks.are_running() {
+        turn.memory.reads.discard_survey();
+        turn.memory.reads.discard_rights();
     }
-    let since = *turn.memory.drill_since.get_or_insert(turn.timer.now);
+    let since = turn.memory.drill_checks.begin(turn.timer.now);
     let are_devices_checked = turn.case.devices.all_levels().next().is_none()
         || turn.case.record.checked_at.is_some_and(|at| at > since);
     if !are_devices_checked {
@@ -107,12 +107,12 @@ fn gather(turn: &mut Turn<'_>) -> bool {
         return are_devices_checked;
     }
     // The permissions are tested on the instances that the survey finds.
-    if turn.memory.survey.is_none() {
+    if turn.memory.reads.last_survey().is_none() {
         turn.poll_survey(Pace::URGENT);
-    } else if turn.memory.rights.is_none() {
+    } else if turn.memory.reads.rights().is_none() {
         turn.check_rights(true);
     }
-    are_devices_checked && turn.memory.rights.is_some()
+    are_devices_checked && turn.memory.reads.rights().is_some()
 }
 
 fn checks(
@@ -220,7 +220,7 @@ fn check_disks(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Checked {
 }
 
 fn check_rights(turn: &Turn<'_>) -> Checked {
-    let Some(test) = &turn.memory.rights else {
+    let Some(test) = turn.memory.reads.rights() else {
         return Err("Nova lists no service for this host".to_owned());
     };
     let preflight = test.result.as_ref().map_err(ToString::to_string)?;
@@ -324,7 +324,7 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
         .is_some_and(|service| service.is_disabled_for(incident.id));
     if !is_disabled {
         // Instances can still arrive, so only a later survey counts.
-        turn.memory.survey = None;
+        turn.memory.reads.discard_survey();
         return;
     }
     turn.poll_survey(Pace::URGENT);

@@ -42,7 +42,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         incident.returned_at = None;
         consider_fencing(turn, incident);
     } else {
-        turn.memory.held_by.clear();
+        turn.memory.journalled.forget_closed_gates();
         consider_cancelling(turn, incident);
     }
 }
@@ -102,7 +102,8 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         "the grace period has ended and all gates are open"
     };
     turn.enter(incident, Phase::Fencing, why);
-    turn.memory.round.deferred = fencing::unresponsive_level(turn);
+    let unresponsive = fencing::unresponsive_level(turn);
+    turn.memory.round.defer(unresponsive);
 }
 
 /// Refreshes the stale evidence behind the verdict and the gates. Returns whether all of it is recent.
@@ -150,8 +151,8 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
         .closed_gates()
         .map(|report| report.gate)
         .collect();
-    if closed != turn.memory.held_by {
-        turn.memory.held_by = closed;
+    let has_changed = turn.memory.journalled.note_closed_gates(closed);
+    if has_changed {
         let reasons: Vec<String> = assessment
             .closed_gates()
             .map(|report| format!("{} ({})", report.gate, report.detail))
@@ -215,7 +216,7 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !turn.case.host.is_healthy() {
         return;
     }
-    let Some(healthy_since) = turn.memory.healthy_since else {
+    let Some(healthy_since) = turn.memory.observed.healthy_since() else {
         return;
     };
     let returned_at = *incident.returned_at.get_or_insert(healthy_since);
@@ -251,7 +252,7 @@ fn awaits_survey(turn: &Turn<'_>, healthy_since: UtcTime) -> bool {
     let needs_survey = turn.case.decider.has_nova
         && !turn.is_unknown_to_nova()
         && turn.case.mode() != Mode::Observe;
-    let is_surveyed = turn.memory.survey.as_ref().is_some_and(|survey| {
+    let is_surveyed = turn.memory.reads.last_survey().is_some_and(|survey| {
         survey.result.is_ok() && turn.timer.age(survey.sent_at) <= turn.timer.age(healthy_since)
     });
     needs_survey && !is_surveyed

@@ -23,7 +23,7 @@ pub(crate) fn holds(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let is_under_way = turn
         .memory
         .attempts
-        .keys()
+        .actions()
         .any(|action| matches!(action, Action::PowerOff { .. } | Action::Blocklist { .. }));
     if is_under_way {
         return true;
@@ -92,7 +92,7 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     }
     let has_request = incident.queued_requests().is_some();
     // This leader has seen the host fenced, so the incident is not from a backup. Every second counts.
-    if has_request && turn.memory.confirmed_at.is_some() {
+    if has_request && turn.memory.observed.confirmed_at().is_some() {
         return true;
     }
     match (turn.fresh_host_instances(), turn.fresh_service()) {
@@ -114,7 +114,7 @@ fn with_nova(
     } else {
         fencing::evidence_of_running(turn, incident).is_some()
     };
-    let is_restoring_entries = turn.memory.round.is_storage_first;
+    let is_restoring_entries = turn.memory.round.is_storage_first();
     if is_starting && !is_restoring_entries && power::leave_on(turn, incident) {
         return false;
     }

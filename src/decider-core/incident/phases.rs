@@ -22,8 +22,6 @@
 //!
 //! `draining` describes the phases of a drain.
 
-use std::collections::BTreeSet;
-
 use super::{
     drill, failed, justification, power, queued, recovering, releasing, shared_directory, watchdog,
 };
@@ -42,7 +40,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     // Any other host was surveyed only for a query, which must change nothing.
     let is_observed = turn.finding.verdict.is_failure()
         || case.host.is_silent()
-        || turn.memory.service_down_at.is_some();
+        || turn.memory.observed.service_down_at().is_some();
     let is_due = is_observed && !case.record.is_abandoned && turn.needs_incident();
     // Not even `abandon` protects a host that runs a duplicate.
     if !is_due && case.misplaced == 0 {
@@ -86,7 +84,7 @@ pub(crate) fn resume(
     });
     ledger::take_reboot(incident, reboot, turn.timer.now);
     // An earlier survey may still show these guests as running.
-    turn.memory.survey = None;
+    turn.memory.reads.discard_survey();
 }
 
 /// Runs the incident's current phase. If the phase changes, runs the new phase too, until a phase has to wait.
@@ -101,8 +99,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     for _ in Phase::ALL {
         let phase = incident.phase;
         // Only the phase in which the incident stays has needs and waits to report.
-        turn.needs.clear();
-        turn.waits.clear();
+        turn.discard_needs_and_waits();
         run_phase(turn, incident);
         if incident.phase == phase {
             break;
@@ -124,7 +121,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if needs_effects {
         turn.report_suspension();
         if let Some(cause) = turn.case.inability() {
-            turn.waits = BTreeSet::from([cause.summary().to_owned()]);
+            turn.wait_only_for(cause.summary());
         }
     }
     watchdog::check(turn, incident);
@@ -158,7 +155,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         Phase::Fenced => read_for_evacuation(turn, incident),
         Phase::Evacuated if incident.drill.is_some() => {
             // A blocklisted host must reboot, so it is powered off first if that is possible.
-            if !incident.is_storage_fenced() || turn.memory.round.has_failed {
+            if !incident.is_storage_fenced() || turn.memory.round.has_failed() {
                 let why = "the drill brings the host back";
                 turn.enter(incident, Phase::Recovering, why);
             }
@@ -234,9 +231,9 @@ fn advance_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     evacuating::take_answers(turn, incident);
     turn.refresh_rights();
     fence(turn, incident);
-    if incident.tried_return_at.is_some() && turn.needs.is_empty() {
+    if incident.tried_return_at.is_some() && turn.outbox.needs().is_empty() {
         // The guests for which the host was powered on are still down.
-        turn.needs.clone_from(&incident.needs);
+        turn.keep_needs(incident);
     }
 }
 

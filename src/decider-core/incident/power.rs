@@ -51,12 +51,14 @@ pub(crate) fn assess_boot(turn: &Turn<'_>, incident: &mut Incident) {
 /// Records when the host was found off, and whether Nova has evacuated it.
 pub(crate) fn track(turn: &mut Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
-        turn.memory.is_evacuated = !host_instances.is_cleaned_up();
+        turn.memory
+            .observed
+            .on_evacuations_surveyed(host_instances.is_cleaned_up());
     }
     // A new leader has not seen the BMC fail, but that is why the host was blocklisted.
-    let is_new_leader = turn.memory.since == turn.timer.now;
+    let is_new_leader = turn.memory.since() == turn.timer.now;
     if is_new_leader && incident.is_storage_fenced() && !turn.case.host.responds() {
-        turn.memory.was_unpowered = true;
+        turn.memory.observed.assume_unpowered();
     }
     match turn.case.power {
         Some(Power::Off) if incident.phase != Phase::Recovering => {
@@ -86,7 +88,7 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
     let can_leave = |instance: &Instance| {
         instance.is_held_by(None) || instance.is_held_by(Some(Hold::Withheld))
     };
-    turn.memory.powered_at.is_some()
+    turn.memory.observed.powered_at().is_some()
         && !incident.instances.is_empty()
         && !incident.any_instance(can_leave)
 }

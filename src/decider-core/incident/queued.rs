@@ -92,7 +92,7 @@ pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
 }
 
 fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
-    if let Some(search) = &turn.memory.queued
+    if let Some(search) = turn.memory.reads.queued()
         && let Ok(results) = &search.result
     {
         for (id, found) in results {
@@ -154,8 +154,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     search(turn, incident);
     let has_failed = turn
         .memory
-        .queued
-        .as_ref()
+        .reads
+        .queued()
         .is_some_and(|search| search.result.is_err());
     let is_overdue = between(incident.changed_at(), turn.timer.now) >= UNKNOWN_MAX;
     let problem = if let Some(requests) = incident.queued_requests() {
@@ -225,7 +225,7 @@ fn search(turn: &mut Turn<'_>, incident: &Incident) {
     } else {
         Pace::Urgent(REVIEW_INTERVAL)
     };
-    if !departures.is_empty() && turn.is_due(turn.memory.queued.as_ref(), pace) {
+    if !departures.is_empty() && turn.is_due(turn.memory.reads.queued(), pace) {
         let action = Action::FindQueued {
             nova_host: service.host.clone(),
             departures,

@@ -19,7 +19,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     if !is_restored {
         turn.wait("the host is not healthy yet, or Nova has not accepted it again");
         let is_overdue = waited >= RELEASE_TIMEOUT
-            && turn.timer.is_due(turn.memory.restored_at, RELEASE_TIMEOUT);
+            && turn
+                .timer
+                .is_due(turn.memory.release.restored_at(), RELEASE_TIMEOUT);
         // Nova is not at fault while effects are suspended, or a level has yet to power the host on.
         if is_overdue && turn.may_act() && incident.levels_off.is_empty() {
             let message = "Nova does not accept the host again; restart its nova-compute, and check Nova and the decider's role";
@@ -37,17 +39,20 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
         }
         return;
     }
-    turn.memory.restored_at = Some(turn.timer.now);
+    turn.memory.release.on_restored(turn.timer.now);
     let is_migrating = migrating::confirm_cold(turn, incident);
     reconciler::advance(turn, incident);
     if incident.owes_guests() || is_migrating {
-        if turn.memory.survey().is_none() {
+        if turn.memory.reads.survey().is_none() {
             turn.wait("Nova has not listed the host's instances");
         }
         ledger::survey(turn, Some(incident), pace);
     } else if incident.is_on_probation {
         turn.wait("the host has to pass its probation");
-    } else if turn.may_act() && !turn.has_new_boot() && !turn.requests.has_effect(&incident.host) {
+    } else if turn.may_act()
+        && !turn.has_new_boot()
+        && !turn.outbox.requests().has_effect(&incident.host)
+    {
         finish(turn, incident);
     }
 }

@@ -35,19 +35,20 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     };
     // Another need explains the lack of progress, both while it lasts and shortly after.
     let has_other_need =
-        !turn.needs.is_empty() || incident.needs.iter().any(|known| *known != need);
+        !turn.outbox.needs().is_empty() || incident.needs.iter().any(|known| *known != need);
     if has_other_need {
-        turn.memory.needed_at = Some(timer.now);
+        turn.memory.watchdog.on_other_need(timer.now);
     }
     let changed_at = incident
         .changed_at()
         .max(incident.returned_at.unwrap_or(incident.opened_at));
     let is_resuming = turn
         .memory
-        .needed_at
+        .watchdog
+        .needed_at()
         .is_some_and(|at| timer.age(at) < RESUMED_WITHIN);
     if between(changed_at, timer.now) >= limit && !is_resuming {
-        turn.needs.push(need);
+        turn.raise(need);
     }
 }
 
@@ -62,7 +63,7 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
         Phase::Evacuated | Phase::Drained => None,
         Phase::Degraded if turn.case.policy.drain_mode == Some(Mode::Observe) => None,
         // Fencing an empty host has no benefit, and monitoring already reports its failure.
-        Phase::Failed if turn.memory.is_empty && !incident.owes_guests() => None,
+        Phase::Failed if turn.memory.observed.has_no_instances() && !incident.owes_guests() => None,
         Phase::Failed | Phase::Fencing => Some((NeedCode::NotFenced, STALLED_AFTER)),
         Phase::Fenced | Phase::Evacuating => Some((NeedCode::InstanceBlocked, STALLED_AFTER)),
         Phase::Recovering if turn.is_in_repair(incident) && !incident.has_waiting_guests() => None,
@@ -79,7 +80,7 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
 /// Escalates to an operator if the host stays down without being fenced, unless the incident is already escalated.
 fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
-    if !is_unfenced || !turn.needs.is_empty() {
+    if !is_unfenced || !turn.outbox.needs().is_empty() {
         return;
     }
     if incident.phase == Phase::Failed && turn.has_lost_its_agent() {

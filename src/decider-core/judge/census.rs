@@ -434,11 +434,11 @@ impl BackendWitnesses<'_> {
 
 impl HostState<'_> {
     fn verdict(&self) -> Option<Verdict> {
-        self.memory?.verdict()
+        self.memory?.observed.verdict()
     }
 
     fn down_since(&self) -> Option<UtcTime> {
-        self.memory?.down_since
+        self.memory?.observed.down_since()
     }
 
     fn is_abandoned(&self) -> bool {
@@ -455,7 +455,9 @@ impl HostState<'_> {
 
     /// Whether the host is expected to work. An empty one no longer is once it has been down for `RECENT_FENCE`.
     fn is_in_service(&self, host: &Host, timer: Timer) -> bool {
-        let is_empty = self.memory.is_some_and(|memory| memory.is_empty);
+        let is_empty = self
+            .memory
+            .is_some_and(|memory| memory.observed.has_no_instances());
         let is_retired = is_empty
             && self
                 .down_since()
@@ -468,7 +470,10 @@ impl HostState<'_> {
         if !host.is_healthy() {
             return false;
         }
-        match self.memory.and_then(|memory| memory.healthy_since) {
+        match self
+            .memory
+            .and_then(|memory| memory.observed.healthy_since())
+        {
             Some(at) => timer.age(at) >= WITNESS_AFTER,
             None => self.incident.is_none(),
         }

@@ -142,10 +142,10 @@ fn read_intervals<'a>(
 ) -> BTreeMap<&'a String, Duration> {
     let mut intervals = BTreeMap::new();
     for (name, memory) in &state.host_memories {
-        let Some(since) = memory.down_since else {
+        let Some(since) = memory.observed.down_since() else {
             continue;
         };
-        if memory.is_empty || timer.age(since) < READ_AFTER {
+        if memory.observed.has_no_instances() || timer.age(since) < READ_AFTER {
             continue;
         }
         if let Some(level) = storage_level(facts, name)

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::case::{Case, NovaView};
+use super::case::{Case, KdumpWait, NovaView};
 use super::census::{Census, Peers};
 use super::ceph_witness;
-use crate::memory::faulty_paths::FaultyPaths;
 use crate::memory::host_memory::HostMemory;
 use crate::memory::outages::has_companion;
+use crate::memory::reads::Reads;
 use crate::memory::targets::matching_reserves;
 use crate::survey::host_instances::{Fences, HostInstances};
 use crate::{
@@ -47,8 +47,8 @@ impl Context<'_> {
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
 
         // `HostInstances` borrows these copies, because the originals change below.
-        let preflight = memory.preflight();
-        let survey = memory.survey().cloned();
+        let preflight = memory.reads.preflight();
+        let survey = memory.reads.survey().cloned();
         let hosting = host.hosting.clone();
         let host_instances = HostInstances::new(
             name,
@@ -61,16 +61,18 @@ impl Context<'_> {
         );
         let impact = host_instances.map(|surveyed| surveyed.impact(&host.lost_disks(), incident));
         if let Some(impact) = impact {
-            memory.is_empty = impact.instances == 0;
+            memory.observed.on_instances_surveyed(impact.instances);
         }
 
         let power = power_reading(&host, &devices, &record, &memory);
-        memory.follow_power(&host, power.as_ref(), timer.now);
+        memory
+            .observed
+            .follow_power(&host, power.as_ref(), timer.now);
         let unreachable_since = long_grace_start(&host, &memory, &peers, incident);
         let unreachable_for = memory.unreachable.read(unreachable_since, timer);
         let crash = record
             .valid_log_mark(&host, &devices)
-            .and_then(|mark| mark.crash(memory.bmc_log.as_ref()?, timer));
+            .and_then(|mark| mark.crash(memory.reads.bmc_log()?, timer));
 
         let mut case = Case {
             at: timer.now,
@@ -80,22 +82,22 @@ impl Context<'_> {
             peers,
             nova: self.nova_view(state, name, &host, &memory),
             power: power.and_then(Result::ok),
-            powered_at: memory.powered_at,
+            powered_at: memory.observed.powered_at(),
             crash,
-            answered_at: memory.answered_at,
+            answered_at: memory.observed.answered_at(),
             unreachable_for,
             impact,
             misplaced: 0,
             ceph_clients: CephClients::Unknown,
             is_gone: false,
-            kdump: memory.kdump_wait(&devices, incident),
+            kdump: kdump_wait(&memory.reads, &devices, incident),
             auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
             incident: None,
             host,
             devices,
             record,
         };
-        memory.keep_doubt(&mut case.host, timer);
+        memory.doubt.keep(&mut case.host, timer);
         // These two findings are derived from the rest of the case.
         case.ceph_clients = ceph_witness::consult(&mut case, state, host_instances);
         case.is_gone = case.ceph_clients.has_no_session()
@@ -126,20 +128,17 @@ impl Context<'_> {
         incident: Option<&Incident>,
     ) -> Box<HostMemory> {
         let now = self.timer.now;
-        let mut memory = state.host_memories.remove(name).unwrap_or_else(|| {
-            Box::new(HostMemory {
-                since: now,
-                ..HostMemory::default()
-            })
-        });
+        let mut memory = state
+            .host_memories
+            .remove(name)
+            .unwrap_or_else(|| Box::new(HostMemory::new(now)));
         memory.observe(host, now);
-        memory.losses.update(host, now);
         if self.policy.drain_mode.is_some() {
             memory.faulty_paths.update(host, self.timer);
         } else {
-            memory.faulty_paths = FaultyPaths::default();
+            memory.faulty_paths.clear();
         }
-        if let Some(began) = memory.follow_outage(host, incident) {
+        if let Some(began) = memory.observed.follow_outage(host, incident) {
             state.stored.fleet.outages.add_return(name, began, now);
         }
         memory
@@ -147,7 +146,7 @@ impl Context<'_> {
 
     /// Returns the state of the other hosts. Notes in `memory` if one of them shares this host's outage.
     fn peers(&self, state: &State, name: &str, host: &Host, memory: &mut HostMemory) -> Peers {
-        let down_since = memory.down_since;
+        let down_since = memory.observed.down_since();
         let mut peers = self
             .census
             .peers(name, host, down_since.unwrap_or(self.timer.now));
@@ -155,10 +154,10 @@ impl Context<'_> {
             let outages = &state.stored.fleet.outages;
             peers.has_companion = self.census.has_companion(name, began)
                 || has_companion(&outages.ended, name, began)
-                || memory.shared_outage == Some(began);
+                || memory.observed.shared_outage() == Some(began);
             // After the usual grace period, the outage stays shared whatever becomes of the other host.
             if peers.has_companion && !self.timer.is_within(began, self.policy.grace) {
-                memory.shared_outage = Some(began);
+                memory.observed.on_outage_shared(began);
             }
             peers.returned_at = outages.last_return_from(began);
             peers.is_widespread = outages.is_widespread(began);
@@ -172,8 +171,8 @@ impl Context<'_> {
         let service = services.of(name);
         let listing_error = state.nova_error().map(str::to_owned);
         let survey_error = memory
-            .survey
-            .as_ref()
+            .reads
+            .last_survey()
             .and_then(|survey| survey.result.as_ref().err())
             .map(ToString::to_string);
         let reserves = service.map_or(0, |service| {
@@ -216,7 +215,7 @@ fn power_reading(
         .levels
         .iter()
         .find(|level| record.is_verified(level, host))?;
-    let reading = memory.power.get(level)?;
+    let reading = memory.reads.power(level)?;
     if reading.sent_at < silent_since {
         return None;
     }
@@ -235,11 +234,27 @@ fn long_grace_start(
     }
     let found_off_at = incident.and_then(|incident| incident.found_off_at);
     memory
-        .down_since
-        .max(memory.answered_at)
-        .max(memory.powered_at)
+        .observed
+        .down_since()
+        .max(memory.observed.answered_at())
+        .max(memory.observed.powered_at())
         .max(found_off_at)
         .max(peers.returned_at)
+}
+
+fn kdump_wait(reads: &Reads, devices: &Devices, incident: Option<&Incident>) -> KdumpWait {
+    if !devices.has_kdump {
+        return KdumpWait::Over;
+    }
+    let Some(last_wait) = reads.kdump() else {
+        return KdumpWait::Listening;
+    };
+    let has_notice = last_wait.result == Ok(true);
+    if !has_notice {
+        return KdumpWait::Over;
+    }
+    let first_notice_at = incident.and_then(|incident| incident.kdump_at);
+    KdumpWait::Dumping(first_notice_at.unwrap_or(last_wait.at))
 }
 
 /// Returns a placeholder for a host that `compute-ha forget` has removed.

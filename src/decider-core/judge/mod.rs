@@ -11,3 +11,4 @@ pub(super) mod gates;
 pub(super) mod grace;
 pub(super) mod identity;
 pub(super) mod verdict;
+pub(super) mod verification;

@@ -21,6 +21,10 @@ struct Fault {
 }
 
 impl FaultyPaths {
+    pub(crate) fn clear(&mut self) {
+        *self = FaultyPaths::default();
+    }
+
     pub(crate) fn update(&mut self, host: &Host, timer: Timer) {
         self.0.retain(|address, fault| {
             timer.age(fault.last_lost_at) < STABLE_AFTER

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::memory::host_memory::HostMemory;
 use crate::{Gateway, Host, ProbeResult, Storage, Timer, seconds};
 use ha_model::UtcTime;
 use ha_model::storage_probe::{
@@ -193,9 +192,16 @@ impl LostDisks<'_> {
     }
 }
 
-impl HostMemory {
+/// The doubt whether a host's loss of storage is real.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Doubt {
+    /// When the loss was last taken for filtered pings.
+    filtered_at: Option<UtcTime>,
+}
+
+impl Doubt {
     /// Keeps a loss doubtful until all observers have stopped contradicting it. An observer that falls silent has not.
-    pub(crate) fn keep_doubt(&mut self, host: &mut Host, timer: Timer) {
+    pub(crate) fn keep(&mut self, host: &mut Host, timer: Timer) {
         let is_contradicted = host.may_have_filtered_pings();
         let Storage::Lost {
             since, is_doubtful, ..

@@ -1,7 +1,6 @@
 //! Tests `justification::holds`.
 
 use super::super::incident::justification;
-use super::super::memory::host_memory::Attempt;
 use super::*;
 
 #[derive(Debug, PartialEq)]
@@ -40,7 +39,10 @@ fn become_healthy(situation: &mut Situation) {
 
 /// No level is left in this round, so nothing is sent even if the check passes.
 fn exhaust_levels(situation: &mut Situation) {
-    situation.memory.round.failed.push("bmc".to_owned());
+    situation
+        .memory
+        .round
+        .on_power_level_failed("bmc".to_owned());
 }
 
 fn probe(situation: &mut Situation, result: ProbeResult) {
@@ -108,10 +110,7 @@ fn gates_apply_while_any_level_is_left() {
 fn a_healthy_host_is_fenced_only_by_a_drill_or_a_request_already_sent() {
     let send: Change = |situation| {
         let level = "bmc".to_owned();
-        situation
-            .memory
-            .attempts
-            .insert(Action::PowerOff { level }, Attempt::Pending);
+        situation.memory.attempts.begin(&Action::PowerOff { level });
     };
     let drill: Change = |situation| {
         situation.incident.drill = Some(Drill {
@@ -158,7 +157,7 @@ fn a_silent_host_without_a_verdict_stays_in_the_fencing_phase() {
 
 #[test]
 fn a_returned_host_is_fenced_again_only_if_it_may_run_an_evacuated_guest() {
-    let confirm: Change = |situation| situation.memory.confirmed_at = Some(NOW);
+    let confirm: Change = |situation| situation.memory.observed.on_seen_fenced(NOW);
     let skip_cleanup: Change = |situation| situation.migrations[0].status = "done".to_owned();
     let request: Change = |situation| situation.instance().state = InstanceState::Requested;
     let lose_reply: Change = |situation| situation.instance().state = InstanceState::Unanswered;
@@ -252,25 +251,18 @@ fn a_blocklisted_host_is_fenced_until_it_reboots_or_is_returned() {
 #[test]
 fn without_nova_only_the_agents_list_justifies_another_fence() {
     fn list(situation: &mut Situation) -> &mut GuestList {
-        situation
-            .memory
-            .guests
-            .as_mut()
-            .unwrap()
-            .result
-            .as_mut()
-            .unwrap()
+        situation.agent_list.as_mut().unwrap()
     }
     let base: Change = |situation| {
         return_after_evacuation(situation);
         situation.runs_on("n1");
         situation.server = None;
         situation.case.nova.error = Some("connection refused".to_owned());
-        situation.memory.guests = Some(answer(GuestList {
+        situation.agent_list = Some(GuestList {
             guests: situation.guests.clone(),
             is_complete: true,
             interrupted: BTreeSet::new(),
-        }));
+        });
     };
     let hide_service: Change = |situation| {
         situation.case.nova.error = None;

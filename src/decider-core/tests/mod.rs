@@ -6,7 +6,6 @@ mod fence_check;
 mod start_guard;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use ha_model::UtcTime;
 
@@ -15,7 +14,7 @@ use super::memory::host_memory::HostMemory;
 use super::memory::requests::{Finished, Requests};
 use super::memory::services::Services;
 use super::survey::host_instances::{Fences, HostInstances};
-use super::turn::Turn;
+use super::turn::{Outbox, Turn};
 use super::*;
 
 const NOW: UtcTime = UtcTime::from_unix_micros(1_800_000_000_000_000);
@@ -28,6 +27,8 @@ struct Situation {
     case: Case,
     incident: Incident,
     memory: HostMemory,
+    /// The list of guests that the agent of `n1` has just returned.
+    agent_list: Option<GuestList>,
     /// The records of the other hosts.
     stored: Stored,
     /// The other hosts that have an agent.
@@ -63,6 +64,7 @@ impl Situation {
                 ..Incident::default()
             },
             memory: HostMemory::default(),
+            agent_list: None,
             stored: Stored::default(),
             agents: [("n2".to_owned(), Host::default())].into(),
             services: known,
@@ -124,7 +126,21 @@ impl Situation {
             guests: self.guests,
             polled_at: self.polled_at,
         });
-        self.memory.survey = survey.clone().map(|survey| answer(Arc::new(survey)));
+        if let Some(survey) = survey.clone() {
+            let request = Action::Survey {
+                nova_host: None,
+                instances: Vec::new(),
+                traced: Vec::new(),
+            };
+            self.memory
+                .reads
+                .record(request, answer(Outcome::Survey(survey)));
+        }
+        if let Some(list) = self.agent_list {
+            self.memory
+                .reads
+                .record(Action::ListGuests, answer(Outcome::Guests(list)));
+        }
         self.case.nova.listing = self.services.listing;
         self.case.nova.history = self.services.by_host.get("n1").cloned();
         let facts = Facts {
@@ -136,6 +152,7 @@ impl Situation {
         };
         let policy = Policy::default();
         let hosting = Hosting::default();
+        let mut requests = Requests::default();
         let mut turn = Turn {
             finding: verdict::find(&self.case),
             timer: self.case.timer(),
@@ -155,13 +172,7 @@ impl Situation {
             other_incidents: &self.stored.incidents,
             fleet: &mut FleetRecord::default(),
             is_inherited: false,
-            has_powered_off: false,
-            requests: &mut Requests::default(),
-            events: Vec::new(),
-            needs: Vec::new(),
-            waits: BTreeSet::new(),
-            connection_queries: Vec::new(),
-            listing_interval: seconds(10),
+            outbox: Outbox::new(&mut requests, seconds(10)),
         };
         check(&mut turn, &mut self.incident)
     }

@@ -1,0 +1,82 @@
+//! Tracks the effects that were sent for a host, and how they ended.
+
+use std::collections::BTreeMap;
+
+use ha_model::UtcTime;
+
+use super::requests::Finished;
+use crate::Action;
+
+/// The attempts at effects on one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Attempts {
+    /// The latest attempt at each effect.
+    latest: BTreeMap<Action, Attempt>,
+    /// How often each of those effects has been attempted in the current phase.
+    counts: BTreeMap<Action, u32>,
+}
+
+/// An effect that was sent.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Attempt {
+    Pending,
+    /// The result, and the last request ID at the time the effect ended.
+    Ended(Finished<()>, u64),
+}
+
+impl Attempts {
+    pub(crate) fn get(&self, action: &Action) -> Option<&Attempt> {
+        self.latest.get(action)
+    }
+
+    pub(crate) fn actions(&self) -> impl Iterator<Item = &Action> {
+        self.latest.keys()
+    }
+
+    /// How often an effect has been attempted since it was last forgotten.
+    pub(crate) fn count(&self, action: &Action) -> u32 {
+        if self.latest.contains_key(action) {
+            self.counts.get(action).copied().unwrap_or(1)
+        } else {
+            0
+        }
+    }
+
+    /// When a level last accepted `on` in the current phase.
+    pub(crate) fn switched_on_at(&self) -> Option<UtcTime> {
+        let times = self.latest.iter().filter_map(|attempt| match attempt {
+            (Action::PowerOn { .. }, Attempt::Ended(ended, _)) if ended.result.is_ok() => {
+                Some(ended.at)
+            }
+            _ => None,
+        });
+        times.max()
+    }
+
+    /// Records that an effect is being sent.
+    pub(crate) fn begin(&mut self, action: &Action) {
+        let count = self.count(action) + 1;
+        self.counts.insert(action.clone(), count);
+        self.latest.insert(action.clone(), Attempt::Pending);
+    }
+
+    /// Stores the result of an effect, unless it has been forgotten. `mark` is the last request ID so far.
+    pub(crate) fn end(&mut self, action: &Action, finished: Finished<()>, mark: u64) {
+        if let Some(attempt) = self.latest.get_mut(action) {
+            *attempt = Attempt::Ended(finished, mark);
+        }
+    }
+
+    /// Makes the effect count as never attempted.
+    pub(crate) fn forget(&mut self, action: &Action) {
+        self.latest.remove(action);
+    }
+
+    pub(crate) fn on_phase_change(&mut self) {
+        // Keep the answers to moves across the phase change, because they determine whether a request may be retried.
+        self.latest.retain(|action, attempt| {
+            *attempt == Attempt::Pending || action.moved_instance().is_some()
+        });
+        self.counts.clear();
+    }
+}

@@ -1,0 +1,247 @@
+//! Holds what successive steps have learnt about a host's outage, power and verdict.
+
+use std::time::Duration;
+
+use ha_model::UtcTime;
+
+use super::storage_loss::has_lost_storage;
+use crate::{
+    Excuse, Failure, Heartbeat, Host, Incident, Power, ProbeResult, Storage, Timer, Verdict,
+    seconds,
+};
+
+/// How long a host is still surveyed after its service is up or its excuse has ended, since it may have been
+/// evacuated before.
+const SERVICE_DOWN_SLACK: Duration = seconds(90);
+
+/// What the leader has observed of one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Observations {
+    /// The host's boot ID when the failure began.
+    boot_id: Option<String>,
+    /// When the host's current outage began. A gap in the evidence does not end an outage.
+    down_since: Option<UtcTime>,
+    /// The start of an outage that another host shared for the whole grace period. It counts as shared from then on,
+    /// whatever becomes of that host.
+    shared_outage: Option<UtcTime>,
+    /// Whether the host has been unreachable or has announced a reboot since its agent last reported.
+    may_have_rebooted: bool,
+    /// When the host's service was last down, or the host was excused and so not surveyed, if that was recent.
+    service_down_at: Option<UtcTime>,
+    /// Whether a survey has shown that the host has no instances.
+    is_empty: bool,
+    /// When a new boot was first seen. It is set only until the guests to restart are known.
+    booted_at: Option<UtcTime>,
+    /// When a device, Ceph or an operator last confirmed to this leader that the host is fenced.
+    confirmed_at: Option<UtcTime>,
+    /// Whether Nova last showed an evacuation from the host that its nova-compute has not cleaned up.
+    is_evacuated: bool,
+    /// The latest verdict and the time at which it was first reached.
+    verdict: Option<(Verdict, UtcTime)>,
+    healthy_since: Option<UtcTime>,
+    /// When a ping was last answered.
+    answered_at: Option<UtcTime>,
+    /// Whether the silent host's BMC has reported off, or has not answered.
+    was_unpowered: bool,
+    /// When the host first showed power after that, in this outage or since its fence.
+    powered_at: Option<UtcTime>,
+}
+
+impl Observations {
+    pub(crate) fn boot_id(&self) -> Option<&String> {
+        self.boot_id.as_ref()
+    }
+
+    pub(crate) fn down_since(&self) -> Option<UtcTime> {
+        self.down_since
+    }
+
+    pub(crate) fn shared_outage(&self) -> Option<UtcTime> {
+        self.shared_outage
+    }
+
+    pub(crate) fn may_have_rebooted(&self) -> bool {
+        self.may_have_rebooted
+    }
+
+    pub(crate) fn service_down_at(&self) -> Option<UtcTime> {
+        self.service_down_at
+    }
+
+    pub(crate) fn has_no_instances(&self) -> bool {
+        self.is_empty
+    }
+
+    pub(crate) fn booted_at(&self) -> Option<UtcTime> {
+        self.booted_at
+    }
+
+    pub(crate) fn confirmed_at(&self) -> Option<UtcTime> {
+        self.confirmed_at
+    }
+
+    pub(crate) fn is_evacuated(&self) -> bool {
+        self.is_evacuated
+    }
+
+    pub(crate) fn healthy_since(&self) -> Option<UtcTime> {
+        self.healthy_since
+    }
+
+    pub(crate) fn answered_at(&self) -> Option<UtcTime> {
+        self.answered_at
+    }
+
+    pub(crate) fn powered_at(&self) -> Option<UtcTime> {
+        self.powered_at
+    }
+
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
+        self.verdict.map(|(verdict, _)| verdict)
+    }
+
+    /// The latest verdict and the time at which it was first reached.
+    pub(crate) fn verdict_since(&self) -> Option<(Verdict, UtcTime)> {
+        self.verdict
+    }
+
+    /// Records this step's evidence that the host is running.
+    pub(crate) fn observe(&mut self, host: &Host, now: UtcTime) {
+        if host.answers_pings() {
+            self.answered_at = Some(now);
+        }
+        if self.boot_id.is_none() {
+            self.boot_id.clone_from(&host.boot_id);
+        }
+        let has_failed_probe = host
+            .probes
+            .iter()
+            .any(|probe| matches!(probe.result, ProbeResult::Down { .. }));
+        let is_unreachable = has_failed_probe && !host.answers_pings();
+        if host.is_alive() {
+            self.may_have_rebooted = false;
+        } else if is_unreachable || host.excuse == Some(Excuse::Reboot) {
+            self.may_have_rebooted = true;
+        }
+    }
+
+    /// Notices that the power of a silent host has returned. `reading` is its BMC's latest answer.
+    pub(crate) fn follow_power(
+        &mut self,
+        host: &Host,
+        reading: Option<&Result<Power, Failure>>,
+        now: UtcTime,
+    ) {
+        if host.is_alive() {
+            self.was_unpowered = false;
+            self.powered_at = None;
+            return;
+        }
+        let shows_power = host.answers_pings() || reading == Some(&Ok(Power::On));
+        if shows_power {
+            if self.was_unpowered {
+                self.powered_at.get_or_insert(now);
+            }
+        } else if reading.is_some() {
+            // A failed reading counts like an "off", because a BMC dies with its host's power.
+            self.was_unpowered = true;
+        }
+    }
+
+    /// Updates `down_since`. If an outage has just ended without a fence, returns the start time of that outage.
+    pub(crate) fn follow_outage(
+        &mut self,
+        host: &Host,
+        incident: Option<&Incident>,
+    ) -> Option<UtcTime> {
+        if host.excuse.is_some() || self.verdict() == Some(Verdict::AgentDown) {
+            self.down_since = None;
+            return None;
+        }
+        if host.is_healthy() {
+            let began = self.down_since.take();
+            let was_fenced = incident.is_some_and(|incident| incident.fenced_at.is_some());
+            return if was_fenced { None } else { began };
+        }
+        let since = match (&host.heartbeat, host.storage) {
+            (Heartbeat::Silent { since }, _) => Some(*since),
+            (_, Storage::Lost { since, .. }) if has_lost_storage(host) => Some(since),
+            (Heartbeat::Unusable { .. }, _) => None,
+            _ => return None,
+        };
+        // A new leader learns from the incident when the outage began.
+        let is_first_turn = self.verdict.is_none();
+        if is_first_turn
+            && let Some(incident) = incident
+            && incident.returned_at.is_none()
+            && !incident.is_draining()
+        {
+            self.down_since.get_or_insert(incident.failed_at);
+        }
+        self.down_since = self.down_since.or(since);
+        None
+    }
+
+    /// Records this step's verdict, and returns when it was first reached.
+    pub(crate) fn follow_verdict(&mut self, verdict: Verdict, now: UtcTime) -> UtcTime {
+        let since = match self.verdict {
+            Some((previous, since)) if previous == verdict => since,
+            _ => now,
+        };
+        self.verdict = Some((verdict, since));
+        self.healthy_since = match verdict {
+            Verdict::Healthy => self.healthy_since.or(Some(now)),
+            Verdict::Suspect => self.healthy_since,
+            _ => None,
+        };
+        since
+    }
+
+    pub(crate) fn follow_service(&mut self, is_down_or_excused: bool, timer: Timer) {
+        if is_down_or_excused {
+            self.service_down_at = Some(timer.now);
+        } else {
+            self.service_down_at
+                .take_if(|at| timer.age(*at) > SERVICE_DOWN_SLACK);
+        }
+    }
+
+    /// Notes that another host has shared the outage for the whole grace period.
+    pub(crate) fn on_outage_shared(&mut self, began: UtcTime) {
+        self.shared_outage = Some(began);
+    }
+
+    pub(crate) fn on_instances_surveyed(&mut self, instances: usize) {
+        self.is_empty = instances == 0;
+    }
+
+    pub(crate) fn on_evacuations_surveyed(&mut self, is_cleaned_up: bool) {
+        self.is_evacuated = !is_cleaned_up;
+    }
+
+    /// Returns when the new boot was first seen.
+    pub(crate) fn on_new_boot(&mut self, now: UtcTime) -> UtcTime {
+        *self.booted_at.get_or_insert(now)
+    }
+
+    pub(crate) fn forget_new_boot(&mut self) {
+        self.booted_at = None;
+    }
+
+    /// Records a new fence, from which on a return of power is noticed anew.
+    pub(crate) fn on_fence_confirmed(&mut self, now: UtcTime, shows_power: bool) {
+        self.confirmed_at = Some(now);
+        self.powered_at = None;
+        self.was_unpowered = !shows_power;
+    }
+
+    /// Records a reading that shows the host off or blocklisted.
+    pub(crate) fn on_seen_fenced(&mut self, at: UtcTime) {
+        self.confirmed_at = Some(at);
+    }
+
+    /// Makes the next sign of power count as its return, although this leader has not seen the host without it.
+    pub(crate) fn assume_unpowered(&mut self) {
+        self.was_unpowered = true;
+    }
+}

@@ -1,0 +1,260 @@
+//! Holds the latest result of each kind of read about a host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ha_model::UtcTime;
+
+use super::requests::Finished;
+use crate::{
+    Action, BmcLog, CephCluster, ConnectionQuery, Connections, Departure, GuestList, Host, Outcome,
+    POWER_AGE_MAX, Power, Preflight, Resources, Survey, between,
+};
+
+/// The results of the reads about one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Reads {
+    power: BTreeMap<String, Finished<Power>>,
+    /// By level, when the current series of "off" readings began.
+    off_since: BTreeMap<String, UtcTime>,
+    bmc_log: Option<Finished<BmcLog>>,
+    ceph: Option<Finished<CephCluster>>,
+    blocked: Option<Finished<BTreeSet<IpAddr>>>,
+    survey: Option<Finished<Arc<Survey>>>,
+    /// The additional instances that were requested in `survey`.
+    surveyed: Vec<String>,
+    guests: Option<Finished<GuestList>>,
+    /// The latest search for queued requests: the departures that it covered, each with its result.
+    queued: Option<Finished<BTreeMap<String, Departure>>>,
+    kdump: Option<Finished<bool>>,
+    /// The latest reading of each instance's ports and volumes. A failed read is stored as a reading that says so.
+    connections: BTreeMap<String, Finished<Connections>>,
+    room: Option<Finished<BTreeMap<String, Resources>>>,
+    rights: Option<Finished<Arc<Preflight>>>,
+    /// Reads with a request ID up to this value were sent before the incident's current phase began.
+    phase_mark: u64,
+    /// Like `phase_mark`, except that reads since the fence was confirmed remain valid for the evacuation.
+    read_mark: u64,
+}
+
+impl Reads {
+    pub(crate) fn bmc_log(&self) -> Option<&Finished<BmcLog>> {
+        self.bmc_log.as_ref()
+    }
+
+    pub(crate) fn ceph(&self) -> Option<&Finished<CephCluster>> {
+        self.ceph.as_ref()
+    }
+
+    pub(crate) fn blocked(&self) -> Option<&Finished<BTreeSet<IpAddr>>> {
+        self.blocked.as_ref()
+    }
+
+    pub(crate) fn guests(&self) -> Option<&Finished<GuestList>> {
+        self.guests.as_ref()
+    }
+
+    pub(crate) fn queued(&self) -> Option<&Finished<BTreeMap<String, Departure>>> {
+        self.queued.as_ref()
+    }
+
+    pub(crate) fn kdump(&self) -> Option<&Finished<bool>> {
+        self.kdump.as_ref()
+    }
+
+    pub(crate) fn room(&self) -> Option<&Finished<BTreeMap<String, Resources>>> {
+        self.room.as_ref()
+    }
+
+    pub(crate) fn rights(&self) -> Option<&Finished<Arc<Preflight>>> {
+        self.rights.as_ref()
+    }
+
+    pub(crate) fn phase_mark(&self) -> u64 {
+        self.phase_mark
+    }
+
+    pub(crate) fn read_mark(&self) -> u64 {
+        self.read_mark
+    }
+
+    pub(crate) fn power(&self, level: &str) -> Option<&Finished<Power>> {
+        self.power.get(level)
+    }
+
+    pub(crate) fn off_since(&self, level: &str) -> Option<UtcTime> {
+        self.off_since.get(level).copied()
+    }
+
+    pub(crate) fn is_any_level_off(&self) -> bool {
+        !self.off_since.is_empty()
+    }
+
+    pub(crate) fn connections(&self, instance: &str) -> Option<&Finished<Connections>> {
+        self.connections.get(instance)
+    }
+
+    /// The latest survey, even if it failed.
+    pub(crate) fn last_survey(&self) -> Option<&Finished<Arc<Survey>>> {
+        self.survey.as_ref()
+    }
+
+    /// The latest survey, if it succeeded.
+    pub(crate) fn survey(&self) -> Option<&Arc<Survey>> {
+        self.survey.as_ref()?.result.as_ref().ok()
+    }
+
+    /// The additional instances that were requested in the latest survey.
+    pub(crate) fn surveyed(&self) -> &[String] {
+        &self.surveyed
+    }
+
+    pub(crate) fn preflight(&self) -> Option<Arc<Preflight>> {
+        self.rights.as_ref()?.result.clone().ok()
+    }
+
+    /// Stores the result of a read of this host. Ignores any other action.
+    pub(crate) fn record(&mut self, action: Action, finished: Finished<Outcome>) {
+        match action {
+            Action::Survey { instances, .. } => {
+                self.surveyed = instances;
+                let survey = |outcome: Outcome| Some(Arc::new(outcome.try_as_survey()?.sorted()));
+                self.survey = Some(finished.narrow(survey));
+            }
+            Action::ListGuests => self.guests = Some(finished.narrow(Outcome::try_as_guests)),
+            Action::FindQueued { mut departures, .. } => {
+                self.queued = Some(finished.narrow(|outcome| {
+                    let mut found = outcome.try_as_queued()?;
+                    for (id, departure) in &mut departures {
+                        departure.queued = found.remove(id)?;
+                    }
+                    Some(departures)
+                }));
+            }
+            Action::PowerStatus { level } => {
+                self.record_power(level, finished.narrow(Outcome::try_as_power));
+            }
+            Action::ReadBmcLog { .. } => {
+                self.bmc_log = Some(finished.narrow(Outcome::try_as_bmc_log));
+            }
+            Action::InspectCeph { .. } => self.ceph = Some(finished.narrow(Outcome::try_as_ceph)),
+            Action::ReadBlocklist { .. } => {
+                self.blocked = Some(finished.narrow(Outcome::try_as_blocked));
+            }
+            Action::AwaitKdump => self.kdump = Some(finished.narrow(Outcome::try_as_kdump)),
+            Action::CheckRights { .. } => {
+                self.rights =
+                    Some(finished.narrow(|outcome| outcome.try_as_preflight().map(Arc::new)));
+            }
+            Action::MeasureRoom => self.room = Some(finished.narrow(Outcome::try_as_room)),
+            Action::ReadConnections { queries } => {
+                self.record_connections(queries, &finished.narrow(Outcome::try_as_connections));
+            }
+            _ => {}
+        }
+    }
+
+    fn record_power(&mut self, level: String, reading: Finished<Power>) {
+        // Any other result ends a series of "off" readings, and so does a gap, in which the host may have been on.
+        let series_start = self.off_since.remove(&level);
+        if reading.result == Ok(Power::Off) {
+            let has_no_gap = self
+                .power
+                .get(&level)
+                .is_some_and(|previous| between(previous.at, reading.sent_at) <= POWER_AGE_MAX);
+            let off_since = match series_start {
+                Some(start) if has_no_gap => start,
+                _ => reading.at,
+            };
+            self.off_since.insert(level.clone(), off_since);
+        }
+        self.power.insert(level, reading);
+    }
+
+    /// Splits one read into a reading for each instance that it asked for.
+    fn record_connections(
+        &mut self,
+        queries: Vec<ConnectionQuery>,
+        read: &Finished<BTreeMap<String, Connections>>,
+    ) {
+        for query in queries {
+            let connections = match &read.result {
+                Ok(found) => found
+                    .get(&query.instance)
+                    .cloned()
+                    .unwrap_or_else(|| Connections::unavailable("no answer")),
+                Err(failure) => Connections::unavailable(&failure.message),
+            };
+            let reading = Finished {
+                id: read.id,
+                sent_at: read.sent_at,
+                at: read.at,
+                result: Ok(connections),
+            };
+            self.connections.insert(query.instance, reading);
+        }
+    }
+
+    /// Discards the results that this step's evidence has overtaken.
+    pub(crate) fn discard_contradicted(&mut self, host: &Host, now: UtcTime) {
+        if host.is_alive() {
+            self.kdump = None;
+            self.bmc_log = None;
+        }
+        // An "off" counts only if no sign of the host has followed it.
+        if host.responds() && !host.is_late() {
+            self.off_since.clear();
+        }
+        if let Some(last_sign) = host.silent_since().max(host.late_since) {
+            self.off_since.retain(|_, at| *at >= last_sign);
+        }
+        // The clock may have been set back.
+        self.off_since.retain(|_, at| *at <= now);
+    }
+
+    /// Outdates the reads with a request ID up to `mark`, unless the new phase keeps them.
+    pub(crate) fn on_phase_change(&mut self, mark: u64, keeps_reads: bool) {
+        self.phase_mark = mark;
+        if !keeps_reads {
+            self.read_mark = mark;
+        }
+    }
+
+    /// Lets the current phase use the reads of an earlier one whose request ID is greater than `mark`.
+    pub(crate) fn keep_reads_after(&mut self, mark: u64) {
+        self.read_mark = mark;
+    }
+
+    pub(crate) fn take_ceph(&mut self) -> Option<Finished<CephCluster>> {
+        self.ceph.take()
+    }
+
+    pub(crate) fn discard_blocklist_up_to(&mut self, mark: u64) {
+        self.blocked.take_if(|read| read.id <= mark);
+    }
+
+    pub(crate) fn discard_connections(&mut self, instance: &str) {
+        self.connections.remove(instance);
+    }
+
+    pub(crate) fn discard_off_series(&mut self) {
+        self.off_since.clear();
+    }
+
+    pub(crate) fn discard_power(&mut self) {
+        self.power.clear();
+    }
+
+    pub(crate) fn discard_survey(&mut self) {
+        self.survey = None;
+    }
+
+    pub(crate) fn discard_rights(&mut self) {
+        self.rights = None;
+    }
+
+    pub(crate) fn discard_room(&mut self) {
+        self.room = None;
+    }
+}
