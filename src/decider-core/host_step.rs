@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::data::cloud::Crash;
+use super::data::cloud::{Crash, Duplicates};
 use super::data::commands::{Command, Order, Response};
 use super::data::explanation::{HostReport, Preview};
 use super::data::records::{HostRecord, Incident, Need, Write};
@@ -18,6 +18,7 @@ use super::judge::context::Context;
 use super::judge::grace;
 use super::judge::verdict;
 use super::memory::clock_jump;
+use super::memory::host_memory::HostMemory;
 use super::memory::state::State;
 use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
 use super::survey::host_instances::{Fences, HostInstances};
@@ -56,15 +57,7 @@ pub(super) fn run(
         .cloned()
         .collect();
     let running_twice = state.duplicates.on(name);
-    let (memory, mut case) = context.prepare(state, name, incident.as_ref());
-    clock_jump::clamp_ledger(&mut case.record.ledger, context.timer.now);
-    if let Some(incident) = &mut incident {
-        upgrade_maintenance_flag(incident, &mut case.record);
-    }
-    // Hosts that were fenced earlier in this step count against the hourly limit too.
-    case.decider
-        .powered_off
-        .extend(output.report.powered_off.iter().cloned());
+    let (memory, case) = prepare(context, state, name, incident.as_mut(), &output.report);
     let is_inherited = incident
         .as_ref()
         .is_some_and(|incident| context.is_inherited(state, incident));
@@ -99,15 +92,14 @@ pub(super) fn run(
         outbox: Outbox::new(&mut state.requests, output.listing_interval),
     };
 
-    turn.refresh(incident.as_ref());
-    observing::note_verdict(&mut turn, incident.as_ref());
-    duplicates::track(&mut turn, incident.as_ref(), running_twice);
-    open_and_apply_commands(&mut turn, &mut incident, commands, output);
-    turn.refresh(incident.as_ref());
-    advance(&mut turn, incident.as_mut());
-    handle_crashes(&mut turn, incident.as_ref(), &new_crashes);
-    turn.send_connection_queries();
-    explain(&mut turn, incident.as_ref(), commands, output);
+    take_turn(
+        &mut turn,
+        &mut incident,
+        running_twice,
+        &new_crashes,
+        commands,
+        output,
+    );
     let is_watched = summarize(&mut turn, incident.as_ref(), &mut output.report);
     if turn.outbox.has_powered_off() {
         output.report.powered_off.insert(name.to_owned());
@@ -130,6 +122,46 @@ pub(super) fn run(
     let incident_id = incident.as_ref().map(|incident| incident.id);
     store(state, &mut output.report, &case, before.as_ref(), incident);
     journal(&mut output.report, case, incident_id, events);
+}
+
+/// Builds the host's case, and corrects what a clock jump or an earlier release has left in its records.
+fn prepare(
+    context: &Context<'_>,
+    state: &mut State,
+    name: &str,
+    incident: Option<&mut Incident>,
+    report: &Report,
+) -> (Box<HostMemory>, Case) {
+    let (memory, mut case) = context.prepare(state, name, incident.as_deref());
+    clock_jump::clamp_ledger(&mut case.record.ledger, context.timer.now);
+    if let Some(incident) = incident {
+        upgrade_maintenance_flag(incident, &mut case.record);
+    }
+    // Hosts that were fenced earlier in this step count against the hourly limit too.
+    case.decider
+        .powered_off
+        .extend(report.powered_off.iter().cloned());
+    (memory, case)
+}
+
+/// Does everything that may send a request or write to the journal.
+fn take_turn(
+    turn: &mut Turn<'_>,
+    incident: &mut Option<Incident>,
+    running_twice: Duplicates,
+    new_crashes: &[Crash],
+    commands: &[&Command],
+    output: &mut Output,
+) {
+    turn.refresh(incident.as_ref());
+    observing::note_verdict(turn, incident.as_ref());
+    duplicates::track(turn, incident.as_ref(), running_twice);
+    open_and_apply_commands(turn, incident, commands, output);
+    turn.refresh(incident.as_ref());
+    advance(turn, incident.as_mut());
+    handle_crashes(turn, incident.as_ref(), new_crashes);
+    turn.send_connection_queries();
+    explain(turn, incident.as_ref(), commands, output);
 }
 
 /// Moves the mark of the decider's own maintenance from the drain, where release 0.4 stored it, to the host's record.

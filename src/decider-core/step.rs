@@ -71,15 +71,54 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     let fleet_before = state.stored.fleet.clone();
     let last_old_request = state.requests.mark();
 
-    // Take in the new evidence and the replies to earlier steps.
     let to_process = HostsToProcess::find(facts, state.read_at);
-    track_modes(policy, &mut state, &to_process.hosts, now);
+    let rebooted = take_in(
+        policy,
+        &mut state,
+        facts,
+        &to_process,
+        timer,
+        &mut output.report,
+    );
+    run_turns(
+        policy,
+        &mut state,
+        facts,
+        &to_process,
+        rebooted,
+        timer,
+        &mut output,
+    );
+    // The reads for the whole fleet come last, because the turns determine how soon some of them are due.
+    read_fleet(policy, &mut state, facts, timer, output.listing_interval);
+
+    let mut report = output.report;
+    if state.stored.fleet != fleet_before {
+        report.writes.push(Write::Fleet(state.stored.fleet.clone()));
+    }
+    report.answers = merge(output.responses);
+    Decision {
+        actions: state.requests.since(last_old_request),
+        state,
+        report,
+    }
+}
+
+/// Takes in the new evidence and the replies to earlier steps. Returns the hosts that have rebooted.
+fn take_in(
+    policy: &Policy,
+    state: &mut State,
+    facts: &Facts,
+    to_process: &HostsToProcess<'_>,
+    timer: Timer,
+    report: &mut Report,
+) -> Vec<String> {
+    track_modes(policy, state, &to_process.hosts, timer.now);
     state
         .services
         .follow_agents(&facts.hosts, &to_process.hosts);
-    let report = &mut output.report;
     for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
-        receive(policy, &mut state, facts, request, finished, report);
+        receive(policy, state, facts, request, finished, report);
     }
     state
         .stored
@@ -92,11 +131,22 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     if !has_backlog {
         state.read_at = Some(facts.decider.read_at);
     }
+    rebooted
+}
 
-    // Give a turn to each host that needs one. A host that has rebooted is never deferred.
-    let mut agenda = agenda(policy, &state, facts, &to_process.hosts, now, &mut output);
+/// Gives a turn to each host that needs one. A host that has rebooted is never deferred.
+fn run_turns(
+    policy: &Policy,
+    state: &mut State,
+    facts: &Facts,
+    to_process: &HostsToProcess<'_>,
+    rebooted: Vec<String>,
+    timer: Timer,
+    output: &mut Output,
+) {
+    let mut agenda = agenda(policy, state, facts, &to_process.hosts, timer.now, output);
     state.unfinished.clear();
-    defer_surplus(&mut state, &mut agenda, &mut output.report);
+    defer_surplus(state, &mut agenda, &mut output.report);
     let booted = rebooted.len();
     for name in rebooted {
         agenda.entry(name).or_default();
@@ -106,36 +156,33 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
             policy,
             facts,
             decider: to_process.with_usable_standbys(&facts.decider),
-            census: Census::take(policy, facts, &to_process, &state, timer),
+            census: Census::take(policy, facts, to_process, state, timer),
             timer,
         };
         if context.census.is_mostly_down(booted) {
             state.stored.fleet.outages.note_widespread(timer);
         }
         for (name, commands) in &agenda {
-            host_step::run(&context, &mut state, name, commands, &mut output);
+            host_step::run(&context, state, name, commands, output);
         }
     }
+}
 
-    // The reads for the whole fleet come last, because the turns determine how soon some of them are due.
-    list_services(&mut state, facts, timer, output.listing_interval);
-    list_crashes(policy, &mut state, facts, timer);
+/// Sends the reads for the whole fleet that are due.
+fn read_fleet(
+    policy: &Policy,
+    state: &mut State,
+    facts: &Facts,
+    timer: Timer,
+    listing_interval: Duration,
+) {
+    list_services(state, facts, timer, listing_interval);
+    list_crashes(policy, state, facts, timer);
     if let Some(search) = state.duplicates.due(timer) {
-        state.requests.send_once(search, now);
+        state.requests.send_once(search, timer.now);
     }
-    check_devices(&mut state, facts, timer);
-    ceph_witness::poll(&mut state, facts, timer);
-
-    let mut report = output.report;
-    if state.stored.fleet != fleet_before {
-        report.writes.push(Write::Fleet(state.stored.fleet.clone()));
-    }
-    report.answers = merge(output.responses);
-    Decision {
-        actions: state.requests.since(last_old_request),
-        state,
-        report,
-    }
+    check_devices(state, facts, timer);
+    ceph_witness::poll(state, facts, timer);
 }
 
 /// Records when each cluster entered `auto` mode.
