@@ -2,10 +2,10 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::draft::Draft;
-use super::options::*;
-use super::scope::Scope;
-use super::values::Values;
+use crate::input::draft::Draft;
+use crate::input::values::Values;
+use crate::schema::options::*;
+use crate::schema::scope::Scope;
 
 /// The kind of program that loads the configuration, which determines the options it uses. A compute node may have a
 /// copy of a controller's file, so errors in unused options are only warnings.

@@ -2,9 +2,19 @@
 //!
 //! It may not read a file or the environment; `ha_app` does that.
 //!
-//! The `sources` module passes each source to the `config` crate, which merges them by precedence. The `values` module
-//! then expands variables in each option declared in [`options`] and parses it. Finally, the `settings` module checks
-//! the options against each other. All problems are reported together.
+//! `input::sources` passes each source to the `config` crate, which merges them by precedence. `input::values` then
+//! expands variables in each option declared in [`options`] and parses it. Finally, `validation::settings` checks the
+//! options against each other. All problems are reported together.
+//!
+//! | Module | Job |
+//! |-|-|
+//! | `schema` | which options exist, and which program uses each |
+//! | `input` | reads and merges the sources, and resolves each option |
+//! | `types` | the types of option values, and their parsers |
+//! | `validation` | checks names and values, and describes problems |
+//! | `derived` | accounts, brokers and the effect of a reload |
+//! | `pipeline` | the pipeline file |
+//! | `compat` | items kept for earlier releases |
 //!
 //! A relative path is resolved against the directory of the file that contains it.
 //!
@@ -13,59 +23,25 @@
 
 use std::path::PathBuf;
 
-mod account;
-mod all_settings;
-mod broker;
-mod check;
-mod command;
 mod compat;
-mod connection;
-mod container_mount;
-mod decider;
-mod dns_name;
-mod draft;
-pub mod foreign;
-pub mod ini;
-mod layers;
-mod lint;
-pub mod lookup;
-mod names;
-pub mod nearest;
-mod notification_brokers;
-pub mod options;
-mod origin;
+mod derived;
+mod input;
 pub mod pipeline;
-mod problem;
-mod quorum;
-mod reload;
-mod rules;
-mod scope;
-mod secret_text;
-mod settings;
-mod sources;
-pub mod spec;
-mod storage_entries;
-mod substitution;
-mod transport;
-mod value;
-mod values;
-pub mod weak_secret;
+mod schema;
+mod types;
+mod validation;
 
-pub use account::Account;
-pub use all_settings::AllSettings;
-pub use command::{CommandLine, PluginFormat, PluginSpec, TAKEN_NAMES};
 pub use compat::Purpose;
-pub(crate) use connection::joined;
-pub use connection::{
-    Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode, host_in,
-};
-pub use container_mount::ContainerMount;
-pub use decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
-pub use dns_name::is_dns_name;
-pub use draft::{Draft, Inputs};
+pub use derived::account::Account;
+pub use derived::all_settings::AllSettings;
+pub use derived::notification_brokers::notification_brokers;
+pub use derived::reload::Change;
 pub use ha_model::Subnet;
-pub use notification_brokers::notification_brokers;
-pub use options::{
+pub use input::draft::{Draft, Inputs};
+pub use input::ini;
+pub use input::origin::{Origin, SetOption};
+pub use input::secret_text::{SECRET_BYTES_MAX, SecretText};
+pub use schema::options::{
     AgentSettings, CatalogSettings, CentralSettings, CollectorSettings, ComputeSettings,
     CredentialSettings, DashboardSettings, DatabaseSettings, DeciderSettings, Dispatcher,
     GnocchiSettings, IpmiSettings, LearningSettings, LegacySettings, LibvirtSettings, LogSettings,
@@ -73,18 +49,25 @@ pub use options::{
     PublisherSettings, RatioMeaning, Reserved, SelfFencingSettings, Settings, StorageProbeSettings,
     TrustSettings,
 };
-pub use origin::{Origin, SetOption};
-pub use problem::{Problem, Problems, Severity, settle};
-pub use quorum::Quorum;
-pub use reload::Change;
-pub use scope::Scope;
-pub use secret_text::{SECRET_BYTES_MAX, SecretText};
-pub use settings::{
+pub use schema::scope::Scope;
+pub use schema::{foreign, lookup, options, spec};
+pub use types::command::{CommandLine, PluginFormat, PluginSpec, TAKEN_NAMES};
+pub(crate) use types::connection::joined;
+pub use types::connection::{
+    Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode, host_in,
+};
+pub use types::container_mount::ContainerMount;
+pub use types::decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
+pub use types::dns_name::is_dns_name;
+pub use types::quorum::Quorum;
+pub use types::storage_entries::services_of;
+pub use types::transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declared};
+pub use validation::problem::{Problem, Problems, Severity, settle};
+pub use validation::settings::{
     EFFECTIVE_TIMEOUT_MIN, FACILITIES, HistorySettings, RECEIVE_BUFFER, RETENTION_CALM,
     SERVICES_MAX, effective_timeout,
 };
-pub use storage_entries::services_of;
-pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declared};
+pub use validation::{nearest, weak_secret};
 
 /// Maximum size of a configuration file, in bytes; larger files are rejected. A fully commented `ceilometer.conf` is
 /// about 100 KB.

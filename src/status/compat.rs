@@ -6,15 +6,15 @@
 use ha_support::printer::TableOptions;
 
 pub use self::problem_groups as incidents;
-use super::codes::{CodedProblem, ProblemCode};
-use super::details::Details;
-use super::i18n::Language;
-use super::problem::{Problem, ProblemKind};
-pub use super::problem_groups::ProblemGroup as Incident;
-use super::problem_groups::{ProblemGroup, problem_groups_in};
-use super::table::{render_problems_with, render_with_details};
-use super::view::FleetView;
-pub use super::view::StorageState as Verdict;
+use crate::fleet::details::Details;
+use crate::fleet::view::FleetView;
+pub use crate::fleet::view::StorageState as Verdict;
+use crate::problems::codes::{CodedProblem, ProblemCode};
+pub use crate::problems::groups::ProblemGroup as Incident;
+use crate::problems::groups::{ProblemGroup, problem_groups_in};
+use crate::problems::problem::{Problem, ProblemKind};
+use crate::text::i18n::Language;
+use crate::text::table::{render_problems_with, render_with_details};
 
 /// Groups the fleet's problems, the most urgent first and, within a kind, the newest first.
 pub fn problem_groups(fleet: &FleetView) -> Vec<ProblemGroup> {

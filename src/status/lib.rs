@@ -5,64 +5,46 @@
 //! The rows of the current state are combined into one [`FleetView`]. The SQL view `ha_present` decides whether a
 //! reading is still valid. An invalid reading gives the verdict `unknown` with a reason, never `lost`.
 //!
+//! | Module | Job |
+//! |-|-|
+//! | `fleet` | the view of each host and of the whole fleet |
+//! | `problems` | the problems in that view, with their codes and remedies |
+//! | `events` | events from state changes and Nova's notifications |
+//! | `text` | translations, and output for a terminal |
+//! | `query` | the columns and formats of history queries |
+//! | `compat` | items kept for earlier releases |
+//!
 //! Pure: no I/O and no clock.
 #![forbid(unsafe_code)]
 
-mod affected;
-mod ageing;
-mod agent;
-mod claims;
-mod codes;
-mod collectors;
 mod compat;
-mod details;
-mod event;
-mod event_details;
 mod events;
-mod external;
 mod fleet;
-mod host;
-mod host_state;
-pub mod i18n;
-pub mod identity;
-mod instance_index;
-mod instances;
-mod legacy_liveness;
-mod nova;
-pub mod open_incidents;
-pub mod probes;
-mod problem;
-mod problem_groups;
 mod problems;
-pub mod quarantine;
 pub mod query;
-mod rows;
-mod selection;
-mod summary;
-pub mod table;
-mod view;
+mod text;
 
-pub use codes::{CodedProblem, ProblemCode};
 pub use compat::{Incident, Verdict, incidents, problem_groups, render_problems, render_table};
-pub use details::{FleetJson, FleetStatus, HostDetails};
-pub use event::{Event, EventKind};
-pub use event_details::{DetailedEvent, with_details};
-pub use events::{EventRangeError, events, events_in, render_events, stretch, time_range};
-pub use fleet::{renewed, view};
+pub use events::changes::{EventRangeError, events, events_in, render_events, stretch, time_range};
+pub use events::details::{DetailedEvent, with_details};
+pub use events::event::{Event, EventKind};
+pub use fleet::assembly::{renewed, view};
+pub use fleet::details::{FleetJson, FleetStatus, HostDetails};
+pub use fleet::host_state::HostState;
+pub use fleet::instance_index::InstanceIndex;
+pub use fleet::rows::gateway_status;
+pub use fleet::selection::Selection;
+pub use fleet::summary::{Contested, FleetSummary};
+pub use fleet::view::*;
+pub use fleet::{identity, probes};
 pub use ha_model::{Place, UnknownReason};
 pub use ha_support::printer::TableOptions;
-pub use instance_index::InstanceIndex;
-pub use problem_groups::{CodedGroup, ProblemGroup, problem_groups_in};
-pub use problems::problems as problems_in;
-pub use rows::gateway_status;
-pub use selection::Selection;
-pub use summary::{Contested, FleetSummary};
-pub use view::*;
+pub use problems::codes::{CodedProblem, ProblemCode};
+pub use problems::detection::problems as problems_in;
+pub use problems::groups::{CodedGroup, ProblemGroup, problem_groups_in};
+pub use problems::open_incidents;
+pub use problems::problem::{Problem, ProblemKind};
+pub use text::{i18n, quarantine, table};
 
-pub use self::host_state::HostState;
-pub use self::problem::{Problem, ProblemKind};
-
-#[cfg(test)]
-mod codes_tests;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::{matches, may_match_below};
-use crate::nearest::nearest;
+use crate::validation::nearest::nearest;
 
 /// The meters that the pollsters provide.
 #[derive(Debug, Clone, Default)]

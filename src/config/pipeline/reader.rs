@@ -16,7 +16,7 @@ use super::yaml::{Kind, Node, line_of};
 use super::{
     Against, KEYS, MeterFilter, Pipeline, Publisher, SINK_KEYS, SOURCE_KEYS, Sink, Source,
 };
-use crate::nearest::nearest;
+use crate::validation::nearest::nearest;
 use crate::{EFFECTIVE_TIMEOUT_MIN, Problem, Severity};
 
 /// Maximum polling interval: one day. A longer one is probably given in the wrong unit.

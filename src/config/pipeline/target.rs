@@ -4,7 +4,7 @@
 
 use super::amqp_target::NotifierTarget;
 use super::url_problem::{PublisherError, UrlWarning};
-use crate::nearest::nearest;
+use crate::validation::nearest::nearest;
 use crate::{host_in, joined};
 
 /// The default UDP port, which is that of Ceilometer's own collector.

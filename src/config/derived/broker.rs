@@ -1,0 +1,169 @@
+//! Builds the broker settings from `transport_url` and the `[oslo_messaging_rabbit]` options.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use crate::input::values::Values;
+use crate::schema::foreign;
+use crate::schema::options::{RabbitSettings, TransportSettings};
+use crate::schema::spec::{OptionSpec, Reader};
+use crate::types::connection::server;
+use crate::types::transport::{
+    self, BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declared, Transport,
+};
+use crate::validation::nearest::nearest;
+use crate::validation::problem::Severity::{Error, Warning};
+
+/// Driver options that may be set in the URL's query string.
+const URL_OPTIONS: &[OptionSpec] = &[
+    RabbitSettings::ssl.spec,
+    RabbitSettings::ssl_ca_file.spec,
+    RabbitSettings::ssl_cert_file.spec,
+    RabbitSettings::ssl_key_file.spec,
+    RabbitSettings::amqp_durable_queues.spec,
+    RabbitSettings::amqp_auto_delete.spec,
+    RabbitSettings::rabbit_ha_queues.spec,
+    RabbitSettings::rabbit_quorum_queue.spec,
+    RabbitSettings::heartbeat_timeout_threshold.spec,
+];
+
+/// Reads the broker settings from `transport_url` and the driver's options.
+pub(crate) fn read(values: &mut Values<'_>) -> BrokerSettings {
+    let option = &TransportSettings::transport_url;
+    let url = values.get(option);
+    read_url(values, option, url.expose())
+}
+
+/// Builds broker settings from the URL in `text` and the `[oslo_messaging_rabbit]` options. `url` is the option that
+/// `text` came from.
+pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) -> BrokerSettings {
+    let transport = transport::parse(text).unwrap_or_else(|expected| {
+        let message = format!("invalid URL, expected {expected}");
+        values.report(Error, url, message);
+        Transport::default()
+    });
+    if transport.has_mixed_logins {
+        let message = "some brokers in the URL have no credentials and will use guest; give each \
+            one a user and password";
+        values.report(Warning, url, message);
+    }
+    if transport.has_fragment {
+        let message = "everything after # in the URL is ignored; write %23 for a literal #";
+        values.report(Warning, url, message);
+    }
+    for (name, value) in &transport.options {
+        set_by_url(url, name, value, values);
+    }
+    let rabbit = RabbitSettings::read(values);
+    let heartbeat_timeout = Duration::from_secs(rabbit.heartbeat_timeout_threshold);
+    BrokerSettings {
+        is_chosen: is_chosen(values),
+        is_usable: true,
+        members: if transport.members.is_empty() {
+            members(&rabbit, values)
+        } else {
+            transport.members
+        },
+        tls: tls(&rabbit, values),
+        virtual_host: transport.virtual_host.unwrap_or(rabbit.rabbit_virtual_host),
+        heartbeat: (!heartbeat_timeout.is_zero()).then_some(heartbeat_timeout),
+        declared: Declared {
+            exchange: values.get(&TransportSettings::control_exchange),
+            durable: rabbit.amqp_durable_queues || rabbit.rabbit_quorum_queue,
+            auto_delete: rabbit.amqp_auto_delete,
+            mirrored: rabbit.rabbit_ha_queues,
+            quorum: rabbit.rabbit_quorum_queue,
+        },
+    }
+}
+
+/// Whether the configuration specifies a supported (RabbitMQ) broker.
+pub(crate) fn is_chosen(values: &Values<'_>) -> bool {
+    let url = &TransportSettings::transport_url;
+    let draft = values.draft;
+    let names_a_broker = draft.is_set(url)
+        || draft.is_set(&RabbitSettings::rabbit_host)
+        || draft.is_set(&RabbitSettings::rabbit_hosts);
+    names_a_broker && !transport::is_foreign(values.get(url).expose())
+}
+
+/// Applies a URL query parameter, overriding the configuration files. Messages never quote the value, which could be
+/// part of a password.
+fn set_by_url(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>) {
+    if let Some(option) = URL_OPTIONS.iter().find(|option| option.name == name) {
+        if let Err(expected) = values.set_by(url, option, value) {
+            let message = format!("invalid URL parameter {name}, expected {expected}");
+            values.report(Error, url, message);
+        }
+        return;
+    }
+    let message = if foreign::is_option(RabbitSettings::ssl.group, name) {
+        format!("URL parameter {name} is not supported and is ignored")
+    } else if nearest(name, URL_OPTIONS.iter().map(|option| option.name)).is_some() {
+        "an unknown URL parameter is ignored; it looks like a misspelt [oslo_messaging_rabbit] \
+         option"
+            .to_owned()
+    } else {
+        "an unknown URL parameter is ignored".to_owned()
+    };
+    values.report(Warning, url, message);
+}
+
+/// Returns the brokers listed in `rabbit_hosts` or `rabbit_host`.
+fn members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerMember> {
+    let hosts = &RabbitSettings::rabbit_hosts;
+    let (option, addresses): (&OptionSpec, _) = if values.draft.setting(hosts).is_empty() {
+        (
+            &RabbitSettings::rabbit_host,
+            vec![rabbit.rabbit_host.clone()],
+        )
+    } else {
+        (hosts, rabbit.rabbit_hosts.clone())
+    };
+    if addresses.is_empty() {
+        values.report(Error, option, "found no broker, expected at least one");
+    }
+    let mut members = Vec::new();
+    for text in &addresses {
+        match server(text, rabbit.rabbit_port) {
+            Some((host, port)) => members.push(BrokerMember {
+                host,
+                port,
+                user: rabbit.rabbit_userid.clone(),
+                password: rabbit.rabbit_password.clone(),
+            }),
+            None => {
+                let message = "invalid broker address, expected HOST or HOST:PORT (IPv6 in \
+                    brackets, port 1 to 65535)";
+                values.report(Error, option, message);
+            }
+        }
+    }
+    values.limit(option, members.len(), "brokers", BROKERS_MAX);
+    members
+}
+
+fn tls(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Option<BrokerTls> {
+    if !rabbit.ssl {
+        return None;
+    }
+    let identity = match (&rabbit.ssl_cert_file, &rabbit.ssl_key_file) {
+        (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
+        (Some(_), None) => {
+            let message = "a client certificate requires its key; set ssl_key_file";
+            values.report(Error, &RabbitSettings::ssl_cert_file, message);
+            None
+        }
+        (None, Some(_)) => {
+            let message = "a client key requires its certificate; set ssl_cert_file";
+            values.report(Error, &RabbitSettings::ssl_key_file, message);
+            None
+        }
+        (None, None) => None,
+    };
+    Some(BrokerTls {
+        ca: rabbit.ssl_ca_file.clone(),
+        identity,
+    })
+}

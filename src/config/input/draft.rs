@@ -1,0 +1,202 @@
+//! Merges files, credentials and environment variables by precedence, using the `config` crate.
+//!
+//! The caller then reads the files listed by [`Draft::secret_files`] and passes their contents to [`Draft::check`].
+//!
+//! Pure: no I/O and no clock.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use config::Config;
+
+use super::layers::{Merged, RawValue};
+use super::origin::Origin;
+use super::secret_text::SecretText;
+use super::sources::{IniFile, Overrides};
+use crate::schema::lookup::find;
+use crate::schema::options::OPTIONS;
+use crate::schema::spec::OptionSpec;
+use crate::validation::lint::Linter;
+use crate::validation::problem::{Problem, Severity};
+use crate::{ConfigText, FILE_BYTES_MAX, Scope};
+
+/// Returns each option whose value can be read from a file, paired with the `<name>_file` option that gives the path.
+fn file_backed_options() -> impl Iterator<Item = (&'static OptionSpec, &'static OptionSpec)> {
+    let of_file = |file: &'static OptionSpec| {
+        let option = find(file.group, file.name.strip_suffix("_file")?)?;
+        Some((option, file))
+    };
+    OPTIONS.iter().filter_map(of_file)
+}
+
+/// The configuration sources, in increasing order of precedence.
+#[derive(Clone, Copy)]
+pub struct Inputs<'a> {
+    /// Configuration files. Later files override earlier ones.
+    pub files: &'a [ConfigText],
+    /// systemd's credentials: files with names such as `publisher.telemetry_secret`.
+    pub credentials: &'a [SecretText],
+    /// Environment variables. Only those named `OS_<GROUP>__<OPTION>` are used.
+    pub environment: &'a [(String, String)],
+    /// Whether unknown sections and options are errors.
+    pub strict: bool,
+}
+
+/// A merged configuration that has not been validated yet.
+#[derive(Clone, Default)]
+pub struct Draft {
+    pub(crate) scope: Scope,
+
+    pub(crate) strict: bool,
+    pub(crate) files: Vec<PathBuf>,
+    pub(crate) merged: Merged,
+    pub(crate) problems: Vec<Problem>,
+    /// The default for the `host` option.
+    pub(crate) host_name: String,
+}
+
+impl fmt::Debug for Draft {
+    /// Omits the values, which may be secret.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Draft of {:?}", self.files)
+    }
+}
+
+impl Draft {
+    /// Whether the problem concerns an option that this program does not use.
+    pub(crate) fn ignores(&self, problem: &Problem) -> bool {
+        !self
+            .scope
+            .uses(problem.option.as_deref().unwrap_or_default())
+    }
+
+    /// Whether an option is set explicitly, even to its default value. Callers use this to treat a missing file as an
+    /// error only if its path was set explicitly.
+    #[doc(hidden)]
+    pub fn is_set(&self, option: &OptionSpec) -> bool {
+        !self.setting(option).is_empty()
+    }
+
+    /// Parses and merges the sources. Problems are collected here and reported by [`Draft::check`], together with
+    /// validation problems.
+    pub fn read(scope: impl Into<Scope>, inputs: &Inputs<'_>) -> Self {
+        let mut problems = Vec::new();
+        let mut linter = Linter::new(inputs.strict);
+        let mut builder = Config::builder();
+        for (position, file) in inputs.files.iter().enumerate() {
+            let size = file.text.len();
+            if size > FILE_BYTES_MAX {
+                let message = format!("file is too large: {size} bytes, limit {FILE_BYTES_MAX}");
+                problems.push(Problem::new(Severity::Error, message).in_file(&file.path, None));
+                continue;
+            }
+            let source = IniFile::parse(position, file);
+            linter.file(&source);
+            builder = builder.add_source(source);
+        }
+        linter.credentials(inputs.credentials);
+        linter.environment(inputs.environment);
+        problems.extend(linter.finish());
+        let config = builder
+            .add_source(Overrides::credentials(inputs.credentials))
+            .add_source(Overrides::environment(inputs.environment))
+            .build();
+        let merged = config.and_then(Merged::new).unwrap_or_else(|error| {
+            let message = format!("failed to merge the configuration sources: {error}");
+            problems.push(Problem::new(Severity::Error, message));
+            Merged::default()
+        });
+        Draft {
+            scope: scope.into(),
+            strict: inputs.strict,
+            files: inputs.files.iter().map(|file| file.path.clone()).collect(),
+            merged,
+            problems,
+            host_name: String::new(),
+        }
+    }
+
+    /// Returns the paths of the secret files that this program needs to read.
+    pub fn secret_files(&self) -> Vec<PathBuf> {
+        let used = file_backed_options().filter(|(secret, _)| self.scope.uses(&secret.title()));
+        used.filter_map(|(_, file)| self.named_file(file)).collect()
+    }
+
+    /// Returns the path in a `*_file` option, if it is set and valid.
+    pub(crate) fn named_file(&self, option: &OptionSpec) -> Option<PathBuf> {
+        let path = self.normalised(option).ok()?.pop()?.text;
+        (!path.is_empty()).then(|| path.into())
+    }
+
+    /// Returns an option's raw values: none if it is unset, several only if it is repeatable.
+    pub(crate) fn setting(&self, spec: &OptionSpec) -> &[RawValue] {
+        self.merged.get(spec.group, spec.name)
+    }
+
+    /// Returns the source of an option's value.
+    pub(crate) fn origin(&self, spec: &OptionSpec) -> Option<&Origin> {
+        self.setting(spec).last().map(|raw| &raw.origin)
+    }
+
+    /// Returns the base directory for a relative path in this option.
+    pub(crate) fn base_of(&self, spec: &OptionSpec) -> PathBuf {
+        self.base(self.origin(spec))
+    }
+
+    /// Returns the base directory for a relative path. This is the directory of the file that sets the value. If the
+    /// value does not come from a file, it is the directory of the first configuration file.
+    pub(crate) fn base(&self, origin: Option<&Origin>) -> PathBuf {
+        let file = match origin {
+            Some(Origin::File(file, _) | Origin::SecretFile(file)) => Some(file),
+            Some(Origin::Credential(_) | Origin::Variable(_)) | None => self.files.first(),
+        };
+        let directory = file.and_then(|file| file.parent());
+        directory.map(Path::to_path_buf).unwrap_or_default()
+    }
+
+    /// Sets each secret option to the contents of the file that its `*_file` option names.
+    pub(crate) fn take_secrets(&mut self, secrets: &[SecretText]) {
+        for (option, file) in file_backed_options() {
+            let Some(path) = self.named_file(file) else {
+                continue;
+            };
+            if let Some(other) = self.setting(option).last()
+                && !other.text.is_empty()
+            {
+                let message = format!(
+                    "conflicts with {} at {}; set only one of them",
+                    option.title(),
+                    other.origin
+                );
+                self.report(Severity::Error, file, message);
+                continue;
+            }
+            let Some(secret) = secrets.iter().find(|secret| secret.path == path) else {
+                continue;
+            };
+            let shown = path.display();
+            if secret.is_public {
+                let message = format!("{shown} is world-readable; restrict it with chmod 600");
+                self.report(Severity::Warning, file, message);
+            }
+            match secret.text() {
+                Ok("") => {
+                    let message = format!("{shown} is empty, expected a secret");
+                    self.report(Severity::Error, file, message);
+                }
+                Ok(text) => {
+                    let text = text.to_owned();
+                    let origin = Origin::SecretFile(path);
+                    self.merged.set(option, vec![RawValue { text, origin }]);
+                }
+                Err(message) => self.report(Severity::Error, file, message),
+            }
+        }
+    }
+
+    pub(crate) fn report(&mut self, severity: Severity, option: &OptionSpec, message: String) {
+        let problem = Problem::new(severity, message);
+        let problem = problem.set_at(self.origin(option), option.title());
+        self.problems.push(problem);
+    }
+}

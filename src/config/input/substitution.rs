@@ -1,0 +1,162 @@
+//! Expands `$name` references in option values, as oslo.config does with `string.Template`.
+//!
+//! Pure: no I/O and no clock.
+
+use super::draft::Draft;
+use super::origin::Origin;
+use crate::schema::foreign;
+use crate::schema::lookup::find;
+use crate::schema::spec::{DEFAULT, Form, OptionSpec};
+
+/// Maximum number of `$name` references expanded for one value. A value that needs more is rejected as circular. Real
+/// files nest only two or three references.
+const SUBSTITUTIONS_MAX: usize = 100;
+
+/// Substrings that mark a foreign option's name as secret. A value that refers to such an option is not displayed.
+const SECRET_WORDS: &[&str] = &[
+    "pass",
+    "secret",
+    "token",
+    "key",
+    "url",
+    "connection",
+    "credential",
+];
+
+/// Expands the references in one option's value.
+pub(super) struct Expansion<'a> {
+    draft: &'a Draft,
+    /// The number of references expanded so far.
+    followed: usize,
+    /// Whether any referenced option may contain a secret.
+    pub(super) refers_to_secret: bool,
+}
+
+impl<'a> Expansion<'a> {
+    /// Starts an expansion that resolves references in `draft`.
+    pub(crate) fn new(draft: &'a Draft) -> Self {
+        Expansion {
+            draft,
+            followed: 0,
+            refers_to_secret: false,
+        }
+    }
+
+    /// Expands the references in an option's text. Values from credentials and secret files are literal, so they need
+    /// no escaping.
+    pub(crate) fn text(
+        &mut self,
+        spec: &OptionSpec,
+        text: &str,
+        origin: Option<&Origin>,
+    ) -> Result<String, String> {
+        if matches!(origin, Some(Origin::Credential(_) | Origin::SecretFile(_))) {
+            return Ok(text.to_owned());
+        }
+        let form = if spec.is_secret() {
+            Form::Secret
+        } else {
+            spec.form
+        };
+        self.expand(spec.group, form, text)
+    }
+
+    /// Replaces `$name`, `$group.name` and their braced forms in the text of an option in `group`. `$$` and `\$`
+    /// produce a literal dollar sign.
+    fn expand(&mut self, group: &str, form: Form, text: &str) -> Result<String, String> {
+        let text = text.replace("\\$", "$$");
+        let mut out = String::with_capacity(text.len());
+        let mut rest = text.as_str();
+        while let Some((before, after)) = rest.split_once('$') {
+            out.push_str(before);
+            if let Some((name, after)) = reference(after) {
+                self.followed += 1;
+                if self.followed > SUBSTITUTIONS_MAX {
+                    return Err("circular '$' reference".to_owned());
+                }
+                let value = self.look_up(group, name)?;
+                out.push_str(&value.ok_or_else(|| unknown(form, name))?);
+                rest = after;
+            } else {
+                out.push('$');
+                rest = after.strip_prefix('$').unwrap_or(after);
+            }
+        }
+        out.push_str(rest);
+        Ok(out)
+    }
+
+    /// Returns the value of a supported or foreign option, or `None` if it has no known value.
+    fn look_up(&mut self, group: &str, name: &str) -> Result<Option<String>, String> {
+        // A name without a group refers to the option's own group, or else to `[DEFAULT]`.
+        let names = match name.split_once('.') {
+            Some(full) => vec![full],
+            None => vec![(group, name), (DEFAULT, name)],
+        };
+        if let Some(spec) = names.iter().find_map(|(group, name)| find(group, name)) {
+            return self.value_of(spec).map(Some);
+        }
+        for (group, name) in names {
+            if let Some(raw) = self.draft.merged.last(group, name) {
+                self.refers_to_secret |= SECRET_WORDS.iter().any(|word| name.contains(word));
+                return self.expand(group, Form::Secret, &raw.text).map(Some);
+            }
+            if let Some(default) = foreign::default_of(group, name) {
+                return Ok(Some(default.to_owned()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Formats a value for substitution as oslo.config does, with numbers and booleans in Python notation.
+    fn value_of(&mut self, spec: &OptionSpec) -> Result<String, String> {
+        self.refers_to_secret |= spec.is_secret();
+        let raw = self.draft.setting(spec).last();
+        let text = raw.map_or(spec.default, |raw| &raw.text);
+        let origin = raw.map(|raw| &raw.origin);
+        let text = self.text(spec, text, origin)?;
+        let base = self.draft.base(origin);
+        let plain = spec.read(&text, &base).map(|normalised| normalised.text);
+        Ok(match (spec.form, plain) {
+            (Form::Path, _) if !text.is_empty() => base.join(text).to_string_lossy().into_owned(),
+            (Form::Bool, Ok(flag)) if flag == "true" => "True".to_owned(),
+            (Form::Bool, Ok(_)) => "False".to_owned(),
+            (Form::Float, Ok(number)) if !number.contains('.') => format!("{number}.0"),
+            (Form::Int | Form::Float, Ok(number)) => number,
+            _ => text,
+        })
+    }
+}
+
+/// Returns the error for an unknown reference. For a secret option it omits the name, which may be part of the secret.
+fn unknown(form: Form, name: &str) -> String {
+    let named = if form.is_secret() {
+        "a '$'".to_owned()
+    } else {
+        format!("'${name}'")
+    };
+    format!(
+        "{named} refers to an option that is unknown or not set; write $$ for a literal '$', or \
+         ${{name}} to delimit a name"
+    )
+}
+
+/// Splits the text after a dollar sign into the name in `$name` or `${name}` and the remainder.
+fn reference(after: &str) -> Option<(&str, &str)> {
+    if let Some(inside) = after.strip_prefix('{') {
+        let (name, rest) = inside.split_once('}')?;
+        let is_name = !name.is_empty() && name_length(name) == name.len();
+        return is_name.then_some((name, rest));
+    }
+    let length = name_length(after);
+    (length > 0).then(|| after.split_at(length))
+}
+
+fn name_length(text: &str) -> usize {
+    let starts = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    if !starts {
+        return 0;
+    }
+    text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.')
+        .unwrap_or(text.len())
+}

@@ -1,0 +1,239 @@
+//! Resolves every option to a typed value: substitution first, then parsing.
+//!
+//! An invalid value is reported and replaced by its default so that validation can continue.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use ha_model::Secret;
+
+use super::draft::Draft;
+use super::origin::{Origin, SetOption};
+use super::substitution::Expansion;
+use crate::schema::options::OPTIONS;
+use crate::schema::spec::{Form, Key, Normalised, OptionSpec, OptionType, Reader, TypedOption};
+use crate::types::value::NOT_SHOWN;
+use crate::validation::problem::{Problem, Severity};
+
+/// Maximum number of characters of an invalid value that a message quotes.
+const FOUND_CHARS_MAX: usize = 60;
+
+/// The resolved values of all options.
+pub(crate) struct Values<'a> {
+    pub(crate) draft: &'a Draft,
+    /// Each value in canonical form. A repeatable option has one value per line.
+    texts: HashMap<Key, String>,
+    /// The explicitly set options, in declaration order.
+    pub(crate) set: Vec<SetOption>,
+    /// The problems found so far.
+    pub(crate) problems: Vec<Problem>,
+}
+
+impl<'a> Values<'a> {
+    /// Reads all options.
+    pub(crate) fn read(draft: &'a Draft) -> Self {
+        let mut values = Values {
+            draft,
+            texts: HashMap::new(),
+            set: Vec::new(),
+            problems: Vec::new(),
+        };
+        for spec in OPTIONS {
+            let normalised = match draft.normalised(spec) {
+                Ok(normalised) => {
+                    values.note_set(spec, &normalised);
+                    normalised
+                }
+                Err(problems) => {
+                    values.problems.extend(problems);
+                    Draft::default().normalised(spec).unwrap_or_default()
+                }
+            };
+            let texts: Vec<String> = normalised.into_iter().map(|value| value.text).collect();
+            values.texts.insert(spec.key(), texts.join("\n"));
+        }
+        values
+    }
+
+    /// Records an option's values and their origins, if the option is set.
+    fn note_set(&mut self, spec: &'static OptionSpec, normalised: &[Normalised]) {
+        for (value, raw) in normalised.iter().zip(self.draft.setting(spec)) {
+            let default = self.draft.read_text(spec, spec.default, None);
+            self.set.push(SetOption {
+                spec,
+                value: Secret::new(value.text.as_str()),
+                shown: value.shown.clone(),
+                origin: raw.origin.clone(),
+                is_default: default.is_ok_and(|default| default.text == value.text),
+            });
+        }
+    }
+
+    /// Overrides the option `spec` with `text`, which comes from inside the value of the option `other`, for example a
+    /// URL parameter. The error describes the expected value.
+    pub(crate) fn set_by(
+        &mut self,
+        other: &OptionSpec,
+        spec: &OptionSpec,
+        text: &str,
+    ) -> Result<(), String> {
+        let base = self.draft.base_of(other);
+        let normalised = spec.read(text, &base).map_err(|invalid| invalid.expected)?;
+        self.texts.insert(spec.key(), normalised.text);
+        Ok(())
+    }
+
+    /// Reports an error if an option has more than `maximum` items.
+    pub(crate) fn limit(&mut self, spec: &OptionSpec, count: usize, items: &str, maximum: usize) {
+        if count > maximum {
+            let message = format!("found {count} {items}, expected at most {maximum}");
+            self.report(Severity::Error, spec, message);
+        }
+    }
+
+    /// Reports a problem with an option, at the location where it is set.
+    pub(crate) fn report(
+        &mut self,
+        severity: Severity,
+        spec: &OptionSpec,
+        message: impl Into<String>,
+    ) {
+        let problem = Problem::new(severity, message);
+        let origin = self.draft.origin(spec);
+        self.problems.push(problem.set_at(origin, spec.title()));
+    }
+}
+
+impl Reader for Values<'_> {
+    fn get<T: OptionType + Default>(&self, option: &TypedOption<T>) -> T {
+        let text = self.texts.get(&option.key()).map_or("", String::as_str);
+        T::parse(text, option, Path::new("")).unwrap_or_default()
+    }
+}
+
+impl Draft {
+    /// Expands and normalises each value of an option, or its default if the option is unset. If the default is
+    /// invalid, the error list is empty. A default can be invalid only because it refers to another invalid option, and
+    /// that option is reported separately.
+    pub(crate) fn normalised(&self, spec: &OptionSpec) -> Result<Vec<Normalised>, Vec<Problem>> {
+        let setting = self.setting(spec);
+        if setting.is_empty() {
+            return match self.read_text(spec, spec.default, None) {
+                Ok(default) => Ok(vec![default]),
+                Err(_) => Err(Vec::new()),
+            };
+        }
+        // The first word of a repeated value is its name, as with plug-ins. Keywords and secrets have no name.
+        let has_names = spec.words.is_empty() && !spec.is_secret();
+        let mut all: Vec<Normalised> = Vec::new();
+        let mut problems = Vec::new();
+        for raw in setting {
+            let mut report = |message: String| {
+                let problem = Problem::new(Severity::Error, message);
+                problems.push(problem.set_at(Some(&raw.origin), spec.title()));
+            };
+            match self.read_text(spec, &raw.text, Some(&raw.origin)) {
+                Ok(value) => {
+                    let name = first_word(&value.text);
+                    if has_names && all.iter().any(|earlier| first_word(&earlier.text) == name) {
+                        report(format!("duplicate name {name:?}"));
+                    } else {
+                        all.push(value);
+                    }
+                }
+                Err(message) => report(message),
+            }
+        }
+        if problems.is_empty() {
+            Ok(all)
+        } else {
+            Err(problems)
+        }
+    }
+
+    fn read_text(
+        &self,
+        spec: &OptionSpec,
+        text: &str,
+        origin: Option<&Origin>,
+    ) -> Result<Normalised, String> {
+        let mut expansion = Expansion::new(self);
+        let expanded = expansion.text(spec, text, origin)?;
+        let normalised = spec
+            .read(&expanded, &self.base(origin))
+            .map_err(|invalid| {
+                // Quote only text from the file, because the expanded text may contain a secret.
+                let part = invalid.found.filter(|found| text.contains(found.as_str()));
+                let whole = match spec.form {
+                    Form::Multi => first_word(text),
+                    _ => text,
+                };
+                invalid_value_message(spec, part.as_deref().unwrap_or(whole), &invalid.expected)
+            })?;
+        Ok(if expansion.refers_to_secret {
+            Normalised {
+                shown: NOT_SHOWN.to_owned(),
+                ..normalised
+            }
+        } else {
+            normalised
+        })
+    }
+}
+
+fn first_word(text: &str) -> &str {
+    text.split_whitespace().next().unwrap_or_default()
+}
+
+fn invalid_value_message(spec: &OptionSpec, found: &str, expected: &str) -> String {
+    let count = found.chars().count();
+    if spec.is_secret() {
+        format!("invalid value ({count} characters, not shown), expected {expected}")
+    } else if found.is_empty() {
+        format!("empty value, expected {expected}")
+    } else if count > FOUND_CHARS_MAX {
+        let start: String = found.chars().take(FOUND_CHARS_MAX).collect();
+        let more = count - FOUND_CHARS_MAX;
+        format!("found {start:?} and {more} more characters, expected {expected}")
+    } else {
+        format!("found {found:?}, expected {expected}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::schema::lookup::find;
+
+    #[test]
+    fn every_default_value_is_valid_for_its_type() {
+        for spec in OPTIONS.iter().filter(|spec| spec.form != Form::Multi) {
+            let normalised = Draft::default().normalised(spec);
+            assert!(
+                normalised.is_ok_and(|all| all.len() == 1),
+                "{}",
+                spec.title()
+            );
+        }
+        assert_eq!(Values::read(&Draft::default()).problems, []);
+    }
+
+    #[test]
+    fn normalisation_is_idempotent() {
+        for (group, name, text) in [
+            ("ipmi", "command", "a \"b c\" \"\" --x=\"d e\""),
+            ("plugins", "pollster", "raid nagios /opt/check \"a b\""),
+            ("compute", "host_tags", "rack: r1,url:http://x"),
+            ("compute", "storage_source_address", "[fd00::1],10.0.0.1"),
+            ("compute", "ping_interval", "0.30"),
+            ("collector", "clock_tolerance", "0.0"),
+        ] {
+            let spec = find(group, name).unwrap();
+            let once = spec.read(text, Path::new("")).ok().unwrap();
+            let twice = spec.read(&once.text, Path::new("")).ok().unwrap();
+            assert_eq!(once, twice);
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Recognises foreign sections and options: those in a copied `ceilometer.conf` that this project does not use.
+//!
+//! Names must match exactly, so that a typo in one of our options is still reported.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use super::spec::{DEFAULT, group_key};
+
+/// The names of the foreign sections and options. The header of `foreign.txt` describes the format.
+const NAMES: &str = include_str!("foreign.txt");
+
+/// An unsupported option that an operator would expect to have an effect.
+pub struct Expected {
+    /// The option's section.
+    pub group: &'static str,
+    /// The option's name.
+    pub name: &'static str,
+    /// A value that ends with one of these suffixes produces no warning. Neither does an empty value.
+    pub harmless: &'static [&'static str],
+    /// The warning text, which explains what applies instead.
+    pub instead: &'static str,
+}
+
+/// Unsupported options that get a warning of their own, because ignoring them silently would be surprising.
+pub static EXPECTED: &[Expected] = &[
+    Expected {
+        group: DEFAULT,
+        name: "log_config_append",
+        harmless: &[],
+        instead: "configure logging with log_file, log_dir, use_syslog, use_journal and debug",
+    },
+    Expected {
+        group: DEFAULT,
+        name: "log_config",
+        harmless: &[],
+        instead: "configure logging with log_file, log_dir, use_syslog, use_journal and debug",
+    },
+    Expected {
+        group: DEFAULT,
+        name: "log_rotation_type",
+        harmless: &["none"],
+        instead: "use logrotate; a moved log file is reopened within a second",
+    },
+    Expected {
+        group: DEFAULT,
+        name: "rpc_backend",
+        harmless: &["rabbit", "kombu"],
+        instead: "RabbitMQ is the only supported message broker",
+    },
+    Expected {
+        group: DEFAULT,
+        name: "hypervisor_inspector",
+        harmless: &["libvirt"],
+        instead: "libvirt is the only supported inspector",
+    },
+    Expected {
+        group: "service_credentials",
+        name: "insecure",
+        harmless: &["false", "False", "0"],
+        instead: "certificates are always verified; set cafile for a private CA",
+    },
+    Expected {
+        group: "service_credentials",
+        name: "project_id",
+        harmless: &[],
+        instead: "the project is selected by project_name",
+    },
+    Expected {
+        group: "service_credentials",
+        name: "user_id",
+        harmless: &[],
+        instead: "the user is selected by username",
+    },
+    Expected {
+        group: "service_credentials",
+        name: "default_domain_name",
+        harmless: &["Default", "default"],
+        instead: "set user_domain_name and project_domain_name",
+    },
+    Expected {
+        group: "service_credentials",
+        name: "valid_interfaces",
+        harmless: &[],
+        instead: "Gnocchi's endpoint is selected by interface",
+    },
+    Expected {
+        group: "oslo_messaging_rabbit",
+        name: "rabbit_login_method",
+        harmless: &["PLAIN"],
+        instead: "only user and password authentication is supported",
+    },
+    Expected {
+        group: "oslo_messaging_rabbit",
+        name: "kombu_compression",
+        harmless: &[],
+        instead: "messages are sent uncompressed, and compressed messages cannot be read",
+    },
+];
+
+/// Other services' options by section, with their defaults where known. An empty map means that the whole section is
+/// foreign.
+static KNOWN: LazyLock<BTreeMap<&str, BTreeMap<&str, &str>>> = LazyLock::new(|| {
+    let mut known: BTreeMap<&str, BTreeMap<&str, &str>> = BTreeMap::new();
+    let mut group = "";
+    let lines = NAMES.lines().filter(|line| !line.starts_with('#'));
+    for word in lines.flat_map(str::split_whitespace) {
+        let header = word
+            .strip_prefix('[')
+            .and_then(|word| word.strip_suffix(']'));
+        if let Some(name) = header {
+            group = name;
+            known.entry(group).or_default();
+        } else {
+            let (name, default) = word.split_once('=').unwrap_or((word, ""));
+            known.entry(group).or_default().insert(name, default);
+        }
+    }
+    known
+});
+
+fn known(group: &str) -> Option<&'static BTreeMap<&'static str, &'static str>> {
+    KNOWN.get(group_key(group).as_str())
+}
+
+/// Whether a whole section belongs to another service.
+pub fn is_section(name: &str) -> bool {
+    known(name).is_some_and(BTreeMap::is_empty)
+}
+
+/// Whether an option belongs to another service.
+pub fn is_option(group: &str, name: &str) -> bool {
+    known(group).is_some_and(|options| options.is_empty() || options.contains_key(name))
+}
+
+/// Returns the default of a foreign option, if known.
+pub(crate) fn default_of(group: &str, name: &str) -> Option<&'static str> {
+    let default = known(group)?.get(name)?;
+    Some(*default).filter(|default| !default.is_empty())
+}
+
+/// Returns the warning for an unsupported option whose value an operator would expect to have an effect.
+pub(crate) fn instead_of(group: &str, name: &str, value: &str) -> Option<&'static str> {
+    let group = group_key(group);
+    let expected = EXPECTED
+        .iter()
+        .find(|expected| expected.group == group && expected.name == name)?;
+    let mut harmless = expected.harmless.iter();
+    let has_effect = !value.is_empty() && !harmless.any(|end| value.ends_with(end));
+    has_effect.then_some(expected.instead)
+}
+
+/// Returns the sections that belong entirely to other services.
+pub(crate) fn sections() -> impl Iterator<Item = &'static str> {
+    let whole = KNOWN.iter().filter(|(_, options)| options.is_empty());
+    whole.map(|(name, _)| *name)
+}
+
+/// Returns the names of the foreign options in a section that this project also uses.
+pub(crate) fn options_in(group: &str) -> impl Iterator<Item = &'static str> {
+    let options = known(group).into_iter();
+    options.flat_map(BTreeMap::keys).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::schema::lookup::find_by_any_name;
+    use crate::schema::options::OPTIONS;
+
+    #[test]
+    fn stock_ceilometer_options_are_recognised_as_foreign() {
+        for (group, name) in [
+            ("keystone_authtoken", "auth_uri"),
+            ("KEYSTONE_AUTHTOKEN", "auth_uri"),
+            ("oslo_messaging_amqp", "anything"),
+            ("dispatcher_gnocchi", "request_timeout"),
+            (DEFAULT, "glance_control_exchange"),
+            (DEFAULT, "rpc_response_timeout"),
+            (DEFAULT, "use_syslog_rfc_format"),
+            ("Collector", "requeue_sample_on_dispatcher_error"),
+            ("DATABASE", "max_retries"),
+        ] {
+            assert!(is_option(group, name), "[{group}] {name}");
+        }
+    }
+
+    #[test]
+    fn no_supported_option_is_listed_as_foreign() {
+        for (group, names) in KNOWN.iter() {
+            for name in names.keys() {
+                let supported = find_by_any_name(group, name);
+                assert!(supported.is_none(), "[{group}] {name}");
+            }
+        }
+        for spec in OPTIONS {
+            assert!(!is_section(spec.group), "[{}]", spec.group);
+        }
+    }
+
+    #[test]
+    fn options_with_warnings_are_listed_as_foreign() {
+        for expected in EXPECTED {
+            let Expected { group, name, .. } = expected;
+            assert!(is_option(group, name), "[{group}] {name}");
+        }
+    }
+}

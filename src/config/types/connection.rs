@@ -1,0 +1,626 @@
+//! Parses SQLAlchemy database URLs, including PyMySQL and mysqlclient parameters.
+//!
+//! Pure: no I/O and no clock.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use ha_model::Secret;
+use percent_encoding::percent_decode_str;
+
+use super::dns_name::is_dns_name;
+use super::value;
+
+/// Maximum number of servers in one connection URL. Clusters have three or five, and each unreachable server delays
+/// failover by five seconds.
+pub const ENDPOINTS_MAX: usize = 16;
+
+/// The default MySQL and MariaDB port.
+const MYSQL_PORT: u16 = 3306;
+
+/// The expected URL format, for error messages.
+const EXPECTED: &str = "sqlite:////path or mysql+pymysql://USER:PASSWORD@HOST/DATABASE";
+
+/// Unsupported engines that are safe to name in an error message. Any other text before `://` might be a secret.
+const FOREIGN_ENGINES: &[&str] = &[
+    "postgresql",
+    "postgres",
+    "mongodb",
+    "oracle",
+    "mssql",
+    "db2",
+    "hbase",
+    "es",
+    "log",
+    "gnocchi",
+    "influxdb",
+    "monasca",
+];
+
+/// Driver parameters that produce no warning, because they are either supported or harmless to ignore.
+const KNOWN_PARAMETERS: &[&str] = &[
+    "host",
+    "unix_socket",
+    "charset",
+    "use_unicode",
+    "collation",
+    "autocommit",
+    "connect_timeout",
+    "read_timeout",
+    "write_timeout",
+    "max_allowed_packet",
+    "local_infile",
+    "client_flag",
+    "binary_prefix",
+    "program_name",
+    "compress",
+];
+
+/// Supported TLS parameters.
+const TLS_PARAMETERS: &[&str] = &[
+    "ssl_ca",
+    "ssl_cert",
+    "ssl_key",
+    "ssl_mode",
+    "ssl_disabled",
+    "ssl_check_hostname",
+    "ssl_verify_identity",
+    "ssl_verify_cert",
+];
+
+/// Login and address parameters that must be given before the `?`, not in the query string.
+const BEFORE_QUERY: &[&str] = &[
+    "user", "username", "password", "passwd", "port", "database", "db",
+];
+
+/// A parsed database URL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Connection {
+    /// The path of an SQLite database file.
+    Sqlite(PathBuf),
+    /// A MySQL or MariaDB database.
+    Mysql(MysqlConnection),
+}
+
+/// Connection parameters for a MySQL or MariaDB database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MysqlConnection {
+    /// The user name.
+    pub user: String,
+    /// The password, if any.
+    pub password: Option<Secret>,
+    /// The server addresses, in the order they are tried. Never empty.
+    pub endpoints: Vec<Endpoint>,
+    /// The database's name.
+    pub database: String,
+    /// Whether and how TLS is used over TCP.
+    pub tls: Tls,
+}
+
+/// The address of a database server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Endpoint {
+    /// A host name or unbracketed IP address, and a port.
+    Tcp(String, u16),
+    /// The path of a Unix socket.
+    Unix(PathBuf),
+}
+
+/// TLS settings for a database connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tls {
+    /// Whether TLS is required and how the server is verified.
+    pub mode: TlsMode,
+    /// A file of CA certificates to trust in addition to the system's.
+    pub ca: Option<PathBuf>,
+    /// The paths of the client certificate and its key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// Whether TLS is required and how the server is verified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TlsMode {
+    /// No TLS.
+    Off,
+    /// Use TLS if the server supports it, without verifying the certificate.
+    Preferred,
+    /// Require TLS, without verifying the certificate.
+    Required,
+    /// Require a server certificate signed by a trusted CA.
+    VerifyCa,
+    /// Like `VerifyCa`, and the certificate must also match the host name.
+    VerifyIdentity,
+}
+
+/// An invalid database URL; the message describes the expected format. The URL may contain a password, so the message
+/// quotes only parameter and engine names from it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ConnectionError(String);
+
+impl Connection {
+    /// Parses a database URL.
+    ///
+    /// A password may contain `@` or `?`. If it contains both, they must be encoded as `%40` and `%3F`.
+    pub fn parse(url: &str) -> Result<Connection, ConnectionError> {
+        let (scheme, rest) = url.split_once("://").ok_or_else(|| invalid(EXPECTED))?;
+        let scheme = scheme.to_ascii_lowercase();
+        match scheme.split('+').next().unwrap_or_default() {
+            "sqlite" => sqlite(rest).map(Connection::Sqlite),
+            "mysql" | "mariadb" => mysql(rest).map(Connection::Mysql),
+            engine if FOREIGN_ENGINES.contains(&engine) => Err(invalid(format!(
+                "{EXPECTED}: {engine} is not supported, only mysql and sqlite"
+            ))),
+            _ => Err(invalid(EXPECTED)),
+        }
+    }
+
+    /// Returns warnings for URL parameters that are ignored although an operator would expect them to have an effect.
+    pub(crate) fn without_effect(url: &str) -> Vec<&'static str> {
+        let rest = url.split_once("://").map_or("", |(_, rest)| rest);
+        // The login is split off first, because a password may contain `?`.
+        let (_, _, location) = split_login(rest);
+        let query = location.split_once('?').map_or("", |(_, query)| query);
+        let mut found = Vec::new();
+        for name in query.split('&').filter_map(|pair| pair.split('=').next()) {
+            let warning = if name.starts_with("read_default_") {
+                "read_default_file and read_default_group are ignored; put the host, user and TLS \
+                 settings (ssl_ca) in the URL"
+            } else if name.is_empty() || name.starts_with("ssl") || KNOWN_PARAMETERS.contains(&name)
+            {
+                continue;
+            } else {
+                "an unsupported URL parameter is ignored"
+            };
+            if !found.contains(&warning) {
+                found.push(warning);
+            }
+        }
+        found
+    }
+
+    /// Resolves a relative SQLite path against `base`. The rest of the URL is unchanged.
+    pub(crate) fn based(url: &str, base: &Path) -> Result<String, ConnectionError> {
+        let Connection::Sqlite(file) = Connection::parse(url)? else {
+            return Ok(url.to_owned());
+        };
+        let query = url
+            .split_once('?')
+            .map_or(String::new(), |(_, query)| format!("?{query}"));
+        let file = base.join(file);
+        Ok(format!("sqlite:///{}{query}", file.to_string_lossy()))
+    }
+}
+
+impl fmt::Display for Connection {
+    /// Formats the URL for display, without the password and the query string.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Connection::Sqlite(file) => write!(f, "sqlite:///{}", file.display()),
+            Connection::Mysql(mysql) => {
+                let endpoints: Vec<_> = mysql.endpoints.iter().map(Endpoint::to_string).collect();
+                write!(
+                    f,
+                    "mysql://{}@{}/{}",
+                    mysql.user,
+                    endpoints.join(","),
+                    mysql.database
+                )
+            }
+        }
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Endpoint::Tcp(host, port) => f.write_str(&joined(host, *port)),
+            Endpoint::Unix(path) => write!(f, "{}", path.display()),
+        }
+    }
+}
+
+fn invalid(expected: impl Into<String>) -> ConnectionError {
+    ConnectionError(expected.into())
+}
+
+fn sqlite(rest: &str) -> Result<PathBuf, ConnectionError> {
+    let file = rest.split('?').next().unwrap_or(rest);
+    match file.strip_prefix('/') {
+        Some(":memory:") => Err(invalid(
+            "sqlite:////path: an in-memory database would be lost when the process exits",
+        )),
+        Some(path) if !path.is_empty() => Ok(PathBuf::from(path)),
+        _ => Err(invalid(
+            "sqlite:////absolute/path or sqlite:///relative/path",
+        )),
+    }
+}
+
+fn mysql(rest: &str) -> Result<MysqlConnection, ConnectionError> {
+    let (user, password, rest) = split_login(rest);
+    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (hosts, database) = place.split_once('/').unwrap_or((place, ""));
+    let options = options(query)?;
+    if user.is_empty() {
+        let expected = "a user before @: mysql+pymysql://USER:PASSWORD@HOST/DATABASE";
+        return Err(invalid(expected));
+    }
+    if database.is_empty() || database.contains('/') {
+        return Err(invalid(
+            "a database name after the host: mysql+pymysql://USER:PASSWORD@HOST/DATABASE",
+        ));
+    }
+    let endpoints = match file(&options, "unix_socket")? {
+        Some(path) => vec![Endpoint::Unix(path)],
+        None => endpoints(hosts, &options)?,
+    };
+    Ok(MysqlConnection {
+        user: decoded(user, false, "the user")?,
+        password: password
+            .map(|password| decoded(password, false, "the password"))
+            .transpose()?
+            .map(Secret::new),
+        endpoints,
+        database: database.to_owned(),
+        tls: tls(&options)?,
+    })
+}
+
+/// Splits off the user and password, and returns them with the text after `@`. Without credentials, returns an empty
+/// user and the whole input.
+fn split_login(rest: &str) -> (&str, Option<&str>, &str) {
+    let no_login = ("", None, rest);
+    let Some(at) = rest.find([':', '/', '@', '?', '[']) else {
+        return no_login;
+    };
+    let (user, after) = rest.split_at(at);
+    if let Some(place) = after.strip_prefix('@') {
+        return (user, None, place);
+    }
+    let Some(after) = after.strip_prefix(':') else {
+        return no_login;
+    };
+    // The password ends at the last `@` before the query. If there is none, the `?` belongs to the password.
+    let before_query = after.split('?').next().unwrap_or(after);
+    let end = before_query.rfind('@').or_else(|| after.rfind('@'));
+    if let Some(end) = end
+        && let Some(password) = after.get(..end)
+        && let Some(place) = after.get(end + 1..)
+    {
+        return (user, Some(password), place);
+    }
+    no_login
+}
+
+/// Parses comma-separated hosts (MariaDB connector syntax) and repeated `host` parameters (SQLAlchemy syntax).
+fn endpoints(hosts: &str, options: &[(&str, String)]) -> Result<Vec<Endpoint>, ConnectionError> {
+    let named = options.iter().filter(|(name, _)| *name == "host");
+    let mut endpoints = std::iter::once(hosts)
+        .chain(named.map(|(_, hosts)| hosts.as_str()))
+        .flat_map(|hosts| hosts.split(','))
+        .filter(|host| !host.is_empty())
+        .map(tcp)
+        .collect::<Result<Vec<_>, _>>()?;
+    if endpoints.is_empty() {
+        endpoints.push(Endpoint::Tcp("localhost".to_owned(), MYSQL_PORT));
+    }
+    if endpoints.len() > ENDPOINTS_MAX {
+        return Err(invalid(format!("at most {ENDPOINTS_MAX} hosts")));
+    }
+    Ok(endpoints)
+}
+
+fn tcp(text: &str) -> Result<Endpoint, ConnectionError> {
+    server(text, MYSQL_PORT)
+        .map(|(host, port)| Endpoint::Tcp(host, port))
+        .ok_or_else(|| {
+            invalid("hosts as host, host:port or [IPv6 address]:port, separated by commas")
+        })
+}
+
+/// Parses a host name or IP address with an optional port. An IPv6 address needs brackets only if a port follows.
+pub(crate) fn server(text: &str, default_port: u16) -> Option<(String, u16)> {
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
+            (host, port.parse().ok()?)
+        }
+        _ => (text, default_port),
+    };
+    if port == 0 {
+        return None;
+    }
+    Some((host_in(host)?, port))
+}
+
+/// Parses a host name or IP address. Addresses are returned in canonical form, without brackets.
+pub fn host_in(text: &str) -> Option<String> {
+    let host = value::without_brackets(text);
+    match host.parse::<IpAddr>() {
+        Ok(address) => Some(address.to_string()),
+        Err(_) => is_dns_name(host).then(|| host.to_owned()),
+    }
+}
+
+/// Formats a host and port in the form that [`server`] parses.
+pub(crate) fn joined(host: &str, port: u16) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
+/// Parses the query string. Unknown driver parameters are ignored, but an unknown TLS parameter is an error, because
+/// ignoring it could weaken the requested security.
+fn options(query: &str) -> Result<Vec<(&str, String)>, ConnectionError> {
+    let mut options = Vec::new();
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        if BEFORE_QUERY.contains(&name) {
+            return Err(invalid(
+                "user, password, port and database before the ?: \
+                 mysql+pymysql://USER:PASSWORD@HOST:PORT/DATABASE",
+            ));
+        }
+        if name.starts_with("ssl") && !TLS_PARAMETERS.contains(&name) {
+            let known = value::one_of(TLS_PARAMETERS);
+            return Err(invalid(format!("a supported TLS parameter: {known}")));
+        }
+        options.push((name, decoded(value, true, "the query string")?));
+    }
+    Ok(options)
+}
+
+/// Returns the last value of a query parameter.
+fn option<'a>(options: &'a [(&str, String)], name: &str) -> Option<&'a str> {
+    let mut values = options.iter().rev().filter(|(other, _)| *other == name);
+    values.next().map(|(_, value)| value.as_str())
+}
+
+fn file(options: &[(&str, String)], name: &str) -> Result<Option<PathBuf>, ConnectionError> {
+    match option(options, name) {
+        None => Ok(None),
+        Some(path) if path.starts_with('/') => Ok(Some(PathBuf::from(path))),
+        Some(_) => Err(invalid(format!("an absolute path for {name}"))),
+    }
+}
+
+fn parse_bool(options: &[(&str, String)], name: &str) -> Result<Option<bool>, ConnectionError> {
+    let parsed = option(options, name).map(|word| {
+        value::parse_bool(word).ok_or_else(|| invalid(format!("true or false for {name}")))
+    });
+    parsed.transpose()
+}
+
+fn tls(options: &[(&str, String)]) -> Result<Tls, ConnectionError> {
+    let ca = file(options, "ssl_ca")?;
+    let identity = match (file(options, "ssl_cert")?, file(options, "ssl_key")?) {
+        (Some(cert), Some(key)) => Some((cert, key)),
+        (None, None) => None,
+        _ => return Err(invalid("ssl_cert and ssl_key together")),
+    };
+    let mode = tls_mode(options, ca.is_some(), identity.is_some())?;
+    Ok(Tls { mode, ca, identity })
+}
+
+/// Derives the TLS mode. Setting a CA implies full verification, which other parameters can relax.
+fn tls_mode(
+    options: &[(&str, String)],
+    has_ca: bool,
+    has_cert: bool,
+) -> Result<TlsMode, ConnectionError> {
+    let is_off = parse_bool(options, "ssl_disabled")?;
+    if is_off == Some(true) {
+        return Ok(TlsMode::Off);
+    }
+    if let Some(word) = option(options, "ssl_mode") {
+        return parse_ssl_mode(word);
+    }
+    let checks_cert = parse_bool(options, "ssl_verify_cert")?;
+    let checks_host =
+        parse_bool(options, "ssl_check_hostname")?.or(parse_bool(options, "ssl_verify_identity")?);
+    if checks_cert == Some(false) {
+        return Ok(TlsMode::Required);
+    }
+    let verifies = has_ca || checks_cert == Some(true) || checks_host == Some(true);
+    let mode = if verifies && checks_host == Some(false) {
+        TlsMode::VerifyCa
+    } else if verifies {
+        TlsMode::VerifyIdentity
+    } else if has_cert || is_off == Some(false) {
+        TlsMode::Required
+    } else {
+        TlsMode::Preferred
+    };
+    Ok(mode)
+}
+
+fn parse_ssl_mode(word: &str) -> Result<TlsMode, ConnectionError> {
+    match word.to_ascii_uppercase().as_str() {
+        "DISABLED" => Ok(TlsMode::Off),
+        "PREFERRED" => Ok(TlsMode::Preferred),
+        "REQUIRED" => Ok(TlsMode::Required),
+        "VERIFY_CA" => Ok(TlsMode::VerifyCa),
+        "VERIFY_IDENTITY" => Ok(TlsMode::VerifyIdentity),
+        _ => Err(invalid(
+            "ssl_mode to be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY",
+        )),
+    }
+}
+
+/// Percent-decodes `text`. With `has_plus`, as in query strings, `+` decodes to a space.
+pub(super) fn decoded(text: &str, has_plus: bool, what: &str) -> Result<String, ConnectionError> {
+    let text = if has_plus {
+        text.replace('+', " ")
+    } else {
+        text.to_owned()
+    };
+    let decoded = percent_decode_str(&text).decode_utf8();
+    let decoded = decoded.map_err(|_| invalid(format!("valid percent-encoded UTF-8 in {what}")))?;
+    Ok(decoded.into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn mysql(url: &str) -> MysqlConnection {
+        match Connection::parse(url) {
+            Ok(Connection::Mysql(mysql)) => mysql,
+            other => panic!("{url}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn parses_sqlite_urls() {
+        for (url, file) in [
+            ("sqlite:////var/lib/ha.sqlite", "/var/lib/ha.sqlite"),
+            ("sqlite:///ha.sqlite", "ha.sqlite"),
+            ("sqlite+pysqlite:////x/y?timeout=20", "/x/y"),
+        ] {
+            let expected = Connection::Sqlite(PathBuf::from(file));
+            assert_eq!(Connection::parse(url), Ok(expected), "{url}");
+        }
+    }
+
+    #[test]
+    fn parses_mysql_credentials_and_endpoints() {
+        for (url, shown, password) in [
+            (
+                "mysql+pymysql://c:s3cret@10.0.0.1/ceilometer?charset=utf8",
+                "mysql://c@10.0.0.1:3306/ceilometer",
+                Some("s3cret"),
+            ),
+            (
+                "mysql://c@db.example/x",
+                "mysql://c@db.example:3306/x",
+                None,
+            ),
+            (
+                "mariadb+mysqldb://c:a%40b%2Fc%3Ad+%zz@[fd00::1]:3307,db2/x",
+                "mysql://c@[fd00::1]:3307,db2:3306/x",
+                Some("a@b/c:d+%zz"),
+            ),
+            ("mysql://c:a@b@h/x", "mysql://c@h:3306/x", Some("a@b")),
+            ("mysql://c:a/b:c@h/x", "mysql://c@h:3306/x", Some("a/b:c")),
+            ("mysql://c:a?b@h/x", "mysql://c@h:3306/x", Some("a?b")),
+            ("mysql://c:@h/x", "mysql://c@h:3306/x", Some("")),
+            ("mysql://c:p@/x", "mysql://c@localhost:3306/x", Some("p")),
+            (
+                "mysql://c:p@/x?host=a:1&host=[::1]:2",
+                "mysql://c@a:1,[::1]:2/x",
+                Some("p"),
+            ),
+            (
+                "mysql://c@localhost/x?unix_socket=/run/my%20sql.sock&charset=utf8mb4",
+                "mysql://c@/run/my sql.sock/x",
+                None,
+            ),
+        ] {
+            let found = mysql(url);
+            let exposed = found.password.as_ref().map(Secret::expose);
+            assert_eq!(exposed, password, "{url}");
+            assert_eq!(Connection::Mysql(found).to_string(), shown, "{url}");
+        }
+    }
+
+    #[test]
+    fn tls_mode_is_derived_from_url_parameters() {
+        for (options, expected) in [
+            ("", TlsMode::Preferred),
+            ("connect_timeout=3&whatever=x", TlsMode::Preferred),
+            ("ssl_ca=/ca", TlsMode::VerifyIdentity),
+            ("ssl_ca=/ca&ssl_check_hostname=false", TlsMode::VerifyCa),
+            ("ssl_ca=/ca&ssl_verify_cert=false", TlsMode::Required),
+            ("ssl_verify_cert=true", TlsMode::VerifyIdentity),
+            ("ssl_verify_cert=1&ssl_verify_identity=0", TlsMode::VerifyCa),
+            ("ssl_verify_identity=true", TlsMode::VerifyIdentity),
+            ("ssl_check_hostname=false", TlsMode::Preferred),
+            ("ssl_cert=/c&ssl_key=/k", TlsMode::Required),
+            ("ssl_disabled=false", TlsMode::Required),
+            ("ssl_ca=/ca&ssl_disabled=True", TlsMode::Off),
+            ("ssl_ca=/ca&ssl_mode=verify_ca", TlsMode::VerifyCa),
+            ("ssl_mode=REQUIRED", TlsMode::Required),
+        ] {
+            let tls = mysql(&format!("mysql://c@h/x?{options}")).tls;
+            assert_eq!(tls.mode, expected, "{options}");
+        }
+    }
+
+    #[test]
+    fn errors_give_the_expected_format_without_quoting_the_url() {
+        for (url, word) in [
+            ("", "sqlite:////path or mysql"),
+            ("/var/lib/s3cret.sqlite", "sqlite:////path or mysql"),
+            ("s3cret://h", "sqlite:////path or mysql"),
+            ("sqlite://", "sqlite:////absolute"),
+            ("sqlite:///", "sqlite:////absolute"),
+            ("sqlite://s3cret", "sqlite:////absolute"),
+            ("sqlite:///:memory:", "memory"),
+            (
+                "postgresql+psycopg2://c:s3cret@h/x",
+                "postgresql is not supported",
+            ),
+            ("mysql://h/s3cret", "a user before @"),
+            ("mysql://:s3cret@h/x", "a user before @"),
+            ("mysql://c:s3cret@h", "a database name"),
+            ("mysql://c:s3cret@h/", "a database name"),
+            ("mysql://c:s3cret@h/x/y", "a database name"),
+            ("mysql://c:s3cret@h:port/x", "host:port"),
+            ("mysql://c:s3cret@h:0/x", "host:port"),
+            ("mysql://c:s3cret@[h]/x", "host:port"),
+            ("mysql://c:s3cret@[::1/x", "host:port"),
+            ("mysql://c:s3cret@a b/x", "host:port"),
+            (
+                "mysql://c:s3cret%ff@h/x",
+                "percent-encoded UTF-8 in the password",
+            ),
+            (
+                "mysql://c:s3cret@h/x?unix_socket=s",
+                "absolute path for unix_socket",
+            ),
+            ("mysql://c:s3cret@h/x?port=3307", "database before the ?"),
+            ("mysql://c:s3cret@h/x?ssl_cert=/c", "ssl_cert and ssl_key"),
+            ("mysql://c:s3cret@h/x?ssl_capath=/c", "parameter: ssl_ca"),
+            ("mysql://c:s3cret@h/x?ssl_disabled=s3cret", "true or false"),
+            ("mysql://c:s3cret@h/x?ssl_mode=s3cret", "VERIFY_IDENTITY"),
+        ] {
+            let error = Connection::parse(url).unwrap_err();
+            let text = format!("{error} {error:?}");
+            assert!(text.contains(word), "{url}: {text}");
+            assert!(!text.contains("s3cret"), "{url}: {text}");
+        }
+        let hosts = vec!["h"; ENDPOINTS_MAX].join(",");
+        assert_eq!(
+            mysql(&format!("mysql://c@{hosts}/x")).endpoints.len(),
+            ENDPOINTS_MAX
+        );
+        assert!(Connection::parse(&format!("mysql://c@{hosts},h/x")).is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn any_encoded_password_is_decoded_and_never_displayed(
+            password in "[^\\p{C}]{0,12}",
+        ) {
+            let coded: String = password.bytes().map(|byte| format!("%{byte:02X}")).collect();
+            let found = mysql(&format!("mysql://c:{coded}@h/x"));
+            prop_assert_eq!(found.password.as_ref().unwrap().expose(), &password);
+            let long = password.chars().count() > 4;
+            let shown = format!("{found:?} {}", Connection::Mysql(found.clone()));
+            prop_assert!(!long || !shown.contains(&password));
+        }
+
+        #[test]
+        fn arbitrary_urls_never_panic_or_appear_in_errors(text in "\\PC{0,40}", begin in 0..3usize) {
+            let begin = ["", "mysql://", "mysql://c:"][begin];
+            if let Err(error) = Connection::parse(&format!("{begin}{text}")) {
+                prop_assert!(text.len() < 8 || !error.to_string().contains(&text));
+            }
+        }
+    }
+}

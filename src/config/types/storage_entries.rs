@@ -1,0 +1,309 @@
+//! Parses `storage_server_address` and `storage_paths` into the names under which their probes are reported.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! Ceph's `mon_host` value itself contains commas, so `ceph://` applies to all following addresses up to the next
+//! scheme. The `mon_host` syntax is the one that Ceph's `parse_ip_port_vec` and `entity_addrvec_t::parse` accept.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::{Component, Path};
+
+use ha_model::storage_probe::{CEPH_V1_PORT, CEPH_V2_PORT, ProbeKind, is_ping};
+
+use super::connection::{host_in, joined, server};
+use super::value::items;
+use crate::schema::spec::{InvalidValue, invalid, invalid_part};
+
+/// The supported schemes and their default ports. `tcp://` has no default, which is expressed as the invalid port 0.
+const SCHEMES: [(ProbeKind, u16); 4] = [
+    (ProbeKind::Tcp, 0),
+    (ProbeKind::Ceph, CEPH_V2_PORT),
+    (ProbeKind::Nfs, 2049),
+    (ProbeKind::Iscsi, 3260),
+];
+
+/// Maximum length of a `storage_paths` entry. The path and the host name together must fit in a resource ID of 255
+/// characters.
+const PATH_BYTES_MAX: usize = 160;
+
+/// Normalises `storage_server_address`. Pinged gateways are listed first, because a plain address after `ceph://` would
+/// be read as a Ceph monitor when the result is parsed again.
+pub(crate) fn servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
+    let mut names = Vec::new();
+    let mut in_mon_host = false;
+    for item in split(text, |c| c == ',') {
+        let has_scheme = item.contains("://");
+        let continues_mon_host = in_mon_host && !has_scheme;
+        if continues_mon_host || is_ceph(item) {
+            in_mon_host = true;
+            names.extend(monitors(item)?);
+        } else if has_scheme {
+            in_mon_host = false;
+            names.push(service(item)?);
+        } else {
+            names.push(gateway(item)?);
+        }
+    }
+    names.sort_by_key(|name| !is_ping(name));
+    Ok(names.join(", "))
+}
+
+/// Returns the probe names of the servers of one kind, given as a `HOST[:PORT]` or as a `mon_host` value. An invalid
+/// text has none.
+pub fn services_of(kind: ProbeKind, text: &str) -> Vec<String> {
+    let names = servers(&format!("{}{text}", kind.prefix()), Path::new("")).unwrap_or_default();
+    let names = items(&names).filter(|name| ProbeKind::of(name) == kind);
+    names.map(str::to_owned).collect()
+}
+
+/// Normalises `storage_paths`.
+pub(crate) fn paths(text: &str, _: &Path) -> Result<String, InvalidValue> {
+    let mut paths: Vec<&str> = Vec::new();
+    for item in items(text) {
+        let path = Path::new(item);
+        let is_plain = !item.ends_with('/')
+            && !item.contains(char::is_control)
+            && !path.components().any(|part| part == Component::ParentDir);
+        let lacks_comma = item.contains(" /");
+        if !path.is_absolute() || !is_plain || lacks_comma {
+            let expected = "absolute paths of files or block devices, separated by commas";
+            return Err(invalid_part(item, expected));
+        }
+        if item.len() > PATH_BYTES_MAX {
+            let expected = format!("a path of at most {PATH_BYTES_MAX} bytes; use a symbolic link");
+            return Err(invalid_part(item, expected));
+        }
+        if !paths.iter().any(|other| Path::new(other) == path) {
+            paths.push(item);
+        }
+    }
+    Ok(paths.join(", "))
+}
+
+/// Whether an address identifies a single host: it is neither unspecified nor multicast.
+pub(crate) fn is_one_host(address: &IpAddr) -> bool {
+    !address.is_unspecified() && !address.is_multicast()
+}
+
+fn is_usable(host: &str) -> bool {
+    host.parse().map_or(true, |address| is_one_host(&address))
+}
+
+/// Splits at separators outside brackets, trims each part and drops empty ones.
+fn split(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = &str> {
+    let mut depth = 0_usize;
+    let parts = text.split(move |c| {
+        match c {
+            '[' => depth += 1,
+            ']' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        depth == 0 && is_separator(c)
+    });
+    parts.map(str::trim).filter(|part| !part.is_empty())
+}
+
+fn without_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    let (start, rest) = text.split_at_checked(prefix.len())?;
+    start.eq_ignore_ascii_case(prefix).then_some(rest)
+}
+
+/// Names the cause if an IPv6 address has a zone, as in `fe80::1%eth0`.
+fn refuse_zone(item: &str) -> Result<(), InvalidValue> {
+    let Some((before_zone, _)) = item.split_once('%') else {
+        return Ok(());
+    };
+    // The address may follow a scheme or an opening bracket.
+    let address = before_zone.rsplit(['[', '/']).next().unwrap_or_default();
+    if address.parse::<Ipv6Addr>().is_ok() {
+        return Err(invalid_part(
+            item,
+            "an address without a zone; for a link-local gateway, name its interface in storage_interface",
+        ));
+    }
+    Ok(())
+}
+
+fn gateway(item: &str) -> Result<String, InvalidValue> {
+    refuse_zone(item)?;
+    let expected = "IPv4 or IPv6 addresses, host names or services such as tcp://HOST:PORT, separated by commas";
+    let host = host_in(item).filter(|host| is_usable(host));
+    host.ok_or_else(|| invalid_part(item, expected))
+}
+
+fn service(item: &str) -> Result<String, InvalidValue> {
+    let found = SCHEMES
+        .into_iter()
+        .find_map(|(kind, port)| Some((kind, port, without_prefix(item, kind.prefix())?)));
+    // Strip any credentials, so that the error message cannot reveal a password.
+    let shown = item.rsplit_once('@').map_or(item, |(_, rest)| rest);
+    refuse_zone(shown)?;
+    let Some((kind, port, rest)) = found else {
+        let expected = "one of the schemes tcp://, ceph://, nfs:// and iscsi://";
+        return Err(invalid_part(shown, expected));
+    };
+    name(kind, rest.trim_end_matches('/'), port).ok_or_else(|| {
+        let port = if port == 0 { ":PORT" } else { "[:PORT]" };
+        let expected = format!(
+            "{}HOST{port} without a user or path, IPv6 in brackets, and commas between entries",
+            kind.prefix()
+        );
+        invalid_part(shown, expected)
+    })
+}
+
+fn name(kind: ProbeKind, address: &str, default_port: u16) -> Option<String> {
+    let (host, port) = server(address, default_port).filter(|(host, _)| is_usable(host))?;
+    Some(format!("{}{}", kind.prefix(), joined(&host, port)))
+}
+
+/// Whether an item starts a Ceph `mon_host` list. Addresses with a `v1:` or `v2:` prefix are recognised without the
+/// `ceph://` scheme.
+fn is_ceph(item: &str) -> bool {
+    let mut starts = [ProbeKind::Ceph.prefix(), "[v2:", "[v1:", "v2:", "v1:"].into_iter();
+    starts.any(|start| without_prefix(item, start).is_some())
+}
+
+/// Returns the probe name of each monitor in a part of a `mon_host` value.
+fn monitors(item: &str) -> Result<Vec<String>, InvalidValue> {
+    let expected = "Ceph monitors as in mon_host, such as ceph://10.0.0.1 or \
+        ceph://[v2:10.0.0.1:3300,v1:10.0.0.1:6789]";
+    let words = split(item, |c| c == ';' || c.is_whitespace())
+        .map(|word| without_prefix(word, ProbeKind::Ceph.prefix()).unwrap_or(word))
+        .map(|word| word.trim_matches(['"', '\'']))
+        .filter(|word| !word.is_empty());
+    let names: Vec<String> = words
+        .map(|word| monitor(word).ok_or_else(|| invalid_part(word, expected)))
+        .collect::<Result<_, _>>()?;
+    if names.is_empty() {
+        Err(invalid(expected))
+    } else {
+        Ok(names)
+    }
+}
+
+/// Parses a monitor given as one address or as a bracketed address vector. The msgr2 address is preferred.
+fn monitor(word: &str) -> Option<String> {
+    if let Some(name) = monitor_address(word) {
+        return Some(name);
+    }
+    let vector = word.strip_prefix('[')?.strip_suffix(']')?;
+    let mut addresses: Vec<&str> = split(vector, |c| c == ',').collect();
+    // `false` sorts first, so a msgr2 address comes first. The others must be valid too.
+    addresses.sort_by_key(|address| without_prefix(address, "v2:").is_none());
+    let names: Option<Vec<String>> = addresses.into_iter().map(monitor_address).collect();
+    names?.into_iter().next()
+}
+
+/// Parses one monitor address of the form `[TYPE:]HOST[:PORT][/NONCE]`.
+fn monitor_address(text: &str) -> Option<String> {
+    let types = [
+        ("v1:", CEPH_V1_PORT),
+        ("v2:", CEPH_V2_PORT),
+        ("any:", CEPH_V2_PORT),
+    ];
+    let typed = types
+        .into_iter()
+        .find_map(|(prefix, port)| Some((without_prefix(text, prefix)?, port)));
+    let (text, port) = typed.unwrap_or((text, CEPH_V2_PORT));
+    let (address, nonce) = text.split_once('/').unwrap_or((text, ""));
+    let name = name(ProbeKind::Ceph, address, port)?;
+    nonce.chars().all(|c| c.is_ascii_digit()).then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> Result<String, String> {
+        servers(text, Path::new("")).map_err(|invalid| invalid.found.unwrap_or_default())
+    }
+
+    #[test]
+    fn a_zone_is_named_as_the_cause_of_a_refusal() {
+        for text in ["fe80::1%st0", "[fe80::1%2]", "nfs://[fe80::1%st0]:2049"] {
+            let refusal = servers(text, Path::new("")).unwrap_err().expected;
+            assert!(refusal.contains("without a zone"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn service_urls_are_normalised() {
+        for (text, expected) in [
+            ("NFS://Filer/", "nfs://Filer:2049"),
+            ("iscsi://fd00::0:1", "iscsi://[fd00::1]:3260"),
+            ("tcp://[FD00::1]:24007", "tcp://[fd00::1]:24007"),
+            ("nfs://10.0.0.1:20490, gw", "gw, nfs://10.0.0.1:20490"),
+            (
+                "gw, ceph://a, b, nfs://c, d",
+                "gw, d, ceph://a:3300, ceph://b:3300, nfs://c:2049",
+            ),
+        ] {
+            assert_eq!(parsed(text).as_deref(), Ok(expected), "{text}");
+            assert_eq!(parsed(expected).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn ceph_mon_host_values_are_accepted_verbatim() {
+        let both = "ceph://10.0.0.1:3300, ceph://10.0.0.2:3300";
+        for text in [
+            "ceph://[v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0] [v2:10.0.0.2:3300/0,v1:10.0.0.2:6789/0]",
+            "ceph://[v1:10.0.0.1:6789,v2:10.0.0.1:3300],[v2:10.0.0.2:3300, v1:10.0.0.2:6789]",
+            "[v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0]\n[v2:10.0.0.2:3300/0]",
+            "ceph://10.0.0.1,10.0.0.2",
+            "ceph:// 10.0.0.1 10.0.0.2",
+            "ceph://10.0.0.1; 10.0.0.2;",
+            "ceph://\"10.0.0.1, 10.0.0.2\"",
+            "ceph://10.0.0.1 ceph://any:10.0.0.2",
+            "v2:10.0.0.1:3300/0,v2:10.0.0.2",
+        ] {
+            assert_eq!(parsed(text).as_deref(), Ok(both), "{text}");
+        }
+        for (text, expected) in [
+            (
+                "ceph://[v2:[fd00::1]:3300/0,v1:[fd00::1]:6789/0] [fd00::2] [fd00::3]:6789,fd00::4",
+                "ceph://[fd00::1]:3300, ceph://[fd00::2]:3300, ceph://[fd00::3]:6789, ceph://[fd00::4]:3300",
+            ),
+            (
+                "ceph://v1:10.0.0.1 mon-b.example:6789",
+                "ceph://10.0.0.1:6789, ceph://mon-b.example:6789",
+            ),
+        ] {
+            assert_eq!(parsed(text).as_deref(), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_quote_the_invalid_entry_without_its_password() {
+        for (text, found) in [
+            ("gw, tcp://10.0.0.1", "tcp://10.0.0.1"),
+            ("http://10.0.0.1", "http://10.0.0.1"),
+            ("nfs://filer:/export", "nfs://filer:/export"),
+            ("nfs://0.0.0.0", "nfs://0.0.0.0"),
+            ("nfs://a nfs://b", "nfs://a nfs://b"),
+            ("iscsi://user%secret@target", "target"),
+            ("ceph://10.0.0.1 10.0.0.300", "10.0.0.300"),
+            ("ceph://10.0.0.1/24x", "10.0.0.1/24x"),
+            ("ceph://[v2:10.0.0.1:3300", "[v2:10.0.0.1:3300"),
+            ("ceph://[v2:10.0.0.1,v1:]", "[v2:10.0.0.1,v1:]"),
+            ("ceph://", ""),
+        ] {
+            assert_eq!(parsed(text), Err(found.to_owned()), "{text}");
+        }
+    }
+
+    #[test]
+    fn storage_paths_must_be_absolute_and_are_deduplicated() {
+        let parsed = |text: &str| paths(text, Path::new("/etc")).ok();
+        assert_eq!(
+            parsed("/mnt/a b,\n/dev/mapper/x, /mnt//a b").as_deref(),
+            Some("/mnt/a b, /dev/mapper/x")
+        );
+        let long = format!("/{}", "x".repeat(PATH_BYTES_MAX));
+        assert!(parsed(&long[..PATH_BYTES_MAX]).is_some());
+        for text in ["probe", "/mnt/", "/mnt/../x", "/a /b", "/a\n/b", &long] {
+            assert_eq!(parsed(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! Reports syntax errors and unknown, deprecated, repeated or unused names in configuration sources.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::names::{self, Hints, MISSPELT_DEFAULT, is_own_section, real_section, shorten};
+use super::problem::{Problem, Severity};
+use crate::input::ini::{Document, Entry, Fault, FaultKind};
+use crate::input::layers::{NARROWER, PARAMETERS};
+use crate::input::origin::Origin;
+use crate::input::secret_text::SecretText;
+use crate::input::sources::{Assignment, IniFile};
+use crate::schema::foreign;
+use crate::schema::lookup::find_by_any_name;
+use crate::schema::options::{OPTIONS, Settings};
+use crate::schema::spec::{DEFAULT, Form, OptionSpec, group_key};
+
+/// Collects the problems of all sources.
+#[derive(Default)]
+pub(crate) struct Linter {
+    strict: bool,
+    hints: Hints,
+    problems: Vec<Problem>,
+    /// The titles of the foreign sections that are ignored as a whole.
+    ignored_sections: BTreeSet<String>,
+    /// The titles of the foreign options that are ignored in other sections.
+    ignored_options: BTreeSet<String>,
+}
+
+impl Linter {
+    /// Creates a linter. With `strict`, unknown names are errors instead of warnings.
+    pub(crate) fn new(strict: bool) -> Self {
+        Linter {
+            strict,
+            ..Linter::default()
+        }
+    }
+
+    pub(crate) fn file(&mut self, source: &IniFile) {
+        let file = &*source.path.to_string_lossy();
+        self.check_faults(file, &source.document);
+        self.check_sections(file, &source.document);
+        let (assignments, others) = source.entries();
+        for entry in others {
+            self.unknown(file, real_section(&entry.section), entry);
+        }
+        self.check_values(file, &assignments);
+        for line in assignments.iter().filter(|line| line.is_deprecated) {
+            let mut message = format!("deprecated, use {}", line.spec.title());
+            if line.is_shadowed {
+                message.push_str(", which is also set and takes precedence");
+            }
+            let title = format!("[{}] {}", line.entry.section, line.entry.key);
+            self.report(Severity::Warning, message, file, line.entry.line, title);
+        }
+    }
+
+    pub(crate) fn credentials(&mut self, credentials: &[SecretText]) {
+        for file in credentials {
+            let name = file.name();
+            match (names::option_of_credential(&name), file.text()) {
+                (Some(_), Ok(_)) => {}
+                (Some(spec), Err(message)) => {
+                    let problem = Problem::new(Severity::Error, message);
+                    let problem = problem.set_at(Some(&Origin::Credential(name)), spec.title());
+                    self.problems.push(problem);
+                }
+                (None, _) => {
+                    let hint = self.hints.credential(&name);
+                    let message =
+                        format!("unknown credential, expected the name <group>.<option>{hint}");
+                    self.push_unknown(message, format!("credential {}", shorten(&name)));
+                }
+            }
+        }
+    }
+
+    pub(crate) fn environment(&mut self, variables: &[(String, String)]) {
+        for (variable, _) in variables {
+            let Some((group, name)) = names::option_of_variable(variable) else {
+                continue;
+            };
+            if find_by_any_name(&group, &name).is_some() || foreign::is_option(&group, &name) {
+                continue;
+            }
+            // Other OpenStack services use the same form, so a variable is reported only if it seems meant for us.
+            if is_own_section(&group) || OPTIONS.iter().any(|spec| spec.name == name) {
+                let message = format!("unknown option{}", self.hints.option(&group, &name));
+                self.push_unknown(message, shorten(variable));
+            }
+        }
+    }
+
+    /// Adds one note that lists all ignored foreign names, and returns the collected problems.
+    pub(crate) fn finish(mut self) -> Vec<Problem> {
+        let ignored: Vec<String> = self
+            .ignored_sections
+            .into_iter()
+            .chain(self.ignored_options)
+            .collect();
+        if !ignored.is_empty() {
+            let message = format!(
+                "unused sections and options are ignored: {}",
+                ignored.join(", ")
+            );
+            self.problems.push(Problem::new(Severity::Note, message));
+        }
+        self.problems
+    }
+
+    fn severity_of_unknown(&self) -> Severity {
+        if self.strict {
+            Severity::Error
+        } else {
+            Severity::Warning
+        }
+    }
+
+    fn push_unknown(&mut self, message: String, about: String) {
+        let problem = Problem::new(self.severity_of_unknown(), message);
+        self.problems.push(problem.about(about));
+    }
+
+    /// Adds a problem about a section or an option in a line of a file.
+    fn report(
+        &mut self,
+        severity: Severity,
+        message: impl Into<String>,
+        file: &str,
+        line: usize,
+        about: String,
+    ) {
+        let problem = Problem::new(severity, message).in_file(file, Some(line));
+        self.problems.push(problem.about(about));
+    }
+
+    /// Reports syntax errors, each with a suggested correction if one is found.
+    fn check_faults(&mut self, file: &str, document: &Document) {
+        for Fault { line, kind, place } in &document.faults {
+            let hint = match (kind, place) {
+                (FaultKind::OpenHeader | FaultKind::LostHeader, Some((_, text))) => {
+                    self.hints.header(text)
+                }
+                (FaultKind::NoSeparator, Some((section, text))) => {
+                    self.hints.line(real_section(section), text)
+                }
+                _ => String::new(),
+            };
+            let message = format!("{kind}{hint}");
+            let problem = Problem::new(Severity::Error, message);
+            self.problems.push(problem.in_file(file, Some(*line)));
+        }
+    }
+
+    fn check_sections(&mut self, file: &str, document: &Document) {
+        // keystonemiddleware reads its options from the section that `auth_section` names, so that section is not
+        // unknown.
+        let auth_sections = document
+            .entries
+            .iter()
+            .filter(|entry| entry.key == "auth_section");
+        let mut seen: BTreeSet<&str> = auth_sections.map(|entry| entry.value.as_str()).collect();
+        for section in &document.sections {
+            if !seen.insert(section.name.as_str()) || names::is_known_section(&section.name) {
+                continue;
+            }
+            let (severity, message) = if section.name == MISSPELT_DEFAULT {
+                let message = format!("unknown section, read as [{DEFAULT}]; correct the header");
+                (Severity::Warning, message)
+            } else {
+                let hint = self.hints.section(&section.name);
+                let message = format!("unknown section, its options are ignored{hint}");
+                (self.severity_of_unknown(), message)
+            };
+            let title = format!("[{}]", shorten(&section.name));
+            self.report(severity, message, file, section.line, title);
+        }
+    }
+
+    fn check_values(&mut self, file: &str, assignments: &[Assignment<'_>]) {
+        let mut lines = HashMap::new();
+        for Assignment { spec, entry, .. } in assignments.iter().filter(|line| !line.is_shadowed) {
+            if let Some((severity, message)) = suspicious_content(spec, entry) {
+                self.report(severity, message, file, entry.line, spec.title());
+            }
+            if let Some(line) = lines.insert(spec.key(), entry.line)
+                && spec.form != Form::Multi
+            {
+                let message = format!("duplicate option; overrides the value on line {line}");
+                self.report(Severity::Warning, message, file, entry.line, spec.title());
+            }
+        }
+    }
+
+    fn unknown(&mut self, file: &str, group: &str, entry: &Entry) {
+        let is_foreign = foreign::is_option(group, &entry.key);
+        let (severity, message) = match foreign::instead_of(group, &entry.key, &entry.value) {
+            Some(instead) => (Severity::Warning, format!("ignored: {instead}")),
+            None if is_foreign => return self.note_foreign(group, &entry.key),
+            None if is_own_section(group) => {
+                let hint = self.hints.option(group, &entry.key);
+                (self.severity_of_unknown(), format!("unknown option{hint}"))
+            }
+            None => return,
+        };
+        let title = format!("[{group}] {}", shorten(&entry.key));
+        self.report(severity, message, file, entry.line, title);
+    }
+
+    fn note_foreign(&mut self, group: &str, name: &str) {
+        let key = group_key(group);
+        let option = (key.as_str(), name);
+        // These foreign options change one of ours, so they are not listed as ignored.
+        let has_effect = option == PARAMETERS
+            || NARROWER
+                .iter()
+                .any(|(group, name, _)| option == (*group, *name));
+        if has_effect {
+            return;
+        }
+        if foreign::is_section(group) {
+            self.ignored_sections
+                .insert(format!("[{}]", shorten(group)));
+        } else {
+            self.ignored_options
+                .insert(format!("[{group}] {}", shorten(name)));
+        }
+    }
+}
+
+/// Detects probably unintended content in a value: invalid UTF-8 or an inline comment.
+fn suspicious_content(spec: &OptionSpec, entry: &Entry) -> Option<(Severity, &'static str)> {
+    let is_secret = spec.form.is_secret() || spec.form == Form::Multi;
+    if entry.value.contains(char::REPLACEMENT_CHARACTER) {
+        let severity = if is_secret {
+            Severity::Error
+        } else {
+            Severity::Warning
+        };
+        Some((severity, "invalid UTF-8; save the file as UTF-8"))
+    } else if !entry.is_quoted && has_comment(spec, &entry.value) {
+        Some((
+            Severity::Warning,
+            "inline comments are not supported, so this one is part of the value; move it to its \
+             own line, or quote the value if the # or ; is intended",
+        ))
+    } else {
+        None
+    }
+}
+
+/// Whether a value seems to contain a comment, which oslo.config keeps as part of the value.
+fn has_comment(spec: &OptionSpec, text: &str) -> bool {
+    let markers: &[char] = match spec.form {
+        // Semicolons are common in arguments.
+        Form::Command | Form::Multi => &['#'],
+        _ => &['#', ';'],
+    };
+    let is_host_name = spec.key() == Settings::host.key();
+    text.match_indices(markers).any(|(at, _)| {
+        let (before, rest) = text.split_at(at);
+        let is_beside_space = before.ends_with(char::is_whitespace)
+            || rest.chars().nth(1).is_some_and(char::is_whitespace);
+        // A secret may start with any character.
+        let replaces_value = before.is_empty() && !spec.form.is_secret();
+        is_beside_space || replaces_value || is_host_name
+    })
+}

@@ -1,0 +1,177 @@
+//! Resolves section, variable and credential names, and suggests corrections for unknown ones.
+//!
+//! Pure: no I/O and no clock.
+
+use super::nearest::{all_nearest, nearest};
+use crate::schema::foreign;
+use crate::schema::lookup::{find_by_any_name, same_group};
+use crate::schema::options::OPTIONS;
+use crate::schema::spec::{DEFAULT, OptionSpec};
+
+/// The misspelling of `DEFAULT` in the legacy sample file. Configurations copied from that file must keep working.
+pub(super) const MISSPELT_DEFAULT: &str = "DEAFULT";
+
+/// Maximum length of a name that is quoted in a message. A longer one is probably a stray line, which may contain a
+/// secret.
+const NAME_CHARS_MAX: usize = 64;
+
+/// Maximum number of suggestions computed for one configuration. Additional unknown names are reported without a
+/// suggestion. A file with that many unknown names is probably meant for another program.
+const HINTS_MAX: usize = 200;
+
+/// Whether this section contains a supported option, under a current or deprecated name.
+pub(super) fn is_own_section(name: &str) -> bool {
+    OPTIONS.iter().any(|spec| {
+        let old = spec.deprecated.iter().map(|(group, _)| *group);
+        old.chain([spec.group]).any(|group| same_group(group, name))
+    })
+}
+
+pub(super) fn is_known_section(name: &str) -> bool {
+    is_own_section(name) || foreign::is_section(name)
+}
+
+/// Suggests corrections for unknown names, at most `HINTS_MAX` times.
+#[derive(Default)]
+pub(crate) struct Hints {
+    given: usize,
+}
+
+impl Hints {
+    /// Suggests a section, as in `; did you mean [compute]`. Empty if none is similar.
+    pub(crate) fn section(&mut self, name: &str) -> String {
+        let own = OPTIONS.iter().map(|spec| spec.group);
+        self.within_budget(|| match nearest(name, own.chain(foreign::sections())) {
+            Some(suggestion) => format!("; did you mean [{suggestion}]"),
+            None => String::new(),
+        })
+    }
+
+    /// Suggests a credential name, as in `; did you mean compute.ping_count`. Empty if none is similar.
+    pub(crate) fn credential(&mut self, name: &str) -> String {
+        self.within_budget(|| {
+            let known = OPTIONS
+                .iter()
+                .map(|spec| format!("{}.{}", spec.group, spec.name));
+            let known: Vec<String> = known.collect();
+            match nearest(name, known.iter().map(String::as_str)) {
+                Some(suggestion) => format!("; did you mean {suggestion}"),
+                None => String::new(),
+            }
+        })
+    }
+
+    /// Suggests a correction for an unknown option in a supported section.
+    pub(crate) fn option(&mut self, group: &str, name: &str) -> String {
+        let mut letters = name.chars();
+        let hint = if letters.all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
+            ""
+        } else {
+            ", expected a name of letters, digits and '_' before the separator"
+        };
+        format!(
+            "{hint}{}",
+            self.within_budget(|| option_suggestion(group, name))
+        )
+    }
+
+    /// Suggests a section for a malformed header line.
+    pub(crate) fn header(&mut self, line: &str) -> String {
+        let name = line.trim_start_matches(['[', '(', '{']);
+        let name = name.split([']', ')', '}', '#', ';']).next();
+        self.section(name.unwrap_or_default().trim())
+    }
+
+    /// Suggests an option for the first word of a line without a separator.
+    pub(crate) fn line(&mut self, group: &str, line: &str) -> String {
+        let word = line.split_whitespace().next().unwrap_or_default();
+        self.within_budget(|| match similar_names(group, word).as_slice() {
+            [] => String::new(),
+            several => format!("; did you mean {}", several.join(" or ")),
+        })
+    }
+
+    fn within_budget(&mut self, hint: impl FnOnce() -> String) -> String {
+        self.given += 1;
+        if self.given <= HINTS_MAX {
+            hint()
+        } else {
+            String::new()
+        }
+    }
+}
+
+/// Suggests, in order of preference: the same name in another section, similar names in this section, or similar names
+/// in other sections.
+fn option_suggestion(group: &str, name: &str) -> String {
+    let elsewhere = |names: &[&str]| {
+        let of_name = OPTIONS.iter().filter(|spec| names.contains(&spec.name));
+        let titles: Vec<String> = of_name.map(|spec| spec.title()).collect();
+        if titles.is_empty() {
+            String::new()
+        } else {
+            format!(" here; did you mean {}", titles.join(" or "))
+        }
+    };
+    let same = elsewhere(&[name]);
+    if !same.is_empty() {
+        return same;
+    }
+    match similar_names(group, name).as_slice() {
+        [] => elsewhere(&all_nearest(name, OPTIONS.iter().map(|spec| spec.name))),
+        [suggestion] => format!("; did you mean {suggestion}"),
+        several => format!("; did you mean one of {}", several.join(", ")),
+    }
+}
+
+/// Returns the most similar names in a section, among current, deprecated and foreign options.
+fn similar_names(group: &str, name: &str) -> Vec<&'static str> {
+    let here = OPTIONS
+        .iter()
+        .filter(|spec| same_group(spec.group, group))
+        .map(|spec| spec.name);
+    let old = OPTIONS
+        .iter()
+        .flat_map(|spec| spec.deprecated)
+        .filter(|(old, _)| same_group(old, group))
+        .map(|(_, name)| *name);
+    all_nearest(name, here.chain(old).chain(foreign::options_in(group)))
+}
+
+/// Returns `name` if it looks like a valid name. Otherwise returns a placeholder that gives only its length, because a
+/// stray line may contain a secret.
+pub(super) fn shorten(name: &str) -> String {
+    let count = name.chars().count();
+    let plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/".contains(c);
+    if count <= NAME_CHARS_MAX && name.chars().all(plain) {
+        name.to_owned()
+    } else {
+        format!("(a name of {count} characters)")
+    }
+}
+
+/// Maps `OS_COMPUTE__PING_COUNT` to `[compute] ping_count`. Returns `None` for variables of any other form.
+pub(crate) fn option_of_variable(variable: &str) -> Option<(String, String)> {
+    let (group, name) = variable.strip_prefix("OS_")?.split_once("__")?;
+    let group = if group == DEFAULT {
+        group.to_owned()
+    } else {
+        group.to_lowercase()
+    };
+    Some((group, name.to_lowercase()))
+}
+
+/// Returns the option that is set by a credential named `<group>.<option>`. A name without a group refers to
+/// `[DEFAULT]`.
+pub(crate) fn option_of_credential(credential: &str) -> Option<&'static OptionSpec> {
+    let (group, name) = credential.split_once('.').unwrap_or((DEFAULT, credential));
+    find_by_any_name(group, name).map(|(spec, _)| spec)
+}
+
+/// Maps the legacy misspelling of `DEFAULT` to the correct name. Other names are unchanged.
+pub(crate) fn real_section(name: &str) -> &str {
+    match name {
+        MISSPELT_DEFAULT => DEFAULT,
+        name => name,
+    }
+}

@@ -1,0 +1,84 @@
+//! Validates and normalises options that have constraints beyond their type.
+//!
+//! Pure: no I/O and no clock.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use crate::schema::spec::{InvalidValue, invalid, invalid_part};
+use crate::types::connection::Connection;
+use crate::types::storage_entries::is_one_host;
+use crate::types::value::{items, without_brackets};
+
+/// Maximum length of an interface name: the kernel's `IFNAMSIZ` minus the terminating NUL.
+const INTERFACE_BYTES_MAX: usize = 15;
+
+/// Validates a network interface name, which may be empty.
+pub(crate) fn interface(text: &str, _: &Path) -> Result<String, InvalidValue> {
+    let is_forbidden = |c: char| c.is_whitespace() || c == '/' || c.is_control();
+    if text.len() > INTERFACE_BYTES_MAX || text.contains(is_forbidden) {
+        return Err(invalid(format!(
+            "a network interface name of at most {INTERFACE_BYTES_MAX} characters"
+        )));
+    }
+    Ok(text.to_owned())
+}
+
+/// Validates source addresses: at most one IPv4 and one IPv6 address.
+pub(crate) fn sources(text: &str, _: &Path) -> Result<String, InvalidValue> {
+    let mut sources: Vec<IpAddr> = Vec::new();
+    for item in items(text) {
+        let is_good = |address: &IpAddr| {
+            let mut others = sources.iter().map(IpAddr::is_ipv4);
+            let is_second = others.any(|is_ipv4| is_ipv4 == address.is_ipv4());
+            !is_second && is_one_host(address)
+        };
+        let address = without_brackets(item).parse().ok().filter(is_good);
+        let expected = "at most one IPv4 and one IPv6 address, separated by a comma";
+        sources.push(address.ok_or_else(|| invalid_part(item, expected))?);
+    }
+    Ok(text.to_owned())
+}
+
+/// Validates a database URL and resolves a relative path in it against `base`.
+pub(crate) fn database_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
+    Connection::based(text, base).map_err(|error| invalid(error.to_string()))
+}
+
+/// Validates an OpenStack service URL, which may be empty, and removes trailing slashes.
+pub(crate) fn http_url(text: &str, _: &Path) -> Result<String, InvalidValue> {
+    let text = text.trim_end_matches('/');
+    if text.is_empty() {
+        return Ok(String::new());
+    }
+    let (scheme, rest) = text.split_once("://").unwrap_or_default();
+    let scheme = scheme.to_ascii_lowercase();
+    let is_good = !rest.is_empty() && !rest.contains(['@', '?', '#', ' ']);
+    if is_good && matches!(scheme.as_str(), "http" | "https") {
+        Ok(format!("{scheme}://{rest}"))
+    } else {
+        Err(invalid("a URL such as http://controller:8041"))
+    }
+}
+
+/// Validates Keystone's URL, which may be empty, and replaces any API version and token path with `/v3`.
+pub(crate) fn keystone_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
+    let url =
+        http_url(text, base).map_err(|_| invalid("a URL such as http://controller:5000/v3"))?;
+    let is_version = |segment: &str| {
+        let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
+        number.starts_with(['2', '3']) && number.chars().all(|c| c.is_ascii_digit() || c == '.')
+    };
+    // The token path is `/auth/tokens` in version 3, and `/tokens` in version 2.
+    let root = url
+        .strip_suffix("/auth/tokens")
+        .or_else(|| url.strip_suffix("/tokens"))
+        .unwrap_or(&url);
+    Ok(match root.rsplit_once('/') {
+        // In `http://v3`, the last segment is a host name and not an API version.
+        Some((root, last)) if is_version(last) && !root.ends_with(":/") => {
+            format!("{}/v3", root.trim_end_matches('/'))
+        }
+        _ => url,
+    })
+}

@@ -1,0 +1,661 @@
+//! Checks options against each other and computes derived settings.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ha_model::Secret;
+use ha_model::storage_probe::{backend, is_ping};
+
+use super::problem::Severity::{Error, Warning};
+use super::weak_secret::{Weakness, weakness};
+use crate::derived::broker;
+use crate::derived::notification_brokers;
+use crate::input::layers::PARAMETERS;
+use crate::input::values::Values;
+use crate::schema::options::{
+    CollectorSettings, ComputeSettings, ConsumeNotifier, CredentialSettings, DashboardSettings,
+    DatabaseSettings, DeciderSettings, Dispatcher, Hypervisor, LibvirtSettings, LogSettings,
+    NotifierSettings, PluginSettings, PublisherSettings, RatioMeaning, RotationSettings, Settings,
+    StorageProbeSettings, TrustSettings,
+};
+use crate::schema::spec::{OptionSpec, Reader, TypedOption};
+use crate::types::connection::{Connection, joined, server};
+use crate::types::decider::DeciderMode;
+use crate::types::quorum::Quorum;
+
+/// Minimum time to wait for a probe reply. With less, scheduling delays on either side would look like packet loss.
+pub const EFFECTIVE_TIMEOUT_MIN: Duration = Duration::from_millis(200);
+
+/// A `storage_probe_interval` above this value produces a warning. After a storage server hangs, each host reports it
+/// as reachable until its next probe, which makes the first host to notice look faulty. The value is a third of the
+/// default grace period.
+const SAFE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The UDP receive buffer size that the collector requests, in bytes. At 200,000 datagrams per second it covers a
+/// scheduling delay of 0.1 s. The kernel doubles the value for its bookkeeping.
+pub const RECEIVE_BUFFER: usize = 25 * 1024 * 1024;
+
+/// Maximum number of gateways per node, the largest count at which probing was measured. A longer list is rejected, not
+/// truncated.
+const GATEWAYS_MAX: usize = 1000;
+
+/// Maximum number of services per node; a longer list is rejected. Each service address needs a thread.
+pub const SERVICES_MAX: usize = 64;
+
+/// Maximum number of `storage_paths`; a longer list is rejected. Each path needs a thread.
+const PATHS_MAX: usize = 32;
+
+/// Maximum number of tags per node; a longer list is rejected. Every reading carries the tags, and a datagram is
+/// limited to 64 KB.
+const HOST_TAGS_MAX: usize = 32;
+
+/// The collector's default UDP port.
+const COLLECTOR_PORT: u16 = 4953;
+
+/// Maximum number of plug-ins per node; a longer list is rejected. Each needs a thread and, while it runs, a process.
+const PLUGINS_MAX: usize = 64;
+
+/// Metadata keys that the agent sets itself. A tag with such a key would override the agent's value.
+const RESERVED_TAGS: &[&str] = &["node", "cluster", "user_metadata"];
+
+/// Default interval between stored samples. It matches the original Ceilometer deployment, because fencing tools that
+/// count samples assume that interval.
+const HISTORY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Default history retention. It is long enough to investigate an incident that happened over a weekend.
+const HISTORY_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Minimum recommended time to live; a shorter one produces a warning. It is twice the 240 s window that the documented
+/// fencing tool queries.
+pub const RETENTION_CALM: Duration = Duration::from_secs(480);
+
+/// Shorter secrets produce a warning. 16 hex digits are 64 bits, the minimum that resists an offline attack on a
+/// captured datagram.
+const SECRET_CHARS_MIN: usize = 16;
+
+/// A `batch_timeout` above this value produces a warning. With more than a few hosts, a longer timeout does not make
+/// batches larger. It also costs an extra transaction, because state updates are written without waiting for the batch.
+const BATCH_TIMEOUT_ADVISED: Duration = Duration::from_millis(100);
+
+/// A shorter grace period produces a warning, because link renegotiation and bond failover take several seconds.
+const GRACE_PERIOD_ADVISED: Duration = Duration::from_secs(10);
+
+/// The syslog(3) facility names without the `LOG_` prefix, indexed by number. Unassigned numbers are empty.
+pub const FACILITIES: [&str; 24] = [
+    "KERN", "USER", "MAIL", "DAEMON", "AUTH", "SYSLOG", "LPR", "NEWS", "UUCP", "CRON", "AUTHPRIV",
+    "FTP", "", "", "", "", "LOCAL0", "LOCAL1", "LOCAL2", "LOCAL3", "LOCAL4", "LOCAL5", "LOCAL6",
+    "LOCAL7",
+];
+
+/// The only `ping_loss_ratio` for which both values of `ping_ratio_meaning` give the same result.
+const UNAMBIGUOUS_RATIO: f64 = 0.5;
+
+impl Settings {
+    /// Returns the interval between checks of the pipeline file for changes, or `None` if disabled.
+    pub fn pipeline_refresh(&self) -> Option<Duration> {
+        self.refresh_pipeline_cfg
+            .then_some(self.pipeline_polling_interval)
+    }
+}
+
+impl NotifierSettings {
+    /// Returns the maximum spool size per publisher, in bytes. 0 disables the spool.
+    pub fn spool_bytes(&self) -> u64 {
+        self.spool_max_mb << 20
+    }
+}
+
+impl ComputeSettings {
+    /// Returns the highest ratio of lost to sent pings, from 0 to 1, at which a gateway is reachable.
+    pub fn accepted_loss(&self) -> f64 {
+        match self.ping_ratio_meaning {
+            // Round, because 1 - 0.9 is slightly below 0.1 in floating point, so one loss in ten would exceed the
+            // limit.
+            Some(RatioMeaning::Success) => ((1.0 - self.ping_loss_ratio) * 1e9).round() / 1e9,
+            Some(RatioMeaning::Loss) | None => self.ping_loss_ratio,
+        }
+    }
+
+    /// Returns the configured source address for probes to `target`, if any.
+    pub fn source_for(&self, target: IpAddr) -> Option<IpAddr> {
+        let mut sources = self.storage_source_address.iter().copied();
+        sources.find(|source| source.is_ipv4() == target.is_ipv4())
+    }
+}
+
+impl LibvirtSettings {
+    /// Returns the libvirt URI to connect to.
+    pub fn uri(&self) -> &str {
+        let default = match self.libvirt_type {
+            Hypervisor::Kvm | Hypervisor::Qemu => "qemu:///system",
+            Hypervisor::Lxc => "lxc:///",
+            Hypervisor::Xen => "xen:///",
+            Hypervisor::Uml => "uml:///system",
+            Hypervisor::Parallels => "parallels:///system",
+        };
+        self.libvirt_uri.as_deref().unwrap_or(default)
+    }
+}
+
+impl DeciderSettings {
+    /// Whether any cluster is in `approve` or `auto` mode.
+    pub fn may_act(&self) -> bool {
+        let clusters = self.cluster_modes.iter().map(|entry| entry.mode);
+        let mut modes = clusters.chain([self.mode]);
+        modes.any(|mode| mode != DeciderMode::Observe)
+    }
+
+    /// Whether any cluster is in `auto` mode.
+    #[doc(hidden)]
+    pub fn has_auto(&self) -> bool {
+        let clusters = self.cluster_modes.iter().map(|entry| entry.mode);
+        clusters
+            .chain([self.mode])
+            .any(|mode| mode == DeciderMode::Auto)
+    }
+}
+
+/// The explicitly configured history interval and retention. The defaults depend on the database: a database adopted
+/// from Ceilometer keeps every reading forever.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HistorySettings {
+    /// The value of `history_interval`, if set.
+    pub interval: Option<Duration>,
+    /// The value of `metering_time_to_live`, if set. Zero means forever.
+    pub keep: Option<Duration>,
+}
+
+impl HistorySettings {
+    /// Stores every reading and keeps it forever.
+    pub const EVERYTHING: HistorySettings = HistorySettings {
+        interval: Some(Duration::ZERO),
+        keep: Some(Duration::ZERO),
+    };
+
+    /// The notice shown for an adopted database until both options are set.
+    pub const OF_TAKEN_OVER: &str = "the database was taken over from Ceilometer or migrated from \
+        ceilometer-ha's first release, so by default it keeps every reading forever; [database] \
+        history_interval and metering_time_to_live limit its growth";
+
+    /// Returns the minimum interval between stored samples. Zero stores every reading.
+    pub fn interval(self, is_taken_over: bool) -> Duration {
+        let default = if is_taken_over {
+            Duration::ZERO
+        } else {
+            HISTORY_INTERVAL
+        };
+        self.interval.unwrap_or(default)
+    }
+
+    /// Returns the retention period, or `None` to keep samples forever.
+    pub fn keep(self, is_taken_over: bool) -> Option<Duration> {
+        let default = if is_taken_over {
+            Duration::ZERO
+        } else {
+            HISTORY_RETENTION
+        };
+        let keep = self.keep.unwrap_or(default);
+        (!keep.is_zero()).then_some(keep)
+    }
+}
+
+impl DatabaseSettings {
+    /// Returns the configured history interval and retention.
+    pub fn history(&self) -> HistorySettings {
+        let duration = |seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
+        HistorySettings {
+            interval: self.history_interval.map(duration),
+            keep: self.metering_time_to_live.map(duration),
+        }
+    }
+
+    /// Returns the URL for display, without the password and the query string.
+    pub fn shown(&self) -> String {
+        match Connection::parse(self.connection.expose()) {
+            Ok(connection) => connection.to_string(),
+            Err(_) => "(unsupported URL)".to_owned(),
+        }
+    }
+}
+
+/// Returns the timeout for the last ping of a poll: `ping_timeout`, capped at the remainder of the polling interval,
+/// but at least [`EFFECTIVE_TIMEOUT_MIN`].
+pub fn effective_timeout(interval: Duration, settings: &ComputeSettings) -> Duration {
+    let gaps = u32::from(settings.ping_count.saturating_sub(1));
+    let sending = settings.ping_interval.saturating_mul(gaps);
+    settings
+        .ping_timeout
+        .min(interval.saturating_sub(sending))
+        .max(EFFECTIVE_TIMEOUT_MIN)
+}
+
+/// Builds the settings, and reports inconsistencies between options to `values`.
+pub(crate) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
+    let mut settings = Settings::read(values);
+    if settings.host.is_empty() {
+        host_name.clone_into(&mut settings.host);
+    }
+    settings.log.file = log_file(&settings.log, values);
+    settings.log.syslog_facility = syslog_facility(&settings.log, values);
+    settings.broker = broker::read(values);
+    check_gateways(&mut settings.compute, values);
+    check_storage_probes(&StorageProbeSettings::read(values), values);
+    check_quorum(&settings.compute, values);
+    check_ratio(&settings.compute, values);
+    check_host_tags(&settings.compute, values);
+    check_plugins(&settings.plugins, values);
+    check_collector(&mut settings.collector, values);
+    check_database(&mut settings.database, values);
+    check_secrets(&settings.publisher, values);
+    notification_brokers::check(&settings, values);
+    check_collectors(&mut settings.publisher, values);
+    check_gnocchi(&settings, values);
+    check_dashboard(&settings.dashboard, values);
+    check_decider(&DeciderSettings::read(values), values);
+    settings
+}
+
+/// Returns the log file's path. As in oslo.log, `log_dir` alone selects a file named after the program.
+fn log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
+    let draft = values.draft;
+    let file = log.log_file.as_deref();
+    let Some(directory) = &log.log_dir else {
+        return file.map(|file| draft.base_of(&LogSettings::log_file).join(file));
+    };
+    let directory = draft.base_of(&LogSettings::log_dir).join(directory);
+    Some(match file {
+        Some(file) => directory.join(file),
+        None => directory.join(format!("{}.log", draft.scope.program())),
+    })
+}
+
+/// Returns the full facility name if syslog is enabled.
+fn syslog_facility(log: &LogSettings, values: &mut Values<'_>) -> Option<String> {
+    if !log.use_syslog {
+        return None;
+    }
+    let text = &log.syslog_log_facility;
+    let name = text.to_ascii_uppercase();
+    let name = name.strip_prefix("LOG_").unwrap_or(&name);
+    let mut known = FACILITIES.to_vec();
+    known.retain(|name| !name.is_empty());
+    if !known.contains(&name) {
+        let message = format!("found {text:?}, expected one of {}", known.join(", "));
+        values.report(Error, &LogSettings::syslog_log_facility, message);
+    }
+    Some(format!("LOG_{name}"))
+}
+
+fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
+    let option = &ComputeSettings::storage_server_address;
+    let mut gateways: Vec<String> = Vec::new();
+    for gateway in std::mem::take(&mut compute.storage_server_address) {
+        if gateways
+            .iter()
+            .any(|other| other.eq_ignore_ascii_case(&gateway))
+        {
+            let message = format!("duplicate gateway {gateway} is counted once");
+            values.report(Warning, option, message);
+        } else {
+            gateways.push(gateway);
+        }
+    }
+    let pinged = gateways.iter().filter(|name| is_ping(name)).count();
+    values.limit(option, pinged, "gateways", GATEWAYS_MAX);
+    values.limit(option, gateways.len() - pinged, "services", SERVICES_MAX);
+    compute.storage_server_address = gateways;
+}
+
+fn check_storage_probes(probes: &StorageProbeSettings, values: &mut Values<'_>) {
+    let option = &StorageProbeSettings::storage_paths;
+    values.limit(option, probes.storage_paths.len(), "paths", PATHS_MAX);
+    if probes.storage_probe_interval > SAFE_PROBE_INTERVAL {
+        let message = "above 10 s, hosts notice a hung server so far apart that the first may be fenced; \
+            keep it well below [decider] grace_period";
+        values.report(
+            Warning,
+            &StorageProbeSettings::storage_probe_interval,
+            message,
+        );
+    }
+}
+
+fn check_quorum(compute: &ComputeSettings, values: &mut Values<'_>) {
+    // The quorum applies to each backend separately, and is capped for those with fewer servers than the largest.
+    let mut backends: BTreeMap<&str, usize> = BTreeMap::new();
+    for name in &compute.storage_server_address {
+        *backends.entry(backend(name)).or_default() += 1;
+    }
+    let count = backends.values().copied().max().unwrap_or_default();
+    let has_pair = backends.values().any(|members| *members == 2);
+    let option = &ComputeSettings::storage_quorum;
+    match compute.storage_quorum {
+        Quorum::AtLeast(minimum) if minimum > count => {
+            let message = format!("a quorum of {minimum} exceeds the number of gateways ({count})");
+            values.report(Error, option, message);
+        }
+        Quorum::Majority if has_pair => {
+            let message = "with two gateways, majority requires both: losing one marks storage as \
+                unreachable";
+            values.report(Warning, option, message);
+        }
+        Quorum::Any | Quorum::Majority | Quorum::All | Quorum::AtLeast(_) => {}
+    }
+}
+
+fn check_ratio(compute: &ComputeSettings, values: &mut Values<'_>) {
+    let ratio = compute.ping_loss_ratio;
+    let is_clear = (ratio - UNAMBIGUOUS_RATIO).abs() <= f64::EPSILON;
+    if compute.ping_ratio_meaning.is_none() && !is_clear {
+        let message = format!(
+            "{ratio} is read as the maximum ratio of LOST pings, but legacy agents read it as the \
+             minimum ratio of ANSWERED pings; set ping_ratio_meaning = loss to confirm, or \
+             success for the legacy behaviour"
+        );
+        values.report(Warning, &ComputeSettings::ping_loss_ratio, message);
+    }
+}
+
+fn check_host_tags(compute: &ComputeSettings, values: &mut Values<'_>) {
+    let tags = &compute.host_tags;
+    let option = &ComputeSettings::host_tags;
+    values.limit(option, tags.len(), "tags", HOST_TAGS_MAX);
+    for (index, (key, value)) in tags.iter().enumerate() {
+        if tags.iter().take(index).any(|(other, _)| other == key) {
+            let message = format!("duplicate tag key in \"{key}:{value}\"");
+            values.report(Error, option, message);
+        }
+        if RESERVED_TAGS.contains(&key.as_str()) {
+            let message = format!(
+                "tag key {key:?} is reserved: the agent sets {}; use [compute] cluster for the \
+                 cluster name",
+                RESERVED_TAGS.join(", ")
+            );
+            values.report(Error, option, message);
+        }
+    }
+}
+
+fn check_plugins(plugins: &PluginSettings, values: &mut Values<'_>) {
+    let declared = plugins.pollster.len();
+    values.limit(&PluginSettings::pollster, declared, "plug-ins", PLUGINS_MAX);
+    let user = &plugins.user;
+    if matches!(user.as_str(), "" | "root" | "0") {
+        let message = format!("found {user:?}, expected an unprivileged user");
+        values.report(Error, &PluginSettings::user, message);
+    }
+}
+
+fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
+    let timeout = collector.batch_timeout;
+    if timeout > BATCH_TIMEOUT_ADVISED {
+        let advice = "or less: buffered samples are lost if the collector crashes";
+        let option = &CollectorSettings::batch_timeout;
+        warn_duration(values, option, timeout, BATCH_TIMEOUT_ADVISED, advice);
+    }
+    if collector.trust.require_proof && collector.trust.host_keys_file.is_none() {
+        let message = "requires host keys; set [collector] host_keys_file";
+        values.report(Error, &TrustSettings::require_proof, message);
+    }
+    let consumes = match collector.notifier {
+        ConsumeNotifier::Yes => true,
+        ConsumeNotifier::No => false,
+        ConsumeNotifier::Auto => broker::is_chosen(values),
+    };
+    if consumes {
+        collector.topics.dedup();
+    } else {
+        collector.topics.clear();
+    }
+}
+
+/// Warns about a valid but inadvisable duration, and recommends another value.
+fn warn_duration(
+    values: &mut Values<'_>,
+    option: &OptionSpec,
+    found: Duration,
+    advised: Duration,
+    advice: &str,
+) {
+    let found = found.as_secs_f64();
+    let advised = advised.as_secs_f64();
+    let message = format!("set to {found} s; use {advised} s {advice}");
+    values.report(Warning, option, message);
+}
+
+fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
+    let history = database.history();
+    if let Some(interval) = history.interval
+        && interval > HISTORY_INTERVAL
+    {
+        let advice = "or less: a fencing tool that counts samples over 240 s would find too few \
+            and treat the host as silent";
+        let option = &DatabaseSettings::history_interval;
+        warn_duration(values, option, interval, HISTORY_INTERVAL, advice);
+    }
+    if let Some(kept) = history.keep
+        && !kept.is_zero()
+        && kept < RETENTION_CALM
+    {
+        let advice = "or more: samples could expire within a fencing tool's 240 s window, making \
+            the host look silent";
+        let option = &DatabaseSettings::metering_time_to_live;
+        warn_duration(values, option, kept, RETENTION_CALM, advice);
+    }
+    let option = &DatabaseSettings::connection;
+    // oslo.db appends `connection_parameters` to the URL.
+    let (group, name) = PARAMETERS;
+    if let Some(parameters) = values.draft.merged.last(group, name)
+        && !parameters.text.is_empty()
+    {
+        let url = database.connection.expose();
+        let sign = if url.contains('?') { '&' } else { '?' };
+        database.connection = Secret::new(format!("{url}{sign}{}", parameters.text));
+        if let Err(expected) = Connection::parse(database.connection.expose()) {
+            let message =
+                format!("invalid once connection_parameters is appended, expected {expected}");
+            values.report(Error, option, message);
+        }
+    }
+    for advice in Connection::without_effect(database.connection.expose()) {
+        values.report(Warning, option, advice);
+    }
+}
+
+fn check_secrets(publisher: &PublisherSettings, values: &mut Values<'_>) {
+    let primary = publisher
+        .telemetry_secret
+        .as_ref()
+        .map_or("", Secret::expose);
+    check_secret(
+        &PublisherSettings::telemetry_secret,
+        primary,
+        publisher,
+        values,
+    );
+    let option = &RotationSettings::secondary_secret;
+    match RotationSettings::read(values).secondary_secret {
+        Some(secret) if secret.expose() == primary => {
+            let message = "equals [publisher] telemetry_secret, so only one secret is accepted";
+            values.report(Warning, option, message);
+        }
+        Some(secret) => check_secret(option, secret.expose(), publisher, values),
+        None => {}
+    }
+}
+
+fn check_secret(
+    option: &OptionSpec,
+    secret: &str,
+    publisher: &PublisherSettings,
+    values: &mut Values<'_>,
+) {
+    let count = secret.chars().count();
+    let is_set = values.set.iter().any(|set| set.spec.key() == option.key());
+    if is_set && let Some(weakness) = weakness(secret) {
+        // An example secret is only a warning unless `--strict` is set, so that installations that copied one still
+        // start after an upgrade.
+        let was_accepted = weakness == Weakness::Example && !values.draft.strict;
+        let (severity, workaround) = if publisher.allow_weak_secret || was_accepted {
+            (Warning, "")
+        } else {
+            (Error, ", or set allow_weak_secret = true")
+        };
+        let message = format!(
+            "{weakness}; generate one for all hosts with `openssl rand -hex 24`{workaround}"
+        );
+        values.report(severity, option, message);
+    } else if !secret.is_empty() && count < SECRET_CHARS_MIN {
+        let message = format!(
+            "the secret has only {count} characters; use at least {SECRET_CHARS_MIN}, for example \
+             from `openssl rand -hex 24`"
+        );
+        values.report(Warning, option, message);
+    }
+}
+
+fn check_gnocchi(settings: &Settings, values: &mut Values<'_>) {
+    let is_used = settings.meter_dispatchers.contains(&Dispatcher::Gnocchi);
+    if is_used && settings.credentials.auth_url.is_empty() {
+        let needed = CredentialSettings::auth_url.title();
+        let message = format!("the gnocchi dispatcher requires {needed}");
+        values.report(Error, &Settings::meter_dispatchers, message);
+    }
+}
+
+fn check_dashboard(dashboard: &DashboardSettings, values: &mut Values<'_>) {
+    let has_token = dashboard.token.is_some() || dashboard.token_file.is_some();
+    if let Some(address) = dashboard.http_listen
+        && !address.ip().is_loopback()
+        && dashboard.proxies.is_empty()
+    {
+        if !has_token {
+            let message = format!(
+                "{address} would expose the dashboard without authentication; set token or proxies"
+            );
+            values.report(Error, &DashboardSettings::http_listen, message);
+        } else if dashboard.cert_file.is_none() {
+            let message = format!(
+                "clients would send the token to {address} unencrypted; set cert_file to enable TLS"
+            );
+            values.report(Warning, &DashboardSettings::http_listen, message);
+        }
+    }
+    if dashboard.key_file.is_some() && dashboard.cert_file.is_none() {
+        let message = "a private key requires its certificate; set cert_file";
+        values.report(Error, &DashboardSettings::key_file, message.to_owned());
+    }
+}
+
+fn check_decider(decider: &DeciderSettings, values: &mut Values<'_>) {
+    let modes = &decider.cluster_modes;
+    for (index, entry) in modes.iter().enumerate() {
+        let mut earlier = modes.iter().take(index);
+        if earlier.any(|other| other.cluster == entry.cluster) {
+            let message = format!("duplicate cluster {:?}", entry.cluster);
+            values.report(Error, &DeciderSettings::cluster_modes, message);
+        }
+    }
+    if decider.clouds_file.is_none() && decider.may_act() {
+        let message = "approve and auto modes require OpenStack credentials";
+        values.report(Error, &DeciderSettings::clouds_file, message);
+    }
+    let grace = decider.grace_period;
+    if grace < GRACE_PERIOD_ADVISED {
+        let advice = "or more: a brief network outage would fence healthy hosts";
+        let option = &DeciderSettings::grace_period;
+        warn_duration(values, option, grace, GRACE_PERIOD_ADVISED, advice);
+    }
+    check_project_ids(&DeciderSettings::included_projects, values);
+    check_project_ids(&DeciderSettings::excluded_projects, values);
+    check_project_ids(&DeciderSettings::trusted_projects, values);
+}
+
+fn check_project_ids(option: &TypedOption<Vec<String>>, values: &mut Values<'_>) {
+    for project in values.get(option) {
+        if !is_keystone_id(&project) {
+            let message = format!(
+                "{project:?} does not look like a project's ID, and a name matches no instance; separate IDs by \
+                 commas, and find them with `openstack project list`"
+            );
+            values.report(Warning, option, message);
+        }
+    }
+}
+
+/// Whether Keystone could have generated this ID: a UUID or a longer hash, in hexadecimal.
+fn is_keystone_id(text: &str) -> bool {
+    let is_digit = |character: char| character.is_ascii_hexdigit() || character == '-';
+    text.len() >= 32 && text.chars().all(is_digit)
+}
+
+/// Validates and normalises the collector addresses, with IPv6 addresses in brackets.
+fn check_collectors(publisher: &mut PublisherSettings, values: &mut Values<'_>) {
+    let option = &PublisherSettings::collectors;
+    let texts = std::mem::take(&mut publisher.collectors);
+    if texts.is_empty() {
+        values.report(Error, option, "found no collector, expected at least one");
+    }
+    for text in texts {
+        match server(&text, COLLECTOR_PORT) {
+            Some((host, port)) => publisher.collectors.push(joined(&host, port)),
+            None => {
+                let message = "invalid collector address, expected ADDRESS or ADDRESS:PORT (IPv6 \
+                    in brackets, port 1 to 65535)";
+                values.report(Error, option, message);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quorum_gives_the_required_gateway_count() {
+        for (quorum, needed) in [
+            (Quorum::Any, [1, 1, 1, 1, 1]),
+            (Quorum::Majority, [1, 1, 2, 2, 3]),
+            (Quorum::All, [1, 1, 2, 3, 4]),
+            (Quorum::AtLeast(2), [2, 2, 2, 2, 2]),
+        ] {
+            for (n, needed) in needed.into_iter().enumerate() {
+                assert_eq!(quorum.needed(n), needed, "{quorum:?} of {n}");
+            }
+        }
+    }
+
+    #[test]
+    fn effective_timeout_fits_the_polling_interval() {
+        let settings = |count, spacing, timeout| ComputeSettings {
+            ping_count: count,
+            ping_interval: Duration::from_millis(spacing),
+            ping_timeout: Duration::from_millis(timeout),
+            ..ComputeSettings::default()
+        };
+        for (interval, count, spacing, timeout, expected) in [
+            (1000, 4, 100, 500, 500),
+            (1000, 4, 100, 1000, 700),
+            (1000, 4, 300, 1000, 200),
+            (1000, 4, 250, 1000, 250),
+            (30_000, 4, 100, 500, 500),
+            (1000, 1, 100, 5000, 1000),
+            (100, 4, 100, 500, 200),
+            (1000, u16::MAX, 10_000, 500, 200),
+        ] {
+            assert_eq!(
+                effective_timeout(
+                    Duration::from_millis(interval),
+                    &settings(count, spacing, timeout)
+                ),
+                Duration::from_millis(expected),
+                "{interval} {count} {spacing} {timeout}"
+            );
+        }
+    }
+}

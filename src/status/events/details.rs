@@ -1,0 +1,220 @@
+//! Adds the failed probes and the affected instances to storage loss events.
+//!
+//! The collector records which storage was lost, along with the state changes. An instance is considered if it was on
+//! the host during the event. Whether it was affected is decided from its last reported disks.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+use ha_model::storage_probe::{ANY_STORAGE, LOST_STORAGE, is_ping};
+use ha_model::{ChangeRow, UtcTime, meters};
+use ha_support::text::printable;
+use serde::Serialize;
+
+use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
+use crate::fleet::affected::{self, DependentInstance, Resident};
+use crate::fleet::details::FleetStatus;
+use crate::text::i18n::{Language, tr};
+
+/// A running instance counts as present during an event if it was last reported at most this many seconds before the
+/// event. The value equals two default polling intervals.
+const LAST_POLL_SECONDS: f64 = 60.0;
+
+/// A past or ongoing event, with the instances that it affected.
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
+pub struct DetailedEvent {
+    #[serde(flatten)]
+    pub event: Event,
+    /// For `storage_lost`, the instances that depended on the lost storage, sorted by host and name. Otherwise empty.
+    pub(crate) affected_instances: Vec<DependentInstance>,
+}
+
+impl Deref for DetailedEvent {
+    type Target = Event;
+
+    fn deref(&self) -> &Event {
+        &self.event
+    }
+}
+
+/// Adds details to events that were derived from `changes`, which cover the time up to `end`.
+pub fn with_details(
+    language: Language,
+    status: &FleetStatus,
+    events: Vec<Event>,
+    changes: &[ChangeRow],
+    end: UtcTime,
+) -> Vec<DetailedEvent> {
+    let mut histories: BTreeMap<&str, History<'_>> = BTreeMap::new();
+    // Only storage losses need the histories.
+    let has_storage_loss = events
+        .iter()
+        .any(|event| event.kind == EventKind::StorageLost);
+    if has_storage_loss {
+        for row in changes {
+            histories.entry(&row.observer).or_default().add(row);
+        }
+    }
+    events
+        .into_iter()
+        .map(|event| detail_event(language, status, &histories, event, end))
+        .collect()
+}
+
+/// Names the failed probes and the affected instances of a storage loss. Other events have no details.
+fn detail_event(
+    language: Language,
+    status: &FleetStatus,
+    histories: &BTreeMap<&str, History<'_>>,
+    mut event: Event,
+    end: UtcTime,
+) -> DetailedEvent {
+    let mut failed_probes = BTreeSet::new();
+    let mut affected_instances = Vec::new();
+    if event.kind == EventKind::StorageLost {
+        let empty_history = History::default();
+        for host in &event.hosts {
+            let history = histories.get(host.as_str()).unwrap_or(&empty_history);
+            failed_probes.extend(history.failed_probes(&event));
+            affected_instances.extend(history.affected(status, host, &event, end));
+        }
+    }
+
+    if !failed_probes.is_empty() {
+        let names = language.short_list(failed_probes.into_iter().map(printable), NAMED_MAX);
+        let clause = tr!(language, "event-failed-probes", names = names);
+        language.append_clause(&mut event.words, &clause);
+    }
+    if let Some(clause) = affected::clause(language, affected_instances.iter()) {
+        language.append_clause(&mut event.words, &clause);
+    }
+    DetailedEvent {
+        event,
+        affected_instances,
+    }
+}
+
+/// The changes of one host that concern its storage and instances.
+#[derive(Default)]
+struct History<'a> {
+    /// The entries of `lost_storage` with the times at which they were reported, oldest first.
+    losses: Vec<(UtcTime, &'a str)>,
+    /// The status changes of services and paths with their times, oldest first.
+    statuses: Vec<(UtcTime, ProbeStatus<'a>)>,
+    /// The instances that have a state change in the range. The value is the time at which the instance arrived on the
+    /// host, or `None` if the changes don't include its arrival.
+    arrivals: BTreeMap<&'a str, Option<UtcTime>>,
+}
+
+#[derive(Clone, Copy)]
+struct ProbeStatus<'a> {
+    name: &'a str,
+    has_failed: bool,
+}
+
+impl<'a> History<'a> {
+    fn add(&mut self, row: &'a ChangeRow) {
+        if row.meter == LOST_STORAGE {
+            self.losses.push((row.since, &row.resource_id));
+        } else if row.meter == meters::INSTANCE_STATE.name {
+            // A change without a previous value is the instance's first reading on this host.
+            let arrival = row.before.is_none().then_some(row.since);
+            self.arrivals.entry(&row.resource_id).or_insert(arrival);
+        } else if row.meter == meters::GATEWAY_STATUS.name
+            && let Some((_, name)) = row.resource_id.split_once('/')
+            && !is_ping(name)
+        {
+            let has_failed = row.volume != 0.0;
+            self.statuses
+                .push((row.since, ProbeStatus { name, has_failed }));
+        }
+    }
+
+    /// Returns the probes that failed during the event. Also includes probes that failed shortly before the event and
+    /// had not recovered when it began.
+    fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> {
+        let start = event.at.before(MERGE_WINDOW_SECONDS);
+        let mut failed = BTreeSet::new();
+        for (at, ProbeStatus { name, has_failed }) in between(&self.statuses, start, event.until) {
+            if has_failed {
+                failed.insert(name);
+            } else if at <= event.at {
+                failed.remove(name);
+            }
+        }
+        failed.into_iter()
+    }
+
+    /// Returns the instances on `host` that depended on the storage that was lost in the event.
+    fn affected(
+        &self,
+        status: &FleetStatus,
+        host: &str,
+        event: &Event,
+        end: UtcTime,
+    ) -> Vec<DependentInstance> {
+        let Some(details) = status.host_details.get(host) else {
+            return Vec::new();
+        };
+        let mut lost: Vec<String> = between(&self.losses, event.at, event.until)
+            .map(|(_, storage)| printable(storage))
+            .collect();
+        // For an ongoing event, the current state also shows what is lost.
+        if event.until.is_none() {
+            lost.extend(details.impact.lost_storage.iter().cloned());
+        }
+        // If there is no record of which storage was lost, assume that all shared storage was. Such a loss was detected
+        // by pings alone, or was stored by an older collector.
+        if lost.is_empty() && self.failed_probes(event).next().is_none() {
+            lost.push(ANY_STORAGE.to_owned());
+        }
+        affected::add_storage_of_probes(&mut lost, self.failed_probes(event));
+
+        let mut affected: Vec<DependentInstance> = details
+            .residents
+            .iter()
+            .filter(|resident| self.was_present(resident, event, end))
+            .filter_map(|resident| resident.affected_by(host, &lost, event.until))
+            .collect();
+        affected.sort_by(|a, b| a.label().cmp(b.label()));
+        affected
+    }
+
+    /// Whether the instance was on the host at some time during the event.
+    fn was_present(&self, resident: &Resident, event: &Event, end: UtcTime) -> bool {
+        let has_arrived = match self.arrivals.get(resident.uuid.as_str()) {
+            Some(Some(arrival)) => event.until.is_none_or(|until| *arrival <= until),
+            // The instance was already on the host before its first change in the range.
+            Some(None) => true,
+            // The instance has no state change in the range, so it arrived on the host either before the range or after
+            // it.
+            None => resident.since < end || event.until.is_none(),
+        };
+        // An instance that migrates or is deleted is last reported as shut off.
+        let slack = if resident.is_shut_off {
+            0.0
+        } else {
+            LAST_POLL_SECONDS
+        };
+        let had_left = resident
+            .gone_after
+            .is_some_and(|last_seen| last_seen < event.at.before(slack));
+        has_arrived && !had_left
+    }
+}
+
+/// Returns the entries from `from` to `until`, or to the end if `until` is `None`.
+fn between<T: Copy>(
+    entries: &[(UtcTime, T)],
+    from: UtcTime,
+    until: Option<UtcTime>,
+) -> impl Iterator<Item = (UtcTime, T)> {
+    let first = entries.partition_point(|(at, _)| *at < from);
+    entries
+        .iter()
+        .skip(first)
+        .copied()
+        .take_while(move |(at, _)| until.is_none_or(|until| *at <= until))
+}

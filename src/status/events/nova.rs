@@ -1,0 +1,277 @@
+//! Converts Nova notifications into events.
+//!
+//! Simultaneous operations on several instances are merged, as are versioned and legacy copies of a notification.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, HashMap};
+
+use ha_model::{NovaChange, NovaChangeKind as Kind};
+use ha_support::text::printable;
+
+use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
+use crate::text::i18n::{Language, tr};
+
+/// A rollback within this many seconds of an abort is part of the abort.
+const ABORT_SECONDS: f64 = 60.0;
+
+/// Converts notifications into events, optionally only for one host.
+pub(crate) fn events(
+    language: Language,
+    notifications: &[NovaChange],
+    host: Option<&str>,
+) -> Vec<Event> {
+    // Index all notifications, because a failure on one host can be explained by a notification about another.
+    let mut by_instance: HashMap<&str, Vec<&NovaChange>> = HashMap::new();
+    for change in notifications {
+        if let Some(id) = &change.instance_id {
+            by_instance.entry(id).or_default().push(change);
+        }
+    }
+
+    let mut service_updates = Vec::new();
+    let mut operations = Vec::new();
+    for change in notifications {
+        if host.is_some_and(|host| !involves_host(change, host)) {
+            continue;
+        }
+        if let Some(id) = change.instance_id.as_deref()
+            && let Some(others) = by_instance.get(id)
+            && is_superseded(change, others)
+        {
+            continue;
+        }
+        if is_service(change) {
+            service_updates.push(change);
+        } else {
+            operations.push(change);
+        }
+    }
+
+    service_updates.sort_by_key(|change| change.sent_at);
+    operations.sort_by_key(|change| (merge_key(change), change.sent_at));
+    operations
+        .chunk_by(|a, b| {
+            merge_key(a) == merge_key(b)
+                && b.sent_at.seconds_since(a.sent_at) < MERGE_WINDOW_SECONDS
+        })
+        .filter_map(|group| operation_event(language, group))
+        .chain(service_events(language, &service_updates))
+        .collect()
+}
+
+fn involves_host(change: &NovaChange, host: &str) -> bool {
+    change.host.as_deref() == Some(host) || change.destination.as_deref() == Some(host)
+}
+
+/// Whether a failure is explained by another notification about the instance: Nova rescheduled the build, or an
+/// operator aborted the migration.
+fn is_superseded(change: &NovaChange, others: &[&NovaChange]) -> bool {
+    match change.event {
+        Kind::CreateFailed => others.iter().any(|other| other.event == Kind::Created),
+        Kind::LiveMigrationFailed => others.iter().any(|other| {
+            other.event == Kind::LiveMigrationAborted
+                && other.sent_at.seconds_since(change.sent_at).abs() < ABORT_SECONDS
+        }),
+        _ => false,
+    }
+}
+
+fn is_service(change: &NovaChange) -> bool {
+    matches!(
+        change.event,
+        Kind::Disabled
+            | Kind::Enabled
+            | Kind::ForcedDown
+            | Kind::ForcedDownAndDisabled
+            | Kind::ServiceDeleted
+    )
+}
+
+/// The state of a compute service. Each Nova update carries the full state and does not indicate what changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Service<'a> {
+    is_forced_down: bool,
+    is_disabled: bool,
+    reason: Option<&'a str>,
+}
+
+impl<'a> Service<'a> {
+    fn of(update: &'a NovaChange) -> Self {
+        Service {
+            is_forced_down: matches!(update.event, Kind::ForcedDown | Kind::ForcedDownAndDisabled),
+            is_disabled: matches!(update.event, Kind::Disabled | Kind::ForcedDownAndDisabled)
+                || update.reason.is_some(),
+            reason: update.reason.as_deref(),
+        }
+    }
+
+    /// The message keys for the differences from an earlier state.
+    fn changes(self, before: Self) -> Vec<&'static str> {
+        let forced = match (before.is_forced_down, self.is_forced_down) {
+            (false, true) => Some("nova-forced-down"),
+            (true, false) => Some("nova-forced-down-cleared"),
+            _ => None,
+        };
+        let disabled = match (before.is_disabled, self.is_disabled, self.reason) {
+            (false, true, None) => Some("nova-disabled"),
+            (false, true, Some(_)) => Some("nova-disabled-because"),
+            (true, true, Some(_)) if self.reason != before.reason => Some("nova-still-disabled"),
+            (true, false, _) => Some("nova-enabled"),
+            _ => None,
+        };
+        forced.into_iter().chain(disabled).collect()
+    }
+}
+
+/// Returns one event for each update that changed a service. `updates` must be in chronological order.
+fn service_events(language: Language, updates: &[&NovaChange]) -> Vec<Event> {
+    let mut states = HashMap::new();
+    let mut events = Vec::new();
+    for update in updates {
+        let state = Service::of(update);
+        let keys = if update.event == Kind::ServiceDeleted {
+            states.remove(&update.host);
+            vec!["nova-service-deleted"]
+        } else {
+            match states.insert(&update.host, state) {
+                // Without the previous state, it is unknown which flag was cleared.
+                None if state == Service::default() => vec!["nova-in-service"],
+                before => state.changes(before.unwrap_or_default()),
+            }
+        };
+        let host = host_name(language, update.host.as_deref());
+        let reason = printable(state.reason.unwrap_or_default());
+        let sentences: Vec<String> = keys
+            .iter()
+            .map(|key| tr!(language, key, host = host.clone(), reason = reason.clone()))
+            .collect();
+        if !sentences.is_empty() {
+            events.push(notification_event(update, sentences.join("; ")));
+        }
+    }
+    events
+}
+
+fn host_name(language: Language, host: Option<&str>) -> String {
+    host.map_or_else(|| language.text("nova-unknown-host"), printable)
+}
+
+/// Returns the key by which notifications are merged into one event.
+fn merge_key(change: &NovaChange) -> (Kind, [Option<&str>; 3]) {
+    let texts = [&change.host, &change.destination, &change.reason];
+    (change.event, texts.map(Option::as_deref))
+}
+
+/// Describes the same operation on one or more instances.
+fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
+    let first = group.first()?;
+    // Keying by ID merges the versioned and legacy copies of a notification.
+    let mut names: BTreeMap<&str, String> = BTreeMap::new();
+    for change in group {
+        if let Some(id) = change.instance_id.as_deref() {
+            // An instance without a name is shown by its ID.
+            let name = change.display_name.as_deref().unwrap_or(id);
+            names.insert(id, printable(name));
+        }
+    }
+    let count = names.len().max(1);
+    let names = language.short_list(names.into_values(), NAMED_MAX);
+    let key = match first.event {
+        Kind::ResizeConfirmed => "nova-resize-confirmed",
+        Kind::ResizeReverted => "nova-resize-reverted",
+        Kind::ResizeFailed => "nova-resize-failed",
+        Kind::LiveMigrationAborted => "nova-migrate-aborted",
+        Kind::Offloaded => "nova-offloaded",
+        Kind::Unshelved => "nova-unshelved",
+        Kind::Created => "nova-created",
+        Kind::LiveMigrated => "nova-live-migrated",
+        Kind::Migrated => "nova-migrated",
+        Kind::Evacuated => "nova-evacuated",
+        Kind::Deleted if first.host.is_none() => "nova-deleted-without-host",
+        Kind::Deleted => "nova-deleted",
+        Kind::CreateFailed if first.host.is_some() => "nova-build-failed",
+        Kind::CreateFailed | Kind::CreateRefused => "nova-create-failed",
+        Kind::LiveMigrationFailed | Kind::MigrateRefused => "nova-migrate-failed",
+        Kind::RebuildFailed | Kind::RebuildRefused => "nova-rebuild-failed",
+        Kind::Disabled
+        | Kind::Enabled
+        | Kind::ForcedDown
+        | Kind::ForcedDownAndDisabled
+        | Kind::ServiceDeleted => return None,
+    };
+    let words = tr!(
+        language,
+        key,
+        instances = tr!(language, "nova-instances", count = count, names = names),
+        count = count,
+        host = host_name(language, first.host.as_deref()),
+        destination = host_name(language, first.destination.as_deref())
+    );
+    Some(notification_event(first, words))
+}
+
+fn notification_event(first: &NovaChange, words: String) -> Event {
+    let hosts = first.host.iter().chain(&first.destination);
+    Event {
+        at: first.sent_at,
+        until: None,
+        kind: EventKind::Notification,
+        hosts: hosts.map(|host| printable(host)).collect(),
+        subject: Some(first.event.as_str().to_owned()),
+        words,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ha_model::UtcTime;
+
+    use super::*;
+
+    #[test]
+    fn simultaneous_operations_are_merged_and_names_sanitised() {
+        let evacuated = |seconds: i64, instance: &str, name: &str, to: &str| NovaChange {
+            message_id: String::new(),
+            sent_at: UtcTime::from_unix_micros(seconds * 1_000_000),
+            event: Kind::Evacuated,
+            host: Some("a".to_owned()),
+            destination: Some(to.to_owned()),
+            instance_id: Some(instance.to_owned()),
+            display_name: Some(name.to_owned()),
+            reason: None,
+        };
+        let received = [
+            evacuated(9, "2", "web\u{1b}[2J", "b"),
+            evacuated(3, "1", "db", "b"),
+            // The same notification in the other format (versioned or legacy).
+            evacuated(3, "1", "db", "b"),
+            evacuated(60, "3", "late", "b"),
+            evacuated(3, "4", "other", "c"),
+        ];
+        let words = |host| -> Vec<String> {
+            let events = events(Language::English, &received, host).into_iter();
+            events.map(|event| event.words).collect()
+        };
+        assert_eq!(
+            words(None),
+            [
+                "instances db, web\u{fffd}[2J were evacuated from a to b",
+                "instance late was evacuated from a to b",
+                "instance other was evacuated from a to c",
+            ]
+        );
+        assert_eq!(words(Some("c")).len(), 1);
+        assert_eq!(words(Some("d")), [""; 0]);
+        for event in Kind::ALL {
+            let notification = [NovaChange {
+                event,
+                ..received[1].clone()
+            }];
+            for language in Language::ALL {
+                let text = events(language, &notification, None).remove(0).words;
+                assert_eq!(text.is_ascii(), language == Language::English, "{text}");
+            }
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Identifies the instances that depend on failed storage.
+//!
+//! Pure: no I/O and no clock.
+
+use ha_model::storage_probe::{self, ANY_STORAGE, LOST_STORAGE, ProbeKind, UNKNOWN_DISK};
+use ha_model::{Place, ReadingStatus, UtcTime, meters};
+use ha_support::text::printable;
+use serde::Serialize;
+
+use super::instances::{is_shut_off, trouble_of};
+use super::rows::{HostRows, has_answered, is_valid, metadata_text, texts};
+use super::view::Trouble;
+use crate::events::event::NAMED_MAX;
+use crate::text::i18n::{Language, tr};
+
+/// An instance that depends on failed storage.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
+pub struct DependentInstance {
+    /// Instance UUID.
+    pub(crate) uuid: String,
+    /// Instance name.
+    pub(crate) name: Option<String>,
+    /// The host that lost the storage.
+    pub(crate) host: String,
+    /// The instance's disks on the failed storage, as `KIND:SOURCE`. Empty if only `io_error` shows that it is
+    /// affected.
+    pub(crate) disks: Vec<String>,
+    /// Whether the instance has I/O errors.
+    pub(crate) io_error: bool,
+}
+
+/// An instance that is or was on a host.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Resident {
+    pub(crate) uuid: String,
+    name: Option<String>,
+    /// The instance's disks, or `None` if the agent does not report them.
+    pub(crate) disks: Option<Vec<String>>,
+    /// When the instance entered its last reported state.
+    pub(crate) since: UtcTime,
+    pub(crate) is_shut_off: bool,
+    has_io_error: bool,
+    /// When the instance was last reported, if it has left the host.
+    pub(crate) gone_after: Option<UtcTime>,
+}
+
+impl Resident {
+    pub(super) fn all(rows: &HostRows<'_>) -> impl Iterator<Item = Resident> {
+        rows.of_meter(&meters::INSTANCE_STATE)
+            .into_iter()
+            .map(|row| {
+                let reports_disks = row.metadata.contains_key("disks");
+                let is_gone = row.place == Some(Place::Gone);
+                Resident {
+                    uuid: printable(&row.resource_id),
+                    name: metadata_text(row, "name"),
+                    disks: reports_disks.then(|| texts(Some(row), "disks")),
+                    since: row.since,
+                    is_shut_off: is_shut_off(row),
+                    has_io_error: trouble_of(row) == Some(Trouble::IoError),
+                    gone_after: is_gone.then(|| rows.now.before(row.age_seconds)),
+                }
+            })
+    }
+
+    /// Returns how a storage outage affected this instance, or `None` if it did not. `lost` identifies the failed
+    /// storage, and `until` is the end of the outage, if it has ended.
+    pub(crate) fn affected_by(
+        &self,
+        host: &str,
+        lost: &[String],
+        until: Option<UtcTime>,
+    ) -> Option<DependentInstance> {
+        let disks: Vec<String> = self
+            .disks
+            .iter()
+            .flatten()
+            .filter(|disk| {
+                lost.iter()
+                    .any(|storage| storage_probe::depends_on(disk, storage))
+            })
+            .cloned()
+            .collect();
+        // I/O errors that began after the outage had ended must have another cause.
+        let began_before_end = until.is_none_or(|until| self.since <= until);
+        let io_error = self.has_io_error && !lost.is_empty() && began_before_end;
+        if disks.is_empty() && !io_error {
+            return None;
+        }
+        Some(DependentInstance {
+            uuid: self.uuid.clone(),
+            name: self.name.clone(),
+            host: host.to_owned(),
+            disks,
+            io_error,
+        })
+    }
+
+    fn has_unknown_disks(&self) -> bool {
+        match &self.disks {
+            Some(disks) => disks.iter().any(|disk| disk.starts_with(UNKNOWN_DISK)),
+            None => true,
+        }
+    }
+}
+
+/// The current impact of a host's failed storage on its instances.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
+pub struct Impact {
+    /// The storage that has failed, as patterns that match entries of `disks`. An entry that ends in `:` is a prefix,
+    /// and `*` stands for all shared storage. A failed NFS server is listed even if the verdict is still `reachable`
+    /// because other servers respond.
+    pub(crate) lost_storage: Vec<String>,
+    /// The instances that have a disk on the failed storage or were paused by I/O errors, sorted by name.
+    pub affected_instances: Vec<DependentInstance>,
+    /// The UUIDs of additional instances that may be affected, because their disks are unknown.
+    pub possibly_affected: Vec<String>,
+}
+
+impl Impact {
+    /// Computes the impact from the last reported instances. Stale reports are used too, because hung storage often
+    /// makes libvirt hang as well.
+    pub(super) fn of(rows: &HostRows<'_>) -> Self {
+        let mut impact = Impact {
+            lost_storage: lost_storage(rows),
+            ..Impact::default()
+        };
+        if impact.lost_storage.is_empty() {
+            return impact;
+        }
+        let host = printable(rows.host);
+        for resident in Resident::all(rows).filter(|resident| resident.gone_after.is_none()) {
+            match resident.affected_by(&host, &impact.lost_storage, None) {
+                Some(affected) => impact.affected_instances.push(affected),
+                None if resident.has_unknown_disks() => {
+                    impact.possibly_affected.push(resident.uuid.clone());
+                }
+                None => {}
+            }
+        }
+        impact
+            .affected_instances
+            .sort_by(|a, b| a.label().cmp(b.label()));
+        impact
+    }
+}
+
+impl DependentInstance {
+    pub(crate) fn label(&self) -> &str {
+        self.name.as_deref().unwrap_or(&self.uuid)
+    }
+}
+
+/// Returns the storage that a host has lost, as patterns for [`Impact::lost_storage`].
+fn lost_storage(rows: &HostRows<'_>) -> Vec<String> {
+    let down_reading = rows
+        .get(&meters::STORAGE_CONNECTIVITY, rows.host)
+        .filter(|row| row.verdict == ReadingStatus::Down);
+    let mut lost = texts(down_reading, LOST_STORAGE);
+    // A loss that was detected by pings alone names no storage, so assume that all shared storage is lost.
+    if down_reading.is_some() && lost.is_empty() {
+        lost.push(ANY_STORAGE.to_owned());
+    }
+    let failed_probes = rows
+        .of_meter(&meters::GATEWAY_STATUS)
+        .into_iter()
+        .filter(|row| is_valid(row) && !has_answered(row))
+        .filter_map(|row| rows.part_of(&row.resource_id));
+    add_storage_of_probes(&mut lost, failed_probes);
+    lost
+}
+
+/// Adds to `lost` the storage that the failed probes point to, in addition to the storage that the verdict names. A
+/// failed NFS server is added regardless of the quorum, because each server holds its own disks. If a path probe failed
+/// and the lost storage is unidentified, disks with unidentified storage are added, because they are most likely on
+/// that path.
+pub(crate) fn add_storage_of_probes<'a>(
+    lost: &mut Vec<String>,
+    failed: impl Iterator<Item = &'a str>,
+) {
+    let is_unidentified = lost.iter().any(|storage| storage == ANY_STORAGE);
+    for name in failed {
+        match (ProbeKind::of(name), storage_probe::server(name)) {
+            (ProbeKind::Nfs, Some(server)) => lost.push(printable(&format!("nfs:{server}:"))),
+            (ProbeKind::Path, _) if is_unidentified => lost.push(UNKNOWN_DISK.to_owned()),
+            _ => {}
+        }
+    }
+    lost.sort();
+    lost.dedup();
+}
+
+/// Returns a clause that names the first few instances, or `None` if there are none.
+pub(crate) fn clause<'a>(
+    language: Language,
+    instances: impl Iterator<Item = &'a DependentInstance> + Clone,
+) -> Option<String> {
+    let paused = instances
+        .clone()
+        .filter(|instance| instance.io_error)
+        .count();
+    let mut names = instances
+        .map(|instance| instance.label().to_owned())
+        .peekable();
+    names.peek()?;
+    let names = language.short_list(names, NAMED_MAX);
+    if paused == 0 {
+        Some(tr!(language, "evidence-affected", names = names))
+    } else {
+        Some(tr!(
+            language,
+            "evidence-affected-paused",
+            names = names,
+            count = paused
+        ))
+    }
+}

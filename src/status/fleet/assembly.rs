@@ -1,0 +1,264 @@
+//! Builds the fleet view: groups rows by reporting host and sorts hosts by severity.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ha_model::{Fleet, HostNames, LivenessRows, Place, Resolved, UtcTime, meters};
+use ha_support::text::printable;
+
+use super::agent::AgentStatus;
+use super::claims::{Claim, Duplicates};
+use super::collectors::{Contact, collector_views};
+use super::details::{Details, FleetStatus, HostDetails, set_liveness};
+use super::identity::{AmbiguousHost, match_names};
+use super::rows::{HostRows, by_observer};
+use super::view::{CollectorView, FleetView, HostView, OutsideView, PlacedInstanceView};
+use crate::problems::detection::problems;
+use crate::text::i18n::Language;
+
+impl FleetStatus {
+    /// Builds the status from the current state. `liveness` holds the rows of the SQL view `ha_host`, if the database
+    /// has that view.
+    pub fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
+        without_problems(fleet, &[]).with_problems(liveness)
+    }
+
+    /// Resolves a host name given by an operator. Hosts that have no agent and are only probed are also matched.
+    pub fn resolve(&self, name: &str) -> Resolved<'_> {
+        let hosts = self.hosts.iter().map(|view| view.host.as_str());
+        let observers = self
+            .observers
+            .iter()
+            .filter(|view| !view.is_host)
+            .map(|view| view.observer.as_str());
+        let names: HostNames<'_> = hosts.chain(observers).collect();
+        names.resolve(name)
+    }
+
+    /// Returns the spelling under which a host is stored, or `name` itself if it is unknown. An ambiguous name is an
+    /// error.
+    pub fn host_name<'a>(&'a self, name: &'a str) -> Result<&'a str, AmbiguousHost> {
+        match self.resolve(name) {
+            Resolved::Host(host) => Ok(host),
+            Resolved::Unknown => Ok(name),
+            Resolved::Ambiguous(hosts) => Err(AmbiguousHost {
+                name: name.to_owned(),
+                hosts: hosts.into_iter().map(str::to_owned).collect(),
+            }),
+        }
+    }
+
+    /// Adds liveness and problems, and sorts the hosts by the urgency of their problems.
+    pub(super) fn with_problems(mut self, liveness: Option<LivenessRows>) -> Self {
+        set_liveness(&mut self.host_details, &self.view, liveness);
+        self.problems = problems(Language::English, &self);
+        self.view.problems = self
+            .problems
+            .iter()
+            .map(|coded| coded.problem.clone())
+            .collect();
+        sort_by_urgency(&mut self.view);
+        self
+    }
+}
+
+/// Builds the fleet view as of `fleet.now`. That time and the rows' receipt times all come from the database's clock.
+pub fn view(fleet: &Fleet) -> FleetView {
+    FleetStatus::new(fleet, None).view
+}
+
+/// Updates an earlier view with the current rows of some hosts. `updates` must hold all rows of those hosts. Results
+/// that can only be computed from the whole fleet are copied from `before`: external probes, instances on two hosts,
+/// and each collector's count of unknown hosts.
+pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
+    let mut fleet = before.clone();
+    fleet.advance_ages(updates.now.seconds_since(before.now));
+    fleet.now = updates.now;
+    for collector in &mut fleet.collectors {
+        let update = updates
+            .collectors
+            .iter()
+            .find(|row| printable(&row.collector) == collector.collector);
+        if let Some(row) = update {
+            collector.age_seconds = row.age_seconds;
+        }
+    }
+
+    let updated_hosts: BTreeSet<String> = updates
+        .states
+        .iter()
+        .map(|row| printable(&row.observer))
+        .collect();
+    let duplicates: Vec<(&str, &str)> = before
+        .instances
+        .iter()
+        .filter(|instance| instance.two_hosts)
+        .map(|instance| (instance.host.as_str(), instance.uuid.as_str()))
+        .collect();
+    let updated = without_problems(updates, &duplicates);
+
+    fleet
+        .instances
+        .retain(|instance| !updated_hosts.contains(&instance.host));
+    fleet.instances.extend(updated.view.instances);
+    sort_by_uuid(&mut fleet.instances);
+
+    let mut new_views: BTreeMap<String, HostView> = updated
+        .view
+        .hosts
+        .into_iter()
+        .filter(|host| updated_hosts.contains(&host.host))
+        .map(|host| (host.host.clone(), host))
+        .collect();
+    for host in &mut fleet.hosts {
+        if let Some(new_view) = new_views.remove(&host.host) {
+            let outside = std::mem::take(&mut host.outside);
+            *host = HostView {
+                outside,
+                ..new_view
+            };
+        }
+    }
+    // The remaining hosts were not in the earlier view.
+    fleet.hosts.extend(new_views.into_values());
+
+    let status = FleetStatus {
+        view: fleet,
+        problems: Vec::new(),
+        host_details: renewed_details(before, updated.host_details),
+    };
+    status.with_problems(None).view
+}
+
+/// Returns the details for [`renewed`]. A view holds no details, so agents that were not updated get the defaults.
+fn renewed_details(before: &FleetView, updated: Details) -> Details {
+    let hosts = before.hosts.iter().map(|view| &view.host);
+    let observers = before.observers.iter().map(|view| &view.observer);
+    let mut details: Details = hosts
+        .chain(observers)
+        .map(|name| (name.clone(), HostDetails::default()))
+        .collect();
+    for (host, mut host_details) in updated {
+        // Discard these results, because matching host names requires the whole fleet.
+        host_details.aliases.clear();
+        host_details.ambiguous_names.clear();
+        details.insert(host, host_details);
+    }
+    details
+}
+
+/// Builds the status without liveness and problems. `duplicates` lists the host and UUID of each instance that is
+/// already known to run on two hosts.
+fn without_problems(fleet: &Fleet, duplicates: &[(&str, &str)]) -> FleetStatus {
+    let mut hosts = by_observer(fleet);
+    let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
+    let contested = Duplicates::among(claims.iter()).contested;
+    for row in &fleet.states {
+        let host = row.observer.as_str();
+        let uuid = row.resource_id.as_str();
+        let is_present =
+            row.meter == meters::INSTANCE_STATE.name && row.place == Some(Place::There);
+        if is_present
+            && duplicates.contains(&(host, uuid))
+            && let Some(rows) = hosts.get_mut(host)
+        {
+            rows.on_two_hosts.insert(uuid);
+        }
+    }
+    let agents = hosts.into_iter().map(|(name, mut rows)| {
+        rows.mark_contested(&contested);
+        (name, AgentStatus::with_instances(&rows))
+    });
+    let collectors = collector_views(&fleet.collectors, Contact::all(fleet).iter());
+    assemble(fleet.now, agents, collectors)
+}
+
+/// Combines the agents' statuses into a fleet status without liveness and problems. `agents` must be sorted by name.
+pub(super) fn assemble<'a>(
+    now: UtcTime,
+    agents: impl Iterator<Item = (&'a str, AgentStatus)>,
+    collectors: Vec<CollectorView>,
+) -> FleetStatus {
+    let mut view = FleetView {
+        now,
+        problems: Vec::new(),
+        hosts: Vec::with_capacity(agents.size_hint().0),
+        observers: Vec::new(),
+        instances: Vec::new(),
+        collectors,
+    };
+    let mut host_details = Details::new();
+    // The views hold sanitised names, but probes are matched by the names in the database. `host_names` and
+    // `observer_names` keep those, in the order of `view.hosts` and `view.observers`.
+    let mut agent_names = Vec::new();
+    let mut host_names = Vec::new();
+    let mut observer_names = Vec::new();
+    let mut targets = Vec::new();
+    let mut probes = Vec::new();
+    for (name, mut agent) in agents {
+        agent_names.push(name);
+        if let Some(host) = agent.host {
+            host_names.push(name);
+            view.hosts.push(host);
+        }
+        if let Some(observer) = agent.observer {
+            observer_names.push(name);
+            view.observers.push(observer);
+        }
+        view.instances.append(&mut agent.instances);
+        host_details.insert(printable(name), agent.details);
+        for (target, probe) in agent.probes {
+            targets.push(target);
+            probes.push(probe);
+        }
+    }
+    sort_by_uuid(&mut view.instances);
+
+    // The external probe results, by target host.
+    let mut outside: BTreeMap<&str, Vec<OutsideView>> = BTreeMap::new();
+    for (target, probe) in targets.iter().zip(probes) {
+        outside.entry(target).or_default().push(probe);
+    }
+    match_names(agent_names.iter().copied(), &mut outside, &mut host_details);
+    // An observer that is not a compute host is listed only as an observer, even if another observer probes it.
+    for (name, observer) in observer_names.into_iter().zip(&mut view.observers) {
+        if !observer.is_host {
+            observer.outside = outside.remove(name).unwrap_or_default();
+        }
+    }
+    for (name, host) in host_names.into_iter().zip(&mut view.hosts) {
+        host.outside = outside.remove(name).unwrap_or_default();
+    }
+    // The remaining targets have no agent, and are known only from the probes.
+    for (host, probes) in outside {
+        view.hosts.push(HostRows::new(now, host).view(probes));
+    }
+    FleetStatus {
+        view,
+        problems: Vec::new(),
+        host_details,
+    }
+}
+
+fn sort_by_uuid(instances: &mut [PlacedInstanceView]) {
+    instances.sort_by(|a, b| (&a.uuid, &a.host).cmp(&(&b.uuid, &b.host)));
+}
+
+/// Sorts hosts and observers in the order in which their problems are listed. Hosts without a problem come last. Among
+/// these, hosts with an unknown state come first.
+fn sort_by_urgency(fleet: &mut FleetView) {
+    let mut ranks: BTreeMap<&str, usize> = BTreeMap::new();
+    for (rank, problem) in fleet.problems.iter().enumerate() {
+        if let Some(host) = &problem.host {
+            ranks.entry(host).or_insert(rank);
+        }
+    }
+    let rank = |name: &String| ranks.get(name.as_str()).copied().unwrap_or(usize::MAX);
+    fleet
+        .hosts
+        .sort_by_cached_key(|view| (rank(&view.host), view.storage.verdict, view.host.clone()));
+    fleet
+        .observers
+        .sort_by_cached_key(|view| (rank(&view.observer), view.observer.clone()));
+}

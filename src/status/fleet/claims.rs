@@ -1,0 +1,121 @@
+//! Detects instances that are active on two hosts.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use ha_model::{Place, StateRow, UtcTime, meters};
+
+use super::instances::{reason_of, state_name};
+use super::rows::{HostRows, is_valid};
+
+/// An instance counts as a duplicate only if one host still reports it this many seconds after it started on another
+/// host. In a migration, the instance stops on the source at the moment that it resumes on the destination.
+const TWO_HOSTS_SECONDS: f64 = 2.0;
+
+/// libvirt's pause reasons for a guest that runs, or is about to run, on another host.
+const MIGRATING: [&str; 3] = ["migration", "postcopy", "starting_up"];
+
+/// A set of instances, identified by hashes of their UUIDs. With a million instances, the probability of a collision is
+/// 3e-8.
+pub(super) type InstanceKeys = BTreeSet<u64>;
+
+/// A host's report that it runs an instance.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Claim {
+    pub(crate) key: u64,
+    seen_at: UtcTime,
+    since: UtcTime,
+}
+
+/// The instances that several hosts claim.
+#[derive(Debug, Default)]
+pub(super) struct Duplicates {
+    pub(crate) all: InstanceKeys,
+    /// The instances that ran on two hosts at once: each host reported the instance after the other host had started
+    /// it. Both copies may write to the same disks.
+    pub(super) contested: InstanceKeys,
+}
+
+impl Duplicates {
+    /// Compares the claims of all hosts. A host has at most one claim per instance.
+    pub(crate) fn among<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> Self {
+        // Find the repeated keys first, so that only the claims of those few instances need to be grouped.
+        let mut keys: Vec<u64> = claims.clone().map(|claim| claim.key).collect();
+        keys.sort_unstable();
+        let all: InstanceKeys = keys
+            .chunk_by(u64::eq)
+            .filter_map(|equal_keys| match equal_keys {
+                [key, _, ..] => Some(*key),
+                _ => None,
+            })
+            .collect();
+
+        let mut rivals: BTreeMap<u64, Vec<&Claim>> = BTreeMap::new();
+        for claim in claims.filter(|claim| all.contains(&claim.key)) {
+            rivals.entry(claim.key).or_default().push(claim);
+        }
+        rivals.retain(|_, claims| overlap(claims));
+        let contested = rivals.into_keys().collect();
+        Duplicates { all, contested }
+    }
+}
+
+impl<'a> HostRows<'a> {
+    pub(crate) fn claims(&self) -> impl Iterator<Item = Claim> {
+        self.claimed().map(|row| Claim {
+            key: key_of(row),
+            seen_at: self.now.before(row.age_seconds),
+            since: row.since,
+        })
+    }
+
+    /// Marks this host's instances as running on two hosts if they are in `contested`.
+    pub(super) fn mark_contested(&mut self, contested: &InstanceKeys) {
+        if contested.is_empty() {
+            return;
+        }
+        for row in self.claimed() {
+            if contested.contains(&key_of(row)) {
+                self.on_two_hosts.insert(&row.resource_id);
+            }
+        }
+    }
+
+    fn claimed(&self) -> impl Iterator<Item = &'a StateRow> + use<'a> {
+        self.of_meter(&meters::INSTANCE_STATE)
+            .into_iter()
+            .filter(|row| is_claim(row))
+    }
+}
+
+/// Whether any two of these hosts ran the instance at the same time.
+fn overlap(claims: &[&Claim]) -> bool {
+    claims.iter().enumerate().any(|(index, claim)| {
+        claims.iter().take(index).any(|rival| {
+            is_seen_after_start_of(claim, rival) && is_seen_after_start_of(rival, claim)
+        })
+    })
+}
+
+fn is_seen_after_start_of(claim: &Claim, rival: &Claim) -> bool {
+    claim.seen_at.seconds_since(rival.since) > TWO_HOSTS_SECONDS
+}
+
+fn key_of(row: &StateRow) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    row.resource_id.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Whether the row is a current report of an instance that may write to its disks.
+fn is_claim(row: &StateRow) -> bool {
+    let state = state_name(row.volume);
+    let is_present = is_valid(row) && row.place == Some(Place::There);
+    let may_write = !matches!(state, None | Some("nostate" | "shutoff" | "crashed"));
+    // During a live migration, both hosts report the instance, but one of the copies is paused.
+    let is_paused_for_migration =
+        state == Some("paused") && reason_of(row).is_some_and(|reason| MIGRATING.contains(&reason));
+    is_present && may_write && !is_paused_for_migration
+}

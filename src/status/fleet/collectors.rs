@@ -1,0 +1,343 @@
+//! Derives each collector's health, and counts the hosts whose state is unknown because of a collector problem.
+//!
+//! Pure: no I/O and no clock.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use ha_model::{
+    CollectorRow, Fleet, INTERVAL, ObserverRow, StateRow, UnknownReason, believed_for,
+    declared_interval, is_same_host, may_be_host, meters,
+};
+use ha_support::text::printable;
+
+use super::view::{CollectorView, HostView};
+
+/// Number of seconds for which a host's heartbeat may be overdue before its collector is reported as deaf (receiving
+/// nothing). A collector writes its own heartbeat every second. Until the next collector heartbeat, it is unclear
+/// whether the host or the collector is at fault.
+const OVERDUE_GRACE_SECONDS: f64 = 3.0;
+
+/// An agent's latest contact with a collector.
+#[derive(Debug, Clone)]
+pub(super) struct Contact {
+    pub(crate) agent: ObserverRow,
+    /// The agent's liveness reading, or `None` if it has no readings.
+    beat: Option<Beat>,
+}
+
+/// The reading that shows whether an agent is still reporting.
+#[derive(Debug, Clone, Copy)]
+struct Beat {
+    reason: Option<UnknownReason>,
+    /// Seconds since the reading expired; negative while it is valid.
+    overdue_seconds: f64,
+}
+
+impl Beat {
+    fn of(row: &StateRow) -> Self {
+        let interval = row.metadata.get(INTERVAL).and_then(declared_interval);
+        Beat {
+            reason: row.verdict.reason(),
+            overdue_seconds: row.age_seconds - believed_for(interval).as_secs_f64(),
+        }
+    }
+}
+
+impl Contact {
+    /// Returns one contact per agent record.
+    pub(crate) fn all(fleet: &Fleet) -> Vec<Contact> {
+        let readings = liveness_readings(&fleet.states);
+        fleet
+            .observers
+            .iter()
+            .filter(|agent| may_be_host(&agent.observer))
+            .map(|agent| Contact {
+                agent: agent.clone(),
+                beat: readings
+                    .get(agent.observer.as_str())
+                    .map(|row| Beat::of(row)),
+            })
+            .collect()
+    }
+
+    /// Whether the agent's heartbeat was valid when it was read.
+    pub(super) fn is_current(&self) -> bool {
+        self.beat.is_some_and(|beat| beat.reason.is_none())
+    }
+
+    pub(super) fn advance_ages(&mut self, seconds: f64) {
+        self.agent.age_seconds += seconds;
+        if let Some(beat) = &mut self.beat {
+            beat.overdue_seconds += seconds;
+        }
+    }
+}
+
+/// Picks each agent's liveness reading: the heartbeat of the newest epoch or, without one, the latest reading.
+fn liveness_readings(states: &[StateRow]) -> BTreeMap<&str, &StateRow> {
+    // The heartbeat is preferred because other readings can expire on a live host, for example when a gateway is
+    // removed.
+    let rank = |row: &StateRow| (row.epoch, row.meter == meters::HEARTBEAT.name);
+    let mut readings = BTreeMap::new();
+    for row in states {
+        let best = readings.entry(row.observer.as_str()).or_insert(row);
+        let is_better = match rank(row).cmp(&rank(best)) {
+            Ordering::Greater => true,
+            Ordering::Equal => row.age_seconds < best.age_seconds,
+            Ordering::Less => false,
+        };
+        if is_better {
+            *best = row;
+        }
+    }
+    readings
+}
+
+/// Returns a view of each collector, in the order of `collectors`.
+pub(super) fn collector_views<'a>(
+    collectors: &[CollectorRow],
+    contacts: impl Iterator<Item = &'a Contact> + Clone,
+) -> Vec<CollectorView> {
+    collectors
+        .iter()
+        .map(move |row| {
+            let assigned: Vec<&Contact> = contacts
+                .clone()
+                .filter(|contact| contact.agent.collector == row.collector)
+                .collect();
+            collector_view(row, &assigned)
+        })
+        .collect()
+}
+
+/// Derives a collector's health from the agents that report to it.
+fn collector_view(row: &CollectorRow, assigned: &[&Contact]) -> CollectorView {
+    let machine = match row.collector.rsplit_once(':') {
+        Some((machine, _port)) => machine,
+        None => &row.collector,
+    };
+    let is_remote = |contact: &Contact| !is_same_host(&contact.agent.observer, machine);
+    let has_remote_agent = assigned.iter().any(|contact| is_remote(contact));
+
+    let mut ages = Vec::new();
+    let mut silence_reasons = Vec::new();
+    let mut is_receiving = false;
+    for contact in assigned {
+        let Some(beat) = contact.beat else {
+            continue;
+        };
+        match silence_reason(beat) {
+            Some(reason) => silence_reasons.push(reason),
+            // Readings from the collector's own machine do not prove that the collector can receive from the network.
+            None if has_remote_agent && !is_remote(contact) => continue,
+            None => is_receiving = true,
+        }
+        ages.push(contact.agent.age_seconds);
+    }
+
+    let unknown_hosts = silence_reasons
+        .iter()
+        .filter(|reason| reason.is_of_collector())
+        .count();
+    // A collector that still receives from some host is not deaf. Hosts that were already silent are no evidence
+    // either way.
+    let is_deaf = unknown_hosts > 0 && !is_receiving;
+    let trouble = if silence_reasons.contains(&UnknownReason::CollectorSilent) {
+        Some(UnknownReason::CollectorSilent)
+    } else if is_deaf {
+        Some(UnknownReason::CollectorDeaf)
+    } else {
+        None
+    };
+    CollectorView {
+        collector: printable(&row.collector),
+        age_seconds: row.age_seconds,
+        heard_seconds: ages.into_iter().reduce(f64::min),
+        hosts: row.hosts,
+        lag_seconds: row.lag_seconds,
+        refused: row.refused.clone(),
+        unknown_hosts,
+        trouble,
+    }
+}
+
+impl CollectorView {
+    /// Describes the messages rejected since the collector started, such as `153 bad signature`. Empty if there were
+    /// none.
+    pub fn refusals(&self) -> String {
+        let counts: Vec<String> = self
+            .refused
+            .iter()
+            .map(|(reason, count)| format!("{count} {}", reason.replace('_', " ")))
+            .collect();
+        counts.join(", ")
+    }
+}
+
+/// Whether a host's heartbeat has been overdue for so long that a working collector would have confirmed the host as
+/// silent.
+pub(crate) fn is_long_overdue(host: &HostView) -> bool {
+    let declared = host
+        .heartbeat
+        .as_ref()
+        .and_then(|heartbeat| heartbeat.interval_seconds);
+    let timeout = believed_for(declared).as_secs_f64();
+    host.heard_seconds
+        .is_some_and(|seconds| seconds >= timeout + OVERDUE_GRACE_SECONDS)
+}
+
+/// Returns the reason why a host has stopped reporting, based on its heartbeat. Returns `None` if the host is still
+/// reporting, or might be.
+fn silence_reason(beat: Beat) -> Option<UnknownReason> {
+    let reason = beat.reason?;
+    match reason {
+        UnknownReason::Silent | UnknownReason::CollectorSilent => Some(reason),
+        // The host is alive and its readings arrive.
+        UnknownReason::ClockOff => None,
+        _ if beat.overdue_seconds >= OVERDUE_GRACE_SECONDS => Some(reason),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use ha_model::{Metadata, ReadingStatus, UtcTime};
+
+    use super::*;
+
+    fn reading(observer: &str, age_seconds: f64, reason: Option<UnknownReason>) -> StateRow {
+        let at = UtcTime::from_unix_micros(0);
+        StateRow {
+            observer: observer.to_owned(),
+            meter: "m".to_owned(),
+            resource_id: observer.to_owned(),
+            epoch: 1,
+            seq: 1,
+            volume: 1.0,
+            since: at,
+            rounds: 1,
+            age_seconds,
+            verdict: reason.map_or(ReadingStatus::Up, ReadingStatus::Unknown),
+            place: None,
+            cluster: None,
+            quality: String::new(),
+            observed_at: at,
+            metadata: Metadata::from([(INTERVAL.to_owned(), 1_u64.into())]),
+            paths: BTreeSet::new(),
+            confirmed_age_seconds: None,
+        }
+    }
+
+    /// Returns the problem reported for a collector that received these states.
+    fn trouble(states: &[StateRow]) -> Option<UnknownReason> {
+        let hosts: BTreeSet<&String> = states.iter().map(|row| &row.observer).collect();
+        let observer = |host: &String| ObserverRow {
+            observer: host.clone(),
+            epoch: 1,
+            seq: 1,
+            age_seconds: 0.0,
+            clock_behind_seconds: 0.0,
+            rival: None,
+            collector: "c".to_owned(),
+        };
+        let fleet = Fleet {
+            now: UtcTime::from_unix_micros(0),
+            observers: hosts.into_iter().map(observer).collect(),
+            states: states.to_vec(),
+            paths: Vec::new(),
+            rounds: Vec::new(),
+            collectors: vec![CollectorRow {
+                collector: "c".to_owned(),
+                age_seconds: 0.5,
+                hosts: 2,
+                lag_seconds: 0.1,
+                refused: BTreeMap::new(),
+            }],
+        };
+        collector_views(&fleet.collectors, Contact::all(&fleet).iter())[0].trouble
+    }
+
+    #[test]
+    fn collector_is_deaf_only_if_no_host_is_reporting() {
+        let deaf = Some(UnknownReason::CollectorDeaf);
+        let silent = Some(UnknownReason::CollectorSilent);
+        for (case, states, expected) in [
+            (
+                "a removed gateway",
+                vec![reading("a", 0.4, None), reading("a", 60.0, deaf)],
+                None,
+            ),
+            (
+                "a host that has just died",
+                vec![reading("a", 3.8, deaf)],
+                None,
+            ),
+            (
+                "one of two",
+                vec![reading("a", 60.0, deaf), reading("b", 0.4, None)],
+                None,
+            ),
+            (
+                "all",
+                vec![reading("a", 60.0, deaf), reading("b", 61.0, deaf)],
+                deaf,
+            ),
+            (
+                "all that were alive",
+                vec![
+                    reading("a", 60.0, deaf),
+                    reading("b", 900.0, Some(UnknownReason::Silent)),
+                ],
+                deaf,
+            ),
+            (
+                "all, and one had just reported its instances",
+                vec![
+                    StateRow {
+                        meter: "compute.heartbeat".to_owned(),
+                        ..reading("a", 9.5, deaf)
+                    },
+                    StateRow {
+                        metadata: Metadata::from([(INTERVAL.to_owned(), 30_u64.into())]),
+                        ..reading("a", 9.0, deaf)
+                    },
+                ],
+                deaf,
+            ),
+            (
+                "all, and two agents shared a host name",
+                vec![
+                    reading("a", 60.0, deaf),
+                    reading("b", 61.0, Some(UnknownReason::IdentityConflict)),
+                ],
+                deaf,
+            ),
+            (
+                "all, and send-sample had tested the path",
+                vec![
+                    reading("a", 60.0, deaf),
+                    reading("send-sample@b", 61.0, None),
+                ],
+                deaf,
+            ),
+            (
+                "one that is reporting, and whose clock is off",
+                vec![
+                    reading("a", 60.0, deaf),
+                    reading("b", 61.0, Some(UnknownReason::ClockOff)),
+                ],
+                None,
+            ),
+            (
+                "a dead collector",
+                vec![reading("a", 0.4, silent), reading("b", 61.0, silent)],
+                silent,
+            ),
+        ] {
+            assert_eq!(trouble(&states), expected, "{case}");
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Summarises external probes: pings sent to a host by another node, the observer.
+//!
+//! An observer reports `host.connectivity` for each host and two meters for each network. It reports a local error as
+//! `pollster.failed`. The error can concern the whole poll (`host.connectivity`), a network (`host_network/NETWORK`) or
+//! one address (`host_network/HOST/NETWORK`). Readings older than such an error are stale. Probes of the observer's own
+//! host are ignored.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ha_model::{StateRow, Value, meters};
+use ha_support::text::printable;
+
+use super::identity::conflict_view;
+use super::rows::{
+    HostRows, gateway_status, has_answered, is_same_round, is_valid, metadata_text, order,
+};
+use super::view::{ObserverView, OutsideNetworkView, OutsideView};
+
+/// The prefix of the pollster names for one network, or for one host on one network.
+const NETWORK_POLLSTER: &str = "host_network/";
+
+/// One observer's probe results for other hosts.
+pub(super) struct ExternalProbes<'a> {
+    rows: &'a HostRows<'a>,
+    /// The probed networks of each target host.
+    hosts: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    /// The observer's newest probe result or probe failure.
+    newest: &'a StateRow,
+}
+
+/// Whether the pollster with this name probes other hosts.
+pub(super) fn is_external_pollster(pollster: &str) -> bool {
+    pollster == meters::HOST_CONNECTIVITY.name || pollster.starts_with(NETWORK_POLLSTER)
+}
+
+impl<'a> ExternalProbes<'a> {
+    /// Collects an observer's probe results. Returns `None` if the agent does not probe other hosts.
+    pub(crate) fn of(rows: &'a HostRows<'a>) -> Option<Self> {
+        let mut readings = network_readings(rows);
+        readings.extend(rows.of_meter(&meters::HOST_CONNECTIVITY));
+        let mut hosts: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for row in &readings {
+            // The resource is `HOST/NETWORK`, or `HOST` for the result across all networks.
+            let (host, network) = match row.resource_id.split_once('/') {
+                Some((host, network)) => (host, Some(network)),
+                None => (row.resource_id.as_str(), None),
+            };
+            hosts.entry(host).or_default().extend(network);
+        }
+        hosts.remove(rows.host);
+
+        let failures = rows
+            .failures()
+            .into_iter()
+            .filter(|(pollster, _)| is_external_pollster(pollster))
+            .map(|(_, row)| row);
+        let newest_result = readings
+            .into_iter()
+            .chain(failures)
+            .max_by_key(|row| order(row));
+        // An observer that has no targets yet sends only heartbeats.
+        let observer_heartbeat = rows
+            .get(&meters::HEARTBEAT, rows.host)
+            .filter(|row| row.metadata.get("role").and_then(Value::as_str) == Some("observer"));
+        Some(ExternalProbes {
+            rows,
+            hosts,
+            newest: newest_result.or(observer_heartbeat)?,
+        })
+    }
+
+    /// Returns the probe results by target host.
+    pub(crate) fn views(&self) -> Vec<(&'a str, OutsideView)> {
+        self.hosts
+            .iter()
+            .filter_map(|(host, networks)| Some((*host, self.view(host, networks)?)))
+            .collect()
+    }
+
+    /// Builds the view of the observer itself, with counts of its probe results.
+    pub(super) fn observer_view(
+        &self,
+        is_host: bool,
+        views: &[(&str, OutsideView)],
+    ) -> ObserverView {
+        let count = |answers| {
+            views
+                .iter()
+                .filter(|(_, view)| view.answers == answers)
+                .count()
+        };
+        let failures = self
+            .rows
+            .failures()
+            .into_iter()
+            .filter(|(pollster, row)| self.is_active(pollster, row))
+            .map(|(pollster, row)| self.rows.failure_view(pollster, row))
+            .collect();
+        ObserverView {
+            observer: printable(self.rows.host),
+            is_host,
+            hosts_answering: count(Some(true)),
+            hosts_silent: count(Some(false)),
+            hosts_unknown: count(None),
+            age_seconds: self.newest.age_seconds,
+            stale: !is_valid(self.newest),
+            conflict: self.rows.observer.and_then(conflict_view),
+            clock_behind_seconds: self.rows.clock_behind_seconds(),
+            heartbeat: self.rows.heartbeat_view(),
+            failures,
+            outside: Vec::new(),
+            paths: self.rows.path_views(),
+        }
+    }
+
+    /// Returns the results for one target host.
+    fn view(&self, host: &str, network_names: &BTreeSet<&str>) -> Option<OutsideView> {
+        let networks: Vec<OutsideNetworkView> = network_names
+            .iter()
+            .filter_map(|network| self.network_view(host, network))
+            .collect();
+        let overall = self.rows.get(&meters::HOST_CONNECTIVITY, host);
+        let current_overall = overall.filter(|row| !self.is_stale(row, host, network_names));
+        let age_seconds = networks
+            .iter()
+            .map(|network| network.age_seconds)
+            .chain(overall.map(|row| row.age_seconds))
+            .reduce(f64::min)?;
+        Some(OutsideView {
+            observer: printable(self.rows.host),
+            answers: match current_overall.map(|row| row.volume) {
+                Some(1.0) => Some(true),
+                Some(0.0) => Some(false),
+                _ => None,
+            },
+            age_seconds,
+            stale: current_overall.is_none() && networks.iter().all(|network| network.stale),
+            networks,
+        })
+    }
+
+    fn network_view(&self, host: &str, network: &str) -> Option<OutsideNetworkView> {
+        let resource_id = format!("{host}/{network}");
+        let connectivity = self
+            .rows
+            .get(&meters::HOST_NETWORK_CONNECTIVITY, &resource_id);
+        let status = self.rows.get(&meters::HOST_NETWORK_STATUS, &resource_id);
+        let latest = connectivity.or(status)?;
+        // If this poll's status did not arrive, the database still holds that of an earlier poll.
+        let status = status.filter(|row| is_same_round(row, latest));
+        let answered = match connectivity {
+            Some(row) => row.volume == 1.0,
+            None => status.is_some_and(has_answered),
+        };
+        let stale = self.is_stale(latest, host, &[network].into());
+        Some(OutsideNetworkView {
+            network: printable(network),
+            address: metadata_text(latest, "address"),
+            status: status.map(|row| gateway_status(row.volume)),
+            age_seconds: latest.age_seconds,
+            held_seconds: self.rows.held_seconds(latest),
+            stale,
+            answers: answered && !stale,
+        })
+    }
+
+    /// Whether a reading about a host on these networks is stale. A reading is stale if it has expired, or if the
+    /// pollster that produced it has failed since.
+    fn is_stale(&self, row: &StateRow, host: &str, networks: &BTreeSet<&str>) -> bool {
+        let has_failed_since = |pollster: &str| {
+            let failure = self.rows.get_part(&meters::POLLSTER_FAILED, pollster);
+            failure.is_some_and(|failure| is_after(failure, row))
+        };
+        !is_valid(row)
+            || has_failed_since(&meters::HOST_CONNECTIVITY.name)
+            || networks.iter().any(|network| {
+                has_failed_since(&format!("{NETWORK_POLLSTER}{network}"))
+                    || has_failed_since(&format!("{NETWORK_POLLSTER}{host}/{network}"))
+            })
+    }
+
+    /// Whether a pollster's failure to probe other hosts is still active: its reading has not expired, and no
+    /// successful reading has arrived since.
+    fn is_active(&self, pollster: &str, failure: &StateRow) -> bool {
+        let supersedes = |row: &StateRow| is_after(row, failure);
+        let is_over = match pollster.strip_prefix(NETWORK_POLLSTER) {
+            // The whole poll failed, so any later result ends the failure.
+            None => supersedes(self.newest),
+            // One address failed, and the rest of the name is `HOST/NETWORK`.
+            Some(resource_id) if resource_id.contains('/') => self
+                .rows
+                .get(&meters::HOST_NETWORK_CONNECTIVITY, resource_id)
+                .is_some_and(supersedes),
+            // One network failed, so a later result for any host on that network ends the failure.
+            Some(network) => {
+                let suffix = format!("/{network}");
+                network_readings(self.rows)
+                    .into_iter()
+                    .any(|row| row.resource_id.ends_with(&suffix) && supersedes(row))
+            }
+        };
+        is_external_pollster(pollster) && is_valid(failure) && !is_over
+    }
+}
+
+/// Returns all per-network probe readings.
+fn network_readings<'a>(rows: &HostRows<'a>) -> Vec<&'a StateRow> {
+    let mut readings = rows.of_meter(&meters::HOST_NETWORK_CONNECTIVITY);
+    readings.extend(rows.of_meter(&meters::HOST_NETWORK_STATUS));
+    readings
+}
+
+/// Whether `row` is from a later poll than `other`. Comparing sequence numbers is not enough, because each reading
+/// within a poll has its own number.
+fn is_after(row: &StateRow, other: &StateRow) -> bool {
+    order(row) > order(other) && !is_same_round(row, other)
+}

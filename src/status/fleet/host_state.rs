@@ -1,0 +1,126 @@
+//! Derives summary states from the views of a host, its gateways and its pollster failures.
+//!
+//! Pure: no I/O and no clock.
+
+use ha_model::storage_probe::{INSTANCES_PATH, is_ping};
+use ha_model::{FailReason, UnknownReason, closed_list, meters};
+
+use super::host::GATEWAY_POLLSTER;
+use super::probes;
+use super::view::{FailureView, GatewayView, HostView, HypervisorView, StorageState};
+use crate::text::i18n::{Language, tr};
+
+closed_list! {
+    /// A host's overall state. The names are used as metric labels.
+    pub HostState {
+        /// The host cannot reach its storage.
+        Lost = "lost";
+        /// The host has stopped reporting.
+        Silent = "silent";
+        /// The host's storage connectivity is unknown.
+        Unknown = "unknown";
+        /// The host reaches its storage.
+        Reachable = "reachable";
+    }
+}
+
+impl HostView {
+    /// Returns the host's overall state. Returns `None` if the host has never reported storage connectivity, for
+    /// example because it is only an observer.
+    pub fn state(&self) -> Option<HostState> {
+        match self.storage.verdict {
+            StorageState::Lost => Some(HostState::Lost),
+            StorageState::Reachable => Some(HostState::Reachable),
+            StorageState::Unknown => {
+                let has_never_reported = matches!(
+                    self.storage.reason,
+                    Some(UnknownReason::NoReading | UnknownReason::NeverReported)
+                );
+                if has_never_reported {
+                    None
+                } else if self.is_silent() {
+                    Some(HostState::Silent)
+                } else {
+                    Some(HostState::Unknown)
+                }
+            }
+        }
+    }
+
+    /// Whether the host has stopped reporting.
+    pub(crate) fn is_silent(&self) -> bool {
+        match self.storage.reason {
+            Some(UnknownReason::Silent) => true,
+            // Not every pipeline sends heartbeats. Without them, a host counts as silent if none of its paths delivers
+            // readings.
+            Some(UnknownReason::Stale) => {
+                self.heartbeat.is_none() && !self.paths.iter().any(|path| path.fresh)
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the host's libvirt state if libvirt is known not to respond.
+    pub(crate) fn dead_hypervisor(&self) -> Option<&HypervisorView> {
+        self.hypervisor
+            .as_ref()
+            .filter(|hypervisor| !hypervisor.stale && !hypervisor.answers)
+    }
+
+    /// Returns the pollster failures. A failed instance poll is omitted if libvirt is already reported as unresponsive.
+    pub(crate) fn reportable_failures(&self) -> impl Iterator<Item = &FailureView> {
+        let is_implied = |failure: &&FailureView| {
+            self.dead_hypervisor().is_some()
+                && failure.pollster == meters::INSTANCE_ROUND.name
+                && failure.reason.code == Some(FailReason::HypervisorSilent.code())
+        };
+        self.failures
+            .iter()
+            .filter(move |failure| !is_implied(failure))
+    }
+}
+
+impl FailureView {
+    /// Describes the failure's reason and detail.
+    pub(crate) fn words(&self, language: Language) -> String {
+        let reason = language.reported("failure", &self.reason);
+        let target = self.pollster.strip_prefix(GATEWAY_POLLSTER);
+        match &self.detail {
+            // The standard reason texts are worded for pings, so use the agent's detail message for service and path
+            // probes.
+            Some(detail) if target.is_some_and(|name| !is_ping(name)) => {
+                if self.reason.code == Some(FailReason::NeverAnswered.code()) {
+                    tr!(language, "reply-never", detail = detail)
+                } else {
+                    detail.clone()
+                }
+            }
+            Some(detail) if self.pollster == INSTANCES_PATH => detail.clone(),
+            Some(detail) => format!("{reason} ({detail})"),
+            None => reason,
+        }
+    }
+}
+
+impl GatewayView {
+    /// Whether the gateway has a current status, reachable or not.
+    pub(crate) fn has_current_status(&self) -> bool {
+        !self.stale && self.status.is_some()
+    }
+
+    /// Whether the gateway is known to be unreachable from this host.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.has_current_status() && !self.answers
+    }
+
+    /// Describes the gateway's status.
+    #[doc(hidden)]
+    pub fn status_words(&self, language: Language) -> String {
+        match &self.status {
+            // In English, use the agent's own error message for a failed service or path.
+            Some(status) if language == Language::English => status.words.clone(),
+            Some(status) => probes::status_words(language, &self.address, status),
+            None => language.text("evidence-no-status"),
+        }
+    }
+}

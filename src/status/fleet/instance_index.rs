@@ -1,0 +1,157 @@
+//! Finds hosts by the UUIDs and names of their instances, using about 60 bytes per instance.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeSet, BinaryHeap};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use ha_model::{Place, meters};
+use ha_support::text::printable;
+
+use super::rows::{HostRows, is_valid, metadata_text, texts};
+
+/// The instances of all agents.
+#[derive(Debug, Default)]
+pub struct InstanceIndex(pub(super) Vec<Arc<AgentIndex>>);
+
+/// The instances of one agent. Each list is a string with one line per instance. This is safe because sanitised strings
+/// contain no line breaks.
+#[derive(Debug)]
+pub(super) struct AgentIndex {
+    /// The agent's name in the database.
+    agent: String,
+    /// The agent's sanitised name, as in the views.
+    host: String,
+    uuids: Box<str>,
+    /// The names of the instances on the host, in lower case.
+    names: Box<str>,
+    /// The UUIDs of the instances that have left the host.
+    departed: Box<str>,
+    disks_digest: u64,
+    states_digest: u64,
+}
+
+impl AgentIndex {
+    pub(crate) fn of(rows: &HostRows<'_>) -> Self {
+        let mut uuids = String::new();
+        let mut names = String::new();
+        let mut departed = String::new();
+        let mut disks_hasher = DefaultHasher::new();
+        let mut states_hasher = DefaultHasher::new();
+        for row in rows.of_meter(&meters::INSTANCE_STATE) {
+            let uuid = printable(&row.resource_id);
+            let is_gone = row.place == Some(Place::Gone);
+            // As in the views, a stale reading leaves the place unknown, unless the instance has already left.
+            let place = if is_gone || is_valid(row) {
+                row.place
+            } else {
+                None
+            };
+            (&uuid, place, row.volume.to_bits()).hash(&mut states_hasher);
+            if is_gone {
+                departed.extend([&uuid, "\n"]);
+                continue;
+            }
+            uuids.extend([&uuid, "\n"]);
+            if let Some(name) = metadata_text(row, "name") {
+                names.extend([&name.to_lowercase(), "\n"]);
+            }
+            let instance_disks = texts(Some(row), "disks");
+            if !instance_disks.is_empty() {
+                (uuid, instance_disks).hash(&mut disks_hasher);
+            }
+        }
+        AgentIndex {
+            agent: rows.host.to_owned(),
+            host: printable(rows.host),
+            uuids: uuids.as_str().into(),
+            names: names.as_str().into(),
+            departed: departed.as_str().into(),
+            disks_digest: disks_hasher.finish(),
+            states_digest: states_hasher.finish(),
+        }
+    }
+
+    fn all_uuids(&self) -> impl Iterator<Item = &str> {
+        self.uuids.lines().chain(self.departed.lines())
+    }
+}
+
+impl InstanceIndex {
+    /// The hosts that have an instance with this UUID, or with this lower-case text in its name.
+    pub fn search(&self, text: &str) -> BTreeSet<&str> {
+        // An empty text would match every host, and a line break could match across two names.
+        if text.is_empty() || text.contains('\n') {
+            return BTreeSet::new();
+        }
+        self.hosts_where(|index| {
+            index.names.contains(text) || index.uuids.lines().any(|uuid| uuid == text)
+        })
+    }
+
+    /// The hosts that have or once had this instance.
+    pub fn hosts_of(&self, uuid: &str) -> BTreeSet<&str> {
+        self.hosts_where(|index| index.all_uuids().any(|known| known == uuid))
+    }
+
+    /// The hosts of the first `count` instances whose UUIDs sort after `after`.
+    pub fn hosts_of_page(&self, after: &str, count: usize) -> BTreeSet<&str> {
+        let is_later = |uuid: &&str| after.is_empty() || *uuid > after;
+        // A max-heap keeps the `count` smallest UUIDs, so that the UUIDs of the whole fleet need not be sorted.
+        let mut page = BinaryHeap::new();
+        for uuid in self
+            .0
+            .iter()
+            .flat_map(|index| index.all_uuids())
+            .filter(is_later)
+        {
+            if page.len() < count {
+                page.push(uuid);
+            } else if let Some(mut largest) = page.peek_mut()
+                && uuid < *largest
+            {
+                *largest = uuid;
+            }
+        }
+        let Some(&last) = page.peek() else {
+            return BTreeSet::new();
+        };
+        self.hosts_where(|index| index.all_uuids().filter(is_later).any(|uuid| uuid <= last))
+    }
+
+    /// Returns the database names of the agents on the selected hosts, sorted.
+    pub fn agents(&self, is_chosen: impl Fn(&str) -> bool) -> Vec<String> {
+        self.0
+            .iter()
+            .filter(|index| is_chosen(&index.host))
+            .map(|index| index.agent.clone())
+            .collect()
+    }
+
+    /// Returns a hash of the disks of all instances.
+    pub fn disks_digest(&self) -> u64 {
+        self.digest(|index| index.disks_digest)
+    }
+
+    /// Returns a hash of the state and placement of all instances.
+    pub fn states_digest(&self) -> u64 {
+        self.digest(|index| index.states_digest)
+    }
+
+    fn digest(&self, digest_of: fn(&AgentIndex) -> u64) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for index in &self.0 {
+            digest_of(index).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+
+    fn hosts_where(&self, is_chosen: impl Fn(&AgentIndex) -> bool) -> BTreeSet<&str> {
+        self.0
+            .iter()
+            .filter(|index| is_chosen(index))
+            .map(|index| index.host.as_str())
+            .collect()
+    }
+}

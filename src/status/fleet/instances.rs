@@ -1,0 +1,144 @@
+//! Lists each host's instances.
+//!
+//! Pure: no I/O and no clock.
+
+use ha_model::{Place, StateRow, Value, instance_state_name, meters};
+use ha_support::text::printable;
+
+use super::rows::{HostRows, code_of, is_valid, metadata_text, order, tally};
+use super::view::{
+    CodeView, CompleteRoundView, InstanceView, InstancesView, PlacedInstanceView, RoundView,
+    Trouble,
+};
+
+/// Lists every instance that a host has ever reported, with whether it is still on the host.
+pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
+    rows.of_meter(&meters::INSTANCE_STATE)
+        .into_iter()
+        .map(|row| {
+            let view = instance_view(rows, row);
+            PlacedInstanceView {
+                host: printable(rows.host),
+                place: match row.place {
+                    // A departed instance stays `Gone` even when the host's readings become stale.
+                    Some(Place::Gone) => Place::Gone,
+                    Some(place) if is_valid(row) => place,
+                    _ => Place::Unknown,
+                },
+                two_hosts: view.trouble == Some(Trouble::TwoHosts),
+                uuid: view.uuid,
+                name: view.name,
+                project: view.project,
+                state: view.state,
+                age_seconds: view.age_seconds,
+                confirmed_age_seconds: view.confirmed_age_seconds,
+            }
+        })
+        .collect()
+}
+
+/// Summarizes a host's instances. Returns `None` if the host has never reported an instance or an instance poll.
+pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
+    let instances = rows.of_meter(&meters::INSTANCE_STATE);
+    // The reading that determines the summary's age and staleness.
+    let latest = rows
+        .get(&meters::INSTANCE_ROUND, rows.host)
+        .or_else(|| instances.iter().copied().max_by_key(|row| order(row)))?;
+    let rows_at = |place| -> Vec<&StateRow> {
+        instances
+            .iter()
+            .copied()
+            .filter(|row| row.place == Some(place))
+            .collect()
+    };
+
+    let there = rows_at(Place::There);
+    let states = there
+        .iter()
+        .map(|row| state_name(row.volume).unwrap_or("unknown"));
+    let mut troubled: Vec<InstanceView> = there
+        .iter()
+        .filter(|row| fault_of(rows, row).is_some())
+        .map(|row| instance_view(rows, row))
+        .collect();
+    // Sort by fault first, because the problem list groups neighbours with the same fault.
+    troubled.sort_by(|a, b| (a.trouble, &a.name, &a.uuid).cmp(&(b.trouble, &b.name, &b.uuid)));
+    let mut unconfirmed = rows_at(Place::Unconfirmed);
+    unconfirmed.sort_by_key(|row| std::cmp::Reverse(order(row)));
+
+    let round = rows
+        .rounds
+        .iter()
+        .find(|round| (round.epoch, round.seq) == order(latest));
+    let complete = rows.rounds.iter().rfind(|round| round.missing == 0);
+    Some(InstancesView {
+        there: there.len(),
+        by_state: tally(states.map(str::to_owned)),
+        troubled,
+        unconfirmed: unconfirmed
+            .iter()
+            .map(|row| instance_view(rows, row))
+            .collect(),
+        round: round.map(|row| RoundView {
+            instances: row.instances,
+            missing_readings: row.missing,
+        }),
+        complete_round: complete.map(|row| CompleteRoundView {
+            instances: row.instances,
+            age_seconds: row.age_seconds,
+        }),
+        age_seconds: latest.age_seconds,
+        stale: !is_valid(latest),
+    })
+}
+
+fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
+    let known = |code| instance_state_name(code).map(|name| (name, name));
+    InstanceView {
+        uuid: printable(&row.resource_id),
+        name: metadata_text(row, "name"),
+        project: metadata_text(row, "project"),
+        state: CodeView::new(row.volume, known, None),
+        reason: metadata_text(row, "reason"),
+        trouble: fault_of(rows, row),
+        age_seconds: row.age_seconds,
+        held_seconds: rows.held_seconds(row),
+        confirmed_age_seconds: row.confirmed_age_seconds,
+    }
+}
+
+/// Like [`trouble_of`], but running on two hosts takes precedence over any other fault.
+fn fault_of(rows: &HostRows<'_>, row: &StateRow) -> Option<Trouble> {
+    if rows.on_two_hosts.contains(row.resource_id.as_str()) {
+        Some(Trouble::TwoHosts)
+    } else {
+        trouble_of(row)
+    }
+}
+
+pub(crate) fn is_shut_off(row: &StateRow) -> bool {
+    state_name(row.volume) == Some("shutoff")
+}
+
+pub(super) fn state_name(volume: f64) -> Option<&'static str> {
+    instance_state_name(code_of(volume)?)
+}
+
+/// Derives an instance's fault from libvirt's state and reason. A crash is a fault regardless of whether the guest is
+/// then running, paused or shut off.
+pub(super) fn trouble_of(row: &StateRow) -> Option<Trouble> {
+    match (state_name(row.volume)?, reason_of(row).unwrap_or_default()) {
+        ("paused", "ioerror") => Some(Trouble::IoError),
+        ("running", _) if row.metadata.get("io_errors") == Some(&Value::Bool(true)) => {
+            Some(Trouble::IoError)
+        }
+        ("paused", "watchdog") => Some(Trouble::Watchdog),
+        ("crashed", _) | ("running" | "paused" | "shutoff", "crashed") => Some(Trouble::Crashed),
+        ("shutoff", "failed") => Some(Trouble::Failed),
+        _ => None,
+    }
+}
+
+pub(super) fn reason_of(row: &StateRow) -> Option<&str> {
+    row.metadata.get("reason").and_then(|value| value.as_str())
+}

@@ -1,0 +1,116 @@
+//! Describes the service and path probes, which are listed among a host's gateways. Also compares their results with
+//! the host's ping results.
+//!
+//! Pure: no I/O and no clock.
+
+use ha_model::GatewayStatus;
+use ha_model::storage_probe::{self, ProbeKind};
+
+use super::view::{CodeView, GatewayView, HostView, StorageState};
+use crate::events::event::NAMED_MAX;
+use crate::problems::codes::ProblemCode;
+use crate::text::i18n::{Language, tr};
+
+/// Describes the status of the probe with this name. Services and paths share the status codes of pings, but have their
+/// own texts.
+pub fn status_words(language: Language, name: &str, status: &CodeView) -> String {
+    use GatewayStatus::{Answered, Silent, Unreachable};
+    let code = status.code.and_then(GatewayStatus::from_code);
+    let key = match (ProbeKind::of(name), code) {
+        (ProbeKind::Path, Some(Answered)) => "reply-path-readable",
+        (ProbeKind::Path, Some(Silent)) => "reply-path-timeout",
+        (ProbeKind::Path, Some(_)) => "reply-path-error",
+        (ProbeKind::Ping, _) => return language.reported("gateway", status),
+        (_, Some(Answered)) => "reply-service-responds",
+        (_, Some(Silent)) => "reply-service-silent",
+        (_, Some(Unreachable)) => "reply-service-failed",
+        _ => return language.reported("gateway", status),
+    };
+    language.text(key)
+}
+
+impl GatewayView {
+    pub(crate) fn is_ping(&self) -> bool {
+        storage_probe::is_ping(&self.address)
+    }
+
+    /// Returns the probed server: its resolved address if known, or else its configured name.
+    fn server(&self) -> Option<&str> {
+        // A URL has brackets around an IPv6 address, but a pinged address has none.
+        let named = storage_probe::server(&self.address).map(|host| host.trim_matches(['[', ']']));
+        self.probed.as_deref().or(named)
+    }
+}
+
+impl HostView {
+    /// Finds a service or path probe that responds although pings to the gateway `lost` fail. The probe must be for the
+    /// same server. If no ping is answered at all, any responding probe qualifies.
+    pub(crate) fn contradiction(&self, lost: &GatewayView) -> Option<&GatewayView> {
+        if !lost.is_ping() || !lost.is_lost() || self.storage.verdict != StorageState::Reachable {
+            return None;
+        }
+        let responding = || self.gateways.iter().filter(|probe| probe.answers);
+        let same_server =
+            responding().find(|probe| !probe.is_ping() && probe.server() == lost.server());
+        if same_server.is_some() {
+            return same_server;
+        }
+        // If some ping is answered, ICMP is not filtered in general, so other servers say nothing about this one.
+        if responding().any(GatewayView::is_ping) {
+            return None;
+        }
+        responding().next()
+    }
+
+    /// Describes the host's failed services and paths, each with its status.
+    pub(crate) fn failed_probes(&self, language: Language) -> Option<String> {
+        let descriptions = self
+            .gateways
+            .iter()
+            .filter(|probe| probe.is_lost() && !probe.is_ping())
+            .map(|probe| {
+                tr!(
+                    language,
+                    "evidence-probe",
+                    name = &probe.address,
+                    status = probe.status_words(language)
+                )
+            });
+        let words = language.short_list(descriptions, NAMED_MAX);
+        (!words.is_empty()).then_some(words)
+    }
+}
+
+impl ProblemCode {
+    /// Returns the code for a probe that fails on all hosts.
+    pub(crate) fn of_dead_gateway(name: &str) -> Self {
+        match ProbeKind::of(name) {
+            ProbeKind::Ping => ProblemCode::GatewayDead,
+            ProbeKind::Path => ProblemCode::PathDead,
+            _ => ProblemCode::ServiceDead,
+        }
+    }
+
+    /// Returns the code for a probe that fails on a host that still has its storage.
+    pub(crate) fn of_lost_gateway(name: &str, is_contradicted: bool) -> Self {
+        match ProbeKind::of(name) {
+            ProbeKind::Ping if is_contradicted => ProblemCode::PingFiltered,
+            ProbeKind::Ping => ProblemCode::GatewayLost,
+            ProbeKind::Path => ProblemCode::PathLost,
+            _ => ProblemCode::ServiceLost,
+        }
+    }
+
+    /// Returns the code for a host that has lost its storage. A failed service or path says more than a failed ping.
+    pub(crate) fn of_lost_storage(host: &HostView) -> Self {
+        let failed = host
+            .gateways
+            .iter()
+            .find(|probe| probe.is_lost() && !probe.is_ping());
+        match failed.map(|probe| ProbeKind::of(&probe.address)) {
+            None => ProblemCode::StorageLost,
+            Some(ProbeKind::Path) => ProblemCode::StoragePathLost,
+            Some(_) => ProblemCode::StorageServiceLost,
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Indexes one agent's current-state rows by meter and resource.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ha_model::{
+    Fleet, GatewayStatus, Meter, ObserverRow, PathRow, RoundRow, StateRow, UtcTime, Value,
+    may_be_host,
+};
+use ha_support::text::printable;
+
+use super::view::CodeView;
+
+/// Maximum difference, in seconds, between the timestamps of two readings of one poll. A poll waits at least 0.2 s for
+/// replies, so separate polls are never this close.
+const SAME_ROUND_SECONDS: f64 = 0.1;
+
+/// All current rows that one agent reported.
+#[derive(Debug)]
+pub(super) struct HostRows<'a> {
+    pub(crate) host: &'a str,
+    pub(crate) now: UtcTime,
+    /// The latest readings, by meter and resource.
+    pub(crate) states: BTreeMap<(&'a str, &'a str), &'a StateRow>,
+    pub(crate) paths: Vec<&'a PathRow>,
+    /// The instance polls, oldest first.
+    pub(crate) rounds: Vec<&'a RoundRow>,
+    pub(crate) observer: Option<&'a ObserverRow>,
+    /// The UUIDs of the host's instances that are also active on another host.
+    pub(super) on_two_hosts: BTreeSet<&'a str>,
+}
+
+impl<'a> HostRows<'a> {
+    /// Creates an empty set of rows for a host.
+    pub(crate) fn new(now: UtcTime, host: &'a str) -> Self {
+        HostRows {
+            host,
+            now,
+            states: BTreeMap::new(),
+            paths: Vec::new(),
+            rounds: Vec::new(),
+            observer: None,
+            on_two_hosts: BTreeSet::new(),
+        }
+    }
+
+    /// Adds a reading. If there is already a reading for the same meter and resource, keeps the one with the greater
+    /// (epoch, seq).
+    pub(crate) fn add(&mut self, row: &'a StateRow) {
+        let key = (row.meter.as_str(), row.resource_id.as_str());
+        let kept = self.states.entry(key).or_insert(row);
+        if order(row) > order(kept) {
+            *kept = row;
+        }
+    }
+
+    pub(crate) fn get(&self, meter: &Meter, resource_id: &str) -> Option<&'a StateRow> {
+        self.states.get(&(&*meter.name, resource_id)).copied()
+    }
+
+    /// The reading about a part of this host, such as a gateway or a pollster.
+    pub(super) fn get_part(&self, meter: &Meter, part: &str) -> Option<&'a StateRow> {
+        self.get(meter, &format!("{}/{part}", self.host))
+    }
+
+    /// All readings of one meter, by resource.
+    pub(super) fn of_meter(&self, meter: &Meter) -> Vec<&'a StateRow> {
+        let name: &str = &meter.name;
+        // The keys sort by meter first, so one meter's readings are adjacent.
+        let rows = self.states.range((name, "")..);
+        rows.take_while(|((meter, _), _)| *meter == name)
+            .map(|(_, row)| *row)
+            .collect()
+    }
+}
+
+/// Groups the rows by agent. Poll and observer rows are kept only for agents that have states or paths.
+pub(super) fn by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
+    let mut hosts: BTreeMap<&str, HostRows<'_>> = BTreeMap::new();
+    let new = |host| HostRows::new(fleet.now, host);
+    for row in fleet.states.iter().filter(|row| may_be_host(&row.observer)) {
+        let host = row.observer.as_str();
+        hosts.entry(host).or_insert_with(|| new(host)).add(row);
+    }
+    for row in fleet.paths.iter().filter(|row| may_be_host(&row.observer)) {
+        let host = row.observer.as_str();
+        let rows = hosts.entry(host).or_insert_with(|| new(host));
+        rows.paths.push(row);
+    }
+    for row in &fleet.rounds {
+        if let Some(rows) = hosts.get_mut(row.observer.as_str()) {
+            rows.rounds.push(row);
+        }
+    }
+    for row in &fleet.observers {
+        if let Some(rows) = hosts.get_mut(row.observer.as_str()) {
+            rows.observer = Some(row);
+        }
+    }
+    hosts
+}
+
+/// Whether a reading is still valid, that is, describes the current state.
+pub(super) fn is_valid(row: &StateRow) -> bool {
+    row.verdict.reason().is_none()
+}
+
+/// Returns the key that orders one agent's readings from oldest to newest.
+pub(crate) fn order(row: &StateRow) -> (u64, u64) {
+    (row.epoch, row.seq)
+}
+
+/// Whether two readings of one observer belong to the same poll, judging by their timestamps.
+pub(super) fn is_same_round(row: &StateRow, other: &StateRow) -> bool {
+    let apart_seconds = row.observed_at.seconds_since(other.observed_at).abs();
+    row.epoch == other.epoch && apart_seconds < SAME_ROUND_SECONDS
+}
+
+/// Whether a status reading shows that the probed target responded.
+pub(super) fn has_answered(status: &StateRow) -> bool {
+    code_of(status.volume) == Some(GatewayStatus::Answered.code())
+}
+
+/// Decodes the value of a status reading.
+pub fn gateway_status(volume: f64) -> CodeView {
+    let known =
+        |code| GatewayStatus::from_code(code).map(|status| (status.as_str(), status.words()));
+    CodeView::new(volume, known, None)
+}
+
+impl CodeView {
+    /// Decodes a status or reason code. `known` returns the name and description of each code that this build knows.
+    /// For any other code, `name` is the name that the agent sent, if any.
+    pub(crate) fn new(
+        volume: f64,
+        known: impl Fn(i64) -> Option<(&'static str, &'static str)>,
+        name: Option<String>,
+    ) -> Self {
+        let code = code_of(volume);
+        if let Some((name, words)) = code.and_then(known) {
+            return CodeView {
+                code,
+                name: Some(name.to_owned()),
+                words: words.to_owned(),
+            };
+        }
+        let number = code.map_or_else(|| format!("{volume:e}"), |code| code.to_string());
+        let words = match &name {
+            Some(name) => format!("code {number}, {name}"),
+            None => format!("code {number}"),
+        };
+        CodeView { code, name, words }
+    }
+}
+
+/// Converts a sample value to an integer code, if it is a whole number.
+pub(crate) fn code_of(volume: f64) -> Option<i64> {
+    if volume.fract() == 0.0 {
+        // Unlike a cast, which would saturate, parsing rejects a value outside the range of `i64`.
+        format!("{volume:.0}").parse().ok()
+    } else {
+        None
+    }
+}
+
+/// Formats a metadata string or number for display. An empty string gives `None`.
+fn text_of(value: &Value) -> Option<String> {
+    match value {
+        Value::Text(text) if !text.is_empty() => Some(printable(text)),
+        Value::Int(number) => Some(number.to_string()),
+        Value::Float(number) => Some(format!("{number:?}")),
+        _ => None,
+    }
+}
+
+/// A string or number from a reading's metadata, formatted for display.
+pub(super) fn metadata_text(row: &StateRow, key: &str) -> Option<String> {
+    row.metadata.get(key).and_then(text_of)
+}
+
+/// A list of strings from a reading's metadata.
+pub(crate) fn texts(row: Option<&StateRow>, key: &str) -> Vec<String> {
+    match row.and_then(|row| row.metadata.get(key)) {
+        Some(Value::List(items)) => items.iter().filter_map(text_of).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Counts the occurrences of each item.
+pub(crate) fn tally<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
+    let mut counts = BTreeMap::new();
+    for item in items {
+        *counts.entry(item).or_default() += 1;
+    }
+    counts
+}

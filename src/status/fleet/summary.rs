@@ -1,0 +1,172 @@
+//! Keeps a summary of each agent, so that the fleet status can be rebuilt without reading every agent again.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ha_model::{CollectorRow, Fleet, LivenessRows, ObserverRow, UtcTime};
+
+use super::agent::AgentStatus;
+use super::assembly::assemble;
+use super::claims::{Claim, Duplicates, InstanceKeys};
+use super::collectors::{Contact, collector_views};
+use super::details::FleetStatus;
+use super::instance_index::{AgentIndex, InstanceIndex};
+use super::rows::by_observer;
+
+/// The latest summary of every agent, by its name in the database.
+#[derive(Debug, Default)]
+pub struct FleetSummary {
+    agents: BTreeMap<String, Box<Summary>>,
+    duplicates: Duplicates,
+}
+
+#[derive(Debug)]
+struct Summary {
+    /// The time that the summary's ages are relative to.
+    at: UtcTime,
+    status: AgentStatus,
+    contact: Option<Contact>,
+    claims: Box<[Claim]>,
+    index: Arc<AgentIndex>,
+}
+
+impl FleetSummary {
+    /// Replaces the summaries of the named agents. `fleet` must hold all their rows. An agent that has no rows is
+    /// removed.
+    pub fn update(&mut self, names: &[String], fleet: &Fleet) {
+        for name in names {
+            self.agents.remove(name);
+        }
+        for (name, mut rows) in by_observer(fleet) {
+            rows.mark_contested(&self.duplicates.contested);
+            let claims: Vec<Claim> = rows.claims().collect();
+            let summary = Summary {
+                at: fleet.now,
+                status: AgentStatus::without_instances(&rows),
+                contact: None,
+                claims: claims.as_slice().into(),
+                index: Arc::new(AgentIndex::of(&rows)),
+            };
+            self.agents.insert(name.to_owned(), Box::new(summary));
+        }
+        for contact in Contact::all(fleet) {
+            if let Some(summary) = self.agents.get_mut(&contact.agent.observer) {
+                summary.contact = Some(contact);
+            }
+        }
+    }
+
+    /// Updates the time at which an agent was last seen. Returns true if the agent's rows must be read again because it
+    /// has restarted or resumed reporting.
+    pub fn update_contact(&mut self, now: UtcTime, agent: ObserverRow) -> bool {
+        let Some(summary) = self.agents.get_mut(&agent.observer) else {
+            return false;
+        };
+        summary.advance_to(now);
+        let Some(contact) = &mut summary.contact else {
+            return true;
+        };
+        let has_reported = contact.agent.seq != agent.seq;
+        let has_restarted = contact.agent.epoch != agent.epoch;
+        let has_resumed = has_reported && !contact.is_current();
+        if has_restarted || has_resumed {
+            return true;
+        }
+        if has_reported && let Some(host) = &mut summary.status.host {
+            host.heard_seconds = Some(agent.age_seconds);
+            host.clock_behind_seconds = Some(agent.clock_behind_seconds);
+            // The event list uses the heartbeat's age to determine which hosts kept reporting.
+            if let Some(heartbeat) = &mut host.heartbeat {
+                heartbeat.age_seconds = agent.age_seconds;
+            }
+        }
+        contact.agent = agent;
+        false
+    }
+
+    /// Compares the instances of all agents to find duplicates. Returns the agents that must be read again because one
+    /// of their instances has become a duplicate or is no longer one.
+    pub fn compare_instances(&mut self) -> Vec<String> {
+        let found = Duplicates::among(self.agents.values().flat_map(|summary| &summary.claims));
+        let changed: InstanceKeys = found
+            .contested
+            .symmetric_difference(&self.duplicates.contested)
+            .copied()
+            .collect();
+        self.duplicates = found;
+        self.agents
+            .iter()
+            .filter(|(_, summary)| summary.claims_any(&changed))
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    /// The instances that are active on two hosts.
+    pub fn contested(&self) -> Contested {
+        Contested(self.duplicates.contested.clone())
+    }
+
+    /// The agents whose status is likely to change without a row in `ha_change`.
+    pub fn unsettled(&self) -> impl Iterator<Item = &str> {
+        self.agents
+            .iter()
+            .filter(|(_, summary)| {
+                summary.status.is_unsettled() || summary.claims_any(&self.duplicates.all)
+            })
+            .map(|(name, _)| name.as_str())
+    }
+
+    pub fn index(&self) -> InstanceIndex {
+        let indexes = self
+            .agents
+            .values()
+            .map(|summary| Arc::clone(&summary.index));
+        InstanceIndex(indexes.collect())
+    }
+
+    /// The fleet status at `now`, without `instances` and the hosts' `disks` and `residents`.
+    pub fn status(
+        &mut self,
+        now: UtcTime,
+        collectors: &[CollectorRow],
+        liveness: Option<LivenessRows>,
+    ) -> FleetStatus {
+        for summary in self.agents.values_mut() {
+            summary.advance_to(now);
+        }
+        let contacts = self
+            .agents
+            .values()
+            .filter_map(|summary| summary.contact.as_ref());
+        let agents = self
+            .agents
+            .iter()
+            .map(|(name, summary)| (name.as_str(), summary.status.clone()));
+        assemble(now, agents, collector_views(collectors, contacts)).with_problems(liveness)
+    }
+}
+
+/// The instances that are active on two hosts. Detecting them needs the rows of all hosts.
+#[derive(Debug, Default)]
+pub struct Contested(pub(super) InstanceKeys);
+
+impl Summary {
+    fn advance_to(&mut self, now: UtcTime) {
+        let seconds = now.seconds_since(self.at);
+        self.at = now;
+        self.status.advance_ages(seconds);
+        if let Some(contact) = &mut self.contact {
+            contact.advance_ages(seconds);
+        }
+    }
+
+    fn claims_any(&self, instances: &InstanceKeys) -> bool {
+        !instances.is_empty()
+            && self
+                .claims
+                .iter()
+                .any(|claim| instances.contains(&claim.key))
+    }
+}

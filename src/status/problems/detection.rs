@@ -1,0 +1,701 @@
+//! Derives the list of current problems from a fleet view.
+//!
+//! `compute-ha status`, the doctor, the dashboard and the collector's metrics all use this list.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ha_model::{Liveness, UnknownReason, UtcTime, meters};
+
+use super::codes::{CodedProblem, ProblemCode};
+use super::groups::sentence;
+use super::problem::{Problem, ProblemKind};
+use crate::fleet::collectors::is_long_overdue;
+use crate::fleet::details::{FleetStatus, HostDetails, append_affected};
+use crate::fleet::rows::tally;
+use crate::fleet::view::{
+    CollectorView, FailureView, GatewayView, HostView, ObserverView, OutsideView, PathView,
+    StorageState, Trouble,
+};
+use crate::text::i18n::{Language, code_name, tr};
+
+/// A collector is reported as gone once its last heartbeat is older than this many seconds. A normal restart is faster
+/// than that.
+const COLLECTOR_GONE_SECONDS: f64 = 15.0;
+
+/// Collects problems. Each added problem is attributed to the host that is currently set in this struct.
+struct Problems<'a> {
+    language: Language,
+    now: UtcTime,
+    /// The current host or observer, or `None` for a shared component.
+    host: Option<&'a str>,
+    cluster: Option<&'a str>,
+    /// The current host's details.
+    details: &'a HostDetails,
+    /// Whether no host has a known storage state.
+    is_whole_fleet_unknown: bool,
+    /// Seconds for which each duplicate instance has been active on two hosts, by UUID.
+    duplicate_seconds: BTreeMap<&'a str, f64>,
+    /// Whether a collector problem explains the hosts' unknown states.
+    is_collector_blamed: bool,
+    all: Vec<CodedProblem>,
+}
+
+/// Returns all current problems, the most urgent first and, within a kind, the newest first.
+pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
+    let no_details = HostDetails::default();
+    let mut problems = Problems {
+        language,
+        now: fleet.now,
+        host: None,
+        cluster: None,
+        details: &no_details,
+        is_whole_fleet_unknown: fleet
+            .hosts
+            .iter()
+            .all(|host| host.storage.verdict == StorageState::Unknown),
+        duplicate_seconds: duplicate_seconds(&fleet.hosts),
+        is_collector_blamed: fleet
+            .collectors
+            .iter()
+            .any(|collector| collector.trouble.is_some()),
+        all: Vec::new(),
+    };
+    for collector in &fleet.collectors {
+        problems.add_collector_problems(collector, fleet);
+    }
+    let dead_gateways = problems.add_dead_gateways(&fleet.hosts);
+    for host in &fleet.hosts {
+        problems.host = Some(&host.host);
+        problems.cluster = host.cluster.as_deref();
+        problems.details = fleet.host_details.get(&host.host).unwrap_or(&no_details);
+        problems.add_ambiguous_names();
+        problems.add_host_problems(host, &dead_gateways);
+    }
+    problems.cluster = None;
+    for observer in &fleet.observers {
+        problems.host = Some(&observer.observer);
+        problems.details = fleet
+            .host_details
+            .get(&observer.observer)
+            .unwrap_or(&no_details);
+        problems.add_observer_problems(observer);
+    }
+
+    let mut problems = problems.all;
+    for coded in &mut problems {
+        coded.problem.words = sentence(language, coded, fleet.now);
+        let problem = &mut coded.problem;
+        if problem.kind == ProblemKind::StorageLost {
+            append_affected(
+                language,
+                &mut problem.words,
+                problem.host.as_slice(),
+                &fleet.host_details,
+            );
+        }
+    }
+    problems.sort_by(|a, b| {
+        let newest = b.since.cmp(&a.since);
+        a.kind
+            .cmp(&b.kind)
+            .then(newest)
+            .then_with(|| (&a.host, &a.subject).cmp(&(&b.host, &b.subject)))
+    });
+    problems
+}
+
+impl Problems<'_> {
+    /// Adds a problem that has lasted `held_seconds`, with its kind's default urgency. An empty subject or evidence is
+    /// omitted.
+    fn add(
+        &mut self,
+        code: ProblemCode,
+        subject: &str,
+        held_seconds: impl Into<Option<f64>>,
+        evidence: impl Into<String>,
+    ) {
+        let since = held_seconds.into().map(|seconds| self.now.before(seconds));
+        self.push(
+            code,
+            code.kind().is_urgent(),
+            subject,
+            since,
+            [Some(evidence.into())],
+        );
+    }
+
+    /// Adds a problem. If the host is in maintenance, the problem is not marked urgent unless it risks disk corruption.
+    /// The pieces of `evidence` that are present and not empty are joined into one text.
+    fn push(
+        &mut self,
+        code: ProblemCode,
+        urgent: bool,
+        subject: &str,
+        since: Option<UtcTime>,
+        evidence: impl IntoIterator<Item = Option<String>>,
+    ) {
+        let is_muted = self.details.maintenance.is_some() && code != ProblemCode::InstanceTwice;
+        let mut clauses: Vec<String> = evidence.into_iter().flatten().collect();
+        if is_muted {
+            clauses.push(self.language.text("evidence-maintenance"));
+        }
+        clauses.retain(|clause| !clause.is_empty());
+        let evidence = if clauses.is_empty() {
+            None
+        } else {
+            Some(clauses.join(&self.language.text("list-clauses")))
+        };
+        let problem = Problem {
+            kind: code.kind(),
+            urgent: urgent && !is_muted,
+            host: self.host.map(str::to_owned),
+            cluster: self.cluster.map(str::to_owned),
+            subject: (!subject.is_empty()).then(|| subject.to_owned()),
+            since,
+            // Derived from the other fields later.
+            words: String::new(),
+            evidence,
+        };
+        self.all.push(CodedProblem { code, problem });
+    }
+
+    fn add_collector_problems(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
+        let Some((mut code, held_seconds)) = collector_problem(collector, fleet) else {
+            return;
+        };
+        let mut evidence = Vec::new();
+        if collector.unknown_hosts > 0 {
+            evidence.push(Some(tr!(
+                self.language,
+                "evidence-unknown-hosts",
+                count = collector.unknown_hosts
+            )));
+        }
+        // The counts cover the collector's whole run, so they explain its deafness only if no host is known or
+        // some host's messages are unusable now.
+        let rejections_matter = fleet.hosts.is_empty()
+            || fleet
+                .host_details
+                .values()
+                .any(|details| details.unusable.is_some());
+        if code == ProblemCode::CollectorDeaf && !collector.refused.is_empty() && rejections_matter
+        {
+            code = ProblemCode::CollectorRejecting;
+            evidence.push(Some(tr!(
+                self.language,
+                "evidence-refusing",
+                refusals = collector.refusals()
+            )));
+        }
+        let since = held_seconds.map(|seconds| self.now.before(seconds));
+        self.push(
+            code,
+            code.kind().is_urgent(),
+            &collector.collector,
+            since,
+            evidence,
+        );
+    }
+
+    /// Adds a problem for each name that could refer to either this host or another host.
+    fn add_ambiguous_names(&mut self) {
+        for name in &self.details.ambiguous_names {
+            self.push(ProblemCode::NameAmbiguous, false, name, None, []);
+        }
+    }
+
+    /// Adds a problem for each gateway that is probed by several hosts and reachable from none of them. Returns those
+    /// gateways' addresses.
+    fn add_dead_gateways<'v>(&mut self, hosts: &'v [HostView]) -> BTreeSet<&'v str> {
+        let mut probed: BTreeMap<&str, Vec<&GatewayView>> = BTreeMap::new();
+        // If a service or path contradicts the failed pings on any host, the gateway may merely filter ICMP.
+        let mut contradicted = BTreeSet::new();
+        for host in hosts {
+            for gateway in &host.gateways {
+                if !gateway.has_current_status() {
+                    continue;
+                }
+                probed.entry(&gateway.address).or_default().push(gateway);
+                if host.contradiction(gateway).is_some() {
+                    contradicted.insert(gateway.address.as_str());
+                }
+            }
+        }
+        probed.retain(|address, _| !contradicted.contains(address));
+        probed.retain(|_, views| views.len() > 1 && views.iter().all(|gateway| !gateway.answers));
+
+        for (address, views) in &probed {
+            let statuses: BTreeSet<String> = views
+                .iter()
+                .map(|gateway| gateway.status_words(self.language))
+                .collect();
+            let statuses: Vec<String> = statuses.into_iter().collect();
+            let evidence = tr!(
+                self.language,
+                "evidence-dead-gateway",
+                statuses = statuses.join(&self.language.text("list-or")),
+                count = views.len()
+            );
+            // The outage began when the last host lost the gateway.
+            let held = views
+                .iter()
+                .map(|gateway| gateway.held_seconds)
+                .reduce(f64::min);
+            self.add(
+                ProblemCode::of_dead_gateway(address),
+                address,
+                held,
+                evidence,
+            );
+        }
+        probed.into_keys().collect()
+    }
+
+    fn add_host_problems(&mut self, host: &HostView, dead_gateways: &BTreeSet<&str>) {
+        self.add_storage_problem(host);
+        // Without usable readings, nothing else is known about the host.
+        if host.is_silent() || self.details.is_missing() || self.details.unusable.is_some() {
+            return;
+        }
+        // A storage loss already lists the lost gateways as its evidence.
+        if host.storage.verdict != StorageState::Lost {
+            self.add_lost_gateways(host, dead_gateways);
+        }
+        for failure in &self.details.mtu_failures {
+            let mtu = failure
+                .mtu
+                .map_or_else(|| "?".to_owned(), |mtu| mtu.to_string());
+            let evidence = tr!(self.language, "evidence-mtu", mtu = mtu);
+            self.push(
+                ProblemCode::LargePacketsLost,
+                false,
+                &failure.gateway,
+                Some(failure.since),
+                [Some(evidence)],
+            );
+        }
+        if let Some(hypervisor) = host.dead_hypervisor() {
+            let held = hypervisor.held_seconds;
+            self.add(ProblemCode::HypervisorSilent, "", held, "");
+        }
+        self.add_instance_problems(host);
+        self.add_lost_networks(&host.outside);
+        // If a failure of the storage pollster is why the state is unknown, the storage problem already reports it.
+        let is_reported = host.storage.reason == Some(UnknownReason::ProbeFailed);
+        self.add_failed_pollsters(host.reportable_failures().filter(|failure| {
+            !is_reported || failure.pollster != meters::STORAGE_CONNECTIVITY.name
+        }));
+        self.add_quiet_publishers(&host.paths);
+    }
+
+    /// Adds a problem for each gateway that the host has lost, unless it is already reported as dead for all hosts.
+    fn add_lost_gateways(&mut self, host: &HostView, dead_gateways: &BTreeSet<&str>) {
+        for gateway in &host.gateways {
+            if !gateway.is_lost() || dead_gateways.contains(gateway.address.as_str()) {
+                continue;
+            }
+            let since = Some(self.now.before(gateway.held_seconds));
+            let caveat = host
+                .contradiction(gateway)
+                .map(|probe| tr!(self.language, "evidence-ping-vetoed", name = &probe.address));
+            let code = ProblemCode::of_lost_gateway(&gateway.address, caveat.is_some());
+            let evidence = [Some(gateway.status_words(self.language)), caveat];
+            self.push(code, false, &gateway.address, since, evidence);
+        }
+    }
+
+    /// Adds the host's storage problem. If the storage state is unknown because the host is silent or has a name
+    /// conflict, adds that problem instead.
+    fn add_storage_problem(&mut self, host: &HostView) {
+        let held = host.storage.verdict_seconds;
+        let since = held.map(|seconds| self.now.before(seconds));
+        if host.conflict.is_some() {
+            self.add(ProblemCode::IdentityConflict, "", held, "");
+        } else if self.details.is_missing() {
+            self.add_silent_host(&host.outside, since);
+        } else if let Some(reason) = host.storage.reason {
+            self.add_unknown_storage(host, reason, since);
+        } else if host.storage.verdict == StorageState::Lost {
+            self.add_lost_storage(host, since);
+        }
+    }
+
+    fn add_lost_storage(&mut self, host: &HostView, since: Option<UtcTime>) {
+        let paths = &self.details.storage_network_paths;
+        let caveat = if paths.is_empty() {
+            None
+        } else {
+            Some(tr!(
+                self.language,
+                "evidence-storage-path",
+                paths = paths.join(", ")
+            ))
+        };
+        let evidence = [
+            host.failed_probes(self.language),
+            Some(lost_gateways(self.language, &host.gateways)),
+            caveat,
+        ];
+        self.push(
+            ProblemCode::of_lost_storage(host),
+            true,
+            "",
+            since,
+            evidence,
+        );
+    }
+
+    fn add_unknown_storage(
+        &mut self,
+        host: &HostView,
+        reason: UnknownReason,
+        since: Option<UtcTime>,
+    ) {
+        // It is not a problem if a host has never reported. It may have no agent, for example if it is a router that is
+        // probed as a witness.
+        if reason == UnknownReason::NeverReported {
+            return;
+        }
+        // This is already reported as a collector problem.
+        if reason.is_of_collector() && self.is_collector_blamed {
+            return;
+        }
+
+        if let Some(evidence) = self.details.unusable_words(self.language) {
+            self.push(
+                ProblemCode::ReadingsUnusable,
+                true,
+                "",
+                since,
+                [Some(evidence)],
+            );
+            return;
+        }
+        if host.is_silent() {
+            self.add_silent_host(&host.outside, since);
+            return;
+        }
+
+        // A host whose readings are all missing or unusable is treated as urgently as a silent host.
+        let evidence = [Some(unknown_evidence(self.language, host, reason))];
+        if matches!(
+            reason,
+            UnknownReason::ClockOff | UnknownReason::ClockWentBack
+        ) {
+            let is_urgent = self.is_whole_fleet_unknown;
+            self.push(
+                ProblemCode::ReadingsMistimed,
+                is_urgent,
+                "",
+                since,
+                evidence,
+            );
+        } else {
+            let is_urgent = reason.is_of_collector() && is_long_overdue(host);
+            self.push(ProblemCode::StorageUnknown, is_urgent, "", since, evidence);
+        }
+    }
+
+    /// Adds a problem for a silent or dead host. `last_seen` is used as the start time if `ha_host` provides none.
+    fn add_silent_host(&mut self, outside: &[OutsideView], last_seen: Option<UtcTime>) {
+        let details = self.details;
+        let language = self.language;
+        let observers = |answers| -> Vec<&str> {
+            outside
+                .iter()
+                .filter(|view| view.answers == Some(answers))
+                .map(|view| view.observer.as_str())
+                .collect()
+        };
+        let answered = observers(true);
+        let unanswered = observers(false);
+        let probes = if !answered.is_empty() {
+            Some(tr!(
+                language,
+                "evidence-ping",
+                observers = answered.join(", ")
+            ))
+        } else if details.ignores_pings {
+            // The host also failed the probes while it was reporting, so their failure is no evidence.
+            Some(language.text("evidence-ignored-pings"))
+        } else if !unanswered.is_empty() {
+            Some(tr!(
+                language,
+                "evidence-no-ping",
+                observers = unanswered.join(", ")
+            ))
+        } else {
+            None
+        };
+        let code = match details.liveness {
+            Liveness::Dead => ProblemCode::HostDead,
+            _ => ProblemCode::HostSilent,
+        };
+        let evidence = [details.shutdown_words(language), probes];
+        let since = details.since.or(last_seen);
+        self.push(code, !details.excused, "", since, evidence);
+    }
+
+    fn add_instance_problems(&mut self, host: &HostView) {
+        let Some(instances) = &host.instances else {
+            return;
+        };
+        if instances.stale {
+            return;
+        }
+        // `troubled` is sorted by fault.
+        for same_fault in instances.troubled.chunk_by(|a, b| a.trouble == b.trouble) {
+            let names = same_fault
+                .iter()
+                .map(|instance| instance.name.as_ref().unwrap_or(&instance.uuid).clone());
+            let evidence = self.language.short_list(names, 1);
+            let held = same_fault
+                .iter()
+                .filter_map(|instance| match instance.trouble {
+                    Some(Trouble::TwoHosts) => self.duplicate_seconds.get(&*instance.uuid).copied(),
+                    _ => Some(instance.held_seconds),
+                })
+                .reduce(f64::max);
+            match same_fault.first().and_then(|instance| instance.trouble) {
+                Some(Trouble::TwoHosts) => self.add(ProblemCode::InstanceTwice, "", held, evidence),
+                Some(fault) => {
+                    let subject = self
+                        .language
+                        .code("fault", &code_name(fault), fault.words());
+                    self.add(ProblemCode::InstanceTrouble, &subject, held, evidence);
+                }
+                None => self.add(ProblemCode::InstanceTrouble, "", held, evidence),
+            }
+        }
+    }
+
+    /// Adds a problem for each network on which the host fails external probes.
+    fn add_lost_networks(&mut self, outside: &[OutsideView]) {
+        // For each network, the seconds since the last observer lost it, and the observers that did.
+        let mut lost: BTreeMap<&str, (f64, Vec<&str>)> = BTreeMap::new();
+        for view in outside {
+            for network in view.networks.iter().filter(|network| network.is_lost()) {
+                let (held, observers) = lost
+                    .entry(&network.network)
+                    .or_insert((f64::INFINITY, Vec::new()));
+                *held = held.min(network.held_seconds);
+                observers.push(&view.observer);
+            }
+        }
+        for (network, (held, observers)) in lost {
+            let evidence = tr!(
+                self.language,
+                "evidence-observers",
+                observers = observers.join(", ")
+            );
+            let caveat = self
+                .details
+                .ignores_pings
+                .then(|| self.language.text("evidence-ignores-pings"));
+            let since = Some(self.now.before(held));
+            self.push(
+                ProblemCode::NetworkLost,
+                false,
+                network,
+                since,
+                [Some(evidence), caveat],
+            );
+        }
+    }
+
+    fn add_failed_pollsters<'f>(&mut self, failures: impl Iterator<Item = &'f FailureView>) {
+        for failure in failures {
+            self.add(
+                ProblemCode::ProbeFailed,
+                &failure.pollster,
+                failure.held_seconds,
+                failure.words(self.language),
+            );
+        }
+    }
+
+    /// Adds a problem for each publisher that delivers no readings while another publisher does. If no publisher
+    /// delivers, the host is already reported as silent.
+    fn add_quiet_publishers(&mut self, paths: &[PathView]) {
+        if !paths.iter().any(|path| path.fresh) {
+            return;
+        }
+        for path in paths.iter().filter(|path| !path.fresh) {
+            self.add(
+                ProblemCode::PublisherQuiet,
+                &path.path,
+                path.age_seconds,
+                "",
+            );
+        }
+    }
+
+    fn add_observer_problems(&mut self, observer: &ObserverView) {
+        let age = observer.age_seconds;
+        let is_running = observer.heartbeat.as_ref().is_some_and(|beat| beat.fresh);
+        // If the observer is also a host, these problems were already added for the host.
+        if !observer.is_host {
+            if observer.conflict.is_some() {
+                self.add(ProblemCode::IdentityConflict, "", None, "");
+                return;
+            }
+            self.add_ambiguous_names();
+            if self.details.is_missing() {
+                self.add_silent_host(&observer.outside, Some(self.now.before(age)));
+                return;
+            }
+            if let Some(evidence) = self.details.unusable_words(self.language) {
+                let subject = self.language.text("evidence-other-hosts");
+                self.add(ProblemCode::ObserverUnusable, &subject, age, evidence);
+                return;
+            }
+            self.add_lost_networks(&observer.outside);
+            self.add_quiet_publishers(&observer.paths);
+        }
+        self.add_failed_pollsters(observer.failures.iter());
+        if observer.stale && is_running {
+            let evidence = self.language.text("evidence-stale");
+            let subject = self.language.text("evidence-other-hosts");
+            self.add(ProblemCode::ObserverStale, &subject, age, evidence);
+        }
+    }
+}
+
+/// Returns a collector's problem, if it has one, and for how many seconds it has lasted, if that is known.
+fn collector_problem(
+    collector: &CollectorView,
+    fleet: &FleetStatus,
+) -> Option<(ProblemCode, Option<f64>)> {
+    let heartbeat_age = Some(collector.age_seconds);
+    match collector.trouble {
+        Some(UnknownReason::CollectorSilent) => {
+            return Some((ProblemCode::CollectorSilent, heartbeat_age));
+        }
+        Some(_) => return Some((ProblemCode::CollectorDeaf, collector.heard_seconds)),
+        None => {}
+    }
+
+    // The hosts' readings do not blame this collector. Its absence is then urgent only if no other collector is left.
+    let is_gone = |collector: &CollectorView| collector.age_seconds > COLLECTOR_GONE_SECONDS;
+    if fleet.collectors.iter().all(is_gone) {
+        Some((ProblemCode::CollectorSilent, heartbeat_age))
+    } else if is_gone(collector) {
+        Some((ProblemCode::CollectorGone, heartbeat_age))
+    } else if fleet.hosts.is_empty() && !collector.refused.is_empty() {
+        Some((ProblemCode::CollectorDeaf, None))
+    } else {
+        None
+    }
+}
+
+/// Returns how long each duplicate instance has been active on two hosts, counted from when the second copy started.
+fn duplicate_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
+    let instances = hosts.iter().flat_map(|host| &host.instances);
+    let troubled = instances.flat_map(|instances| &instances.troubled);
+    let mut seconds = BTreeMap::new();
+    for instance in troubled.filter(|instance| instance.trouble == Some(Trouble::TwoHosts)) {
+        let held = seconds.entry(&*instance.uuid).or_insert(f64::INFINITY);
+        *held = held.min(instance.held_seconds);
+    }
+    seconds
+}
+
+/// Describes how many pinged gateways are down and why. If their statuses differ, gives a count per status. Returns an
+/// empty string if no gateway is known to be down.
+fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
+    let pinged = gateways.iter().filter(|gateway| gateway.is_ping());
+    let total = pinged
+        .clone()
+        .filter(|gateway| gateway.has_current_status())
+        .count();
+    let lost = pinged.filter(|gateway| gateway.is_lost());
+    let statuses = tally(lost.map(|gateway| gateway.status_words(language)));
+    let count: usize = statuses.values().sum();
+    if count == 0 {
+        return String::new();
+    }
+    let statuses = statuses.into_iter().map(|(status, share)| {
+        if share == count {
+            status
+        } else {
+            format!("{share} {status}")
+        }
+    });
+    tr!(
+        language,
+        "evidence-lost-gateways",
+        count = count,
+        total = total,
+        statuses = language.list(statuses)
+    )
+}
+
+/// Describes why the storage state is unknown. The text contains no host-specific numbers, so that hosts with the same
+/// reason can be grouped.
+fn unknown_evidence(language: Language, host: &HostView, reason: UnknownReason) -> String {
+    let key = match reason {
+        UnknownReason::ProbeFailed => match host.storage_failure() {
+            Some(failure) => return failure.words(language),
+            None => "evidence-probe-failed",
+        },
+        UnknownReason::NoReading => "unknown-no-reading",
+        UnknownReason::EarlierLife => "unknown-earlier-epoch",
+        UnknownReason::ClockOff => "unknown-clock-off",
+        UnknownReason::ClockWentBack => "evidence-clock-went-back",
+        UnknownReason::StrangeValue => "evidence-strange-value",
+        _ => "evidence-stale",
+    };
+    language.text(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use ha_model::{CollectorRow, Fleet};
+
+    use super::*;
+
+    /// Returns the problems of a fleet without hosts, given each collector's heartbeat age and number of rejected
+    /// messages.
+    fn of_collectors(collectors: &[(f64, u64)]) -> Vec<(ProblemCode, bool)> {
+        let collector = |&(age_seconds, refused): &(f64, u64)| CollectorRow {
+            collector: age_seconds.to_string(),
+            age_seconds,
+            hosts: 0,
+            lag_seconds: 0.1,
+            refused: if refused > 0 {
+                BTreeMap::from([("bad_signature".to_owned(), refused)])
+            } else {
+                BTreeMap::new()
+            },
+        };
+        let fleet = Fleet {
+            now: UtcTime::from_unix_micros(0),
+            states: Vec::new(),
+            paths: Vec::new(),
+            rounds: Vec::new(),
+            observers: Vec::new(),
+            collectors: collectors.iter().map(collector).collect(),
+        };
+        let problems = FleetStatus::new(&fleet, None).problems.into_iter();
+        problems
+            .map(|problem| (problem.code, problem.urgent))
+            .collect()
+    }
+
+    #[test]
+    fn losing_a_redundant_collector_is_reported_but_not_urgent() {
+        assert_eq!(of_collectors(&[(0.5, 0), (4.0, 0)]), []);
+        let gone = (ProblemCode::CollectorGone, false);
+        assert_eq!(of_collectors(&[(0.5, 0), (60.0, 0)]), [gone]);
+    }
+
+    #[test]
+    fn last_collector_going_silent_or_rejecting_all_messages_is_urgent() {
+        let silent = (ProblemCode::CollectorSilent, true);
+        assert_eq!(of_collectors(&[(60.0, 0)]), [silent]);
+        let deaf = (ProblemCode::CollectorRejecting, true);
+        assert_eq!(of_collectors(&[(0.5, 3)]), [deaf]);
+    }
+}

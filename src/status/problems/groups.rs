@@ -1,0 +1,309 @@
+//! Groups problems of one kind that started together, and describes each group in one sentence.
+//!
+//! A switch failure that affects 300 hosts is thus reported in a single line.
+//!
+//! Pure: no I/O and no clock.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+use ha_model::UtcTime;
+use ha_support::text::age;
+
+use super::codes::{CodedProblem, ProblemCode};
+use super::problem::ProblemKind;
+use crate::fleet::details::{Details, append_affected};
+use crate::fleet::rows::tally;
+use crate::fleet::view::FleetView;
+use crate::text::i18n::{Language, tr};
+
+/// Maximum time, in seconds, between the starts of consecutive problems in one group. The window is this wide because
+/// hosts that poll every 30 s detect the same loss at different times.
+const MERGE_WINDOW_SECONDS: f64 = 30.0;
+
+/// Maximum number of groups per code, so that all groups fit on a screen. Any additional groups are merged into the
+/// last group. The JSON output lists every problem.
+const GROUPS_MAX: usize = 3;
+
+/// Maximum number of hosts or clusters named in a sentence. The rest are counted.
+const NAMED_MAX: usize = 5;
+
+/// Maximum number of distinct pieces of evidence in a sentence. The most common ones are kept.
+const EVIDENCE_MAX: usize = 2;
+
+/// Problems of one kind that began together.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ProblemGroup {
+    /// The kind of the grouped problems.
+    pub kind: ProblemKind,
+    /// A one-sentence description.
+    pub words: String,
+    /// The affected hosts, sorted by name. Empty for a problem of a shared component.
+    pub hosts: Vec<String>,
+}
+
+/// Problems with one code that began together.
+#[derive(Debug, Clone, PartialEq)]
+pub struct CodedGroup {
+    pub code: ProblemCode,
+    /// Whether any of the problems is urgent.
+    pub is_urgent: bool,
+    pub(crate) group: ProblemGroup,
+}
+
+impl Deref for CodedGroup {
+    type Target = ProblemGroup;
+
+    fn deref(&self) -> &ProblemGroup {
+        &self.group
+    }
+}
+
+/// Groups the problems, the most urgent first and, within a kind, the newest first. `problems` must be the fleet's
+/// problems in `language`. `details` supplies the affected instances.
+pub fn problem_groups_in(
+    language: Language,
+    fleet: &FleetView,
+    problems: &[CodedProblem],
+    details: &Details,
+) -> Vec<CodedGroup> {
+    let cluster_sizes = tally(
+        fleet
+            .hosts
+            .iter()
+            .filter_map(|host| host.cluster.as_deref()),
+    );
+    // `problems` is sorted by kind, so each chunk holds all problems of one kind.
+    let mut groups: Vec<CodedGroup> = problems
+        .chunk_by(|a, b| a.kind == b.kind)
+        .flat_map(group_by_code)
+        .filter_map(|group| describe_group(language, &group, &cluster_sizes, fleet.now))
+        .collect();
+    for CodedGroup { group, .. } in &mut groups {
+        if group.kind == ProblemKind::StorageLost {
+            append_affected(language, &mut group.words, &group.hosts, details);
+        }
+    }
+    groups
+}
+
+/// Describes one problem in a sentence.
+pub(crate) fn sentence(language: Language, problem: &CodedProblem, now: UtcTime) -> String {
+    let alone = describe_group(language, &[problem], &BTreeMap::new(), now);
+    alone.map_or_else(String::new, |coded| coded.group.words)
+}
+
+/// Groups problems of one kind by code, so that one remedy fits each group. Urgent groups come first, then the newest.
+fn group_by_code(same_kind: &[CodedProblem]) -> Vec<Vec<&CodedProblem>> {
+    let codes: BTreeSet<ProblemCode> = same_kind.iter().map(|problem| problem.code).collect();
+    let mut groups = Vec::new();
+    for code in codes {
+        groups.extend(group_by_start(
+            same_kind.iter().filter(|problem| problem.code == code),
+        ));
+    }
+    sort_groups(&mut groups);
+    groups
+}
+
+/// Sorts urgent groups first, then the newest.
+fn sort_groups(groups: &mut [Vec<&CodedProblem>]) {
+    groups
+        .sort_by_key(|group| Reverse(group.first().map(|problem| (problem.urgent, problem.since))));
+}
+
+/// Groups problems with one code by urgency, subject and start time.
+fn group_by_start<'p>(
+    same_code: impl Iterator<Item = &'p CodedProblem>,
+) -> Vec<Vec<&'p CodedProblem>> {
+    let mut by_subject: BTreeMap<(bool, Option<&String>), Vec<&CodedProblem>> = BTreeMap::new();
+    for problem in same_code {
+        by_subject
+            .entry((problem.urgent, problem.subject.as_ref()))
+            .or_default()
+            .push(problem);
+    }
+    let mut groups = Vec::new();
+    for problems in by_subject.values() {
+        // The problems are sorted newest first, so a long pause between two neighbours separates two groups.
+        let began_together =
+            problems.chunk_by(|a, b| seconds_apart(a.since, b.since) <= MERGE_WINDOW_SECONDS);
+        groups.extend(began_together.map(|group| group.to_vec()));
+    }
+    sort_groups(&mut groups);
+    if groups.len() > GROUPS_MAX {
+        let rest = groups.split_off(GROUPS_MAX - 1);
+        groups.push(rest.concat());
+    }
+    groups
+}
+
+/// Returns the seconds between two start times. An unknown start is infinitely far from every known one.
+fn seconds_apart(newer: Option<UtcTime>, older: Option<UtcTime>) -> f64 {
+    match (newer, older) {
+        (Some(newer), Some(older)) => newer.seconds_since(older),
+        (None, None) => 0.0,
+        _ => f64::INFINITY,
+    }
+}
+
+fn describe_group(
+    language: Language,
+    problems: &[&CodedProblem],
+    cluster_sizes: &BTreeMap<&str, usize>,
+    now: UtcTime,
+) -> Option<CodedGroup> {
+    let code = problems.first()?.code;
+    // The affected hosts, each with its cluster.
+    let hosts: BTreeMap<&str, Option<&str>> = problems
+        .iter()
+        .filter_map(|problem| Some((problem.host.as_deref()?, problem.cluster.as_deref())))
+        .collect();
+    let host_list = host_list(language, &hosts, cluster_sizes);
+    let summary = summary(language, problems, &host_list, hosts.len(), now)?;
+    let evidence = evidence(language, problems);
+    let group = ProblemGroup {
+        kind: code.kind(),
+        words: if evidence.is_empty() {
+            summary
+        } else {
+            tr!(
+                language,
+                "text-with-detail",
+                text = summary,
+                detail = evidence
+            )
+        },
+        hosts: hosts.into_keys().map(str::to_owned).collect(),
+    };
+    let is_urgent = problems.iter().any(|problem| problem.urgent);
+    Some(CodedGroup {
+        code,
+        is_urgent,
+        group,
+    })
+}
+
+/// Describes the problem, the affected hosts and the duration.
+fn summary(
+    language: Language,
+    problems: &[&CodedProblem],
+    host_list: &str,
+    count: usize,
+    now: UtcTime,
+) -> Option<String> {
+    let starts = problems.iter().filter_map(|problem| problem.since);
+    let longest = starts
+        .clone()
+        .min()
+        .map(|since| age(now.seconds_since(since)));
+    let shortest = starts.max().map(|since| age(now.seconds_since(since)));
+    // Compare the rounded texts, so that starts that would read the same count as one duration.
+    let duration_text = match longest {
+        Some(longest) if shortest.as_ref() == Some(&longest) => {
+            tr!(language, "duration-exact", age = longest)
+        }
+        Some(longest) => tr!(language, "duration-up-to", age = longest),
+        None => String::new(),
+    };
+    let subjects: BTreeSet<String> = problems
+        .iter()
+        .filter_map(|problem| problem.subject.clone())
+        .collect();
+    let subject = language.short_list(subjects.into_iter(), 1);
+    let key = problems.first()?.code.sentence_key();
+    Some(tr!(
+        language,
+        &key,
+        hosts = host_list,
+        count = count,
+        subject = subject,
+        duration = duration_text
+    ))
+}
+
+/// Lists the hosts, such as `all 12 hosts of cluster rack-a, node-7 and 3 more`.
+fn host_list(
+    language: Language,
+    hosts: &BTreeMap<&str, Option<&str>>,
+    cluster_sizes: &BTreeMap<&str, usize>,
+) -> String {
+    // A cluster is named instead of its hosts if it has several, and all of them are affected.
+    let mut whole_clusters = tally(hosts.values().flatten().copied());
+    whole_clusters.retain(|cluster, count| *count > 1 && cluster_sizes.get(cluster) == Some(count));
+
+    let cluster_names = whole_clusters.iter().map(|(&cluster, &count)| {
+        let name = tr!(language, "list-cluster", count = count, cluster = cluster);
+        (name, count)
+    });
+    let other_hosts = hosts
+        .iter()
+        .filter(|(_, cluster)| cluster.is_none_or(|cluster| !whole_clusters.contains_key(cluster)))
+        .map(|(&host, _)| (host.to_owned(), 1));
+    language.some_of(cluster_names.chain(other_hosts), NAMED_MAX)
+}
+
+/// Summarizes the evidence. If the hosts have different evidence, each piece is followed by the number of hosts that it
+/// applies to.
+fn evidence(language: Language, problems: &[&CodedProblem]) -> String {
+    let pieces = tally(
+        problems
+            .iter()
+            .filter_map(|problem| problem.evidence.as_deref()),
+    );
+    let mut pieces: Vec<(&str, usize)> = pieces.into_iter().collect();
+    if let [(evidence, count)] = pieces[..]
+        && count == problems.len()
+    {
+        return evidence.to_owned();
+    }
+    pieces.sort_by_key(|(_, count)| Reverse(*count));
+    let has_more = pieces.len() > EVIDENCE_MAX;
+    let pieces = pieces
+        .iter()
+        .take(EVIDENCE_MAX)
+        .map(|(evidence, count)| format!("{evidence} ({count})"));
+    if has_more {
+        tr!(language, "list-truncated", items = language.list(pieces))
+    } else {
+        language.list(pieces)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::problems::problem::Problem;
+
+    #[test]
+    fn every_problem_code_has_a_sentence_and_a_remedy_in_both_languages() {
+        let now = UtcTime::from_unix_micros(0);
+        for &(code, _) in ProblemCode::ALL {
+            let problems = ["n7", "n8"].map(|host| Problem {
+                kind: code.kind(),
+                urgent: true,
+                host: Some(host.to_owned()),
+                cluster: None,
+                subject: Some("10.0.0.1".to_owned()),
+                since: Some(now.before(42.0)),
+                words: String::new(),
+                evidence: None,
+            });
+            let problems = problems.map(|problem| CodedProblem { code, problem });
+            let problems = problems.each_ref();
+            for group in [&problems[..1], &problems] {
+                for language in Language::ALL {
+                    let text = describe_group(language, group, &BTreeMap::new(), now)
+                        .unwrap()
+                        .group
+                        .words;
+                    assert!(text.contains("n7") || text.contains("10.0.0.1"), "{text}");
+                    assert_eq!(text.is_ascii(), language == Language::English, "{text}");
+                    let remedy = code.remedy(language);
+                    assert_eq!(remedy.is_ascii(), language == Language::English, "{remedy}");
+                }
+            }
+        }
+    }
+}

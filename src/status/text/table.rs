@@ -1,0 +1,616 @@
+//! Renders `compute-ha status`: the problems, then a table of hosts.
+//!
+//! Each host's line is followed by its gateways, pollster failures, instances, external probes and publishers. Nodes
+//! that run external probes are listed last.
+//!
+//! Pure: no I/O and no clock.
+
+use ha_model::UnknownReason;
+use ha_support::printer::{Printer, TableOptions, Tone, unbreakable};
+use ha_support::text::{age, columns, counted, pad_right, wrap};
+
+use super::i18n::Language::English;
+use crate::fleet::affected::{DependentInstance, Impact};
+use crate::fleet::details::{Details, FleetStatus};
+use crate::fleet::identity::{clock_words, conflict_words};
+use crate::fleet::view::{
+    FailureView, FleetView, GatewayView, HostView, InstanceView, InstancesView, ObserverView,
+    OutsideNetworkView, OutsideView, PathView, StorageState, Trouble,
+};
+use crate::problems::codes::CodedProblem;
+use crate::problems::groups::problem_groups_in;
+use crate::problems::open_incidents::{OpenIncident, unexplained};
+
+/// Width of the columns from STORAGE up to CLUSTER, including the two-space gaps. Their widest values are `reachable`,
+/// `119 min` and `119 min ago`.
+const FIXED_COLUMNS: usize = "  STORAGE    FOR      LAST SEEN    ".len();
+
+/// Minimum width of the CLUSTER column. A longer cluster name is truncated if necessary. Host names are never
+/// truncated, because an operator may use the displayed name to power off a machine.
+const CLUSTER_COLUMNS: usize = 10;
+
+/// Width of a gateway's line without its address and status, including the indent and gaps.
+const FIGURE_COLUMNS: usize = "    >99 %  99000 ms  ".len();
+
+/// Minimum width of a gateway's status, chosen so that the longest IPv6 address (39 characters) fits on an 80-column
+/// line.
+const STATUS_COLUMNS_MIN: usize = 20;
+
+/// Maximum displayed round-trip time, in microseconds. The value is 99 s, which is longer than any probe timeout.
+const RTT_US_MAX: f64 = 99e6;
+
+/// Maximum number of faulty instances listed per host. A storage outage pauses all of a host's instances at once, and
+/// listing them all would crowd out other hosts. The JSON output lists every instance.
+const INSTANCES_LISTED_MAX: usize = 10;
+
+/// Maximum number of the decider's incidents that are described. For hosts with additional incidents, the problems are
+/// shown in ordinary problem groups.
+const OPEN_INCIDENTS_MAX: usize = 5;
+
+/// Renders the open incidents and the problems, followed by the host table. Every line ends in a newline and is at most
+/// `options.width` columns wide.
+pub fn render_status(
+    status: &FleetStatus,
+    open: &[OpenIncident],
+    options: &TableOptions,
+) -> String {
+    render_with_details(
+        status,
+        &status.problems,
+        &status.host_details,
+        open,
+        options,
+    )
+}
+
+pub(crate) fn render_with_details(
+    view: &FleetView,
+    problems: &[CodedProblem],
+    details: &Details,
+    open: &[OpenIncident],
+    options: &TableOptions,
+) -> String {
+    let mut printer = Printer::new(options);
+    print_problems(&mut printer, view, problems, details, open);
+    if !is_empty(view) {
+        printer.line("");
+        Table::new(&mut printer, view, details).print(view);
+    }
+    printer.text
+}
+
+/// Renders only the open incidents and the problems, without the host table.
+pub fn render_problems_with(
+    view: &FleetView,
+    problems: &[CodedProblem],
+    details: &Details,
+    open: &[OpenIncident],
+    options: &TableOptions,
+) -> String {
+    let mut printer = Printer::new(options);
+    print_problems(&mut printer, view, problems, details, open);
+    printer.text
+}
+
+fn is_empty(view: &FleetView) -> bool {
+    view.hosts.is_empty() && view.observers.is_empty()
+}
+
+/// Prints one sentence per open incident and per problem group, followed by the fleet's caption.
+fn print_problems(
+    printer: &mut Printer,
+    view: &FleetView,
+    problems: &[CodedProblem],
+    details: &Details,
+    open: &[OpenIncident],
+) {
+    let shown = open.get(..OPEN_INCIDENTS_MAX).unwrap_or(open);
+    for incident in shown {
+        printer.hanging("", 2, &incident.words, Some(urgency_tone(incident.urgent)));
+        // The symptoms of a host that was powered off are merely effects of the power-off.
+        if !incident.powered_off {
+            for symptom in &incident.symptoms {
+                printer.hanging("  - ", 4, &symptom.words, None);
+            }
+        }
+    }
+    if open.len() > shown.len() {
+        let more = format!(
+            "and {} more; see `compute-ha incidents`",
+            open.len() - shown.len()
+        );
+        printer.line(&more);
+    }
+    let problems = unexplained(
+        problems,
+        shown.iter().map(|incident| incident.host.as_str()),
+    );
+    let groups = problem_groups_in(English, view, &problems, details);
+    for group in &groups {
+        printer.hanging("", 2, &group.words, Some(urgency_tone(group.is_urgent)));
+    }
+    if !groups.is_empty() || !open.is_empty() {
+        printer.line("");
+    }
+    if view.hosts.is_empty() {
+        let sentences = ["fleet-empty", "fleet-empty-advice"].map(|key| English.text(key));
+        printer.hanging("", 0, &sentences.join(". "), None);
+    } else {
+        printer.line(&caption(view));
+    }
+}
+
+fn urgency_tone(is_urgent: bool) -> Tone {
+    if is_urgent { Tone::Bad } else { Tone::Doubtful }
+}
+
+/// The host table, with the column widths that all its lines share.
+struct Table<'p> {
+    printer: &'p mut Printer,
+    details: &'p Details,
+    host_columns: usize,
+    address_columns: usize,
+}
+
+impl<'p> Table<'p> {
+    /// Sizes each name column to its longest entry, limited by the space that the other columns need.
+    fn new(printer: &'p mut Printer, view: &FleetView, details: &'p Details) -> Self {
+        let hosts = view.hosts.iter().map(|host| columns(&host.host));
+        let gateways = view.hosts.iter().flat_map(|host| &host.gateways);
+        let addresses = gateways.map(|gateway| columns(&gateway.address));
+        let host_room = printer.width - FIXED_COLUMNS - CLUSTER_COLUMNS;
+        let address_room = printer.width - FIGURE_COLUMNS - STATUS_COLUMNS_MIN;
+        Table {
+            host_columns: hosts.max().unwrap_or(0).clamp("HOST".len(), host_room),
+            address_columns: addresses.max().unwrap_or(0).min(address_room),
+            printer,
+            details,
+        }
+    }
+
+    fn print(&mut self, view: &FleetView) {
+        let host = pad_right("HOST", self.host_columns);
+        let heading = format!("{host}  STORAGE    FOR      LAST SEEN    CLUSTER");
+        self.printer.line(&heading);
+        for host in &view.hosts {
+            self.host(host);
+        }
+        if !view.observers.is_empty() {
+            self.printer.line("");
+        }
+        for observer in &view.observers {
+            self.observer(observer);
+        }
+    }
+
+    fn host(&mut self, host: &HostView) {
+        let name = self.name("", &host.host, self.host_columns);
+        let cells = self.host_cells(host);
+        self.printer.line(&format!("{name}{cells}"));
+        self.notices(&host.host);
+        // A failed probe is listed below, with the pollster failures.
+        if let Some(words) = &host.storage.words
+            && host.storage.reason != Some(UnknownReason::ProbeFailed)
+        {
+            self.warning("  ? ", words);
+        }
+        self.clock(host.clock_behind_seconds);
+        self.failed_external_probes(&host.outside);
+        for gateway in &host.gateways {
+            self.gateway(gateway);
+        }
+        if host.dead_hypervisor().is_some() {
+            let words = "libvirt is not responding: instances cannot be polled";
+            self.printer.paragraph("  ! ", words, Some(Tone::Bad));
+        }
+        self.failures(host.reportable_failures());
+        let no_impact = Impact::default();
+        let impact = self
+            .details
+            .get(&host.host)
+            .map_or(&no_impact, |details| &*details.impact);
+        self.affected(impact);
+        if let Some(instances) = &host.instances {
+            self.instances(instances, impact);
+        }
+        self.successful_external_probes(&host.outside);
+        self.paths(&host.paths);
+        // The shared secret is the default, so only other kinds of authentication are shown.
+        if host.quality.as_deref() == Some("host_key") {
+            self.printer.line("  authenticated with a per-host key");
+        }
+        if host.quality.as_deref() == Some("legacy") {
+            self.warning("  ! ", &English.text("host-legacy-agent"));
+        }
+    }
+
+    fn observer(&mut self, observer: &ObserverView) {
+        let tone = observer.stale.then_some(Tone::Doubtful);
+        let words = format!("{} {}", observer.observer, observer_words(observer));
+        self.printer.paragraph("observer ", &words, tone);
+        // For an observer that is also a host, the host's entry already shows these lines.
+        if !observer.is_host {
+            self.notices(&observer.observer);
+            if let Some(conflict) = &observer.conflict {
+                let words = conflict_words(English, conflict);
+                self.printer.paragraph("  ! ", &words, Some(Tone::Bad));
+            }
+            self.clock(observer.clock_behind_seconds);
+        }
+        self.failed_external_probes(&observer.outside);
+        self.failures(observer.failures.iter());
+        self.successful_external_probes(&observer.outside);
+        if !observer.is_host {
+            self.paths(&observer.paths);
+        }
+    }
+
+    /// Adds a host's maintenance, announced shutdown, refused messages and aliases.
+    fn notices(&mut self, host: &str) {
+        let Some(details) = self.details.get(host) else {
+            return;
+        };
+        for words in details.notices(English) {
+            self.warning("  * ", &words);
+        }
+    }
+
+    fn host_cells(&self, host: &HostView) -> String {
+        let (word, tone) = match host.storage.verdict {
+            StorageState::Lost => ("LOST", Tone::Bad),
+            StorageState::Unknown => ("unknown", Tone::Doubtful),
+            StorageState::Reachable => ("reachable", Tone::Good),
+        };
+        let storage = self.printer.paint(&format!("{word:<9}"), Some(tone));
+        // Negative ages occur only if the database's clock went backwards; show them as zero.
+        let age = |seconds: Option<f64>| seconds.map(|seconds| age(seconds.max(0.0)));
+        let held = age(host.storage.verdict_seconds).unwrap_or_else(|| "-".to_owned());
+        let last_seen =
+            age(host.heard_seconds).map_or_else(|| "-".to_owned(), |age| format!("{age} ago"));
+        let tone = host.is_silent().then_some(Tone::Doubtful);
+        let last_seen = self.printer.paint(&format!("{last_seen:<11}"), tone);
+        let cluster = self.cut_cluster(host.cluster.as_deref().unwrap_or("-"));
+        format!("  {storage}  {held:<7}  {last_seen}  {cluster}")
+    }
+
+    /// Adds a paragraph in the warning colour.
+    fn warning(&mut self, prefix: &str, words: &str) {
+        self.printer.paragraph(prefix, words, Some(Tone::Doubtful));
+    }
+
+    fn clock(&mut self, behind_seconds: Option<f64>) {
+        if let Some(words) = behind_seconds.and_then(clock_words) {
+            self.warning("  ! ", &words);
+        }
+    }
+
+    fn gateway(&mut self, gateway: &GatewayView) {
+        let address = self.name("  ", &gateway.address, self.address_columns);
+        // The figures of a stale poll are hidden, so that they are not taken for current ones.
+        let figure = |value: Option<f64>, format: fn(f64) -> String| match value {
+            Some(value) if !gateway.stale => format(value),
+            _ => "-".to_owned(),
+        };
+        let loss = figure(gateway.loss_ratio, loss_words);
+        let rtt = figure(gateway.rtt_us, rtt_words);
+        let tone = if gateway.answers {
+            None
+        } else if gateway.is_lost() {
+            Some(Tone::Bad)
+        } else {
+            Some(Tone::Doubtful)
+        };
+        let mut words = gateway.status_words(English);
+        if gateway.stale {
+            words = format!("{}: {words}", ago_words(gateway.age_seconds));
+        }
+        if let Some(address) = &gateway.probed {
+            words += &format!(", at {address}");
+        }
+        let prefix = format!("{address}  {loss:>5}  {rtt:>8}  ");
+        self.printer.paragraph(&prefix, &words, tone);
+    }
+
+    fn failures<'a>(&mut self, failures: impl Iterator<Item = &'a FailureView>) {
+        for failure in failures {
+            let words = format!("{}: {}", failure.pollster, failure.words(English));
+            self.warning("  ! ", &words);
+        }
+    }
+
+    fn affected(&mut self, impact: &Impact) {
+        let affected = &impact.affected_instances;
+        for instance in affected.iter().take(INSTANCES_LISTED_MAX) {
+            self.printer
+                .paragraph("  ! affected ", &affected_words(instance), Some(Tone::Bad));
+        }
+        if affected.len() > INSTANCES_LISTED_MAX {
+            let more = affected.len() - INSTANCES_LISTED_MAX;
+            let words = format!("and {more} more affected, see --format json");
+            self.printer.paragraph("  ! ", &words, Some(Tone::Bad));
+        }
+        if !impact.possibly_affected.is_empty() {
+            let instances = counted(impact.possibly_affected.len(), "instance");
+            self.warning(
+                "  ? ",
+                &format!("{instances} with unknown disks may be affected"),
+            );
+        }
+    }
+
+    fn instances(&mut self, instances: &InstancesView, impact: &Impact) {
+        let tone = if instances.stale {
+            Tone::Doubtful
+        } else {
+            Tone::Bad
+        };
+        // While storage is lost, instances with I/O errors are already listed as affected.
+        let is_listed = |instance: &InstanceView| {
+            instance.trouble == Some(Trouble::IoError) && !impact.lost_storage.is_empty()
+        };
+        let troubled: Vec<&InstanceView> = instances
+            .troubled
+            .iter()
+            .filter(|instance| !is_listed(instance))
+            .collect();
+        for instance in troubled.iter().take(INSTANCES_LISTED_MAX) {
+            let words = instance_words(instance, instances.stale);
+            self.printer.paragraph("  ! instance ", &words, Some(tone));
+        }
+        if troubled.len() > INSTANCES_LISTED_MAX {
+            let more = troubled.len() - INSTANCES_LISTED_MAX;
+            let words = format!("and {more} more instances, see --format json");
+            self.printer.paragraph("  ! ", &words, Some(tone));
+        }
+        let (words, is_doubtful) = instances_words(instances);
+        let tone = is_doubtful.then_some(Tone::Doubtful);
+        self.printer.paragraph("  instances ", &words, tone);
+    }
+
+    /// Adds one line per observer whose probes did not all succeed.
+    fn failed_external_probes(&mut self, outside: &[OutsideView]) {
+        for view in outside.iter().filter(|view| !is_fully_reachable(view)) {
+            let tone = if view.has_problem() {
+                Tone::Bad
+            } else {
+                Tone::Doubtful
+            };
+            self.printer
+                .paragraph("  probe from ", &external_probe_words(view), Some(tone));
+        }
+    }
+
+    /// Lists the observers whose probes all succeeded in one paragraph.
+    fn successful_external_probes(&mut self, outside: &[OutsideView]) {
+        let reachable = outside
+            .iter()
+            .filter(|view| is_fully_reachable(view))
+            .map(|view| format!("{} {}", view.observer, age(view.age_seconds)));
+        self.list("  reachable from ", reachable, None);
+    }
+
+    fn paths(&mut self, paths: &[PathView]) {
+        let words = paths.iter().map(|path| {
+            let quiet = if path.fresh { "" } else { "stale " };
+            format!("{} {quiet}{}", path.path, age(path.age_seconds))
+        });
+        let is_doubtful = paths.iter().any(|path| !path.fresh);
+        self.list("  via ", words, is_doubtful.then_some(Tone::Doubtful));
+    }
+
+    /// Adds the items, if any, as one paragraph. An item is split across lines only if it is longer than a whole line.
+    fn list(&mut self, prefix: &str, items: impl Iterator<Item = String>, tone: Option<Tone>) {
+        let items: Vec<String> = items.map(|item| unbreakable(&item)).collect();
+        let words = items.join(", ");
+        if !words.is_empty() {
+            self.printer.paragraph(prefix, &words, tone);
+        }
+    }
+
+    /// Pads a name to the width of its column. A name is never truncated, because an operator may act on it. A name
+    /// that is too long is printed on separate lines, and its column is left blank.
+    fn name(&mut self, indent: &str, name: &str, width: usize) -> String {
+        if columns(name) <= width {
+            return format!("{indent}{}", pad_right(name, width));
+        }
+        self.printer.paragraph(indent, name, None);
+        " ".repeat(indent.len() + width)
+    }
+
+    /// Shortens a cluster name to the rest of the line, with an ellipsis if anything was cut.
+    fn cut_cluster(&self, cluster: &str) -> String {
+        // Reserve one column for the ellipsis.
+        let room = self.printer.width - self.host_columns - FIXED_COLUMNS - 1;
+        let mut lines = wrap(cluster, room).into_iter();
+        let first_line = lines.next().unwrap_or_default();
+        if lines.next().is_some() {
+            format!("{first_line}…")
+        } else {
+            first_line
+        }
+    }
+}
+
+/// Returns the caption, such as `5 hosts at 2026-03-01 03:00:00 UTC`.
+fn caption(view: &FleetView) -> String {
+    let hosts = counted(view.hosts.len(), "host");
+    let now = view.now.to_second_text();
+    let suffix = if view.problems.is_empty() {
+        ": no problems"
+    } else {
+        ""
+    };
+    format!("{hosts} at {now} UTC{suffix}")
+}
+
+/// Describes a faulty instance: its name if it has one, its UUID and the fault.
+fn instance_words(instance: &InstanceView, is_stale: bool) -> String {
+    let named = named(instance.name.as_deref(), &instance.uuid);
+    let stale = stale_suffix(is_stale, instance.age_seconds);
+    let words = instance.trouble.map_or("", Trouble::words);
+    format!("{named}{stale}: {words}")
+}
+
+/// Describes an affected instance, such as `web (UUID): rbd:vms, I/O errors`.
+fn affected_words(instance: &DependentInstance) -> String {
+    let mut causes: Vec<&str> = instance.disks.iter().map(String::as_str).collect();
+    if instance.io_error {
+        causes.push(Trouble::IoError.words());
+    }
+    format!(
+        "{}: {}",
+        named(instance.name.as_deref(), &instance.uuid),
+        causes.join(", ")
+    )
+}
+
+fn named(name: Option<&str>, uuid: &str) -> String {
+    name.map_or_else(|| uuid.to_owned(), |name| format!("{name} ({uuid})"))
+}
+
+/// Summarizes a host's instances, such as `12: 11 running, 1 shutoff`. Also returns whether the data is stale or
+/// incomplete.
+fn instances_words(instances: &InstancesView) -> (String, bool) {
+    let mut states: Vec<_> = instances.by_state.iter().collect();
+    states.sort_by_key(|(name, count)| (std::cmp::Reverse(**count), name.as_str()));
+    let states = counts_words(
+        states
+            .into_iter()
+            .map(|(name, count)| (*count, name.as_str())),
+    );
+    let stale = stale_suffix(instances.stale, instances.age_seconds);
+    let mut caveat = String::new();
+    match &instances.round {
+        None => caveat += "; no complete poll received",
+        Some(round) if round.missing_readings > 0 => {
+            caveat = format!(
+                "; {} of the last poll's {} readings missing, {} not confirmed",
+                round.missing_readings,
+                round.instances,
+                instances.unconfirmed.len(),
+            );
+            if let Some(round) = &instances.complete_round {
+                caveat += &format!("; last complete poll {} ago", age(round.age_seconds));
+            }
+        }
+        Some(_) => {}
+    }
+    let words = format!("{}{stale}{states}{caveat}", instances.there);
+    (words, instances.stale || !caveat.is_empty())
+}
+
+/// Whether the host currently answers the observer's probes on every network.
+fn is_fully_reachable(view: &OutsideView) -> bool {
+    view.answers == Some(true) && view.networks.iter().all(|network| network.answers)
+}
+
+/// Describes an external probe, such as `controller-1 0.6 s: unreachable: management silent, storage silent`.
+fn external_probe_words(view: &OutsideView) -> String {
+    let when = if view.stale {
+        stale_suffix(true, view.age_seconds)
+    } else {
+        format!(" {}", age(view.age_seconds))
+    };
+    let answers = match view.answers {
+        Some(false) => ": unreachable",
+        Some(true) if view.networks.is_empty() => ": reachable",
+        _ => "",
+    };
+    // If the whole result is marked as stale, the mark is not repeated for each network.
+    let networks: Vec<String> = view
+        .networks
+        .iter()
+        .map(|network| network_words(network, !view.stale))
+        .collect();
+    let networks = networks.join(", ");
+    let colon = if networks.is_empty() { "" } else { ": " };
+    format!("{}{when}{answers}{colon}{networks}", view.observer)
+}
+
+fn network_words(view: &OutsideNetworkView, show_stale: bool) -> String {
+    let words = match &view.status {
+        Some(status) => status.words.as_str(),
+        None if view.answers => "reachable",
+        None if view.stale => "no status received",
+        None => "unreachable",
+    };
+    let stale = if show_stale && view.stale {
+        format!(" ({})", ago_words(view.age_seconds))
+    } else {
+        String::new()
+    };
+    format!("{}{stale} {words}", view.network)
+}
+
+/// Summarizes an observer, such as `0.6 s, 300 hosts: 299 reachable, 1 unreachable`.
+fn observer_words(observer: &ObserverView) -> String {
+    let counts = [
+        (observer.hosts_answering, "reachable"),
+        (observer.hosts_silent, "unreachable"),
+        (observer.hosts_unknown, "unknown"),
+    ];
+    let total: usize = counts.iter().map(|(count, _)| count).sum();
+    let hosts = counted(total, "host");
+    let when = if observer.stale {
+        ago_words(observer.age_seconds)
+    } else if let Some(heartbeat) = &observer.heartbeat
+        && heartbeat.silent
+        && !observer.is_host
+    {
+        format!("no heartbeat for {}", age(heartbeat.age_seconds))
+    } else {
+        age(observer.age_seconds)
+    };
+    format!("{when}, {hosts}{}", counts_words(counts))
+}
+
+/// Formats the non-zero counts, such as `: 11 running, 1 shutoff`.
+fn counts_words<'a>(counts: impl IntoIterator<Item = (usize, &'a str)>) -> String {
+    let parts: Vec<String> = counts
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, word)| format!("{count} {word}"))
+        .collect();
+    if parts.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", parts.join(", "))
+    }
+}
+
+/// Returns a suffix such as `, stale, 4 min ago` for stale data, or an empty string.
+fn stale_suffix(stale: bool, age_seconds: f64) -> String {
+    if stale {
+        format!(", {}", ago_words(age_seconds))
+    } else {
+        String::new()
+    }
+}
+
+/// Formats the age of stale data, such as `stale, 4 min ago`.
+fn ago_words(age_seconds: f64) -> String {
+    let direction = if age_seconds < 0.0 { "ahead" } else { "ago" };
+    format!("stale, {} {direction}", age(age_seconds.abs()))
+}
+
+/// Formats a loss ratio without rounding a partial loss to `0 %` or `100 %`.
+fn loss_words(ratio: f64) -> String {
+    if !(0.0..=1.0).contains(&ratio) {
+        "?".to_owned()
+    } else if ratio > 0.0 && ratio < 0.01 {
+        "<1 %".to_owned()
+    } else if ratio > 0.99 && ratio < 1.0 {
+        ">99 %".to_owned()
+    } else {
+        format!("{:.0} %", ratio * 100.0)
+    }
+}
+
+fn rtt_words(microseconds: f64) -> String {
+    let milliseconds = microseconds / 1000.0;
+    match microseconds {
+        0.0..9_950.0 => format!("{milliseconds:.2} ms"),
+        9_950.0..=RTT_US_MAX => format!("{milliseconds:.0} ms"),
+        _ => "?".to_owned(),
+    }
+}
