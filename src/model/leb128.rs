@@ -1,36 +1,64 @@
-//! Reads and writes unsigned LEB128 numbers: seven bits per byte, the lowest first.
+//! Adapts the `leb128` crate to byte buffers. An unsigned LEB128 number has seven bits per byte, the lowest first.
 //!
 //! Pure: no I/O and no clock.
 
 /// Appends a number.
 #[doc(hidden)]
-pub fn write(bytes: &mut Vec<u8>, mut number: u64) {
-    loop {
-        let [low, ..] = number.to_le_bytes();
-        number >>= 7;
-        if number == 0 {
-            bytes.push(low & 0x7f);
-            return;
-        }
-        bytes.push(low | 0x80);
-    }
+pub fn write(bytes: &mut Vec<u8>, number: u64) {
+    // Writing to a vector cannot fail.
+    let _ = leb128::write::unsigned(bytes, number);
 }
 
 /// Consumes a number from the start of `rest`. Returns `None` if it is truncated or exceeds 64 bits.
 #[doc(hidden)]
 pub fn read(rest: &mut &[u8]) -> Option<u64> {
-    let mut number: u64 = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *rest.split_off_first()?;
-        let low = u64::from(byte & 0x7f);
-        // Bits that the shift would drop do not fit in 64 bits.
-        if (low << shift) >> shift != low {
-            return None;
-        }
-        number |= low << shift;
-        if byte & 0x80 == 0 {
-            return Some(number);
+    leb128::read::unsigned(rest).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns `count` bytes that each announce another, followed by `last`.
+    fn continued(count: usize, byte: u8, last: u8) -> Vec<u8> {
+        let mut bytes = vec![byte; count];
+        bytes.push(last);
+        bytes
+    }
+
+    #[test]
+    fn numbers_keep_their_encoding() {
+        for (number, encoded) in [
+            (0, vec![0]),
+            (127, vec![0x7f]),
+            (128, vec![0x80, 1]),
+            (u64::MAX, continued(9, 0xff, 1)),
+        ] {
+            let mut bytes = Vec::new();
+            write(&mut bytes, number);
+            assert_eq!(bytes, encoded);
+
+            bytes.push(42);
+            let mut rest = bytes.as_slice();
+            assert_eq!(read(&mut rest), Some(number));
+            assert_eq!(rest, [42]);
         }
     }
-    None
+
+    #[test]
+    fn truncated_overflowing_and_overlong_numbers_are_rejected() {
+        for bytes in [
+            vec![],
+            vec![0x80],
+            continued(9, 0xff, 2),
+            continued(10, 0x80, 0),
+        ] {
+            assert_eq!(read(&mut bytes.as_slice()), None, "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn padding_is_accepted_up_to_ten_bytes() {
+        assert_eq!(read(&mut continued(9, 0x80, 0).as_slice()), Some(0));
+    }
 }
