@@ -186,7 +186,7 @@ fn open_and_apply_commands(
     if !had_incident {
         *incident = phases::open(turn, next_id).or_else(|| degradation::open(turn, next_id));
     }
-    if let Some(reboot) = boots::stopped_guests(turn) {
+    if let Some(reboot) = boots::poll_for_reboot(turn) {
         phases::resume(turn, incident, next_id, reboot);
     }
     for command in commands.iter().filter(|command| !is_explain(command)) {

@@ -109,7 +109,7 @@ pub(crate) fn enter_guests(
     for (id, entry) in &mut incident.ledger {
         if entry.goal == Goal::Running
             && let Some(server) = host_instances.server(id)
-            && runs_elsewhere(turn, server, host_instances)
+            && runs_elsewhere(turn.timer, server, host_instances)
         {
             entry.set(Goal::Off, now);
         }
@@ -118,11 +118,10 @@ pub(crate) fn enter_guests(
 
 /// Whether the guest is established on the other host on which Nova has it, so that a fence of this one does not
 /// concern it. It has migrated away, or this host has only a second copy.
-fn runs_elsewhere(turn: &Turn<'_>, server: &Server, host_instances: HostInstances<'_>) -> bool {
+fn runs_elsewhere(timer: Timer, server: &Server, host_instances: HostInstances<'_>) -> bool {
     let is_established = |guest: &Guest| {
         guest.is_running()
-            && (host_instances.has_migrated(server)
-                || turn.timer.held(guest.since) >= RUNNING_PERIOD)
+            && (host_instances.has_migrated(server) || timer.held(guest.since) >= RUNNING_PERIOD)
     };
     let is_active = server.vm_state == "active" && server.task_state.is_none();
     is_active

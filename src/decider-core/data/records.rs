@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::bmc_log::LogMark;
 use super::causes::Cause;
 use super::cloud::Crash;
-use super::facts::Host;
 use super::queue::Departure;
 use super::states::{Ending, Goal, Hold, InstanceState, NeedCode, Phase, Verdict};
 use super::timer::{Timer, between, seconds};

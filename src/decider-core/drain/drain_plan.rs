@@ -12,7 +12,7 @@ use crate::survey::sampling;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, DrainProspect, DrainReport, Guest, InstanceState as State, Preflight, Resources, Right,
-    Server, seconds,
+    Server, Timer, seconds,
 };
 
 /// Maximum age of the listings and tests on which a plan is based.
@@ -21,11 +21,11 @@ const CHECK_AGE_MAX: Duration = seconds(30);
 /// Refreshes the host's instances, the rights and the free capacity. Returns the plan once all have arrived.
 pub(crate) fn check(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainReport> {
     turn.service()?;
-    let is_room_measured = is_recent(turn, turn.memory.reads.room());
+    let is_room_measured = is_recent(turn.timer, turn.memory.reads.room());
     if !is_room_measured {
         turn.read(Action::MeasureRoom, Pace::URGENT);
     }
-    if !is_recent(turn, turn.memory.reads.last_survey()) {
+    if !is_recent(turn.timer, turn.memory.reads.last_survey()) {
         turn.poll_survey(Pace::URGENT);
         return None;
     }
@@ -38,8 +38,8 @@ pub(crate) fn check(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainRep
     }
 }
 
-fn is_recent<T>(turn: &Turn<'_>, read: Option<&Finished<T>>) -> bool {
-    read.is_some_and(|read| turn.timer.age(read.at) <= CHECK_AGE_MAX)
+fn is_recent<T>(timer: Timer, read: Option<&Finished<T>>) -> bool {
+    read.is_some_and(|read| timer.age(read.at) <= CHECK_AGE_MAX)
 }
 
 /// Keeps the test of the rights that the surveyed instances need up to date. Returns whether there is a result.
@@ -56,7 +56,7 @@ pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
             .keys()
             .all(|right| tested.rights.contains_key(right))
     });
-    let is_tested = is_complete && is_recent(turn, turn.memory.reads.rights());
+    let is_tested = is_complete && is_recent(turn.timer, turn.memory.reads.rights());
     if !is_tested {
         turn.read(Action::CheckRights { samples }, Pace::URGENT);
     }

@@ -14,11 +14,13 @@ use super::drain_plan;
 use crate::guests::guard::blocker;
 use crate::guests::instances::Change;
 use crate::guests::{evacuating, instances, placement};
+use crate::ledger;
+use crate::memory::reads::Reads;
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Guest, Hold, Incident, Instance, InstanceState as State, Migration, NeedCode, Phase,
-    Server, Timer, backoff, ledger, name_list, retry_pause, seconds,
+    Server, Timer, backoff, name_list, retry_pause, seconds,
 };
 
 /// How long Nova's records may show no trace of a request before it is repeated.
@@ -55,7 +57,7 @@ pub(crate) fn advance(
         follow(turn, incident, host_instances, moves_stopped);
         halt_on_error(incident, host_instances);
         request(turn, incident, host_instances);
-        let has_arrival = has_arrival(turn, host_instances);
+        let has_arrival = has_arrival(&turn.memory.reads, host_instances);
         if has_arrival {
             turn.wait("a migration to the host is in progress");
         }
@@ -87,13 +89,13 @@ pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
 }
 
 /// Whether a migration to the host may be in progress. Nova leaves some records open, so the instance has to agree.
-fn has_arrival(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> bool {
+fn has_arrival(reads: &Reads, host_instances: HostInstances<'_>) -> bool {
     host_instances
         .open_arrivals()
         .any(|row| match host_instances.server(&row.instance) {
             Some(server) => server.task_state.is_some() && !host_instances.is_here(server),
             // Only a read by its ID shows that the instance was deleted.
-            None => !turn.memory.reads.surveyed().contains(&row.instance),
+            None => !reads.surveyed().contains(&row.instance),
         })
 }
 
@@ -379,13 +381,13 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
         is_hopeless || quiet_for >= STALLED_AFTER
     };
     if is_stalled && turn.may_act() {
-        let message = describe_stall(turn, &remaining);
+        let message = describe_stall(&turn.memory.reads, &remaining);
         turn.need(NeedCode::DrainStalled, message);
     }
 }
 
-fn describe_stall(turn: &Turn<'_>, remaining: &[&Instance]) -> String {
-    if turn.memory.reads.survey().is_none() {
+fn describe_stall(reads: &Reads, remaining: &[&Instance]) -> String {
+    if reads.survey().is_none() {
         return "Nova does not list the host's instances".to_owned();
     }
     if remaining.is_empty() {

@@ -8,12 +8,14 @@ use ha_model::{UnknownReason, UtcTime};
 use super::ceph_clients;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::gates::FLAPPING_PERIOD;
+use crate::ledger;
 use crate::memory::attempts::Attempt;
+use crate::memory::host_memory::HostMemory;
 use crate::memory::requests::Finished;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, DeviceProblem, EventKind, Failure, FailureKind, Fence, FencedBy, Goal, Incident,
-    NeedCode, PastFence, Phase, Power, Verdict, between, ledger, seconds,
+    Action, Case, DeviceProblem, EventKind, Failure, FailureKind, Fence, FencedBy, Goal, Incident,
+    NeedCode, PastFence, Phase, Power, Verdict, between, seconds,
 };
 
 /// Minimum interval between the two "off" readings that confirm a fence.
@@ -143,7 +145,7 @@ fn send_power_off(turn: &mut Turn<'_>, incident: &mut Incident, off: Action, lev
     if !is_sent {
         return;
     }
-    if may_have_power(turn, incident) {
+    if may_have_power(&turn.case, incident) {
         incident.is_switched_off = true;
     }
     if !incident.levels_off.contains(&level) {
@@ -160,7 +162,7 @@ fn await_confirmation(
     off: &Finished<()>,
     mark: u64,
 ) -> Option<String> {
-    let contradiction = match obstacle(turn, level, mark) {
+    let contradiction = match poll_confirmation(turn, level, mark) {
         None => {
             // Entering `fenced` outdates all earlier reads, but those since the host was seen off remain valid.
             let off_mark = turn.memory.round.off_mark();
@@ -207,17 +209,14 @@ fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
 
 /// When the level gave the first of its two "off" readings. That may precede the power-off, if the host had lost its
 /// power by itself.
-fn first_off(turn: &Turn<'_>, level: &str) -> Option<UtcTime> {
-    let off_since = turn.memory.reads.off_since(level);
-    off_since
-        .into_iter()
-        .chain(turn.memory.round.off_at())
-        .min()
+fn first_off(memory: &HostMemory, level: &str) -> Option<UtcTime> {
+    let off_since = memory.reads.off_since(level);
+    off_since.into_iter().chain(memory.round.off_at()).min()
 }
 
 /// Surveys a host that has been seen off while its fence is still being confirmed.
 fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
-    if incident.fenced_at.is_some() || first_off(turn, level).is_none() {
+    if incident.fenced_at.is_some() || first_off(&turn.memory, level).is_none() {
         turn.memory.round.discard_off_mark();
         return;
     }
@@ -239,11 +238,11 @@ fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     ledger::survey(turn, Some(incident), pace);
 }
 
-fn may_have_power(turn: &Turn<'_>, incident: &Incident) -> bool {
-    if turn.case.host.responds() {
+fn may_have_power(case: &Case, incident: &Incident) -> bool {
+    if case.host.responds() {
         return true;
     }
-    match turn.case.power {
+    match case.power {
         Some(power) => power == Power::On,
         None => incident.found_off_at.is_none(),
     }
@@ -259,14 +258,14 @@ enum Unconfirmed {
 /// Polls the level's power state, and returns why the fence is not confirmed yet. The level must report off twice,
 /// `CONFIRM_GAP` apart and once after the `off`, with heartbeats and pings stopped. Readings with a request ID up to
 /// `mark` predate the power-off.
-fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
+fn poll_confirmation(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
     let reading = turn
         .memory
         .reads
         .power(level)
         .filter(|reading| reading.id > mark)
         .cloned();
-    let first_off_at = first_off(turn, level);
+    let first_off_at = first_off(&turn.memory, level);
     poll_second_reading(turn, level, reading.as_ref(), first_off_at);
     let Some(reading) = reading else {
         return Some(Unconfirmed::Reading);
@@ -424,10 +423,10 @@ fn record_first_fence(turn: &mut Turn<'_>, incident: &mut Incident, by: &FencedB
 }
 
 /// Returns the fence level whose power state is polled to check that the host is off.
-pub(crate) fn watched_level(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
+pub(crate) fn watched_level(case: &Case, incident: &Incident) -> Option<String> {
     match incident.fence.as_ref().map(|fence| &fence.by) {
         Some(FencedBy::Level(level)) => Some(level.clone()),
-        _ => turn.case.levels().next().cloned(),
+        _ => case.levels().next().cloned(),
     }
 }
 
@@ -450,7 +449,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
     } else if is_by_operator && turn.has_booted_since_fence(incident) {
         Some("it has booted since".to_owned())
     } else {
-        let level = watched_level(turn, incident)?;
+        let level = watched_level(&turn.case, incident)?;
         let has_power = turn.fresh_power(&level) == Some(Power::On);
         has_power.then(|| format!("{level} reports power on"))
     }

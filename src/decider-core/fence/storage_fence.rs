@@ -18,7 +18,7 @@ use crate::survey::disks::{unfenced_disk, unfenced_instance};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Blocklist, Cause, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode,
+    Action, Blocklist, Case, Cause, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode,
     POWER_AGE_MAX, Phase, StorageLevel, backoff, seconds,
 };
 
@@ -49,11 +49,11 @@ pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageL
 }
 
 /// Whether the incident is a drill of the storage level.
-pub(crate) fn is_drilled(turn: &Turn<'_>, incident: &Incident) -> bool {
+pub(crate) fn is_drilled(case: &Case, incident: &Incident) -> bool {
     incident
         .drill
         .as_ref()
-        .is_some_and(|drill| turn.case.devices.is_storage_level(&drill.level))
+        .is_some_and(|drill| case.devices.is_storage_level(&drill.level))
 }
 
 /// Inspects the cluster just before a grace period ends, if no power level is likely to work.
@@ -318,7 +318,8 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         if !needs_power_off(turn, incident) {
             return false;
         }
-        if is_running && must_keep_role(turn, incident) {
+        if is_running && let Some(message) = reason_to_keep_role(turn, incident) {
+            turn.need_for(NeedCode::Approval, Some(Cause::RoleDown), message);
             return false;
         }
     }
@@ -328,7 +329,7 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 /// Whether a blocklisted host is running, or instances wait for its power-off.
 fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
     // A drill evacuates a running host, as a real failure may require.
-    let is_rehearsing = is_drilled(turn, incident) && incident.phase != Phase::Evacuated;
+    let is_rehearsing = is_drilled(&turn.case, incident) && incident.phase != Phase::Evacuated;
     if !is_rehearsing && fencing::evidence_of_running(turn, incident).is_some() {
         return true;
     }
@@ -345,12 +346,10 @@ fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
     is_unreadable && incident.any_instance(|instance| instance.is_held_by(None))
 }
 
-/// Whether a blocklisted host must stay on until an operator approves, because it may be keeping Ceph or the control
+/// Returns why a blocklisted host must stay on until an operator approves: it may be keeping Ceph or the control
 /// plane available. Its disks are safe meanwhile.
-fn must_keep_role(turn: &mut Turn<'_>, incident: &Incident) -> bool {
-    let Some((role, other)) = &turn.case.peers.role_down else {
-        return false;
-    };
+fn reason_to_keep_role(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
+    let (role, other) = turn.case.peers.role_down.as_ref()?;
     let is_approved = incident.approval.as_ref().is_some_and(|approval| {
         // An approval from before the fence was not given for this power-off.
         let follows_fence = incident.fenced_at.is_none_or(|at| approval.at >= at);
@@ -358,15 +357,13 @@ fn must_keep_role(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     });
     let has_power_level = turn.case.levels().next().is_some();
     if is_approved || !has_power_level {
-        return false;
+        return None;
     }
-    let message = format!(
+    Some(format!(
         "the host is blocklisted but still running; powering it off needs approval, because {other}, another {role} \
          node, is down. Repair that node, or run `compute-ha approve {}`",
         incident.id
-    );
-    turn.need_for(NeedCode::Approval, Some(Cause::RoleDown), message);
-    true
+    ))
 }
 
 /// Returns an address of the host that is missing from the blocklist, because the address is new or someone removed its

@@ -7,8 +7,10 @@ use ha_model::UtcTime;
 
 use super::progress::Progress;
 use super::reconciler;
+use crate::ledger;
+use crate::memory::reads::Reads;
 use crate::turn::{Pace, Turn};
-use crate::{Crash, Entry, EventKind, Goal, Incident, Server, backoff, ledger};
+use crate::{Crash, Entry, EventKind, Goal, Incident, Server, backoff};
 
 /// Enters the new crashes. One stays new while an incident is to start its guest, which may end without having done so.
 pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
@@ -49,7 +51,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
         let mut server = None;
         let mut progress = Progress::Waiting("Nova has not listed it");
         if let Some(host_instances) = host_instances
-            && is_surveyed_since(turn, &id, entry.since)
+            && is_surveyed_since(&turn.memory.reads, &id, entry.since)
         {
             server = host_instances.server(&id);
             progress = match server {
@@ -81,10 +83,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 }
 
 /// Whether the latest survey has read the instance by its ID, and was requested no earlier than `since`.
-fn is_surveyed_since(turn: &Turn<'_>, id: &String, since: UtcTime) -> bool {
-    let survey = turn.memory.reads.last_survey();
-    turn.memory.reads.surveyed().contains(id)
-        && survey.is_some_and(|survey| survey.sent_at >= since)
+fn is_surveyed_since(reads: &Reads, id: &String, since: UtcTime) -> bool {
+    let survey = reads.last_survey();
+    reads.surveyed().contains(id) && survey.is_some_and(|survey| survey.sent_at >= since)
 }
 
 fn describe(progress: Progress, entry: &Entry) -> String {

@@ -220,7 +220,7 @@ fn find_hold(
         }
         // Without room, the attempt would put a stopped instance in error.
         if !are_others_being_placed(turn, incident)
-            && placement::has_room(turn, server, host_instances) == Some(false)
+            && placement::poll_for_room(turn, server, host_instances) == Some(false)
         {
             return Some((Hold::Busy, "no other host has room for it".to_owned()));
         }

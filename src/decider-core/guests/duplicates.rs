@@ -5,12 +5,11 @@
 
 use std::time::Duration;
 
+use crate::ledger;
 use crate::memory::duplicates::{Sighting, Standing};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{
-    Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, ledger, seconds,
-};
+use crate::{Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, seconds};
 
 /// How long a notification waits for Nova to show whether the guest is being migrated.
 const NOVA_WAIT: Duration = seconds(5);

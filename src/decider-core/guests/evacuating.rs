@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use super::{dispatch, guard, instance_needs, instances, lost, reconciler};
 use crate::fence::fencing;
+use crate::ledger;
+use crate::memory::reads::Reads;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Entry, FencedBy, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
-    backoff, between, ledger, seconds,
+    backoff, between, seconds,
 };
 
 /// How long the power state of the level that fenced the host may be unreadable. The fence is then repeated, which also
@@ -51,7 +53,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             lost::end_stuck(turn, incident, host_instances);
             dispatch::request(turn, incident, host_instances);
         }
-        if incident.phase == Phase::Evacuating && is_complete(turn, incident, host_instances) {
+        if incident.phase == Phase::Evacuating && track_completion(turn, incident, host_instances) {
             return turn.enter(incident, Phase::Evacuated, &summary(incident));
         }
     }
@@ -119,7 +121,7 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 
     // Each request needs a recent confirmation of the fence.
-    let Some(level) = fencing::watched_level(turn, incident) else {
+    let Some(level) = fencing::watched_level(&turn.case, incident) else {
         return;
     };
     let pace = if is_idle {
@@ -129,16 +131,16 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     };
     turn.poll_power(&level, pace);
     let has_waited_too_long = is_planned && quiet_for >= UNCONFIRMED_MAX;
-    if has_waited_too_long && is_fence_unreadable(turn, incident, &level) {
+    if has_waited_too_long && is_fence_unreadable(&turn.memory.reads, incident, &level) {
         let why = format!("{level} no longer confirms that the host is off");
         fencing::repeat(turn, incident, &why);
     }
 }
 
 /// Whether a power level has fenced the host, and its latest reading has failed.
-fn is_fence_unreadable(turn: &Turn<'_>, incident: &Incident, level: &str) -> bool {
+fn is_fence_unreadable(reads: &Reads, incident: &Incident, level: &str) -> bool {
     let fenced_by = incident.fence.as_ref().map(|fence| &fence.by);
-    let reading = turn.memory.reads.power(level);
+    let reading = reads.power(level);
     matches!(fenced_by, Some(FencedBy::Level(_)))
         && reading.is_some_and(|reading| reading.result.is_err())
 }
@@ -217,12 +219,14 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInst
                 }
                 instance.follow(turn, server, host_instances)
             }
-            None if is_deleted(turn, id, instance) => Some((State::Deleted, String::new())),
+            None if is_deleted(&turn.memory.reads, id, instance) => {
+                Some((State::Deleted, String::new()))
+            }
             None => None,
         };
         instances::apply(turn, id, instance, change);
 
-        if has_server_error_left_nothing(turn, instance) {
+        if has_server_error_left_nothing(&turn.memory.reads, instance) {
             let change =
                 instance.refuse("Nova answered with an error, and has not begun it".to_owned());
             instances::apply(turn, id, instance, Some(change));
@@ -233,7 +237,7 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInst
             .iter()
             .any(|reserve| reserve.is_untried_by(instance));
         if let Some(server) = server
-            && instance.is_retry_due(turn, server, host_instances, has_new_target || has_reserve)
+            && instance.poll_for_retry(turn, server, host_instances, has_new_target || has_reserve)
         {
             let change = instance.retry(id, host_instances);
             instances::apply(turn, id, instance, change);
@@ -243,19 +247,17 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInst
 
 /// Whether an instance that the survey lacks has just been deleted. Only a read by its ID shows that, and only if Nova
 /// has listed it before.
-fn is_deleted(turn: &Turn<'_>, id: &String, instance: &Instance) -> bool {
-    !instance.is_settled()
-        && turn.memory.reads.surveyed().contains(id)
-        && instance.hold != Some(Hold::Unlisted)
+fn is_deleted(reads: &Reads, id: &String, instance: &Instance) -> bool {
+    !instance.is_settled() && reads.surveyed().contains(id) && instance.hold != Some(Hold::Unlisted)
 }
 
 /// Whether Nova has answered the request with 500, and a later survey shows neither a task nor a migration. Nova creates
 /// the migration before it hands an evacuation on, so none can follow an answer that has left none.
-fn has_server_error_left_nothing(turn: &Turn<'_>, instance: &Instance) -> bool {
+fn has_server_error_left_nothing(reads: &Reads, instance: &Instance) -> bool {
     let Some(error_at) = instance.server_error_at else {
         return false;
     };
-    let survey = turn.memory.reads.last_survey();
+    let survey = reads.last_survey();
     instance.state == State::Requested && survey.is_some_and(|survey| survey.sent_at > error_at)
 }
 
@@ -277,8 +279,8 @@ fn stays(
         && guard::objection_after_fence(turn, incident, server, host_instances).is_none()
 }
 
-/// Whether two successive surveys show nothing left to do.
-fn is_complete(
+/// Notes whether this survey shows nothing left to do, and returns whether two successive ones have.
+fn track_completion(
     turn: &mut Turn<'_>,
     incident: &Incident,
     host_instances: HostInstances<'_>,

@@ -173,8 +173,8 @@ impl Instance {
         was_unsuccessful || is_lost || self.is_held_by(Some(Hold::Repeated))
     }
 
-    /// Whether an automatic retry of the evacuation is due.
-    pub(crate) fn is_retry_due(
+    /// Returns whether an automatic retry of the evacuation is due. Polls Placement if that depends on free room.
+    pub(crate) fn poll_for_retry(
         &self,
         turn: &mut Turn<'_>,
         server: &Server,
@@ -190,7 +190,7 @@ impl Instance {
             }
             State::NoCapacity => {
                 age >= retry_pause(self.errors)
-                    && placement::has_room(turn, server, host_instances) == Some(true)
+                    && placement::poll_for_room(turn, server, host_instances) == Some(true)
             }
             // The request may still arrive, so it can be repeated safely only to the target that it named.
             State::Unanswered => self.target.is_some() && !self.was_reset,

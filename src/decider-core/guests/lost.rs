@@ -20,7 +20,7 @@ use super::instances::LOST_AFTER;
 use crate::survey::disks;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Action, Incident, Instance, InstanceState as State, Server};
+use crate::{Action, Case, Incident, Instance, InstanceState as State, Server};
 
 /// Where the next request may send an instance.
 pub(crate) enum Repeat {
@@ -45,7 +45,7 @@ pub(crate) fn end_stuck(
         };
         let is_overdue = turn.timer.held(instance.last_progress()) >= LOST_AFTER;
         if instance.state == State::Moving && is_overdue {
-            if let Some(why) = reason_to_wait(turn, server, instance, host_instances) {
+            if let Some(why) = reason_to_wait(&turn.case, server, instance, host_instances) {
                 instances::apply(turn, id, instance, Some((State::Moving, why)));
             } else if server.is_rebuilding() {
                 reset(turn, server, instance);
@@ -156,7 +156,7 @@ fn note_progress(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostI
 
 /// Returns why a reset could spoil an evacuation that is only slow, or could not be followed by a safe repeat.
 fn reason_to_wait(
-    turn: &Turn<'_>,
+    case: &Case,
     server: &Server,
     instance: &Instance,
     host_instances: HostInstances<'_>,
@@ -175,7 +175,7 @@ fn reason_to_wait(
         Some("two requests may be waiting in Nova, and a third needs an approval".to_owned())
     } else if is_rebuilt_from_image && is_claimed(id, host_instances) {
         Some("its target may still be downloading its image".to_owned())
-    } else if turn.case.nova.targets == 0 {
+    } else if case.nova.targets == 0 {
         Some("no other host is up and enabled".to_owned())
     } else {
         None

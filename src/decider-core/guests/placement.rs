@@ -60,9 +60,8 @@ pub(crate) fn has_target(turn: &Turn<'_>, id: &str, host_instances: HostInstance
         .any(|target| unfit_for(turn, target, id, host_instances).is_none())
 }
 
-/// Whether Placement shows room for the instance, or cannot be read; None before its first answer. Keeps that reading
-/// up to date.
-pub(crate) fn has_room(
+/// Polls Placement, and returns whether it shows room for the instance or cannot be read; None before its first answer.
+pub(crate) fn poll_for_room(
     turn: &mut Turn<'_>,
     server: &Server,
     host_instances: HostInstances<'_>,
@@ -155,7 +154,7 @@ pub(crate) fn destination(
 
     match choose_target(turn, incident, id, &avoided, excluded, host_instances) {
         // Once a named host was full, Placement has to show which to name next.
-        Some(_) if instance.errors > 0 && has_room(turn, server, host_instances).is_none() => {
+        Some(_) if instance.errors > 0 && poll_for_room(turn, server, host_instances).is_none() => {
             Destination::RoomUnknown
         }
         Some(host) => Destination::Named(host),

@@ -119,7 +119,7 @@ pub(super) fn reconcile(
     // The guest should run.
     if let Some(guest) = guest {
         // Nova stops a running guest whose instance a late request has marked as stopped.
-        if guest.is_active() && !is_marked_stopped(turn, server, guest) {
+        if guest.is_active() && !is_marked_stopped(turn.timer, server, guest) {
             return confirm(turn, server, guest, host_instances, entry);
         }
         if server.vm_state != "error" && was_shut_down_unseen(turn, incident, guest, entry) {
@@ -202,8 +202,8 @@ fn names(problems: &[Problem<'_>]) -> String {
 
 /// Whether Nova has the instance as stopped, although its guest has been running for too long for a start to be in
 /// progress.
-fn is_marked_stopped(turn: &Turn<'_>, server: &Server, guest: &Guest) -> bool {
-    server.vm_state == "stopped" && turn.timer.age(guest.since) >= RUNNING_PERIOD
+fn is_marked_stopped(timer: Timer, server: &Server, guest: &Guest) -> bool {
+    server.vm_state == "stopped" && timer.age(guest.since) >= RUNNING_PERIOD
 }
 
 /// Ends the entry of a guest that is active, once it has run for long enough and is usable.

@@ -91,7 +91,7 @@ pub(crate) struct Reboot {
 }
 
 /// Returns the guests that a reboot has stopped, if any. Each reboot is reported once.
-pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<Reboot> {
+pub(crate) fn poll_for_reboot(turn: &mut Turn<'_>) -> Option<Reboot> {
     if !turn.has_new_boot() || !turn.case.host.is_alive() {
         turn.memory.observed.forget_new_boot();
         return None;

@@ -110,7 +110,14 @@ fn start_maintenance(turn: &mut Turn<'_>) -> bool {
         return true;
     }
     // A crashed guest in the host's ledger is about to be restarted.
-    if turn.case.record.ledger.is_empty() && is_seen_empty(turn) {
+    if !turn.case.record.ledger.is_empty() {
+        return false;
+    }
+    let Some(is_empty) = is_seen_empty(turn) else {
+        turn.read(Action::ListGuests, Pace::URGENT);
+        return false;
+    };
+    if is_empty {
         let start = Action::SetMaintenance { is_on: true };
         if turn.ensure(start, "starting the host's maintenance") {
             turn.case.record.has_maintenance = true;
@@ -134,17 +141,14 @@ fn end_maintenance(turn: &mut Turn<'_>) -> bool {
     !turn.case.record.has_maintenance
 }
 
-/// Whether a recent reading shows no active guest on the host. The incident's record is not enough, since it may come
-/// from a backup.
-fn is_seen_empty(turn: &mut Turn<'_>) -> bool {
+/// Whether the host has no active guest; None without a recent reading. The incident's record is not enough, since it
+/// may come from a backup.
+fn is_seen_empty(turn: &Turn<'_>) -> Option<bool> {
     if let Some(host_instances) = turn.fresh_host_instances() {
-        return !host_instances.own_guests().any(Guest::is_active);
+        return Some(!host_instances.own_guests().any(Guest::is_active));
     }
-    if let Some(list) = turn.guests_since(turn.memory.since()) {
-        return !list.guests.iter().any(Guest::is_active);
-    }
-    turn.read(Action::ListGuests, Pace::URGENT);
-    false
+    let list = turn.guests_since(turn.memory.since())?;
+    Some(!list.guests.iter().any(Guest::is_active))
 }
 
 /// Disables the service, so that the scheduler places no instances on the host. A failover does not wait for the

@@ -18,7 +18,7 @@ const POWER_ON_LAG: Duration = seconds(30);
 const RETURNS_MAX: u32 = 3;
 
 /// Returns why the host must be fenced again.
-pub(crate) fn interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
+pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
     // The host has not been powered on yet.
     if incident.fence.is_some() {
         return None;
@@ -36,9 +36,9 @@ pub(crate) fn interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<S
         return Some("someone has evacuated the starting host".to_owned());
     }
     // Both checks send reads, so they run even while the boot cannot be interrupted.
-    let why = match reports_off(turn, incident) {
+    let why = match poll_for_off(turn, incident) {
         Some(why) => why,
-        None => reason_to_stop_waiting(turn, incident)?.to_owned(),
+        None => poll_for_overdue_boot(turn, incident)?.to_owned(),
     };
     let may_interrupt = turn.may_act()
         && !turn.outbox.requests().has_effect(&incident.host)
@@ -47,7 +47,7 @@ pub(crate) fn interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<S
 }
 
 /// Polls the first fence level of a silent host, and describes its answer if the host is off after its power-on.
-fn reports_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
+fn poll_for_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
     if !turn.case.host.is_silent() {
         return None;
     }
@@ -64,7 +64,7 @@ fn reports_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
 }
 
 /// Returns why the host has had enough time to boot. A boot for which no guest waits is never cut short.
-fn reason_to_stop_waiting(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
+fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
     let host_instances = turn.host_instances()?;
     let waiting: Vec<&Server> = host_instances
         .residents()
@@ -72,7 +72,7 @@ fn reason_to_stop_waiting(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'
         .collect();
     let movable = waiting
         .iter()
-        .filter(|server| can_move(turn, incident, server, host_instances))
+        .filter(|server| poll_movability(turn, incident, server, host_instances))
         .count();
     if !waiting.is_empty() {
         turn.poll_rights();
@@ -134,8 +134,9 @@ fn booting_for(turn: &Turn<'_>, incident: &Incident) -> Duration {
     shortest
 }
 
-/// Whether nothing rules out the evacuation of a waiting instance.
-fn can_move(
+/// Returns whether nothing rules out the evacuation of a waiting instance. Polls Placement if it has lacked room or is
+/// approved.
+fn poll_movability(
     turn: &mut Turn<'_>,
     incident: &Incident,
     server: &Server,
@@ -156,7 +157,7 @@ fn can_move(
         return false;
     }
     if instance.lacks_room() || instance.is_approved {
-        return placement::has_room(turn, server, host_instances) == Some(true);
+        return placement::poll_for_room(turn, server, host_instances) == Some(true);
     }
     true
 }

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::judge::gates;
+use crate::memory::reads::Reads;
 use crate::survey::disks::unfenced_instance;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Command, Drill, DrillCheck, DrillOrder, DrillReport, EventKind, Gate, GateReport,
+    Action, Case, Command, Drill, DrillCheck, DrillOrder, DrillReport, EventKind, Gate, GateReport,
     Incident, Mode, Phase, Response, Right, Server, Verdict, name_list, seconds,
 };
 
@@ -127,23 +128,26 @@ fn checks(
     };
     let mut checks = vec![
         named("mode", mode),
-        named("cluster", check_cluster(turn, 0)),
+        named("cluster", check_cluster(&turn.case, 0)),
     ];
-    for gate in relevant_gates(turn) {
+    for gate in relevant_gates(&turn.case) {
         checks.push(DrillCheck {
             name: gate.gate.as_str().to_owned(),
             is_ok: gate.is_open,
             detail: gate.detail,
         });
     }
-    checks.push(named("fence_device", check_device(turn, order, level)));
-    checks.push(named("rights", check_rights(turn)));
-    let instances = check_instances(turn, &order.instances, host_instances);
+    checks.push(named(
+        "fence_device",
+        check_device(&turn.case, order, level),
+    ));
+    checks.push(named("rights", check_rights(&turn.memory.reads)));
+    let instances = check_instances(&turn.case, &order.instances, host_instances);
     checks.push(named("instances", instances));
     if level.is_some_and(|level| turn.case.devices.is_storage_level(level))
         && let Some(host_instances) = host_instances
     {
-        checks.push(named("disks", check_disks(turn, host_instances)));
+        checks.push(named("disks", check_disks(&turn.case, host_instances)));
     }
     checks
 }
@@ -157,10 +161,10 @@ fn named(name: &str, result: Checked) -> DrillCheck {
 }
 
 /// Returns the closed gates that block the drill, and the open gates that a drill report always shows.
-fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
+fn relevant_gates(case: &Case) -> impl Iterator<Item = GateReport> {
     use Gate::{ConvergedRole, ForeignChange, SelfCheck, Startup};
     let shown = [Startup, SelfCheck, ConvergedRole, ForeignChange];
-    let gates = gates::check_all(&turn.case, Verdict::Drill).into_iter();
+    let gates = gates::check_all(case, Verdict::Drill).into_iter();
     gates.filter(move |gate| match gate.cause {
         // The drill tests the instances itself.
         Some(_) if gate.gate == Gate::Benefit => false,
@@ -170,8 +174,8 @@ fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
 }
 
 /// Checks that no other host has failed. `own` is the number of failures that the drill itself contributes: 0 or 1.
-fn check_cluster(turn: &Turn<'_>, own: usize) -> Checked {
-    let failed = turn.case.peers.failed.saturating_sub(own);
+fn check_cluster(case: &Case, own: usize) -> Checked {
+    let failed = case.peers.failed.saturating_sub(own);
     if failed > 0 {
         return Err(format!(
             "other hosts that failed or were fenced recently: {failed}"
@@ -180,8 +184,7 @@ fn check_cluster(turn: &Turn<'_>, own: usize) -> Checked {
     Ok("no other host has failed".to_owned())
 }
 
-fn check_device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checked {
-    let case = &turn.case;
+fn check_device(case: &Case, order: &DrillOrder, level: Option<&String>) -> Checked {
     let Some(level) = level else {
         return Err(match case.devices.all_levels().count() {
             0 => "no fence device is configured".to_owned(),
@@ -209,18 +212,18 @@ fn check_device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> 
 }
 
 /// Checks that the storage level would release every instance.
-fn check_disks(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Checked {
+fn check_disks(case: &Case, host_instances: HostInstances<'_>) -> Checked {
     for server in host_instances.residents() {
         let guest = host_instances.own_guest(&server.id);
-        if let Some(why) = unfenced_instance(Some(server), guest, turn.case.record.ceph()) {
+        if let Some(why) = unfenced_instance(Some(server), guest, case.record.ceph()) {
             return Err(format!("{} would not be released: {why}", server.name));
         }
     }
     Ok("all are on the level's cluster".to_owned())
 }
 
-fn check_rights(turn: &Turn<'_>) -> Checked {
-    let Some(test) = turn.memory.reads.rights() else {
+fn check_rights(reads: &Reads) -> Checked {
+    let Some(test) = reads.rights() else {
         return Err("Nova lists no service for this host".to_owned());
     };
     let preflight = test.result.as_ref().map_err(ToString::to_string)?;
@@ -251,7 +254,7 @@ fn check_rights(turn: &Turn<'_>) -> Checked {
 
 /// Checks that the operator has named every instance on the host, and that all of them can be evacuated.
 fn check_instances(
-    turn: &Turn<'_>,
+    case: &Case,
     names: &[String],
     host_instances: Option<HostInstances<'_>>,
 ) -> Checked {
@@ -279,7 +282,7 @@ fn check_instances(
             return Err(format!("{} would stay down: {why}", server.name));
         }
     }
-    match (chosen.len(), turn.case.nova.targets) {
+    match (chosen.len(), case.nova.targets) {
         (0, _) => Ok("the host is empty, so only fencing is rehearsed".to_owned()),
         (_, 0) => Err("no other host is up and enabled".to_owned()),
         (count, targets) => Ok(format!("{count} to evacuate; target hosts: {targets}")),
@@ -333,8 +336,10 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
     };
     let is_ready = turn.finding.verdict == Verdict::Healthy
         && turn.may_act()
-        && relevant_gates(turn).all(|gate| gate.is_open);
-    match check_no_others(host_instances, &drill.instances).and_then(|()| check_cluster(turn, 1)) {
+        && relevant_gates(&turn.case).all(|gate| gate.is_open);
+    match check_no_others(host_instances, &drill.instances)
+        .and_then(|()| check_cluster(&turn.case, 1))
+    {
         Err(why) => turn.abort_drill(incident, why),
         Ok(_) if is_ready => turn.enter(incident, Phase::Fencing, CLOSED),
         Ok(_) => {}

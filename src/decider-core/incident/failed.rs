@@ -7,10 +7,11 @@ use ha_model::UtcTime;
 use super::power;
 use crate::fence::{fencing, storage_fence};
 use crate::host::observing;
+use crate::ledger;
 use crate::turn::{Pace, Turn};
 use crate::{
     Assessment, Cause, CephClients, Ending, EventKind, Gate, GateReport, Incident, Mode, NeedCode,
-    Opener, Phase, Power, Verdict, between, ledger, seconds,
+    Opener, Phase, Power, Verdict, between, seconds,
 };
 
 /// Delay after an incident opens before closed gates are reported. This gives the first reads time to complete.
@@ -87,7 +88,8 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
         return;
     }
-    if !is_evidence_fresh(turn, incident) {
+    poll_evidence(turn, incident);
+    if !is_evidence_fresh(turn) {
         turn.wait("Nova or the fence device has not answered the last check");
         return;
     }
@@ -106,21 +108,28 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     turn.memory.round.defer(unresponsive);
 }
 
-/// Refreshes the stale evidence behind the verdict and the gates. Returns whether all of it is recent.
-fn is_evidence_fresh(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+/// Refreshes the stale evidence behind the verdict and the gates.
+fn poll_evidence(turn: &mut Turn<'_>, incident: &Incident) {
     turn.poll_services(Pace::URGENT);
     ledger::survey(turn, Some(incident), Pace::URGENT);
-    // A host that is off skips the grace period and several gates, so its "off" must be recent too.
-    let first_level = turn.case.levels().next().cloned();
-    if turn.finding.verdict == Verdict::FailedPoweredOff
-        && let Some(level) = first_level
-    {
+    if let Some(level) = level_to_reread(turn).cloned() {
         turn.poll_power(&level, Pace::URGENT);
-        if turn.fresh_power(&level) != Some(Power::Off) {
-            return false;
-        }
     }
-    turn.fresh_service().is_some() && turn.fresh_host_instances().is_some()
+}
+
+/// Whether all evidence behind the verdict and the gates is recent.
+fn is_evidence_fresh(turn: &Turn<'_>) -> bool {
+    let is_power_fresh =
+        level_to_reread(turn).is_none_or(|level| turn.fresh_power(level) == Some(Power::Off));
+    is_power_fresh && turn.fresh_service().is_some() && turn.fresh_host_instances().is_some()
+}
+
+/// A host that is off skips the grace period and several gates, so the "off" of this level must be recent too.
+fn level_to_reread<'a>(turn: &'a Turn<'_>) -> Option<&'a String> {
+    if turn.finding.verdict != Verdict::FailedPoweredOff {
+        return None;
+    }
+    turn.case.levels().next()
 }
 
 /// In `observe` mode, records that `auto` mode would have fenced the host now. A gate that is closed only because of

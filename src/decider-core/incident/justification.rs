@@ -7,18 +7,19 @@ use std::time::Duration;
 
 use super::{failed, power};
 use crate::fence::{fencing, storage_fence};
+use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Cause, Guest, Incident, InstanceState, NeedCode, Opener, Phase, Service, Verdict,
-    ledger, seconds,
+    seconds,
 };
 
 /// Delay before an operator is notified if Nova does not show whether a running host still has evacuated guests.
 const NOVA_WAIT: Duration = seconds(30);
 
 /// Whether the fence may proceed. If it is no longer justified, the incident changes its phase.
-pub(crate) fn holds(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+pub(crate) fn recheck(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     // A request that has been sent cannot be taken back, so it is followed to its end.
     let is_under_way = turn
         .memory
@@ -35,15 +36,15 @@ pub(crate) fn holds(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let was_never_fenced = incident.fenced_at.is_none() && incident.blocklist.is_none();
     if was_never_fenced {
         // A drill fences a healthy host, so no verdict applies.
-        incident.drill.is_some() || is_still_due(turn, incident, is_paused)
+        incident.drill.is_some() || recheck_still_due(turn, incident, is_paused)
     } else {
-        is_paused || turn.is_fence_recent() || protects_a_disk(turn, incident)
+        is_paused || turn.is_fence_recent() || recheck_protects_a_disk(turn, incident)
     }
 }
 
 /// Whether a fence that has never been confirmed is still due. Nothing has been evacuated yet, so the verdict, the
 /// grace period and the gates still apply.
-fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -> bool {
+fn recheck_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -> bool {
     failed::gather(turn, incident);
     let assessment = turn.case.assess();
     if !assessment.is_due() {
@@ -79,7 +80,7 @@ fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -
 
 /// Whether a previously fenced host must be fenced again to protect a disk. This is the case only if the host may be
 /// running a guest that belongs on another host, or may be about to start one.
-fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+fn recheck_protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let pace = if turn.may_act() {
         Pace::URGENT
     } else {

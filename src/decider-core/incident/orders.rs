@@ -9,7 +9,7 @@ use crate::guests::instances;
 use crate::turn::Turn;
 use crate::{
     Approval, Command, Ending, Facts, FencedBy, Goal, Incident, Instance, Mode, NeedCode, Order,
-    Phase, Policy, Stored,
+    Phase, Policy, Stored, Timer,
 };
 
 /// Returns the hosts to which a command applies, or the reason why the command is refused.
@@ -111,9 +111,9 @@ pub(crate) fn apply(
         (Order::Recover { .. }, Some(incident)) if incident.is_draining() => {
             drain_order::end(turn, Some(incident), &command.by)
         }
-        (Order::Approve { until, .. }, Some(incident)) if incident.awaits_consent() => {
-            Ok(approve_fence_or_drain(turn, incident, command, *until))
-        }
+        (Order::Approve { until, .. }, Some(incident)) if incident.awaits_consent() => Ok(
+            approve_fence_or_drain(turn.timer, incident, command, *until),
+        ),
         (Order::Approve { .. }, Some(incident)) => approve_retries(turn, incident),
         (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, &command.by),
         (
@@ -143,7 +143,7 @@ pub(crate) fn apply(
 }
 
 fn approve_fence_or_drain(
-    turn: &Turn<'_>,
+    timer: Timer,
     incident: &mut Incident,
     command: &Command,
     until: UtcTime,
@@ -151,7 +151,7 @@ fn approve_fence_or_drain(
     incident.approval = Some(Approval {
         by: command.by.clone(),
         reason: command.reason.clone(),
-        at: turn.timer.now,
+        at: timer.now,
         until,
     });
     let verb = if incident.is_draining() {

@@ -31,8 +31,9 @@ use crate::guests::{connections, evacuating, reserves};
 use crate::host::boots::Reboot;
 use crate::host::wanted;
 use crate::judge::grace;
+use crate::ledger;
 use crate::turn::{Pace, Turn};
-use crate::{Action, EventKind, Incident, Phase, Verdict, backoff, ledger};
+use crate::{Action, EventKind, Incident, Phase, Verdict, backoff};
 
 /// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
@@ -182,7 +183,7 @@ fn watch_fenced_host(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.is_storage_fenced() {
         // A blocklist holds even if the host runs, so the evacuations go on during the power-off.
         let needs_power_off = storage_fence::maintain(turn, incident);
-        if needs_power_off && justification::holds(turn, incident) {
+        if needs_power_off && justification::recheck(turn, incident) {
             fencing::try_power(turn, incident);
         }
     } else if let Some(sign) = fencing::evidence_of_running(turn, incident) {
@@ -242,7 +243,7 @@ fn read_for_evacuation(turn: &mut Turn<'_>, incident: &Incident) {
     let pace = Pace::Urgent(backoff(turn.timer.age(incident.phase_since)));
     ledger::survey(turn, Some(incident), pace);
     connections::read_ahead(turn);
-    if let Some(level) = fencing::watched_level(turn, incident) {
+    if let Some(level) = fencing::watched_level(&turn.case, incident) {
         turn.poll_power(&level, pace);
     }
 }
@@ -253,7 +254,7 @@ fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.refer_own_host();
         return;
     }
-    if justification::holds(turn, incident) {
+    if justification::recheck(turn, incident) {
         match storage_fence::due_level(turn, incident) {
             Some(level) => storage_fence::try_level(turn, incident, &level),
             None => fencing::try_power(turn, incident),

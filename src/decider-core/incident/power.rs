@@ -18,7 +18,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
     Entry, Fence, Goal, Guest, Hold, Incident, Instance, InstanceState, Migration, Phase, Power,
-    between, seconds,
+    Timer, between, seconds,
 };
 
 /// How long a power-on waits for a guest that may be about to leave: for a reserved host to make room, or for a
@@ -138,7 +138,7 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !incident.is_evacuating() || !turn.may_act() || turn.case.host.excuse.is_some() {
         return;
     }
-    let is_scheduled = has_rested(turn, incident, turn.case.policy.auto_recover_after);
+    let is_scheduled = has_rested(turn.timer, incident, turn.case.policy.auto_recover_after);
     let demand = demand(turn, incident);
     if !is_scheduled && demand.is_none() {
         return;
@@ -168,9 +168,9 @@ fn begin_return(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 }
 
 /// Whether the evacuation ended at least `period` ago. Without a period, that is never the case.
-fn has_rested(turn: &Turn<'_>, incident: &Incident, period: Option<Duration>) -> bool {
+fn has_rested(timer: Timer, incident: &Incident, period: Option<Duration>) -> bool {
     incident.phase == Phase::Evacuated
-        && period.is_some_and(|period| turn.timer.held(incident.phase_since) >= period)
+        && period.is_some_and(|period| timer.held(incident.phase_since) >= period)
 }
 
 /// Returns why a host that is off should be powered on now.
@@ -201,7 +201,7 @@ fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
     }
     // If `auto_recover_after` is set, it replaces `return_fenced_after`.
     let returns_routinely = incident.is_switched_off && policy.auto_recover_after.is_none();
-    if returns_routinely && has_rested(turn, incident, policy.return_fenced_after) {
+    if returns_routinely && has_rested(turn.timer, incident, policy.return_fenced_after) {
         return Some("automatic recovery is due");
     }
     None

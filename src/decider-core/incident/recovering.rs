@@ -8,9 +8,10 @@ use super::{booting, shared_directory};
 use crate::fence::{fencing, storage_fence, unblocking};
 use crate::guests::{instance_needs, reconciler};
 use crate::host::wanted;
+use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Incident, NeedCode, Phase, backoff, ledger, seconds};
+use crate::{Incident, NeedCode, Phase, backoff, seconds};
 
 /// How long a host may take to boot before an operator is notified.
 pub(crate) const BOOT_TIMEOUT: Duration = seconds(30 * 60);
@@ -88,7 +89,7 @@ fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.enter(incident, Phase::Evacuating, why);
         return;
     }
-    if let Some(why) = booting::interruption(turn, incident) {
+    if let Some(why) = booting::poll_for_interruption(turn, incident) {
         fencing::repeat(turn, incident, &why);
         return;
     }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use crate::drain::{draining, migrating};
 use crate::guests::reconciler;
+use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Ending, Incident, NeedCode, Verdict, backoff, between, ledger, seconds};
+use crate::{Ending, Incident, NeedCode, Verdict, backoff, between, seconds};
 
 /// Delay before an operator is notified if the host's Nova service cannot be restored.
 const RELEASE_TIMEOUT: Duration = seconds(120);

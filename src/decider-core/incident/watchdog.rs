@@ -6,7 +6,9 @@ use super::recovering;
 use crate::drain::migrating;
 use crate::host::failure::UNFENCED_MAX;
 use crate::turn::Turn;
-use crate::{Assessment, Cause, Incident, Instance, Mode, Need, NeedCode, Phase, between, seconds};
+use crate::{
+    Assessment, Cause, Incident, Instance, Mode, Need, NeedCode, Phase, Timer, between, seconds,
+};
 
 /// Extra delay before an unfenced host is escalated to an operator. It is added to the grace period, which may be
 /// longer than `UNFENCED_MAX`.
@@ -96,7 +98,7 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
         return;
     }
     let assessment = turn.case.assess();
-    if is_fence_under_way(turn, incident, &assessment) {
+    if is_fence_under_way(turn.timer, incident, &assessment) {
         return;
     }
     let period = assessment
@@ -114,15 +116,15 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
 }
 
 /// Whether the fence may still come without an operator: the phase has just begun, or only Ceph's answer is missing.
-fn is_fence_under_way(turn: &Turn<'_>, incident: &Incident, assessment: &Assessment) -> bool {
+fn is_fence_under_way(timer: Timer, incident: &Incident, assessment: &Assessment) -> bool {
     if incident.phase == Phase::Fencing {
-        return !turn.timer.has_passed(incident.phase_since, UNFENCED_MAX);
+        return !timer.has_passed(incident.phase_since, UNFENCED_MAX);
     }
     // Only a host that must be fenced has a grace period.
     if assessment.grace.is_none() {
         return false;
     }
-    if !turn.timer.has_passed(incident.phase_since, GRACE_SLACK) {
+    if !timer.has_passed(incident.phase_since, GRACE_SLACK) {
         return true;
     }
     assessment.is_due()

@@ -1,4 +1,4 @@
-//! Tests `justification::holds`.
+//! Tests `justification::recheck`.
 
 use super::super::incident::justification;
 use super::*;
@@ -19,7 +19,7 @@ const RECOVERS: Check = Enters(Phase::Recovering);
 fn assert_checks(base: (Change, Check), changes: &[(&str, Change, Check)]) {
     let outcome = |situation: Situation| {
         situation.turn(|turn, incident| {
-            match (justification::holds(turn, incident), incident.phase) {
+            match (justification::recheck(turn, incident), incident.phase) {
                 (true, Phase::Fencing) => Proceeds,
                 (false, Phase::Fencing) => Waits,
                 (false, phase) => Enters(phase),
