@@ -4,6 +4,7 @@
 //! not implement a component: those are the crates below `src`, whose own interfaces are not stable.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
+#![warn(clippy::from_iter_instead_of_collect)]
 
 mod compat;
 #[cfg(all(feature = "agent", feature = "collector", feature = "decider"))]

@@ -4,6 +4,7 @@
 //!
 //! Each pollster of each source has a thread ([`task`]), and each publisher a thread and a queue ([`publishers`]). Startup
 //! and reload share one code path, which reconciles the running threads with the configuration.
+#![warn(clippy::from_iter_instead_of_collect)]
 
 mod changes;
 mod clock_watch;

@@ -1,6 +1,7 @@
 //! Runs the collector: receives readings over UDP and RabbitMQ, queues them, and stores them in batches.
 //!
 //! It may not act on a host, or depend on another daemon.
+#![warn(clippy::from_iter_instead_of_collect)]
 
 mod controllers;
 mod database;

@@ -10,6 +10,7 @@
 //! | `notify` | sends mail and webhook notifications |
 //! | `daemon` | `compute-ha decide`: holds the lease, runs the loop and executes the actions |
 #![forbid(unsafe_code)]
+#![warn(clippy::from_iter_instead_of_collect)]
 
 pub mod daemon;
 pub mod evidence;

@@ -6,6 +6,7 @@
 //! `#[doc(hidden)]`.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
+#![warn(clippy::from_iter_instead_of_collect)]
 
 mod closed_list;
 mod compat;

@@ -16,6 +16,7 @@
 //!
 //! Pure: no I/O and no clock.
 #![forbid(unsafe_code)]
+#![warn(clippy::from_iter_instead_of_collect)]
 
 mod compat;
 mod events;

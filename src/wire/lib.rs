@@ -11,6 +11,7 @@
 //!
 //! Pure: no I/O and no clock.
 #![forbid(unsafe_code)]
+#![warn(clippy::from_iter_instead_of_collect)]
 
 pub mod envelope;
 mod frame;

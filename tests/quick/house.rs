@@ -1,5 +1,5 @@
 //! Checks the project rules that the compiler cannot: forbidden dependencies, purity, the layers of the decider's
-//! core, where `unsafe` is allowed, and that the tests named for each invariant exist.
+//! core, where `unsafe` is allowed, ordinary Rust, and that the tests named for each invariant exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -166,6 +166,84 @@ fn unsafe_code_is_confined_to_the_listed_files() {
             file.display()
         );
     }
+}
+
+/// Whether a formatted line has a closure argument with this name.
+fn has_closure_argument(line: &str, name: &str) -> bool {
+    let Some((before_last_bar, _)) = line.rsplit_once('|') else {
+        return false;
+    };
+    // rustfmt puts spaces around the operators `|` and `||`, but not inside a closure's bars.
+    before_last_bar
+        .split('|')
+        .skip(1)
+        .filter(|between_bars| between_bars.trim() == *between_bars)
+        .flat_map(|arguments| arguments.split([' ', ',', ':', '&', '(', ')']))
+        .any(|word| word == name)
+}
+
+/// Returns how to rewrite a formatted line that has a dense pattern which no clippy lint finds.
+fn style_advice(line: &str) -> Option<&'static str> {
+    let line = line.trim();
+    if line.starts_with("//") {
+        return None;
+    }
+    let binds_tuple = line.starts_with("let (") && line.contains(") = (");
+    let is_let_else = line.contains("Some(") || line.contains("Ok(");
+    if binds_tuple && (line.ends_with(");") || (line.ends_with("= (") && !is_let_else)) {
+        return Some("give each value its own `let`");
+    }
+    if line.contains(".filter(|_|") || line.contains(".take_if(|_|") {
+        return Some("use `if` for a condition that ignores the value");
+    }
+    if has_closure_argument(line, "it") || has_closure_argument(line, "one") {
+        return Some("name the closure's argument for what it is");
+    }
+    None
+}
+
+#[test]
+fn dense_patterns_are_told_from_ordinary_code() {
+    for dense in [
+        "let (host, port) = (name, 22);",
+        "let (host, port) = (",
+        "    .filter(|_| is_due)",
+        "room.take_if(|_| is_started);",
+        "hosts.map(|it| it.name)",
+        "hosts.any(|(_, one): &Pair| one.is_up)",
+    ] {
+        assert!(style_advice(dense).is_some(), "{dense}");
+    }
+    for ordinary in [
+        "let (host, port) = split(address);",
+        "let (Some(host), Some(port)) = (host, port) else {",
+        "let (Some(host), Some(port)) = (",
+        "hosts.map(|item| item.name)",
+        "none || one || many",
+        "// hosts.map(|it| it.name)",
+    ] {
+        assert_eq!(style_advice(ordinary), None, "{ordinary}");
+    }
+}
+
+#[test]
+fn source_code_has_no_dense_patterns() {
+    let sources = root().join("src");
+    let mut found = Vec::new();
+    for file in files_below(&sources, "rs") {
+        let path = file.strip_prefix(&sources).unwrap();
+        // A crate's integration tests are exempt, like those of the top-level package.
+        if path.iter().nth(1).is_some_and(|folder| folder == "tests") {
+            continue;
+        }
+        let text = fs::read_to_string(&file).unwrap();
+        for (number, line) in (1..).zip(text.lines()) {
+            if let Some(advice) = style_advice(line) {
+                found.push(format!("src/{}:{number}: {advice}", path.display()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "{found:#?}");
 }
 
 #[test]
