@@ -37,7 +37,9 @@ mod memory;
 mod report;
 mod step;
 mod survey;
+// These are part of the library, because they test private functions.
 #[cfg(test)]
+#[path = "tests/unit/mod.rs"]
 mod tests;
 mod turn;
 
