@@ -22,6 +22,7 @@
 //! | `memory` | what the leader remembers between steps |
 //! | `data` | facts, actions, commands and stored records |
 #![forbid(unsafe_code)]
+#![warn(clippy::from_iter_instead_of_collect)]
 
 pub mod coverage;
 mod data;

@@ -345,9 +345,9 @@ impl History {
             return Some(Excuse::Blocklisted);
         }
 
-        let is_boot_unsafe =
+        let may_delete_a_disk =
             self.holds_an_unconfirmed_disk(world, host) || has_lost_evacuation(cloud, host);
-        if is_boot_unsafe && !truth::can_run_elsewhere(cloud, instance) {
+        if may_delete_a_disk && !truth::can_run_elsewhere(cloud, instance) {
             return Some(Excuse::UnconfirmedDisk);
         }
 
