@@ -33,7 +33,7 @@ pub(crate) struct Args {
         value_name = "ADDRESS",
         num_args = 0..=1,
         default_missing_value = "127.0.0.1:8780",
-        value_parser = loopback_address,
+        value_parser = parse_loopback_address,
         exclusive = true
     )]
     demo: Option<SocketAddr>,
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
     ha_app::exit(standalone::run(&args.config))
 }
 
-fn loopback_address(text: &str) -> Result<SocketAddr, &'static str> {
+fn parse_loopback_address(text: &str) -> Result<SocketAddr, &'static str> {
     match text.parse::<SocketAddr>() {
         Ok(address) if address.ip().is_loopback() && address.port() != 0 => Ok(address),
         _ => Err("expected a loopback address and a port, such as 127.0.0.1:8780"),

@@ -15,6 +15,7 @@ const POLL_EVERY: Duration = Duration::from_secs(2);
 /// How long startup waits for the first database query.
 const FIRST_POLL_WAIT: Duration = Duration::from_secs(1);
 
+/// A callback that receives the configuration, with the controllers added to its observers.
 type Apply = Box<dyn Fn(&Configuration) + Send>;
 
 /// Applies the configuration again whenever the set of controllers changes.
@@ -23,7 +24,9 @@ pub(super) struct Controllers(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
+    /// The controllers that have a host key, as of the last successful poll.
     hosts: BTreeSet<String>,
+    /// The arguments of the latest call to [`Controllers::configure`].
     current: Option<(Configuration, Apply)>,
 }
 
@@ -51,6 +54,7 @@ impl Controllers {
         });
     }
 
+    /// Reads the controllers from the database, and applies the configuration again if they have changed.
     async fn poll(&self, database: &Database) {
         if !self.0.lock().uses_host_keys() {
             return;
@@ -79,6 +83,7 @@ impl State {
             .is_some()
     }
 
+    /// Calls the callback with a copy of the configuration that lists the controllers as observers.
     fn apply(&self) {
         if let Some((configuration, apply)) = &self.current {
             let mut extended = configuration.clone();

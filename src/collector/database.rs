@@ -31,7 +31,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
         }
         _ => Database::upgrade(connection).await,
     };
-    let error = match migrated {
+    match migrated {
         Ok(actions) => {
             log_actions(&actions);
             if !switch_layout(connection).await {
@@ -41,14 +41,20 @@ pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
             if let Some(error) = &outage {
                 log_outage(error);
             }
-            return Ok(database);
+            Ok(database)
         }
-        Err(error) => error,
-    };
+        Err(error) => open_unmigrated(connection, error).await,
+    }
+}
+
+/// Opens the database after its migration failed with `error`, and retries the migration in the background.
+async fn open_unmigrated(connection: &Secret, error: StoreError) -> Result<Database, DaemonError> {
+    let failed = |error| DaemonError::failed("opening the database", error);
     let database = match error.kind() {
         StoreErrorKind::Passing => {
             log_outage(&error);
-            Database::new(connection, true).map_err(failed)?
+            let is_written = true;
+            Database::new(connection, is_written).map_err(failed)?
         }
         // A failed additive migration leaves the schema usable, so the failure must not stop monitoring.
         StoreErrorKind::Lasting => Database::open(connection)
@@ -59,26 +65,29 @@ pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
     Ok(database)
 }
 
+/// Retries the migration until it succeeds, and then continues with the switch to the quiet layout.
 async fn retry_migration(connection: Secret) {
     let mut pause = RETRY_TRANSIENT;
     loop {
         tokio::time::sleep(pause).await;
-        let error = match Database::upgrade(&connection).await {
+        match Database::upgrade(&connection).await {
             Ok(actions) => {
                 log_actions(&actions);
                 return retry_switch(connection).await;
             }
-            Err(error) => error,
-        };
-        log_failure(&error);
-        pause = match error.kind() {
-            StoreErrorKind::Passing => RETRY_TRANSIENT,
-            StoreErrorKind::Lasting => RETRY_PERMANENT,
-        };
+            Err(error) => {
+                log_migration_failure(&error);
+                pause = match error.kind() {
+                    StoreErrorKind::Passing => RETRY_TRANSIENT,
+                    StoreErrorKind::Lasting => RETRY_PERMANENT,
+                };
+            }
+        }
     }
 }
 
-/// Switches to the quiet layout if that is due. Returns whether the database has it.
+/// Tries to switch the database to the quiet layout, in which unchanged readings are not written. Returns false if the
+/// switch has to be tried again later.
 async fn switch_layout(connection: &Secret) -> bool {
     match Database::switch_layout(connection).await {
         Ok(SwitchState::Waiting(_) | SwitchState::Outdated) => false,
@@ -87,8 +96,9 @@ async fn switch_layout(connection: &Secret) -> bool {
             true
         }
         Err(error) => {
-            let is_lasting = error.kind() == StoreErrorKind::Lasting;
-            if is_lasting && let Some(kept_back) = now_and_then("switch_failed", "", clock::now()) {
+            let is_permanent = error.kind() == StoreErrorKind::Lasting;
+            if is_permanent && let Some(kept_back) = now_and_then("switch_failed", "", clock::now())
+            {
                 tracing::warn!(
                     kept_back,
                     "unchanged readings are still written, because the switch to the quiet layout failed: {}; \
@@ -101,6 +111,7 @@ async fn switch_layout(connection: &Secret) -> bool {
     }
 }
 
+/// Calls [`switch_layout`] periodically until it succeeds.
 async fn retry_switch(connection: Secret) {
     loop {
         tokio::time::sleep(SWITCH_EVERY).await;
@@ -121,7 +132,7 @@ fn log_outage(error: &StoreError) {
     tracing::warn!("the database is unavailable: {why}; buffering readings and retrying");
 }
 
-fn log_failure(error: &StoreError) {
+fn log_migration_failure(error: &StoreError) {
     if let Some(kept_back) = now_and_then("migration_failed", "", clock::now()) {
         let why = Chain(error);
         tracing::warn!(

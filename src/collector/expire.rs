@@ -27,17 +27,18 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
         };
         let is_taken_over = database.is_taken_over().await?;
         let keep = settings.database.history().keep(is_taken_over);
-        let swept = match keep {
-            Some(keep) => Some((keep, sweep(&database, keep, is_dry).await?)),
+        // The outcome is the retention period and the deleted rows, or `None` if no period is set.
+        let outcome = match keep {
+            Some(keep) => Some((keep, sweep_to_end(&database, keep, is_dry).await?)),
             None => None,
         };
         database.close().await;
-        Ok(swept)
+        Ok(outcome)
     };
-    let swept = signals::runtime()?
+    let outcome = signals::runtime()?
         .block_on(work)
         .map_err(|error: StoreError| DaemonError::failed("deleting expired samples", error))?;
-    let Some((keep, swept)) = swept else {
+    let Some((keep, swept)) = outcome else {
         let problem = Problem::new(
             Severity::Error,
             "no retention period is set, so samples never expire; set it in seconds",
@@ -49,11 +50,16 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
     output::print_line!(
         "{verb} data older than {} s: {}",
         keep.as_secs(),
-        summary(swept, is_dry)
+        format_counts(swept, is_dry)
     )
 }
 
-async fn sweep(database: &Database, keep: Duration, is_dry: bool) -> Result<Expired, StoreError> {
+/// Deletes all history that is older than `keep`, and returns the row counts. With `is_dry`, it only counts.
+async fn sweep_to_end(
+    database: &Database,
+    keep: Duration,
+    is_dry: bool,
+) -> Result<Expired, StoreError> {
     let mut sweep = if is_dry {
         Sweep::dry(keep)
     } else {
@@ -72,11 +78,11 @@ fn report_progress(last_report: &mut Instant, expired: Expired, is_dry: bool) {
     let now = clock::now();
     if now.saturating_duration_since(*last_report) >= PROGRESS_EVERY {
         *last_report = now;
-        output::print_to_stderr(format_args!("so far: {}", summary(expired, is_dry)));
+        output::print_to_stderr(format_args!("so far: {}", format_counts(expired, is_dry)));
     }
 }
 
-fn summary(expired: Expired, is_dry: bool) -> String {
+fn format_counts(expired: Expired, is_dry: bool) -> String {
     let Expired {
         samples,
         resources,

@@ -31,7 +31,7 @@ metrics! {
     METRICS:
     HOSTS = Gauge::new("ceilometer_ha_fleet_hosts", &["cluster", "state"],
         "Hosts that report storage connectivity, by cluster and state; hosts in maintenance count only as such")
-        .last_label_is(|| states().collect());
+        .last_label_is(|| state_labels().collect());
     LOST = Age::new("ceilometer_ha_host_lost_seconds", &["cluster", "host"],
         "Time since a host lost storage connectivity; absent for other hosts and during maintenance");
     SILENT = Age::new("ceilometer_ha_host_silent_seconds", &["cluster", "host"],
@@ -44,7 +44,7 @@ metrics! {
         "Time since the fleet metrics were last refreshed, or since startup");
 }
 
-/// The number of hosts in each state, in the order of [`states`].
+/// The number of hosts in each state, in the order of [`state_labels`].
 type StateCounts = [usize; HostState::ALL.len() + 1];
 
 /// The series of a host that lost storage or is silent.
@@ -52,11 +52,12 @@ struct HostSeries<'a> {
     metric: &'static Age,
     cluster: &'a str,
     host: &'a str,
+    /// When the problem began, on the local monotonic clock.
     since: Instant,
 }
 
 /// The values of the label `state`.
-fn states() -> impl Iterator<Item = &'static str> {
+fn state_labels() -> impl Iterator<Item = &'static str> {
     HostState::ALL
         .map(HostState::as_str)
         .into_iter()
@@ -68,11 +69,11 @@ pub(super) fn measure(now: Instant) {
     // Create this series now, so that it is exported before the first snapshot.
     UNNAMED.one(&[]);
     if AGE.of(&[], now) > AGE_MAX.as_secs_f64() {
-        clear();
+        clear_series();
     }
 }
 
-fn clear() {
+fn clear_series() {
     HOSTS.clear();
     LOST.clear();
     SILENT.clear();
@@ -82,17 +83,17 @@ fn clear() {
 
 /// Records that the last snapshot still holds. Returns false if it has expired, so that its series may be gone.
 pub(super) fn confirm(now: Instant) -> bool {
-    let is_shown = AGE.of(&[], now) <= AGE_MAX.as_secs_f64();
-    if is_shown {
+    let is_fresh = AGE.of(&[], now) <= AGE_MAX.as_secs_f64();
+    if is_fresh {
         AGE.restart(&[], now);
     }
-    is_shown
+    is_fresh
 }
 
 /// Updates the metrics from a new fleet snapshot.
 pub(super) fn show(fleet: &FleetStatus, now: Instant) {
     let clusters = limit_clusters(count_by_cluster(fleet));
-    let host_series = host_series(fleet, now);
+    let host_series = collect_host_series(fleet, now);
     let excused = fleet.hosts.iter().filter(|host| {
         let details = fleet.host_details.get(&host.host);
         details.is_some_and(|details| details.excused)
@@ -100,9 +101,9 @@ pub(super) fn show(fleet: &FleetStatus, now: Instant) {
 
     // Replace all series in one change, so that no scrape sees them half filled.
     metrics::change(|| {
-        clear();
+        clear_series();
         for (cluster, counts) in clusters {
-            for (state, count) in states().zip(counts) {
+            for (state, count) in state_labels().zip(counts) {
                 HOSTS.set(&[&cluster, state], count);
             }
         }
@@ -136,7 +137,7 @@ fn count_by_cluster(fleet: &FleetStatus) -> BTreeMap<String, StateCounts> {
         };
         let cluster = host.cluster.clone().unwrap_or_default();
         let counts = clusters.entry(cluster).or_default();
-        for (count, counted_label) in counts.iter_mut().zip(states()) {
+        for (count, counted_label) in counts.iter_mut().zip(state_labels()) {
             if counted_label == label {
                 *count += 1;
             }
@@ -146,7 +147,7 @@ fn count_by_cluster(fleet: &FleetStatus) -> BTreeMap<String, StateCounts> {
 }
 
 /// Returns a series for each urgent problem of a host that lost storage or is silent.
-fn host_series(fleet: &FleetStatus, now: Instant) -> Vec<HostSeries<'_>> {
+fn collect_host_series(fleet: &FleetStatus, now: Instant) -> Vec<HostSeries<'_>> {
     let last_seen: BTreeMap<&str, UtcTime> = fleet
         .hosts
         .iter()
@@ -292,7 +293,7 @@ mod tests {
             (0..10_000).map(|n| (format!("n{n}"), format!("c{}", n % 90), ReadingStatus::Down));
         show(&fleet(hosts), now);
         let text = rendered(now);
-        let states = states().count();
+        let states = state_labels().count();
         assert_eq!(
             text.len(),
             (CLUSTERS_MAX + 1) * states + HOSTS_NAMED_MAX + 2

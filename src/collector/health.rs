@@ -57,6 +57,7 @@ impl CollectorHealth {
         Some(now.saturating_duration_since(lost))
     }
 
+    /// Returns a warning if so many hosts show clock skew that the collector's own clock is probably wrong.
     fn clock_trouble(&self, now: Instant) -> Option<String> {
         self.receivers
             .clock_trouble(self.observers().names(now), now)

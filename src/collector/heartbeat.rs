@@ -34,13 +34,13 @@ use crate::receiver::verdicts::refused_so_far;
 
 /// The heartbeat interval. Each heartbeat also flushes the queued frames of hosts whose readings have not changed. This
 /// interval is therefore also the write interval and the maximum delay of those frames.
-const EVERY: Duration = Duration::from_millis(750);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(750);
 
 /// The shortest pause before an additional heartbeat.
 const PAUSE_MIN: Duration = Duration::from_millis(60);
 
 /// The key ID that authenticates heartbeats when host keys are in use. It is never issued to a host.
-const KEY: u32 = u32::MAX;
+const KEY_ID: u32 = u32::MAX;
 
 /// The heartbeat's meter: microseconds since startup. These readings are not stored.
 const METER: Meter = Meter::new("collector.sign_of_life", MeterType::Cumulative, "us");
@@ -52,8 +52,10 @@ pub(super) struct Heartbeat {
     key: HostKey,
     /// The start time. A heartbeat's sequence number is the microseconds elapsed since then.
     began: Instant,
+    /// The sequence number of the latest heartbeat that has reached the writer.
     completed: Arc<watch::Sender<u64>>,
-    /// The stored heartbeat after which an additional one is wanted.
+    /// Requests an additional heartbeat. It holds the number of the last stored heartbeat, and the request is ignored
+    /// if a later heartbeat has been sent since.
     requested: Arc<watch::Sender<Option<u64>>>,
 }
 
@@ -67,11 +69,11 @@ pub(super) enum HeartbeatTransport {
 
 impl Heartbeat {
     /// Creates the heartbeat of a collector on this host.
-    pub(super) fn of(host: &str) -> io::Result<Self> {
+    pub(super) fn for_host(host: &str) -> io::Result<Self> {
         // Host names never contain `@`, so this name can't collide with a host name.
         let observer = format!("collector@{host}");
         Ok(Heartbeat {
-            key: HostKey::new(&observer, KEY, secret::random()?),
+            key: HostKey::new(&observer, KEY_ID, secret::random()?),
             began: clock::now(),
             completed: Arc::new(watch::Sender::new(0)),
             requested: Arc::default(),
@@ -87,7 +89,7 @@ impl Heartbeat {
     }
 
     /// The host keys that the collector accepts, including its own heartbeat key if keys are in use.
-    pub(super) fn ring(&self, configuration: &Configuration) -> KeyRing {
+    pub(super) fn key_ring(&self, configuration: &Configuration) -> KeyRing {
         let mut ring = configuration.keys.ring.clone();
         if uses_host_keys(configuration) {
             ring.add(&self.key);
@@ -110,7 +112,7 @@ impl Heartbeat {
         health: Arc<CollectorHealth>,
     ) {
         health.readiness().expect_signs(clock::now());
-        let mut ticks = tokio::time::interval(EVERY);
+        let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut requested = self.requested.subscribe();
         let mut number = 0;
@@ -157,7 +159,7 @@ impl Heartbeat {
     }
 
     /// Writes a database record for each heartbeat that reaches the writer. Runs until `stop` is set.
-    pub(super) async fn prove(
+    pub(super) async fn store_completed(
         self,
         mut listener: ListeningCollector,
         database: Arc<Database>,
@@ -173,15 +175,16 @@ impl Heartbeat {
             refused: refused_so_far(),
         };
         let mut number = 0;
-        let mut sent = clock::now();
+        let mut sent_at = clock::now();
         while !stop.is_set() {
             let result = database.prove_listening(&mut listener, heartbeat).await;
             record_outcome(result, &health);
 
             // A host's timeout is imminent, so request an additional heartbeat unless a regular one completes first.
             if let Some(due_in) = listener.silence_due_in.take() {
-                // A slow database gets no additional heartbeats.
-                let took = clock::now().saturating_duration_since(sent);
+                // Wait at least three times as long as the last heartbeat took from sending to storing. On a slow
+                // database the next regular heartbeat then comes first, and no additional one is requested.
+                let took = clock::now().saturating_duration_since(sent_at);
                 let pause = due_in.max(PAUSE_MIN).max(3 * took);
                 // Wait on a clone, so that the change is still unseen for the wait below.
                 let waited = tokio::time::timeout(pause, completed.clone().changed()).await;
@@ -194,12 +197,12 @@ impl Heartbeat {
                 return;
             }
             number = *completed.borrow_and_update();
-            sent = self.began + Duration::from_micros(number);
+            sent_at = self.began + Duration::from_micros(number);
             let now = clock::now();
             health.readiness().sign_came_back(now);
             listener.refused_hosts = health.receivers.refused_hosts(now);
             heartbeat = CollectorHeartbeat {
-                age: now.saturating_duration_since(sent),
+                age: now.saturating_duration_since(sent_at),
                 lost: health.lost_ago(now),
                 clocks_off: health.receivers.clocks_off(now),
                 refused: refused_so_far(),
@@ -208,8 +211,9 @@ impl Heartbeat {
     }
 }
 
-/// Waits a whole interval after the `latest` heartbeat, unless that one is stored and another is requested. The stored
-/// times of two heartbeats that are sent together could be reversed, which would restart the listening period.
+/// Waits until the next heartbeat is due. That is a whole interval after the heartbeat numbered `latest`, or earlier if
+/// `latest` has been stored and an additional heartbeat is requested. Two heartbeats must not be sent together: their
+/// stored times could be reversed, which would restart the period in which the collector counts as listening.
 async fn wait_until_due(
     ticks: &mut Interval,
     requested: &mut watch::Receiver<Option<u64>>,

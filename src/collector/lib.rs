@@ -116,7 +116,8 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
 
 /// Creates or migrates the database tables. With `widen`, also converts sample IDs to 64 bits.
 pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
-    migrate(args, widen, false)
+    let force = false;
+    migrate(args, widen, force)
 }
 
 /// Like [`dbsync`]. With `force`, it also widens the IDs on Galera.
@@ -206,6 +207,7 @@ struct Reloadable {
     limits: Shared<Limits>,
     database: Arc<Database>,
     controllers: Controllers,
+    /// Whether the addresses that hosts report are written to the file of probe targets.
     learns_hosts: Shared<bool>,
 }
 
@@ -217,8 +219,8 @@ impl Reloadable {
         database: &Arc<Database>,
     ) -> Result<Self, DaemonError> {
         let settings = &configuration.settings;
-        let (owners, legacy_hosts) = polling::authentication(Arc::clone(database)).await;
-        let heartbeat = Heartbeat::of(&settings.host).map_err(|error| {
+        let (owners, legacy_hosts) = polling::watch_authentication(Arc::clone(database)).await;
+        let heartbeat = Heartbeat::for_host(&settings.host).map_err(|error| {
             DaemonError::failed("generating the collector's heartbeat key", error)
         })?;
         let verifier = build_verifier(configuration, secret, &owners, &legacy_hosts, &heartbeat);
@@ -228,7 +230,7 @@ impl Reloadable {
             legacy_hosts,
             signing: Shared::new(heartbeat.signing(configuration, secret)),
             heartbeat,
-            limits: Shared::new(limits(&settings.collector)),
+            limits: Shared::new(batch_limits(&settings.collector)),
             database: Arc::clone(database),
             controllers: Controllers::default(),
             learns_hosts: Shared::new(settings.learn_hosts),
@@ -256,7 +258,7 @@ impl Reloadable {
 impl Part for Reloadable {
     fn reload(&self, configuration: &Configuration, secret: &Secret) -> Result<(), DaemonError> {
         let settings = &configuration.settings;
-        self.limits.set(limits(&settings.collector));
+        self.limits.set(batch_limits(&settings.collector));
         self.database.set_history(settings.database.history());
         self.database.set_sparse_history(settings.sparse_history);
         self.configure_verifier(configuration, secret);
@@ -286,10 +288,10 @@ impl Collector {
         let database = Arc::new(database);
         inlet.set_quiet_route(database.quiet_route());
 
-        polling::headroom(Arc::clone(&database)).await;
+        polling::watch_headroom(Arc::clone(&database)).await;
         let gnocchi = gnocchi::spawn(configuration, Arc::clone(&database)).await;
-        tokio::spawn(polling::fleet(Arc::clone(&database)));
-        tokio::spawn(polling::cross_check(Arc::clone(&database)));
+        tokio::spawn(polling::watch_fleet(Arc::clone(&database)));
+        tokio::spawn(polling::run_cross_checks(Arc::clone(&database)));
         let reloadable = Reloadable::start(configuration, secret, &database).await?;
         tokio::spawn(probe_targets::maintain(
             Arc::clone(&database),
@@ -312,7 +314,7 @@ impl Collector {
             &reloadable.owners,
             &stopped,
         );
-        // Only the receivers may hold these, so that the channels close when the receivers end.
+        // Only the receivers may hold `inlet` and `stopped`, so that these channels close when the receivers end.
         drop((inlet, stopped));
         consumers.extend(listeners);
 
@@ -320,9 +322,9 @@ impl Collector {
         let heartbeat = transport.map(|transport| {
             let listener = ListeningCollector::new(name, &settings.host);
             let signing = reloadable.signing.clone();
-            let prover = reloadable.heartbeat.clone();
+            let recorder = reloadable.heartbeat.clone();
             let sender = reloadable.heartbeat.clone();
-            tokio::spawn(prover.prove(
+            tokio::spawn(recorder.store_completed(
                 listener,
                 Arc::clone(&database),
                 Arc::clone(&health),
@@ -375,17 +377,17 @@ impl Collector {
             task.abort();
         }
         let receivers = self.receivers;
-        let ended = tokio::time::timeout(DRAIN_LIMIT, async move {
+        let draining = tokio::time::timeout(DRAIN_LIMIT, async move {
             // The writer drains its queue once the receivers have closed it. The consumers end last, because they
             // acknowledge what it has stored.
-            let busy = tokio::task::spawn_blocking(move || receivers.join(DRAIN_LIMIT)).await;
-            let stored = self.writer.await;
+            let joined = tokio::task::spawn_blocking(move || receivers.join(DRAIN_LIMIT)).await;
+            let writer_result = self.writer.await;
             for consumer in self.consumers {
                 let _ = consumer.await;
             }
-            busy.is_ok_and(|busy| busy.is_empty()) && stored.is_ok()
+            joined.is_ok_and(|still_running| still_running.is_empty()) && writer_result.is_ok()
         });
-        match ended.await {
+        match draining.await {
             Ok(true) => tracing::info!("collector stopped"),
             _ => tracing::warn!("collector shutdown timed out"),
         }
@@ -411,7 +413,7 @@ fn start_udp_receiver(
         return Ok(Some(HeartbeatTransport::Queue(inlet.clone())));
     };
 
-    let mut receiver = bind(ip, settings.collector.udp_port)?;
+    let mut receiver = bind_udp_receiver(ip, settings.collector.udp_port)?;
     let heartbeat_socket = receiver
         .own_sender()
         .map_err(|error| DaemonError::failed("opening the collector's heartbeat socket", error))?;
@@ -509,7 +511,7 @@ fn build_verifier(
         clock_tolerance,
     } = &configuration.settings.collector.trust;
     let policy = VerifierRules {
-        keys: heartbeat.ring(configuration),
+        keys: heartbeat.key_ring(configuration),
         require_proof: *require_proof,
         observers: observers.iter().cloned().collect(),
         accept_paths: accept_paths.iter().cloned().collect(),
@@ -522,7 +524,7 @@ fn build_verifier(
         .with_secondary(secondary, secondary_secret::record_use)
 }
 
-fn limits(settings: &CollectorSettings) -> Limits {
+fn batch_limits(settings: &CollectorSettings) -> Limits {
     Limits {
         size: settings.batch_size,
         timeout: settings.batch_timeout,
@@ -531,7 +533,7 @@ fn limits(settings: &CollectorSettings) -> Limits {
 }
 
 /// Uses the socket that systemd passed for this address, or binds a new one.
-fn bind(ip: std::net::IpAddr, port: u16) -> Result<UdpReceiver, DaemonError> {
+fn bind_udp_receiver(ip: std::net::IpAddr, port: u16) -> Result<UdpReceiver, DaemonError> {
     let address = SocketAddr::new(ip, port);
     let failed = |error| DaemonError::failed(format!("binding UDP {address}"), error);
     let socket = match socket_activation::udp_socket(address) {
@@ -542,7 +544,7 @@ fn bind(ip: std::net::IpAddr, port: u16) -> Result<UdpReceiver, DaemonError> {
             socket
         }
     };
-    let socket = UdpReceiver::new(socket).map_err(failed)?;
-    socket.tell();
-    Ok(socket)
+    let receiver = UdpReceiver::new(socket).map_err(failed)?;
+    receiver.tell();
+    Ok(receiver)
 }

@@ -32,13 +32,13 @@ const CROSS_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The pause after a query is at least the query's duration times this factor. A large fleet on a slow database is
 /// therefore polled less often.
-const FLEET_SHARE: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 
 /// While nothing changes, the pause between snapshots grows with the fleet.
-const CALM_PAUSE_PER_HOST: Duration = Duration::from_millis(50);
+const IDLE_PAUSE_PER_HOST: Duration = Duration::from_millis(50);
 
-/// The longest such pause, which keeps the metrics from expiring.
-const CALM_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The longest pause while nothing changes. It is short enough to keep the fleet metrics from expiring.
+const IDLE_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// How often to poll which hosts have their own keys. It matches the interval at which key use is recorded.
 const KEYS_EVERY: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ const KEYS_EVERY: Duration = Duration::from_secs(60);
 pub(super) const KEYS_EVERY_AT_FIRST: Duration = Duration::from_secs(1);
 
 /// Keeps the sample ID headroom gauge up to date. Updates it once before returning.
-pub(super) async fn headroom(database: Arc<Database>) {
+pub(super) async fn watch_headroom(database: Arc<Database>) {
     let update = async move || {
         if let Ok(headroom) = database.sample_id_headroom().await {
             HEADROOM.set(&[], headroom);
@@ -61,45 +61,47 @@ pub(super) async fn headroom(database: Arc<Database>) {
     });
 }
 
-/// Keeps the fleet metrics up to date. Without changes, a tally confirms the last snapshot at a tenth of its cost.
-pub(super) async fn fleet(database: Arc<Database>) {
+/// Keeps the fleet metrics up to date. While the database reports no changes, only a tally of the hosts is read, which
+/// costs a tenth as much as a snapshot. If the tally is unchanged too, the last snapshot stays in use.
+pub(super) async fn watch_fleet(database: Arc<Database>) {
     let mut feed = ChangeFeed::default();
     let mut due_at = clock::now();
-    // The tally that belongs to the exported snapshot, if an equal tally may confirm that snapshot.
-    let mut shown_tally = None;
+    // The tally that was read with the exported snapshot. It is `None` if the next poll must take a new snapshot.
+    let mut exported_tally = None;
     loop {
-        let is_calm = feed.poll(&database).await.is_ok_and(|changes| {
+        let has_no_changes = feed.poll(&database).await.is_ok_and(|changes| {
             !changes.is_reset && changes.urgent.is_empty() && changes.others.is_empty()
         });
         let begun = clock::now();
-        if !is_calm || begun >= due_at {
+        if !has_no_changes || begun >= due_at {
             let tally = database.storage_tally().await.ok();
             if let Some(tally) = &tally {
-                due_at = begun + CALM_PAUSE_MAX.min(CALM_PAUSE_PER_HOST * tally.hosts());
+                due_at = begun + IDLE_PAUSE_MAX.min(IDLE_PAUSE_PER_HOST * tally.hosts());
             }
-            let is_unchanged = is_calm && tally.is_some() && tally == shown_tally;
+            let is_unchanged = has_no_changes && tally.is_some() && tally == exported_tally;
             let is_confirmed = is_unchanged && confirm(clock::now());
             if !is_confirmed {
                 let may_be_confirmed = export_snapshot(&database).await;
-                shown_tally = if may_be_confirmed { tally } else { None };
+                exported_tally = if may_be_confirmed { tally } else { None };
             }
         }
         let took = clock::now().saturating_duration_since(begun);
-        tokio::time::sleep(FLEET_EVERY.max(took * FLEET_SHARE)).await;
+        tokio::time::sleep(FLEET_EVERY.max(took * PAUSE_FACTOR)).await;
     }
 }
 
-/// Updates the fleet metrics from a new snapshot. Returns whether there is one that holds until the fleet changes.
+/// Updates the fleet metrics from a new snapshot. Returns true if the snapshot was read and stays valid until the
+/// database reports a change.
 async fn export_snapshot(database: &Database) -> bool {
-    let Some(status) = snapshot(database).await else {
+    let Some(status) = read_snapshot(database).await else {
         return false;
     };
     show(&status, clock::now());
-    // An excuse can expire without any change.
+    // Maintenance or an announced shutdown excuses a host's silence, and can expire without any reported change.
     !status.host_details.values().any(|details| details.excused)
 }
 
-async fn snapshot(database: &Database) -> Option<FleetStatus> {
+async fn read_snapshot(database: &Database) -> Option<FleetStatus> {
     let rows = database.fleet_in_brief().await.ok()?;
     let liveness = database.liveness().await.ok()?;
     // This is CPU-heavy with 10,000 hosts, and must not delay the writer.
@@ -108,26 +110,27 @@ async fn snapshot(database: &Database) -> Option<FleetStatus> {
 }
 
 /// Keeps comparing external probe results with what the agents report.
-pub(super) async fn cross_check(database: Arc<Database>) {
-    // The latest change at the last comparison, if that left nothing to follow up.
-    let mut compared = None;
+pub(super) async fn run_cross_checks(database: Arc<Database>) {
+    // The latest change that the last comparison covered. It is `None` if the comparison must be repeated.
+    let mut compared_up_to = None;
     let mut due_at = clock::now();
     loop {
         let begun = clock::now();
-        let latest = database.news_mark().await.ok().map(|mark| mark.change);
-        if compared.is_none() || compared != latest || begun >= due_at {
-            let is_calm = matches!(database.cross_check().await, Ok(false));
-            compared = if is_calm { latest } else { None };
-            due_at = begun + CALM_PAUSE_MAX;
+        let latest_change = database.news_mark().await.ok().map(|mark| mark.change);
+        if compared_up_to.is_none() || compared_up_to != latest_change || begun >= due_at {
+            // `Ok(true)` means that the comparison must be repeated even if no state changes.
+            let is_settled = matches!(database.cross_check().await, Ok(false));
+            compared_up_to = if is_settled { latest_change } else { None };
+            due_at = begun + IDLE_PAUSE_MAX;
         }
         let took = clock::now().saturating_duration_since(begun);
-        tokio::time::sleep(CROSS_CHECK_EVERY.max(took * FLEET_SHARE)).await;
+        tokio::time::sleep(CROSS_CHECK_EVERY.max(took * PAUSE_FACTOR)).await;
     }
 }
 
 /// Tracks which hosts have their own keys and which still run a legacy agent, including what other
 /// collectors have seen. Polls once before it returns.
-pub(super) async fn authentication(database: Arc<Database>) -> (KeyOwners, LegacyHosts) {
+pub(super) async fn watch_authentication(database: Arc<Database>) -> (KeyOwners, LegacyHosts) {
     let mut poller = AuthenticationPoller::default();
     let owners = poller.owners.clone();
     let legacy_hosts = poller.legacy_hosts.clone();
@@ -174,14 +177,14 @@ impl AuthenticationPoller {
 }
 
 fn log_legacy_hosts(hosts: &[String]) {
-    const NAMED: usize = 10;
+    const HOSTS_LOGGED_MAX: usize = 10;
     if hosts.is_empty() {
         tracing::info!("all agents of release 0.1 have been upgraded");
         return;
     }
     tracing::warn!(
         count = hosts.len(),
-        hosts = hosts.get(..NAMED).unwrap_or(hosts).join(", "),
+        hosts = hosts.get(..HOSTS_LOGGED_MAX).unwrap_or(hosts).join(", "),
         "agents of release 0.1 need upgrading: until then their readings are unfit for fencing, \
          and are accepted unless [collector] accept_legacy_agents is false"
     );

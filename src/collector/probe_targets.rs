@@ -18,12 +18,13 @@ use ha_support::log::now_and_then;
 /// The pause between two reads of the addresses grows with the fleet.
 const PAUSE_PER_HOST: Duration = Duration::from_millis(20);
 const PAUSE_MIN: Duration = Duration::from_secs(2);
-/// The longest such pause.
+/// The longest pause between two reads of the addresses.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// Time allowed for all observers to read their updated target files after a host is forgotten. Until then they may
 /// still report probe results for that host.
 const LAST_PROBES_WITHIN: Duration = Duration::from_secs(8);
 
+/// The addresses of each host, by host name.
 type Hosts = BTreeMap<String, Vec<String>>;
 
 /// Keeps the probe targets file up to date while `is_enabled` is true, and removes the file otherwise.
@@ -33,30 +34,30 @@ pub(super) async fn maintain(
     is_enabled: Shared<bool>,
 ) {
     let path = state_path.join(ProbeTargets::FILE);
-    let mut known: Option<Hosts> = None;
+    let mut last_hosts: Option<Hosts> = None;
     // The hosts that are no longer probed, with the time at which their last probe results can be removed.
     let mut removed: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
         let is_enabled = *is_enabled.get();
-        let count = u32::try_from(known.as_ref().map_or(0, Hosts::len)).unwrap_or(u32::MAX);
+        let count = u32::try_from(last_hosts.as_ref().map_or(0, Hosts::len)).unwrap_or(u32::MAX);
         let pause = (PAUSE_PER_HOST * count).clamp(PAUSE_MIN, PAUSE_MAX);
         // Errors are ignored here, because the writer already logs database errors.
         if is_enabled && let Ok(hosts) = database.reported_addresses().await {
-            for host in known.iter().flat_map(Hosts::keys) {
+            for host in last_hosts.iter().flat_map(Hosts::keys) {
                 if !hosts.contains_key(host) {
                     removed.insert(host.clone(), clock::now() + pause + LAST_PROBES_WITHIN);
                 }
             }
-            known = Some(hosts);
+            last_hosts = Some(hosts);
         }
 
         let path = path.clone();
-        let hosts = known.clone();
-        let _ = tokio::task::spawn_blocking(move || update(&path, is_enabled, hosts)).await;
+        let hosts = last_hosts.clone();
+        let _ = tokio::task::spawn_blocking(move || update_file(&path, is_enabled, hosts)).await;
 
         let now = clock::now();
-        let due: Vec<_> = removed.extract_if(.., |_, at| *at <= now).collect();
-        for (host, at) in due {
+        let due_removals: Vec<_> = removed.extract_if(.., |_, at| *at <= now).collect();
+        for (host, at) in due_removals {
             if remove_last_probes(&database, &host).await.is_err() {
                 removed.insert(host, at);
             }
@@ -67,28 +68,33 @@ pub(super) async fn maintain(
 
 /// Removes the probe results that arrived after a host was forgotten, unless the host has returned.
 async fn remove_last_probes(database: &Database, host: &str) -> Result<(), StoreError> {
-    let options = |dry_run| ForgetOptions {
+    let dry_run = ForgetOptions {
         force: true,
-        dry_run,
+        dry_run: true,
+    };
+    let real_run = ForgetOptions {
+        force: true,
+        dry_run: false,
     };
     // The dry run shows whether the host has reported again since it was forgotten.
-    if let Forgetting::Forgotten(found) = database.forget(host, options(true)).await?
-        && found.observers == 0
-        && found.states == 0
+    if let Forgetting::Forgotten(would_remove) = database.forget(host, dry_run).await?
+        && would_remove.observers == 0
+        && would_remove.states == 0
     {
-        database.forget(host, options(false)).await?;
+        database.forget(host, real_run).await?;
     }
     Ok(())
 }
 
-fn update(path: &Path, is_enabled: bool, hosts: Option<Hosts>) {
+/// Writes or removes the file of probe targets, and logs a failure. `hosts` is `None` until the database has answered.
+fn update_file(path: &Path, is_enabled: bool, hosts: Option<Hosts>) {
     let updated = if !is_enabled {
         remove_if_exists(path)
     } else if hosts.is_none() && path.exists() {
         // The database has not answered yet, so keep the existing file.
         Ok(())
     } else {
-        write(path, hosts.unwrap_or_default())
+        write_targets(path, hosts.unwrap_or_default())
     };
     if let Err(error) = updated
         && let Some(kept_back) = now_and_then("probe_targets_unwritable", "", clock::now())
@@ -106,7 +112,7 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
 }
 
 /// Replaces the file atomically if its contents differ.
-fn write(path: &Path, hosts: Hosts) -> io::Result<()> {
+fn write_targets(path: &Path, hosts: Hosts) -> io::Result<()> {
     let version = ProbeTargets::VERSION;
     let bytes = serde_json::to_vec_pretty(&ProbeTargets { version, hosts })?;
     if fs::read(path).is_ok_and(|current| current == bytes) {

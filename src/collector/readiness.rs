@@ -25,6 +25,7 @@ pub(super) const NOTHING_RECEIVED: &str =
 /// The status of database writes and of the collector heartbeat.
 #[derive(Debug, Default)]
 pub struct Readiness {
+    /// Whether neither UDP nor RabbitMQ is configured.
     has_no_transport: bool,
     /// The time and error of the first write that failed since the last successful one.
     write_failure: Option<(Instant, String)>,
@@ -40,9 +41,9 @@ struct HeartbeatStatus {
     /// When a heartbeat last passed through the socket and queue.
     received_at: Instant,
     /// When a heartbeat was last stored and read back over a new connection.
-    proven: Instant,
+    stored_at: Instant,
     /// The latest error from storing a heartbeat.
-    why: String,
+    last_error: String,
     /// Set while no readings arrive from any host. Holds the start time of that condition and the number of hosts
     /// expected to report.
     deaf: Option<(Instant, u64)>,
@@ -90,8 +91,8 @@ impl Readiness {
     pub fn expect_signs(&mut self, now: Instant) {
         self.heartbeat = Some(HeartbeatStatus {
             received_at: now,
-            proven: now,
-            why: String::new(),
+            stored_at: now,
+            last_error: String::new(),
             deaf: None,
         });
     }
@@ -111,10 +112,10 @@ impl Readiness {
         };
         match result {
             Ok(deaf) => {
-                heartbeat.proven = now;
+                heartbeat.stored_at = now;
                 heartbeat.deaf = deaf;
             }
-            Err(why) => heartbeat.why = why,
+            Err(why) => heartbeat.last_error = why,
         }
     }
 
@@ -138,12 +139,13 @@ impl Readiness {
 }
 
 impl HeartbeatStatus {
+    /// Returns a message if no heartbeat was stored recently, or if no readings arrive from any host.
     fn trouble(&self, now: Instant) -> Option<String> {
-        let missing_for = now.saturating_duration_since(self.proven);
+        let missing_for = now.saturating_duration_since(self.stored_at);
         if missing_for >= HEARTBEAT_GRACE {
             let is_received = now.saturating_duration_since(self.received_at) < HEARTBEAT_GRACE;
             let why = if is_received {
-                self.why.as_str()
+                self.last_error.as_str()
             } else {
                 "datagrams sent to the collector's own UDP socket do not arrive"
             };

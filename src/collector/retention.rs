@@ -15,7 +15,7 @@ metrics! {
     METRICS:
     EXPIRED = Counter::new("ceilometer_ha_expired_rows_total", &["table"],
         "Expired rows deleted, by table")
-        .last_label_is(|| tables(&Expired::default()).map(|(table, _)| table).into());
+        .last_label_is(|| rows_by_table(&Expired::default()).map(|(table, _)| table).into());
     ERRORS = Counter::new("ceilometer_ha_expiry_errors_total", &[],
         "Retention passes that failed with a database error");
     AGE = Age::new("ceilometer_ha_expiry_age_seconds", &[],
@@ -32,7 +32,7 @@ const PASSES_PER_PERIOD: u32 = 20;
 /// How often a pass also deletes rows that no sample refers to.
 const ORPHANS_EVERY: Duration = Duration::from_secs(600);
 /// How often a pass scans all samples, in case the database's clock was changed.
-const WHOLE_EVERY: Duration = Duration::from_secs(24 * 3600);
+const FULL_SCAN_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// How often to check whether a reload changed the retention period.
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
@@ -44,12 +44,13 @@ pub(super) fn spawn(database: Arc<Database>) -> JoinHandle<()> {
         keep: None,
         floor: i64::MIN,
         orphans_at: None,
-        whole_at: None,
+        full_scan_at: None,
         has_warned: false,
     };
     tokio::spawn(retention.run())
 }
 
+/// The state of the retention task.
 struct Retention {
     database: Arc<Database>,
     /// The configured history settings. `keep` is the retention period that results from them.
@@ -60,7 +61,8 @@ struct Retention {
     /// When a pass last deleted the rows that no sample refers to.
     orphans_at: Option<Instant>,
     /// When a pass last scanned all samples.
-    whole_at: Option<Instant>,
+    full_scan_at: Option<Instant>,
+    /// Whether [`Self::warn_of_taken_over_history`] has been called.
     has_warned: bool,
 }
 
@@ -68,7 +70,7 @@ impl Retention {
     async fn run(mut self) {
         loop {
             self.history = self.database.history();
-            if let Err(error) = self.pass().await {
+            if let Err(error) = self.run_pass().await {
                 ERRORS.inc(&[]);
                 if let Some(kept_back) = now_and_then("expiring_failed", "", clock::now()) {
                     tracing::error!(
@@ -80,22 +82,22 @@ impl Retention {
             }
             // Sleep in short steps, so that a new retention period applies at once.
             let next = clock::now() + pause_after(self.keep);
-            while clock::now() < next && !self.is_reloaded() {
+            while clock::now() < next && !self.have_settings_changed() {
                 let left = next.saturating_duration_since(clock::now());
                 tokio::time::sleep(left.min(RELOAD_EVERY)).await;
             }
-            if self.is_reloaded() {
-                self.whole_at = None;
+            if self.have_settings_changed() {
+                self.full_scan_at = None;
             }
         }
     }
 
-    fn is_reloaded(&self) -> bool {
+    fn have_settings_changed(&self) -> bool {
         self.database.history() != self.history
     }
 
     /// Runs one retention pass. Stops early if a reload changes the history settings.
-    async fn pass(&mut self) -> Result<(), StoreError> {
+    async fn run_pass(&mut self) -> Result<(), StoreError> {
         let started = clock::now();
         let is_taken_over = self.database.is_taken_over().await?;
         self.keep = self.history.keep(is_taken_over);
@@ -103,12 +105,12 @@ impl Retention {
             self.has_warned = true;
             self.warn_of_taken_over_history();
         }
-        let reach = self.reach(started);
+        let reach = self.choose_reach(started);
         let mut sweep = Sweep::new(self.keep, reach, self.floor);
         let mut expired = Expired::default();
         // The steps before an error are committed, so they are recorded before the error is returned.
         let mut result = Ok(());
-        while !sweep.is_over() && !self.is_reloaded() {
+        while !sweep.is_over() && !self.have_settings_changed() {
             match step(&self.database, &mut sweep).await {
                 Ok(more) => expired.add(more),
                 Err(error) => {
@@ -138,11 +140,12 @@ impl Retention {
         }
     }
 
-    fn reach(&self, now: Instant) -> Reach {
+    /// Chooses how much the next pass covers. The more expensive scans are included only when they are due.
+    fn choose_reach(&self, now: Instant) -> Reach {
         let is_due = |last: Option<Instant>, every| {
             last.is_none_or(|last| now.saturating_duration_since(last) >= every)
         };
-        if self.keep.is_some() && is_due(self.whole_at, WHOLE_EVERY) {
+        if self.keep.is_some() && is_due(self.full_scan_at, FULL_SCAN_EVERY) {
             Reach::Whole
         } else if is_due(self.orphans_at, ORPHANS_EVERY) {
             Reach::FrontAndOrphans
@@ -153,7 +156,7 @@ impl Retention {
 
     fn record_completed_pass(&mut self, reach: Reach, now: Instant) {
         if reach == Reach::Whole {
-            self.whole_at = Some(now);
+            self.full_scan_at = Some(now);
         }
         if reach != Reach::Front {
             self.orphans_at = Some(now);
@@ -163,7 +166,7 @@ impl Retention {
 
 /// Logs and counts the rows that a pass deleted.
 fn record_expired(expired: &Expired, took: Duration) {
-    for (table, rows) in tables(expired) {
+    for (table, rows) in rows_by_table(expired) {
         EXPIRED.add(&[table], rows);
     }
     let Expired {
@@ -175,7 +178,7 @@ fn record_expired(expired: &Expired, took: Duration) {
         seen,
         messages,
     } = *expired;
-    if tables(expired).iter().all(|(_, rows)| *rows == 0) {
+    if rows_by_table(expired).iter().all(|(_, rows)| *rows == 0) {
         tracing::debug!(?took, "no expired rows to delete");
     } else {
         tracing::info!(
@@ -193,7 +196,7 @@ fn record_expired(expired: &Expired, took: Duration) {
 }
 
 /// The number of deleted rows by table.
-fn tables(expired: &Expired) -> [(&'static str, u64); 7] {
+fn rows_by_table(expired: &Expired) -> [(&'static str, u64); 7] {
     [
         ("sample", expired.samples),
         ("resource", expired.resources),
@@ -214,6 +217,7 @@ pub(super) async fn step(database: &Database, sweep: &mut Sweep) -> Result<Expir
     Ok(expired)
 }
 
+/// The pause after a pass, for the retention period `keep`.
 fn pause_after(keep: Option<Duration>) -> Duration {
     keep.map_or(PASS_EVERY, |keep| {
         (keep / PASSES_PER_PERIOD).clamp(PASS_EVERY_AT_LEAST, PASS_EVERY)

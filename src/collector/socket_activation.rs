@@ -8,10 +8,11 @@ use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The first inherited file descriptor (`SD_LISTEN_FDS_START`). The others follow consecutively.
-const FIRST: RawFd = 3;
+const FIRST_FD: RawFd = 3;
 /// Maximum number of inherited descriptors, far above any real count. Additional descriptors are ignored.
-const HANDED_OVER_MAX: RawFd = 64;
+const INHERITED_MAX: RawFd = 64;
 
+/// Whether [`take_inherited`] has already taken ownership of the descriptors.
 static ARE_TAKEN: AtomicBool = AtomicBool::new(false);
 
 /// Returns the inherited socket that is bound to this address. All other inherited descriptors are closed, because
@@ -31,9 +32,9 @@ fn take_inherited() -> Vec<OwnedFd> {
     let count = announced
         .parse::<RawFd>()
         .unwrap_or(0)
-        .clamp(0, HANDED_OVER_MAX);
+        .clamp(0, INHERITED_MAX);
     // SAFETY: `LISTEN_PID` and `LISTEN_FDS` state that these descriptors are open and meant for this process. No other
     // code uses them, and `ARE_TAKEN` ensures that they are taken only once.
     let take = |fd| unsafe { OwnedFd::from_raw_fd(fd) };
-    (FIRST..FIRST + count).map(take).collect()
+    (FIRST_FD..FIRST_FD + count).map(take).collect()
 }

@@ -33,10 +33,12 @@ const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
 /// lock beyond [`ha_app::DRAIN_LIMIT`], and the process would then exit without logging the lost readings.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
-/// Kept frames are accounted for at each collector heartbeat, and after this long if none arrives.
+/// The quiet route keeps repeated frames in memory, and records them only by advancing a watermark in the database. The
+/// watermarks advance at each collector heartbeat, and after this long if no heartbeat arrives.
 const ADVANCE_AFTER: Duration = Duration::from_millis(1100);
 
-/// How many frames that were kept in vain are decoded and stored together.
+/// The quiet route returns the frames that have to be stored after all. This many of them are decoded and stored in one
+/// transaction.
 const FRAMES_PER_BATCH: usize = 512;
 
 metrics! {
@@ -94,13 +96,14 @@ impl BatchWriter {
         self.database.close().await;
     }
 
-    /// Returns `None` if a write was abandoned.
+    /// Stores work from the queue until the queue is closed and empty. Returns `None` if a write was abandoned during
+    /// shutdown.
     async fn store_all(&self, queue: &Outlet) -> Option<()> {
         let mut pause = RETRY_FIRST;
         let mut is_downsampled = false;
         let mut advance_at = clock::now() + ADVANCE_AFTER;
         loop {
-            let next = queue.next(|| self.limits(is_downsampled));
+            let next = queue.next(|| self.current_limits(is_downsampled));
             let work = match tokio::time::timeout_at(advance_at.into(), next).await {
                 Ok(Some(work)) => Some(work),
                 // The queue is closed and empty.
@@ -111,21 +114,23 @@ impl BatchWriter {
 
             // The undecoded frames that must be stored together with this work.
             let mut frames = Vec::new();
-            if work.as_ref().is_none_or(follows_kept_frames) || clock::now() >= advance_at {
+            if work.as_ref().is_none_or(needs_watermarks_first) || clock::now() >= advance_at {
                 let Some(returned) = self.advance_watermarks(queue).await else {
-                    record_shutdown_loss(work.as_ref().map_or(0, only_here));
+                    record_shutdown_loss(work.as_ref().map_or(0, count_without_copy));
                     return None;
                 };
                 frames = returned;
                 advance_at = clock::now() + ADVANCE_AFTER;
             }
 
+            // At most one of the two is set here, but storing states may require a batch of earlier readings first.
             let (mut batch, states) = match work {
                 Some(Work::Batch(batch)) => (Some(batch), None),
                 Some(Work::States(states)) => (None, Some(states)),
                 None => (None, None),
             };
-            // Without downsampling, the states include those of the queued readings, so they overtake none.
+            // With downsampling, queued readings that are older than these states must be stored first. Without
+            // downsampling, the states already include those of the queued readings.
             if is_downsampled
                 && let Some(states) = &states
                 && let Some((earlier_batch, earlier_frames)) = queue.overtaken_by(states)
@@ -156,7 +161,8 @@ impl BatchWriter {
         Some(())
     }
 
-    /// Stores a batch and the frames that were kept in vain, so that no reading is stored after a newer one of its host.
+    /// Stores a batch together with undecoded frames, so that no reading is stored after a newer one of its host.
+    /// Returns the report of the last transaction, or `None` if a write was abandoned during shutdown.
     async fn store_in_order(
         &self,
         batch: Option<Batch>,
@@ -178,7 +184,7 @@ impl BatchWriter {
             part.messages.extend(earlier);
             if self.store(part).await.is_none() {
                 let in_frames: usize = frames.iter().map(|frame| frame.measurements.len()).sum();
-                record_shutdown_loss(in_frames + only_here(&Work::Batch(batch)));
+                record_shutdown_loss(in_frames + count_without_copy(&Work::Batch(batch)));
                 return None;
             }
         }
@@ -187,14 +193,18 @@ impl BatchWriter {
         self.store(last).await
     }
 
-    /// Accounts for the kept frames, and returns those that must be stored after all.
+    /// Advances the watermarks over the frames that the quiet route keeps in memory. Returns the frames that have to be
+    /// stored after all, or `None` if the write was abandoned during shutdown.
     async fn advance_watermarks(&self, queue: &Outlet) -> Option<Vec<RepeatedFrame>> {
         if !self.database.keeps_frames() {
             return Some(Vec::new());
         }
         let size = self.database.kept_readings();
         let advance = || self.database.advance_watermarks();
-        let advanced = self.persist(size, 0, clock::now(), advance).await?;
+        let without_copy = 0;
+        let advanced = self
+            .write_with_retries(size, without_copy, clock::now(), advance)
+            .await?;
         let now = clock::now();
         queue.committed(now);
         self.record_frames(advanced.arrivals.iter().map(|arrival| &*arrival.frame), now);
@@ -215,7 +225,7 @@ impl BatchWriter {
 
     /// Returns the current batch limits. If history is downsampled, batches consist mostly of current-state
     /// updates. In that case, current state is not written separately ahead of the batches.
-    fn limits(&self, is_downsampled: bool) -> Limits {
+    fn current_limits(&self, is_downsampled: bool) -> Limits {
         let configured = *self.limits.get();
         if is_downsampled {
             Limits {
@@ -237,10 +247,10 @@ impl BatchWriter {
             since,
             sign,
         } = batch;
-        let only_here = messages.len().saturating_sub(receipts.len());
+        let without_copy = messages.len().saturating_sub(receipts.len());
         let store = || self.database.store(&messages);
         let report = self
-            .persist(messages.len(), only_here, since, store)
+            .write_with_retries(messages.len(), without_copy, since, store)
             .await?;
         receipts.into_iter().for_each(Receipt::settle);
         self.heartbeat.mark_completed(sign);
@@ -252,12 +262,12 @@ impl BatchWriter {
     }
 
     /// Retries `store` until it succeeds, so that no readings are lost because of a full disk or a database lock.
-    /// Returns `None` if the shutdown timeout expires first. The batch has `size` readings, of which `only_here` have
-    /// no copy in RabbitMQ.
-    async fn persist<T, F: Future<Output = Result<T, StoreError>>>(
+    /// Returns `None` if the shutdown timeout expires first. The batch has `size` readings, of which `without_copy`
+    /// have no copy in RabbitMQ.
+    async fn write_with_retries<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         size: usize,
-        only_here: usize,
+        without_copy: usize,
         since: Instant,
         store: impl Fn() -> F,
     ) -> Option<T> {
@@ -279,8 +289,8 @@ impl BatchWriter {
                 }
                 Err(error) => self.record_failure(size, &error, pause, at),
             }
-            if self.is_time_up(at) {
-                record_shutdown_loss(only_here);
+            if self.is_shutdown_timeout_over(at) {
+                record_shutdown_loss(without_copy);
                 return None;
             }
             self.back_off(&mut pause).await;
@@ -290,14 +300,14 @@ impl BatchWriter {
     /// Stores the newest of these states ahead of the history backlog. If the write fails, the states are returned to
     /// the queue.
     async fn store_states(&self, states: States, queue: &Outlet, pause: &mut Duration) {
-        let alone = states.alone.iter().map(|arrived| &arrived.message);
-        let (newest, older) = newest_of(states.waiting.iter().chain(alone));
+        let without_history = states.alone.iter().map(|arrived| &arrived.message);
+        let (newest, older) = newest_of(states.waiting.iter().chain(without_history));
         if newest.is_empty() {
             self.heartbeat.mark_completed(states.sign);
             return;
         }
         self.health.readiness().asked(clock::now());
-        let result = self.move_states(&newest, &older, queue).await;
+        let result = self.write_states(&newest, &older, queue).await;
         self.health.readiness().answered();
         let now = clock::now();
         match result {
@@ -315,7 +325,7 @@ impl BatchWriter {
             }
             Err(error) => {
                 self.record_failure(newest.len(), &error, *pause, now);
-                if self.is_time_up(now) {
+                if self.is_shutdown_timeout_over(now) {
                     record_shutdown_loss(states.alone.len());
                     return;
                 }
@@ -325,7 +335,9 @@ impl BatchWriter {
         }
     }
 
-    async fn move_states(
+    /// Writes the `newest` readings as current state, in transactions of limited size. Returns the number of updated
+    /// states.
+    async fn write_states(
         &self,
         newest: &[Arc<Received>],
         older: &[Arc<Received>],
@@ -362,11 +374,12 @@ impl BatchWriter {
         self.health.readiness().unstored(why, now);
     }
 
-    fn is_time_up(&self, now: Instant) -> bool {
+    fn is_shutdown_timeout_over(&self, now: Instant) -> bool {
         let since = self.stop.since();
         since.is_some_and(|since| now >= since + GIVE_UP_AFTER)
     }
 
+    /// Doubles `pause`, up to a limit that is lower during shutdown, and sleeps for that long.
     async fn back_off(&self, pause: &mut Duration) {
         let longest = match self.stop.since() {
             Some(_) => RETRY_LONGEST_AT_END,
@@ -427,22 +440,28 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
 }
 
 /// The number of messages that have no copy in RabbitMQ or in the queue.
-fn only_here(work: &Work) -> usize {
+fn count_without_copy(work: &Work) -> usize {
     match work {
         Work::Batch(batch) => batch.messages.len().saturating_sub(batch.receipts.len()),
         Work::States(states) => states.alone.len(),
     }
 }
 
-/// Whether the kept frames must be accounted for first. A heartbeat proves that all earlier frames are stored, and a
-/// frame that followed its host's shutdown would make the host a user of its path again.
-fn follows_kept_frames(work: &Work) -> bool {
+/// Whether the watermarks must advance before this work is stored. That is the case if the work has a collector
+/// heartbeat, because a heartbeat states that all earlier frames are stored. It is also the case if the work has a
+/// host's shutdown reading: a frame recorded after the shutdown would mark the host as using its path again.
+fn needs_watermarks_first(work: &Work) -> bool {
     let is_shutdown = |message: &Arc<Received>| message.meter.name == meters::SHUTDOWN.name;
     match work {
         Work::Batch(batch) => batch.sign.is_some() || batch.messages.iter().any(is_shutdown),
         Work::States(states) => {
-            let alone = states.alone.iter().map(|arrived| &arrived.message);
-            states.sign.is_some() || states.waiting.iter().chain(alone).any(is_shutdown)
+            let without_history = states.alone.iter().map(|arrived| &arrived.message);
+            states.sign.is_some()
+                || states
+                    .waiting
+                    .iter()
+                    .chain(without_history)
+                    .any(is_shutdown)
         }
     }
 }

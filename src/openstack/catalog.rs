@@ -37,9 +37,9 @@ pub enum CatalogError {
 
 /// The URL of the service for the configured interface and region.
 pub(super) fn find<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, CatalogError> {
-    let endpoints: Vec<&Value> = list(token.pointer("/token/catalog"))
-        .filter(|service| text(service, "type") == wanted.service)
-        .flat_map(|service| list(service.get("endpoints")))
+    let endpoints: Vec<&Value> = array_items(token.pointer("/token/catalog"))
+        .filter(|service| string_field(service, "type") == wanted.service)
+        .flat_map(|service| array_items(service.get("endpoints")))
         .collect();
     if endpoints.is_empty() {
         return Err(CatalogError::NoService(wanted.service, wanted.url_option));
@@ -50,56 +50,68 @@ pub(super) fn find<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, C
     let interface = interface.trim_end_matches("url");
     let wanted_region = wanted.region.as_deref();
     let mut matching = endpoints.iter().copied().filter(|endpoint| {
-        text(endpoint, "interface") == interface
-            && wanted_region.is_none_or(|name| name == region(endpoint))
+        string_field(endpoint, "interface") == interface
+            && wanted_region.is_none_or(|name| name == region_of(endpoint))
     });
     let Some(first) = matching.next() else {
-        return Err(CatalogError::NoMatch(wanted.service, describe(&endpoints)));
+        return Err(CatalogError::NoMatch(
+            wanted.service,
+            describe_endpoints(&endpoints),
+        ));
     };
-    if matching.any(|other| region(other) != region(first)) {
+    if matching.any(|other| region_of(other) != region_of(first)) {
         return Err(CatalogError::SeveralRegions(
             wanted.service,
-            describe(&endpoints),
+            describe_endpoints(&endpoints),
         ));
     }
-    Ok(text(first, "url"))
+    Ok(string_field(first, "url"))
 }
 
 /// The endpoint URLs by service type.
 pub(super) fn urls(token: &Value) -> BTreeMap<String, BTreeSet<String>> {
     let mut urls: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for service in list(token.pointer("/token/catalog")) {
-        let of_service = urls.entry(text(service, "type").to_owned()).or_default();
-        for endpoint in list(service.get("endpoints")) {
-            of_service.insert(text(endpoint, "url").to_owned());
+    for service in array_items(token.pointer("/token/catalog")) {
+        let of_service = urls
+            .entry(string_field(service, "type").to_owned())
+            .or_default();
+        for endpoint in array_items(service.get("endpoints")) {
+            of_service.insert(string_field(endpoint, "url").to_owned());
         }
     }
     urls
 }
 
 /// The elements of a JSON array. Anything else counts as empty.
-fn list(value: Option<&Value>) -> std::slice::Iter<'_, Value> {
+fn array_items(value: Option<&Value>) -> std::slice::Iter<'_, Value> {
     let items = value.and_then(Value::as_array);
     items.map(|items| items.iter()).unwrap_or_default()
 }
 
-fn text<'a>(value: &'a Value, key: &str) -> &'a str {
+/// The string under `key` in a JSON object. Anything else counts as an empty string.
+fn string_field<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Returns an endpoint's region. Older Keystone releases provide `region` but not `region_id`.
-fn region(endpoint: &Value) -> &str {
-    match text(endpoint, "region_id") {
-        "" => text(endpoint, "region"),
+fn region_of(endpoint: &Value) -> &str {
+    match string_field(endpoint, "region_id") {
+        "" => string_field(endpoint, "region"),
         id => id,
     }
 }
 
 /// Lists the distinct interfaces and regions of these endpoints, for an error message.
-fn describe(endpoints: &[&Value]) -> String {
+fn describe_endpoints(endpoints: &[&Value]) -> String {
     let names: BTreeSet<String> = endpoints
         .iter()
-        .map(|endpoint| format!("{} in {:?}", text(endpoint, "interface"), region(endpoint)))
+        .map(|endpoint| {
+            format!(
+                "{} in {:?}",
+                string_field(endpoint, "interface"),
+                region_of(endpoint)
+            )
+        })
         .collect();
     let listed: Vec<String> = names.into_iter().take(LISTED_MAX).collect();
     listed.join(", ")

@@ -57,8 +57,10 @@ struct Session {
     token: HeaderValue,
     project: Option<Project>,
     has_service_role: bool,
+    /// The endpoint URLs by service type.
     catalog: BTreeMap<String, BTreeSet<String>>,
     started_at: Instant,
+    /// How long after `started_at` the token is used before it is renewed.
     usable_for: Duration,
 }
 
@@ -154,13 +156,13 @@ impl Client {
     /// Like [`Client::call`], without parsing the body.
     pub async fn call_raw(&self, call: &Call<'_>, deadline: Instant) -> Result<Vec<u8>, Error> {
         let started_at = clock::now();
-        let session = self.session(deadline).await?;
+        let session = self.ensure_session(deadline).await?;
         match self.send(&session, call, deadline).await {
             Err(error)
                 if error.status() == Some(StatusCode::UNAUTHORIZED)
                     && session.started_at < started_at =>
             {
-                let session = self.session(deadline).await?;
+                let session = self.ensure_session(deadline).await?;
                 self.send(&session, call, deadline).await
             }
             result => result,
@@ -169,17 +171,17 @@ impl Client {
 
     /// The token's project.
     pub async fn project(&self, deadline: Instant) -> Result<Option<Project>, Error> {
-        Ok(self.session(deadline).await?.project.clone())
+        Ok(self.ensure_session(deadline).await?.project.clone())
     }
 
     /// Whether the token has the role `service`.
     pub async fn has_service_role(&self, deadline: Instant) -> Result<bool, Error> {
-        Ok(self.session(deadline).await?.has_service_role)
+        Ok(self.ensure_session(deadline).await?.has_service_role)
     }
 
     /// The service types in the token's catalog.
     pub async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
-        let session = self.session(deadline).await?;
+        let session = self.ensure_session(deadline).await?;
         Ok(session.catalog.keys().cloned().collect())
     }
 
@@ -188,19 +190,21 @@ impl Client {
         &self,
         deadline: Instant,
     ) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
-        Ok(self.session(deadline).await?.catalog.clone())
+        Ok(self.ensure_session(deadline).await?.catalog.clone())
     }
 
     /// Checks that Keystone is up by requesting its version document. A response from another service is not enough,
     /// because services cache tokens.
     pub async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
-        let keystone = &self.session(deadline).await?.keystone;
+        let keystone = &self.ensure_session(deadline).await?.keystone;
         let url = keystone.url(&[], &[]);
         let sending = keystone.send(Method::GET, url, HeaderMap::new(), None, deadline);
         sending.await?;
         Ok(())
     }
 
+    /// Sends one request with the session's token. Discards the session if the token is rejected or the service does
+    /// not respond, so that the next call logs in again.
     async fn send(
         &self,
         session: &Arc<Session>,
@@ -241,7 +245,7 @@ impl Client {
 
     /// Returns the current session, and logs in if necessary. The login may use only half of the remaining time, so
     /// that the actual request is never sent just before its deadline.
-    async fn session(&self, deadline: Instant) -> Result<Arc<Session>, Error> {
+    async fn ensure_session(&self, deadline: Instant) -> Result<Arc<Session>, Error> {
         let getting = async {
             let mut current = self.session.lock().await;
             if let Some(session) = current.as_ref()
@@ -249,7 +253,7 @@ impl Client {
             {
                 return Ok(Arc::clone(session));
             }
-            let session = Arc::new(self.login(deadline).await?);
+            let session = Arc::new(self.log_in(deadline).await?);
             Ok(Arc::clone(current.insert(session)))
         };
         let limit = deadline.saturating_duration_since(clock::now()) / 2;
@@ -257,7 +261,8 @@ impl Client {
         result.unwrap_or_else(|_| Err(Error::Login("timed out".into())))
     }
 
-    async fn login(&self, deadline: Instant) -> Result<Session, Error> {
+    /// Requests a token from Keystone, and finds the service's endpoint.
+    async fn log_in(&self, deadline: Instant) -> Result<Session, Error> {
         let Settings {
             auth_url,
             credentials,

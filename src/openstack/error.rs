@@ -33,7 +33,7 @@ pub enum Error {
     #[error("no complete response from {url}")]
     NoResponse { url: String, source: Cause },
     /// The status is not 2xx. The body is null unless it is JSON.
-    #[error("{url} returned {status}{}", quote(.body))]
+    #[error("{url} returned {status}{}", quote_body(.body))]
     Status {
         url: String,
         status: StatusCode,
@@ -53,7 +53,7 @@ impl Error {
 
 /// Extracts the error message from a response body. Nova nests its message in an object named after the error, and
 /// Barbican uses the field `description`. Other bodies are quoted as JSON.
-fn quote(body: &Value) -> String {
+fn quote_body(body: &Value) -> String {
     if body.is_null() {
         return String::new();
     }

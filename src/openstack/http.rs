@@ -88,6 +88,7 @@ impl Api {
         };
         let files = (root.scheme() == "https").then(|| files.clone());
         let reading = tokio::task::spawn_blocking(move || tls::config(files.as_ref()));
+        // The outer error comes from the blocking task, and the inner one from the TLS files.
         let config = reading.await.map_err(|error| failed(error.into()))??;
         let client = client_builder(config)
             .no_proxy()
@@ -109,6 +110,7 @@ impl Api {
         url
     }
 
+    /// Like [`Self::send_raw`], and parses the body as JSON.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -123,6 +125,7 @@ impl Api {
         Ok(Response { headers, body })
     }
 
+    /// Sends one request, and returns a 2xx response with its body unparsed. Any other status is an error.
     pub(super) async fn send_raw(
         &self,
         method: Method,
@@ -146,11 +149,11 @@ impl Api {
             Ok(response) => response,
             // Only a failure to connect shows that the request was not sent.
             Err(error) if error.is_connect() => {
-                let source = cause(&error);
+                let source = to_cause(&error);
                 return Err(Error::Connect { url, source });
             }
             Err(error) => {
-                let source = cause(&error);
+                let source = to_cause(&error);
                 return Err(Error::NoResponse { url, source });
             }
         };
@@ -174,7 +177,7 @@ pub(super) fn to_json(body: &[u8]) -> Value {
 
 async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, Cause> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| cause(&error))? {
+    while let Some(chunk) = response.chunk().await.map_err(|error| to_cause(&error))? {
         if bytes.len() + chunk.len() > BODY_BYTES_MAX {
             return Err(format!("the body exceeds {} MiB", BODY_BYTES_MAX >> 20).into());
         }
@@ -183,7 +186,8 @@ async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, Cause> {
     Ok(bytes)
 }
 
-fn cause(error: &reqwest::Error) -> Cause {
+/// Reduces an error of the HTTP library to a short message.
+fn to_cause(error: &reqwest::Error) -> Cause {
     if error.is_timeout() {
         "timed out".into()
     } else {

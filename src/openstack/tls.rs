@@ -34,7 +34,7 @@ pub struct TlsFiles {
 pub fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(|error| unusable(Path::new("TLS"), error))?;
+        .map_err(|error| tls_error(Path::new("TLS"), error))?;
     let builder = match files {
         Some(files) => builder
             .dangerous()
@@ -44,41 +44,41 @@ pub fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
     let Some((certificate, key)) = files.and_then(|files| files.identity.as_ref()) else {
         return Ok(builder.with_no_client_auth());
     };
-    let key = PrivateKeyDer::from_pem_slice(&read(key)?)
-        .map_err(|_| unusable(key, "the file contains no unencrypted PEM private key"))?;
+    let private_key = PrivateKeyDer::from_pem_slice(&read_pem_file(key)?)
+        .map_err(|_| tls_error(key, "the file contains no unencrypted PEM private key"))?;
     builder
-        .with_client_auth_cert(certificates(certificate)?, key)
-        .map_err(|error| unusable(certificate, error))
+        .with_client_auth_cert(read_certificates(certificate)?, private_key)
+        .map_err(|error| tls_error(certificate, error))
 }
 
 /// Builds a verifier that trusts the certificates in `ca`, or the system's CA certificates if `ca` is None.
 pub fn trust(ca: Option<&Path>) -> Result<Trust, Error> {
     let trusted = match ca {
-        Some(path) => certificates(path)?,
+        Some(path) => read_certificates(path)?,
         None => rustls_native_certs::load_native_certs().certs,
     };
     let name = ca.unwrap_or(Path::new(SYSTEM_CAS));
-    Trust::new(trusted).ok_or_else(|| unusable(name, "found no valid certificate"))
+    Trust::new(trusted).ok_or_else(|| tls_error(name, "found no valid certificate"))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(unusable(path, "the file contains no PEM certificate")),
-        Err(error) => Err(unusable(path, error)),
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    match CertificateDer::pem_slice_iter(&read_pem_file(path)?).collect::<Result<Vec<_>, _>>() {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        Ok(_) => Err(tls_error(path, "the file contains no PEM certificate")),
+        Err(error) => Err(tls_error(path, error)),
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Error> {
+fn read_pem_file(path: &Path) -> Result<Vec<u8>, Error> {
     let bytes = File::open(path)
         .and_then(|file| read_whole(file, FILE_BYTES_MAX))
-        .map_err(|error| unusable(path, error))?;
+        .map_err(|error| tls_error(path, error))?;
     // Strip a byte order mark, which would make the parser skip the first PEM block.
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
     Ok(text.to_vec())
 }
 
-fn unusable(path: &Path, why: impl Into<Cause>) -> Error {
+fn tls_error(path: &Path, why: impl Into<Cause>) -> Error {
     Error::Tls {
         name: path.display().to_string(),
         source: io::Error::other(why),

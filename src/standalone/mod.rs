@@ -103,10 +103,10 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
             tokio::spawn(reloads.at(hangups));
         }
 
-        let hints = hints(args, &settings, dashboard, decider_address);
+        let hints = format_hints(args, &settings, dashboard, decider_address);
         tokio::select! {
             () = shutdown.wait() => {}
-            never = show(&settings, hints, is_terminal) => match never {},
+            never = show_status(&settings, hints, is_terminal) => match never {},
         }
         service.stopping();
         stop_all(agent, collector, decider).await
@@ -169,7 +169,7 @@ fn choose_libvirt(settings: &mut LibvirtSettings, sockets: &Path) {
 
 /// Redraws the status table periodically. Errors are reported but never end the program, because monitoring must
 /// continue without the display.
-async fn show(settings: &Settings, hints: String, is_terminal: bool) -> Infallible {
+async fn show_status(settings: &Settings, hints: String, is_terminal: bool) -> Infallible {
     let mut ticks = tokio::time::interval(if is_terminal { REFRESH } else { REFRESH_LOG });
     // Skip the immediate first tick, because there are no readings yet.
     ticks.reset();
@@ -183,7 +183,7 @@ async fn show(settings: &Settings, hints: String, is_terminal: bool) -> Infallib
         if is_terminal {
             text = status::on_clear_screen(&text);
         }
-        if let Err(error) = write(text).await {
+        if let Err(error) = write_to_stdout(text).await {
             tracing::warn!("status display stopped: {}", Chain(&error));
             return std::future::pending().await;
         }
@@ -191,14 +191,14 @@ async fn show(settings: &Settings, hints: String, is_terminal: bool) -> Infallib
 }
 
 /// Writes to stdout on a blocking thread, so that a stalled reader blocks only the display.
-async fn write(text: String) -> Result<(), DaemonError> {
+async fn write_to_stdout(text: String) -> Result<(), DaemonError> {
     tokio::task::spawn_blocking(move || output::write(&text))
         .await
         .map_err(|error| DaemonError::failed("writing to stdout", error))?
 }
 
 /// Returns the footer that lists the dashboard, state directory and metrics URLs.
-fn hints(
+fn format_hints(
     args: &ConfigArgs,
     settings: &Settings,
     dashboard: Option<SocketAddr>,

@@ -40,12 +40,13 @@ pub type Metrics = &'static [&'static dyn Metric];
 #[macro_export]
 macro_rules! metrics {
     (
-        $(#[$about:meta])* $list:ident:
-        $($own:vis $name:ident = $kind:ident::new($($argument:expr),+ $(,)?) $(.$more:ident($value:expr))*;)+
+        $(#[$attribute:meta])* $list:ident:
+        $($visibility:vis $name:ident = $kind:ident::new($($argument:expr),+ $(,)?)
+            $(.$builder:ident($value:expr))*;)+
     ) => {
-        $($own static $name: $crate::metrics::$kind =
-            $crate::metrics::$kind::new($($argument),+)$(.$more($value))*;)+
-        $(#[$about])* #[allow(unreachable_pub)] // Only some lists are used by another crate.
+        $($visibility static $name: $crate::metrics::$kind =
+            $crate::metrics::$kind::new($($argument),+)$(.$builder($value))*;)+
+        $(#[$attribute])* #[allow(unreachable_pub)] // Only some lists are used by another crate.
         pub static $list: $crate::metrics::Metrics = &[$(&$name),+];
     };
 }
@@ -265,13 +266,14 @@ impl<B: MetricVecBuilder + 'static> Family<MetricVec<B>>
 where
     MetricVec<B>: Kind,
 {
+    /// Returns the Prometheus vector that holds all series of this metric. It is created on first use.
     fn series(&self) -> &MetricVec<B> {
         let declared = &self.declared;
         self.series.get_or_init(|| {
-            let about = Opts::new(declared.name, declared.help);
-            let made = MetricVec::make(about, declared.labels, self.buckets);
+            let options = Opts::new(declared.name, declared.help);
+            let created = MetricVec::make(options, declared.labels, self.buckets);
             // Fails only for an invalid metric name, which `tests/quick/docs/metrics.rs` would catch.
-            made.unwrap_or_else(|error| unreachable!("{}: {error}", declared.name))
+            created.unwrap_or_else(|error| unreachable!("{}: {error}", declared.name))
         })
     }
 
@@ -384,27 +386,27 @@ pub trait Kind: Sized {
     /// The type's name in the Prometheus text format.
     const KIND: &'static str;
     /// Creates the metric vector.
-    fn make(about: Opts, labels: &[&str], buckets: &[f64]) -> prometheus::Result<Self>;
+    fn make(options: Opts, labels: &[&str], buckets: &[f64]) -> prometheus::Result<Self>;
 }
 
 impl Kind for CounterVec {
     const KIND: &'static str = "counter";
-    fn make(about: Opts, labels: &[&str], _: &[f64]) -> prometheus::Result<Self> {
-        CounterVec::new(about, labels)
+    fn make(options: Opts, labels: &[&str], _: &[f64]) -> prometheus::Result<Self> {
+        CounterVec::new(options, labels)
     }
 }
 
 impl Kind for GaugeVec {
     const KIND: &'static str = "gauge";
-    fn make(about: Opts, labels: &[&str], _: &[f64]) -> prometheus::Result<Self> {
-        GaugeVec::new(about, labels)
+    fn make(options: Opts, labels: &[&str], _: &[f64]) -> prometheus::Result<Self> {
+        GaugeVec::new(options, labels)
     }
 }
 
 impl Kind for HistogramVec {
     const KIND: &'static str = "histogram";
-    fn make(about: Opts, labels: &[&str], buckets: &[f64]) -> prometheus::Result<Self> {
-        HistogramVec::new(HistogramOpts::from(about).buckets(buckets.into()), labels)
+    fn make(options: Opts, labels: &[&str], buckets: &[f64]) -> prometheus::Result<Self> {
+        HistogramVec::new(HistogramOpts::from(options).buckets(buckets.into()), labels)
     }
 }
 

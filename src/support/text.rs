@@ -118,14 +118,14 @@ pub fn is_unprintable(character: char) -> bool {
 /// Returns a hint to append to a parse error if the file contains artefacts of copying from a web page. Otherwise
 /// returns an empty string.
 pub fn paste_hint(file: &str) -> String {
-    let fence = find_line(file, "```", |line| line.starts_with("```"));
-    let space = find_line(file, "\u{a0}", |_| true);
+    let fence_line = find_line(file, "```", |line| line.starts_with("```"));
+    let space_line = find_line(file, "\u{a0}", |_| true);
     // Name only the artefact that comes first.
-    if let Some(line) = fence
-        && space.is_none_or(|space| line <= space)
+    if let Some(line) = fence_line
+        && space_line.is_none_or(|space_line| line <= space_line)
     {
         format!("; line {line} has a Markdown code fence")
-    } else if let Some(line) = space {
+    } else if let Some(line) = space_line {
         format!("; line {line} has a no-break space")
     } else {
         String::new()

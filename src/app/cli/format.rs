@@ -45,12 +45,13 @@ pub fn text(
 /// Returns the width and colour setting for tables on stdout.
 pub fn table_options() -> TableOptions {
     TableOptions {
-        width: width(),
+        width: terminal_width(),
         colour: io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none(),
     }
 }
 
-fn width() -> usize {
+/// The width of stdout in columns: `COLUMNS` if it is a number, otherwise the size of the terminal or a default.
+fn terminal_width() -> usize {
     if let Ok(columns) = std::env::var("COLUMNS")
         && let Ok(columns) = columns.parse()
     {

@@ -25,7 +25,9 @@ pub fn arguments<Arguments: Parser>() -> Arguments {
     if let [flag, directory] = &args[..]
         && flag == GENERATE
     {
-        if let Err(error) = generate(Arguments::command(), Path::new(directory)) {
+        if let Err(error) =
+            write_manuals_and_completions(Arguments::command(), Path::new(directory))
+        {
             let directory = directory.display();
             output::print_to_stderr(format_args!(
                 "error: failed to write manual pages and completions to {directory}: {error}"
@@ -37,14 +39,17 @@ pub fn arguments<Arguments: Parser>() -> Arguments {
     Arguments::parse()
 }
 
-fn generate(program: Command, directory: &Path) -> io::Result<()> {
+fn write_manuals_and_completions(program: Command, directory: &Path) -> io::Result<()> {
     let mut program = program.disable_help_subcommand(true);
     let name = program.get_name().to_owned();
     fs::create_dir_all(directory)?;
     for shell in SHELLS {
         clap_complete::generate_to(shell, &mut program, &name, directory)?;
     }
-    fs::write(directory.join("ceilometer_ha.conf.5"), options_page())?;
+    fs::write(
+        directory.join("ceilometer_ha.conf.5"),
+        render_options_page(),
+    )?;
     program.build();
     write_pages(&program, directory)
 }
@@ -64,7 +69,7 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
 }
 
 /// Renders the manual page of the configuration file, which lists every option.
-fn options_page() -> String {
+fn render_options_page() -> String {
     let mut page = Roff::new();
     let version = concat!("ceilometer-ha ", env!("CARGO_PKG_VERSION"));
     page.control("TH", ["ceilometer_ha.conf", "5", "", version, "ceilometer-ha"])
@@ -82,12 +87,12 @@ fn options_page() -> String {
             section = option.group;
             page.control("SH", [format!("[{section}]").as_str()]);
         }
-        option_entry(&mut page, option);
+        add_option_entry(&mut page, option);
     }
     page.render()
 }
 
-fn option_entry(page: &mut Roff, option: &OptionSpec) {
+fn add_option_entry(page: &mut Roff, option: &OptionSpec) {
     page.control("TP", []).text([bold(option.name)]);
     page.text([roman(format!("Value: {}.", option.allowed_values()))]);
     if !option.default.is_empty() {

@@ -34,6 +34,7 @@ pub struct CommandPublishers {
     transports: Vec<Transport>,
 }
 
+/// One running publisher. A broker publisher consists of its queue and the thread that empties the queue.
 enum Transport {
     Udp(UdpPublisher),
     Notifier(Arc<Queue>, Workers),
@@ -186,6 +187,7 @@ impl Transport {
 }
 
 impl Sent {
+    /// Adds the outcome of a UDP send.
     fn add(&mut self, outcome: Outcome) {
         self.sent += outcome.sent;
         self.messages += outcome.datagrams;
@@ -195,6 +197,7 @@ impl Sent {
         }
     }
 
+    /// Adds an event that a broker publisher has reported.
     fn add_delivery(&mut self, delivery: &Delivery<'_>) {
         match delivery {
             Delivery::Confirmed {

@@ -12,7 +12,7 @@ const VERSION: u32 = 1;
 
 /// Rejects a format version that this release does not support.
 pub(super) fn check_version(text: &str) -> Result<(), KeysError> {
-    for (line, version) in versions(text) {
+    for (line, version) in declared_versions(text) {
         let message = match version.parse::<u32>() {
             Ok(1..=VERSION) => continue,
             Ok(0) | Err(_) => format!("invalid key file format version, expected {VERSION}"),
@@ -27,7 +27,7 @@ pub(super) fn check_version(text: &str) -> Result<(), KeysError> {
 
 /// Prepends the version line unless the text already has one.
 pub(super) fn with_version(text: &str) -> String {
-    match versions(text).next() {
+    match declared_versions(text).next() {
         Some(_) => text.to_owned(),
         None => format!("{HEADER} {VERSION}\n{text}"),
     }
@@ -35,7 +35,7 @@ pub(super) fn with_version(text: &str) -> String {
 
 /// Returns the declared versions with their line numbers. All lines are searched, because configuration management may
 /// add comments above the header.
-fn versions(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn declared_versions(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines().enumerate().filter_map(|(index, line)| {
         let version = line.trim().strip_prefix(HEADER)?;
         Some((index + 1, version.trim()))

@@ -57,7 +57,7 @@ impl Keys {
 
 /// Loads a host key and checks that it was issued for `host`.
 fn load_host_key(path: &Path, host: &str) -> Result<HostKey, DaemonError> {
-    let text = read(path, HOST_KEY_OPTION, HOST_KEY_BYTES_MAX)?;
+    let text = read_key_file(path, HOST_KEY_OPTION, HOST_KEY_BYTES_MAX)?;
     let key = HostKey::parse(&text).map_err(|error| line_error(path, HOST_KEY_OPTION, error))?;
     if key.host() != host {
         let message = format!(
@@ -71,11 +71,13 @@ fn load_host_key(path: &Path, host: &str) -> Result<HostKey, DaemonError> {
 
 /// Loads a collector's key ring.
 pub fn ring(path: &Path) -> Result<KeyRing, DaemonError> {
-    let text = read(path, KEY_RING_OPTION, KEYS_BYTES_MAX)?;
+    let text = read_key_file(path, KEY_RING_OPTION, KEYS_BYTES_MAX)?;
     KeyRing::parse(&text).map_err(|error| line_error(path, KEY_RING_OPTION, error))
 }
 
-fn read(path: &Path, option: &str, bytes_max: usize) -> Result<String, DaemonError> {
+/// Reads a key file, and checks its type, permissions, size and format version. `option` is the option that names the
+/// file, for error messages.
+fn read_key_file(path: &Path, option: &str, bytes_max: usize) -> Result<String, DaemonError> {
     let failed = |error: io::Error| {
         file_error(
             path,

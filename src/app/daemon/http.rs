@@ -28,7 +28,7 @@ const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Binds as soon as the address exists and is free. Monitoring continues meanwhile.
-async fn bind(address: SocketAddr) -> TcpListener {
+async fn bind_with_retries(address: SocketAddr) -> TcpListener {
     let mut logged_kind = None;
     loop {
         match TcpListener::bind(address).await {
@@ -48,35 +48,36 @@ async fn bind(address: SocketAddr) -> TcpListener {
 /// Serves until the runtime shuts down.
 pub async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) {
     let Some(address) = address else { return };
-    let listener = bind(address).await;
+    let listener = bind_with_retries(address).await;
     if let Ok(address) = listener.local_addr() {
         tracing::info!(%address, "serving /healthz, /readyz and /metrics");
     }
-    accept(&listener, &health).await;
+    accept_connections(&listener, &health).await;
 }
 
-async fn accept(listener: &TcpListener, health: &Arc<dyn Health>) -> Infallible {
+/// Accepts connections forever, and serves each in a task of its own.
+async fn accept_connections(listener: &TcpListener, health: &Arc<dyn Health>) -> Infallible {
     // Open connections, oldest first.
-    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+    let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(PAUSE).await;
             continue;
         };
-        open.retain(|connection| !connection.is_finished());
-        if open.len() >= CONNECTIONS_MAX
-            && let Some(oldest) = open.pop_front()
+        connections.retain(|connection| !connection.is_finished());
+        if connections.len() >= CONNECTIONS_MAX
+            && let Some(oldest) = connections.pop_front()
         {
             oldest.abort();
             // Wait for the aborted task, so that its file descriptor is closed.
             let _ = oldest.await;
         }
-        open.push_back(tokio::spawn(answer(stream, Arc::clone(health))));
+        connections.push_back(tokio::spawn(serve_connection(stream, Arc::clone(health))));
     }
 }
 
 /// Serves one request and closes the connection. Clients that scrape every 15 seconds do not need keep-alive.
-async fn answer(stream: TcpStream, health: Arc<dyn Health>) {
+async fn serve_connection(stream: TcpStream, health: Arc<dyn Health>) {
     let service = service_fn(move |request: Request<Incoming>| {
         let response = health::answer(health.as_ref(), request.uri().path());
         async { Ok::<_, Infallible>(response) }
@@ -132,7 +133,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let health: Arc<dyn Health> = Arc::new(Healthy);
-        tokio::spawn(async move { accept(&listener, &health).await });
+        tokio::spawn(async move { accept_connections(&listener, &health).await });
         let clients = move || {
             let idle = |n: usize| match n % 3 {
                 0 => Blocking::connect(address).unwrap(),
@@ -172,7 +173,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let health: Arc<dyn Health> = Arc::new(Healthy);
-        tokio::spawn(async move { accept(&listener, &health).await });
+        tokio::spawn(async move { accept_connections(&listener, &health).await });
         let mut client = TcpStream::connect(address).await.unwrap();
         let mut buffer = [0; 8];
         let read = tokio::io::AsyncReadExt::read(&mut client, &mut buffer);

@@ -55,7 +55,9 @@ pub fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
         }
         Ok(())
     });
-    let unknown = match claimed {
+    // The outer error means that the thread timed out or could not start, and the inner error comes from the lock.
+    // Success and a running daemon both return here. Any other outcome only causes a warning.
+    let cause = match claimed {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(LockError::HeldBy(pid))) if is_exiting(&pid) => io::Error::other(format!(
             "process {pid} is exiting but blocked in the kernel, possibly on an unresponsive disk"
@@ -70,7 +72,7 @@ pub fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
         }
         Ok(Err(LockError::Unknown(error))) | Err(error) => error,
     };
-    tracing::warn!(file = %path.display(), error = %unknown, "cannot determine whether another {role} is using this state_path");
+    tracing::warn!(file = %path.display(), error = %cause, "cannot determine whether another {role} is using this state_path");
     Ok(())
 }
 
@@ -85,13 +87,13 @@ pub fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
     };
     let recorded_pid = fs::read_to_string(&path).unwrap_or_default();
     let locks = fs::read_to_string("/proc/locks")?;
-    Ok(holder_in(&locks, inode, &recorded_pid))
+    Ok(find_holder(&locks, inode, &recorded_pid))
 }
 
 /// Finds the PID that holds the lock on `inode`, given the text of `/proc/locks`. On some file systems, that file shows
 /// a different inode number than `stat`. The fallback is therefore the PID recorded in the lock file, provided that
 /// this process holds any `flock`.
-fn holder_in(locks: &str, inode: u64, recorded_pid: &str) -> Option<u32> {
+fn find_holder(locks: &str, inode: u64, recorded_pid: &str) -> Option<u32> {
     let held: Vec<HeldLock> = locks.lines().filter_map(parse_flock).collect();
     if let Some(lock) = held.iter().find(|lock| lock.inode == inode) {
         return Some(lock.pid);
@@ -137,7 +139,7 @@ fn lock_until(path: &Path, deadline: Instant) -> Result<Flock<File>, LockError> 
 }
 
 fn try_lock(path: &Path) -> Result<Flock<File>, LockError> {
-    let file = open(path).map_err(LockError::Unknown)?;
+    let file = open_lock_file(path).map_err(LockError::Unknown)?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(lock),
         Err((_, Errno::EWOULDBLOCK)) => {
@@ -150,7 +152,7 @@ fn try_lock(path: &Path) -> Result<Flock<File>, LockError> {
 
 /// Opens or creates the lock file. An existing file is opened read-only, which suffices for `flock` and works on a
 /// read-only disk.
-fn open(path: &Path) -> io::Result<File> {
+fn open_lock_file(path: &Path) -> io::Result<File> {
     match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         other => return other,
@@ -205,9 +207,9 @@ mod tests {
         let locks = "1: POSIX  ADVISORY  WRITE 5 fe:00:77 0 EOF\n\
                      2: FLOCK  ADVISORY  WRITE 812 fe:00:78 0 EOF\n\
                      2: -> FLOCK  ADVISORY  WRITE 9 fe:00:77 0 EOF\n";
-        assert_eq!(holder_in(locks, 78, ""), Some(812));
-        assert_eq!(holder_in(locks, 77, "812\n"), Some(812));
-        assert_eq!(holder_in(locks, 77, "5\n"), None);
+        assert_eq!(find_holder(locks, 78, ""), Some(812));
+        assert_eq!(find_holder(locks, 77, "812\n"), Some(812));
+        assert_eq!(find_holder(locks, 77, "5\n"), None);
     }
 
     #[test]

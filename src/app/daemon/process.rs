@@ -27,7 +27,7 @@ pub fn begin(
 ) -> Result<LogGuard, DaemonError> {
     process_metrics::begin();
     keep_files_private();
-    allow_dumps(settings.process.core_dumps);
+    configure_core_dumps(settings.process.core_dumps);
     let log = logging::start(&settings.log, instead_of_stderr)?;
     if settings.process.lock_memory && roles.contains(&Role::Agent) {
         lock_memory();
@@ -45,7 +45,7 @@ pub fn keep_files_private() {
 
 /// Unless `is_allowed` is set, disables core dumps and prevents other processes of the same user from inspecting this
 /// process. The reason is that its memory holds secrets. A failure is only a warning, so that monitoring continues.
-fn allow_dumps(is_allowed: bool) {
+fn configure_core_dumps(is_allowed: bool) {
     let limited = if is_allowed {
         Ok(())
     } else {
@@ -62,7 +62,7 @@ fn allow_dumps(is_allowed: bool) {
 /// arena would be committed at once. Locking is skipped if a finite `RLIMIT_MEMLOCK` applies, because later allocations
 /// could then fail.
 fn lock_memory() {
-    if !may_lock() {
+    if !may_lock_memory() {
         tracing::info!(
             "memory is not locked: this requires CAP_IPC_LOCK or an unlimited RLIMIT_MEMLOCK"
         );
@@ -80,7 +80,8 @@ fn lock_memory() {
     }
 }
 
-fn may_lock() -> bool {
+/// Whether the process has an unlimited `RLIMIT_MEMLOCK` or the capability `CAP_IPC_LOCK`.
+fn may_lock_memory() -> bool {
     let is_unlimited =
         getrlimit(Resource::RLIMIT_MEMLOCK).is_ok_and(|(soft, _)| soft == RLIM_INFINITY);
     if is_unlimited {

@@ -41,15 +41,15 @@ pub(crate) fn begin() {
 pub fn measure(is_ready: bool) {
     READY.set(&[], is_ready);
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
-        let used = seconds(usage.user_time()) + seconds(usage.system_time());
+        let used = to_duration(usage.user_time()) + to_duration(usage.system_time());
         // A counter cannot be set, so add the increase since the last scrape.
         let grown = used.as_secs_f64() - CPU.one(&[]).get();
         CPU.add(&[], grown.max(0.0));
     }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let resident = number(&status, "VmRSS:");
+    let resident = parse_status_field(&status, "VmRSS:");
     RESIDENT.show(&[], resident.map(|kilobytes| kilobytes * 1024));
-    THREADS.show(&[], number(&status, "Threads:"));
+    THREADS.show(&[], parse_status_field(&status, "Threads:"));
     // Exclude the descriptor that `read_dir` itself opens.
     let open_fds = fs::read_dir("/proc/self/fd").map(|entries| entries.count().saturating_sub(1));
     OPEN_FDS.show(&[], open_fds.ok());
@@ -58,12 +58,12 @@ pub fn measure(is_ready: bool) {
 }
 
 /// Parses a numeric field of `/proc/self/status`.
-fn number(status: &str, name: &str) -> Option<u64> {
+fn parse_status_field(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
-fn seconds(time: TimeVal) -> Duration {
+fn to_duration(time: TimeVal) -> Duration {
     let whole = u64::try_from(time.tv_sec()).unwrap_or_default();
     let micros = u64::try_from(time.tv_usec()).unwrap_or_default();
     Duration::from_secs(whole) + Duration::from_micros(micros)
@@ -76,9 +76,9 @@ mod tests {
     #[test]
     fn numeric_fields_are_parsed_from_proc_status() {
         let status = "Name:\tx\nVmRSS:\t   18432 kB\nThreads:\t11\n";
-        assert_eq!(number(status, "VmRSS:"), Some(18432));
-        assert_eq!(number(status, "Threads:"), Some(11));
-        assert_eq!(number("VmRSS: many\n", "VmRSS:"), None);
+        assert_eq!(parse_status_field(status, "VmRSS:"), Some(18432));
+        assert_eq!(parse_status_field(status, "Threads:"), Some(11));
+        assert_eq!(parse_status_field("VmRSS: many\n", "VmRSS:"), None);
     }
 
     #[test]

@@ -73,13 +73,15 @@ enum Request {
     /// The process received SIGHUP.
     Hangup,
     /// A file read that had timed out has completed.
-    Late,
+    SlowReadFinished,
 }
 
 /// The most recent reload failure, kept until a reload succeeds.
 struct FailedReload {
     since: Instant,
+    /// The number of problems found.
     problems: usize,
+    /// The message of the first problem.
     first: String,
 }
 
@@ -98,7 +100,7 @@ impl Reloads {
         let (requests, queue) = sync_channel(1);
         let reloader = Reloader {
             requests: requests.clone(),
-            alive: Arc::default(),
+            loader_token: Arc::default(),
             queue,
             digest: configuration.digest,
             reader,
@@ -137,7 +139,7 @@ struct Reloader {
     queue: Receiver<Request>,
     requests: SyncSender<Request>,
     /// Counts the file-reading threads. Each thread holds a clone, so the reference count is their number plus one.
-    alive: Arc<()>,
+    loader_token: Arc<()>,
     reader: Reader,
     configuration: Configuration,
     /// The digest of the pipeline file at the last load.
@@ -159,16 +161,15 @@ struct Loaded {
 
 impl Reloader {
     fn run(mut self) {
-        while let Some(because) = self.next() {
-            self.begin(because);
-            let loaded = self.load();
-            let outcome = loaded.and_then(|loaded| self.apply(loaded));
-            self.end(outcome);
+        while let Some(because) = self.wait_for_trigger() {
+            self.announce_start(because);
+            let outcome = self.load().and_then(|loaded| self.apply(loaded));
+            self.report_outcome(outcome);
         }
     }
 
     /// Blocks until a reload is needed, and returns the reason.
-    fn next(&self) -> Option<&'static str> {
+    fn wait_for_trigger(&self) -> Option<&'static str> {
         loop {
             let request = match self.configuration.settings.pipeline_refresh() {
                 Some(period) => self.queue.recv_timeout(period),
@@ -176,7 +177,9 @@ impl Reloader {
             };
             match request {
                 Ok(Request::Hangup) => return Some("SIGHUP"),
-                Ok(Request::Late) => return Some("configuration files are readable again"),
+                Ok(Request::SlowReadFinished) => {
+                    return Some("configuration files are readable again");
+                }
                 Err(RecvTimeoutError::Timeout) if self.pipeline_changed() => {
                     return Some("pipeline file changed");
                 }
@@ -186,12 +189,13 @@ impl Reloader {
         }
     }
 
-    fn begin(&self, because: &str) {
+    fn announce_start(&self, because: &str) {
         self.service.reloading();
         tracing::info!(because, "reloading the configuration");
     }
 
-    fn end(&self, outcome: Result<Change, DaemonError>) {
+    /// Reports the outcome of a reload to the log, the metrics, `/readyz` and systemd.
+    fn report_outcome(&self, outcome: Result<Change, DaemonError>) {
         match outcome {
             Ok(Change { live, pending }) => {
                 *self.failure.lock() = None;
@@ -223,11 +227,12 @@ impl Reloader {
         }
     }
 
+    /// Reads the configuration files with a timeout, and remembers the pipeline file's digest.
     fn load(&mut self) -> Result<Loaded, DaemonError> {
         let reader = self.reader.clone();
         let running = self.configuration.clone();
         self.digest = None;
-        let (digest, loaded) = self.within_limit(move || {
+        let (digest, loaded) = self.run_with_timeout(move || {
             // Take the digest before reading, so that the next check detects any later change.
             let digest = pipeline_digest(&running.settings);
             (digest, read_files(&reader, &running))
@@ -240,6 +245,7 @@ impl Reloader {
         loaded
     }
 
+    /// Passes a new configuration to each component, sets the log level, and logs any new warnings.
     fn apply(&mut self, loaded: Loaded) -> Result<Change, DaemonError> {
         let Loaded {
             configuration,
@@ -265,35 +271,34 @@ impl Reloader {
     /// having no digest. If a timed-out read completes later, it requests a reload.
     fn pipeline_changed(&self) -> bool {
         let running = self.configuration.clone();
-        let digest = self.within_limit(move || pipeline_digest(&running.settings));
+        let digest = self.run_with_timeout(move || pipeline_digest(&running.settings));
         digest.ok().flatten() != self.digest
     }
 
     /// Runs `work` in a thread and waits at most `LOAD_LIMIT` for the result. If `work` finishes after that timeout,
     /// its thread requests another reload.
-    fn within_limit<T: Send + 'static>(
+    fn run_with_timeout<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, DaemonError> {
-        if Arc::strong_count(&self.alive) > LOADERS_MAX {
-            return Err(unreadable(format!(
+        if Arc::strong_count(&self.loader_token) > LOADERS_MAX {
+            return Err(unreadable_error(format!(
                 "{LOADERS_MAX} earlier attempts are still blocked"
             )));
         }
         let requests = self.requests.clone();
-        let alive = Arc::clone(&self.alive);
+        let loader_token = Arc::clone(&self.loader_token);
         let begun = clock::now();
         let answer = within("config-load", LOAD_LIMIT, move || {
             let done = work();
-            // Drop the `alive` token before returning the result, so that this thread is not counted as blocked while
-            // it exits.
-            drop(alive);
+            // Drop the token before returning the result, so that this thread is not counted as blocked while it exits.
+            drop(loader_token);
             if clock::now() - begun >= LOAD_LIMIT {
-                let _ = requests.try_send(Request::Late);
+                let _ = requests.try_send(Request::SlowReadFinished);
             }
             done
         });
-        answer.map_err(unreadable)
+        answer.map_err(unreadable_error)
     }
 }
 
@@ -336,7 +341,7 @@ fn record_successful_load(pending: usize) {
     PENDING.set(&[], pending);
 }
 
-fn unreadable(why: impl Into<Box<dyn Error + Send + Sync>>) -> DaemonError {
+fn unreadable_error(why: impl Into<Box<dyn Error + Send + Sync>>) -> DaemonError {
     DaemonError::failed("reading the configuration files", why)
 }
 

@@ -47,7 +47,7 @@ impl Service {
             let stop = service.stop.clone();
             let spawned = Workers::default().spawn("watchdog".into(), move || {
                 if let Some(notifier) = notifier.as_ref() {
-                    watch(notifier, &health, watchdog_interval(), &stop);
+                    run_watchdog(notifier, &health, watchdog_interval(), &stop);
                 }
             });
             if let Err(error) = spawned {
@@ -95,7 +95,12 @@ pub fn keep(socket: &UdpSocket) {
 }
 
 /// Pings the watchdog at the given interval while no component is stuck, and updates the status line.
-fn watch(notifier: &Notifier, health: &[Arc<dyn Health>], interval: Option<Duration>, stop: &Stop) {
+fn run_watchdog(
+    notifier: &Notifier,
+    health: &[Arc<dyn Health>],
+    interval: Option<Duration>,
+    stop: &Stop,
+) {
     let mut was_stuck = false;
     loop {
         let stuck: Vec<String> = health.iter().flat_map(|part| part.stuck()).collect();
@@ -104,7 +109,7 @@ fn watch(notifier: &Notifier, health: &[Arc<dyn Health>], interval: Option<Durat
             notifier.notify("WATCHDOG=1");
         }
         if is_stuck != was_stuck {
-            notifier.notify(&format!("STATUS={}", status(&stuck)));
+            notifier.notify(&format!("STATUS={}", status_line(&stuck)));
         }
         was_stuck = is_stuck;
         if stop.wait_until(clock::now() + interval.unwrap_or(HEALTH_CHECK_INTERVAL)) {
@@ -113,7 +118,7 @@ fn watch(notifier: &Notifier, health: &[Arc<dyn Health>], interval: Option<Durat
     }
 }
 
-fn status(stuck: &[String]) -> String {
+fn status_line(stuck: &[String]) -> String {
     if stuck.is_empty() {
         "running".to_owned()
     } else {
@@ -123,13 +128,13 @@ fn status(stuck: &[String]) -> String {
 
 /// Returns half of systemd's watchdog timeout, or `None` if the watchdog is not enabled for this process.
 fn watchdog_interval() -> Option<Duration> {
-    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let numeric_variable = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     // The process ID is optional, but if it is set, it must be this process's.
     let has_pid = std::env::var_os("WATCHDOG_PID").is_some();
-    if has_pid && number("WATCHDOG_PID") != Some(std::process::id().into()) {
+    if has_pid && numeric_variable("WATCHDOG_PID") != Some(std::process::id().into()) {
         return None;
     }
-    let timeout = number("WATCHDOG_USEC").filter(|timeout| *timeout > 0)?;
+    let timeout = numeric_variable("WATCHDOG_USEC").filter(|timeout| *timeout > 0)?;
     Some(Duration::from_micros(timeout / 2).max(PING_INTERVAL_MIN))
 }
 
@@ -142,6 +147,7 @@ fn one_line(text: &str) -> String {
 struct Notifier {
     socket: UnixDatagram,
     address: SocketAddr,
+    /// Whether the last notification could not be sent.
     is_failing: AtomicBool,
 }
 
@@ -260,7 +266,7 @@ mod tests {
         let stop = Stop::default();
         let stopping = stop.clone();
         let watching = std::thread::spawn(move || {
-            watch(&notifier, &[health], Some(PING_INTERVAL_MIN), &stopping);
+            run_watchdog(&notifier, &[health], Some(PING_INTERVAL_MIN), &stopping);
         });
         assert_eq!(receive(), "WATCHDOG=1");
         daemon.is_stuck.store(true, Ordering::SeqCst);
@@ -279,7 +285,7 @@ mod tests {
 
     #[test]
     fn status_message_is_joined_into_one_line() {
-        assert_eq!(status(&["a\nb".into(), "c".into()]), "stuck: a; b; c");
-        assert_eq!(status(&[]), "running");
+        assert_eq!(status_line(&["a\nb".into(), "c".into()]), "stuck: a; b; c");
+        assert_eq!(status_line(&[]), "running");
     }
 }

@@ -41,7 +41,7 @@ impl ConfigArgs {
     /// Replaces the system-wide configuration file with the built-in defaults. Files named on the command line still
     /// override the defaults. `Program` is the clap parser that produced these options.
     pub fn use_defaults<Program: CommandFactory>(&mut self) {
-        if !names_a_file::<Program>() {
+        if !has_config_file_argument::<Program>() {
             self.config_file.clear();
         }
         self.config_file.insert(0, defaults::CONFIG_NAME.into());
@@ -51,13 +51,14 @@ impl ConfigArgs {
     /// dangling link is a broken configuration, not a missing one.
     pub fn is_unconfigured<Program: CommandFactory>() -> bool {
         let system = fs::symlink_metadata(SYSTEM_CONFIG);
-        system.is_err_and(|error| error.kind() == ErrorKind::NotFound) && !names_a_file::<Program>()
+        system.is_err_and(|error| error.kind() == ErrorKind::NotFound)
+            && !has_config_file_argument::<Program>()
     }
 }
 
 /// Whether `--config-file` was given. Parses the command line again, because parsed values do not show whether they are
 /// defaults.
-fn names_a_file<Program: CommandFactory>() -> bool {
+fn has_config_file_argument<Program: CommandFactory>() -> bool {
     let matches = Program::command().try_get_matches();
     matches
         .is_ok_and(|matches| matches.value_source("config_file") == Some(ValueSource::CommandLine))

@@ -131,9 +131,9 @@ impl Reader {
         let loaded = files::load(&self.args, self.scope, self.environment)?;
         files::print(&loaded.warnings);
         // Loading the other files appends further warnings, which are printed if that succeeds.
-        let printed = loaded.warnings.len();
-        let configuration = self.complete(loaded)?;
-        files::print(configuration.warnings.iter().skip(printed));
+        let printed_count = loaded.warnings.len();
+        let configuration = self.load_referenced_files(loaded)?;
+        files::print(configuration.warnings.iter().skip(printed_count));
         Ok(configuration)
     }
 
@@ -145,7 +145,7 @@ impl Reader {
     ) -> Result<(Configuration, Change), DaemonError> {
         let loaded = files::load(&self.args, self.scope, self.environment)?;
         let (loaded, mut change) = loaded.after(&running.texts).map_err(DaemonError::Config)?;
-        let new = self.complete(loaded)?;
+        let new = self.load_referenced_files(loaded)?;
         let differences = pipeline::differences(&running.pipeline, &new.pipeline);
         change.live.extend(differences);
         if running.keys != new.keys {
@@ -158,7 +158,7 @@ impl Reader {
     }
 
     /// Loads the files that the settings refer to: the host keys, the pipeline and any component-specific files.
-    fn complete(&self, loaded: Loaded) -> Result<Configuration, DaemonError> {
+    fn load_referenced_files(&self, loaded: Loaded) -> Result<Configuration, DaemonError> {
         let Loaded {
             mut settings,
             options,

@@ -16,7 +16,7 @@ pub const PIPELINE: &str = include_str!("pipeline_ha.yaml");
 /// The built-in text for a reserved name; `None` for any other path.
 pub(super) fn text(path: &Path) -> Option<io::Result<String>> {
     match path.to_str()? {
-        CONFIG_NAME => Some(configuration()),
+        CONFIG_NAME => Some(builtin_configuration()),
         PIPELINE_NAME => Some(Ok(PIPELINE.to_owned())),
         _ => None,
     }
@@ -44,7 +44,7 @@ pub fn user_state_path() -> io::Result<String> {
 
 /// Returns the text of the built-in configuration. It restricts the collector's UDP socket to loopback; the HTTP
 /// endpoints and the publisher already use loopback by default.
-fn configuration() -> io::Result<String> {
+fn builtin_configuration() -> io::Result<String> {
     Ok(format!(
         "[DEFAULT]\n\
          state_path = {}\n\

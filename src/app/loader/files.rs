@@ -42,16 +42,17 @@ pub(super) fn load(
     scope: Scope,
     environment: Environment,
 ) -> Result<Loaded, DaemonError> {
-    load_as(args, scope, environment, Account::of(scope))
+    load_for_account(args, scope, environment, Account::of(scope))
 }
 
 /// Returns the database URL of this account.
 pub fn connection_of(args: &ConfigArgs, account: Account) -> Result<ha_model::Secret, DaemonError> {
-    let loaded = load_as(args, Scope::Decider, Environment::Read, account)?;
+    let loaded = load_for_account(args, Scope::Decider, Environment::Read, account)?;
     Ok(loaded.settings.database.connection)
 }
 
-fn load_as(
+/// Like [`load`], with the database connection of this account.
+fn load_for_account(
     args: &ConfigArgs,
     scope: Scope,
     environment: Environment,
@@ -104,7 +105,7 @@ fn unicode_variables() -> Vec<(String, String)> {
 pub fn texts(args: &ConfigArgs) -> Result<Vec<ConfigText>, DaemonError> {
     let mut paths = args.config_file.clone();
     for directory in &args.config_dir {
-        paths.extend(files_in(directory)?);
+        paths.extend(list_conf_files(directory)?);
     }
     paths.iter().map(|path| read(path)).collect()
 }
@@ -187,7 +188,7 @@ pub(super) fn print<'p>(problems: impl IntoIterator<Item = &'p Problem>) {
 }
 
 /// Lists a directory's `*.conf` files in name order. Hidden files, such as editor backups, are skipped.
-fn files_in(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
+fn list_conf_files(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
     let mut paths = sorted_entries(directory)?;
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();

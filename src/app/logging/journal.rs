@@ -25,25 +25,30 @@ pub(super) fn is_available() -> bool {
 /// Sends a record to the journal. If it is too large for the socket, sends a truncated message without fields.
 pub(super) fn write(record: &Record) -> io::Result<()> {
     let program = program();
-    let whole = entry(record, &program, MESSAGE_BYTES_MAX, true);
+    let has_fields = true;
+    let whole = encode_entry(record, &program, MESSAGE_BYTES_MAX, has_fields);
     match socket::send(&whole, SOCKET) {
         Err(error) if error.raw_os_error() == Some(Errno::EMSGSIZE as i32) => {
-            socket::send(&entry(record, &program, SHORT_BYTES, false), SOCKET)
+            let has_fields = false;
+            let short = encode_entry(record, &program, SHORT_BYTES, has_fields);
+            socket::send(&short, SOCKET)
         }
         other => other,
     }
 }
 
-fn entry(record: &Record, program: &str, bytes: usize, has_fields: bool) -> Vec<u8> {
+/// Encodes a record as a journal entry, with a message of at most `bytes` bytes. The record's structured fields are
+/// included only if `has_fields` is true.
+fn encode_entry(record: &Record, program: &str, bytes: usize, has_fields: bool) -> Vec<u8> {
     let mut entry = Vec::new();
-    put(&mut entry, "MESSAGE", &cut(record.text(), bytes));
-    put(&mut entry, "PRIORITY", &record.severity().to_string());
-    put(&mut entry, "SYSLOG_IDENTIFIER", program);
-    put(&mut entry, "SYSLOG_PID", &std::process::id().to_string());
+    append_field(&mut entry, "MESSAGE", &cut(record.text(), bytes));
+    append_field(&mut entry, "PRIORITY", &record.severity().to_string());
+    append_field(&mut entry, "SYSLOG_IDENTIFIER", program);
+    append_field(&mut entry, "SYSLOG_PID", &std::process::id().to_string());
     if has_fields {
         for (name, value) in &record.fields {
-            if let Some(name) = field_name(name) {
-                put(&mut entry, &name, &value.raw());
+            if let Some(name) = journal_field_name(name) {
+                append_field(&mut entry, &name, &value.raw());
             }
         }
     }
@@ -52,7 +57,7 @@ fn entry(record: &Record, program: &str, bytes: usize, has_fields: bool) -> Vec<
 
 /// Converts a field name to upper-case letters, digits and underscores, as the journal requires. Returns `None` for an
 /// invalid or reserved name.
-fn field_name(name: &str) -> Option<String> {
+fn journal_field_name(name: &str) -> Option<String> {
     let name: String = name
         .chars()
         .map(|c| {
@@ -71,7 +76,7 @@ fn field_name(name: &str) -> Option<String> {
 }
 
 /// Appends a field to a journal entry.
-fn put(entry: &mut Vec<u8>, name: &str, value: &str) {
+fn append_field(entry: &mut Vec<u8>, name: &str, value: &str) {
     entry.extend(name.as_bytes());
     if value.contains('\n') {
         // A value with a newline needs the binary form: the name, a newline, the length and then the value.
@@ -101,7 +106,7 @@ mod tests {
             ("priority", FieldValue::Text("0".into())),
             ("_pid", FieldValue::Text("1".into())),
         ];
-        let text = entry(&record, "p", 100, true);
+        let text = encode_entry(&record, "p", 100, true);
         let expected = [
             b"MESSAGE=m a.b=\"x\\nPRIORITY=0\" priority=\"0\" _pid=\"1\"\n".as_slice(),
             b"PRIORITY=4\nSYSLOG_IDENTIFIER=p\nSYSLOG_PID=",
@@ -110,6 +115,6 @@ mod tests {
         ]
         .concat();
         assert_eq!(text, expected, "{}", String::from_utf8_lossy(&text));
-        assert!(entry(&record, "p", 4, false).starts_with(b"MESSAGE=m a."));
+        assert!(encode_entry(&record, "p", 4, false).starts_with(b"MESSAGE=m a."));
     }
 }

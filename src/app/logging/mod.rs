@@ -68,10 +68,10 @@ pub(super) fn start(
     } else {
         Form::Text
     };
-    let open_error = file.and_then(try_open);
+    let open_error = file.and_then(check_log_file);
     if let Some(path) = file {
         let mut file = LogFile::new(path, form);
-        add(&mut queues, "file", move |record| file.write(record))?;
+        add_destination(&mut queues, "file", move |record| file.write(record))?;
     }
     // Fall back to stderr if the log file cannot be opened.
     if open_error.is_some() && may_use_stderr {
@@ -79,7 +79,7 @@ pub(super) fn start(
     }
     if to_stderr {
         let mut stderr = Stderr::new(form);
-        add(&mut queues, "stderr", move |record| stderr.write(record))?;
+        add_destination(&mut queues, "stderr", move |record| stderr.write(record))?;
     }
 
     let (filter, level) = reload::Layer::new(level_of(settings));
@@ -139,11 +139,11 @@ fn add_syslog_and_journal(
 ) -> Result<bool, DaemonError> {
     if let Some(facility) = &settings.syslog_facility {
         let syslog = Syslog::new(facility);
-        add(queues, "syslog", move |record| syslog.write(record))?;
+        add_destination(queues, "syslog", move |record| syslog.write(record))?;
     }
     if settings.use_journal {
         if journal::is_available() {
-            add(queues, "journal", journal::write)?;
+            add_destination(queues, "journal", journal::write)?;
             return Ok(false);
         }
         output::print_to_stderr(format_args!(
@@ -157,7 +157,7 @@ fn add_syslog_and_journal(
 }
 
 /// Starts the writer thread of a destination, and adds its queue to `queues`.
-fn add(
+fn add_destination(
     queues: &mut Vec<Arc<Queue>>,
     name: &'static str,
     write: impl FnMut(&Record) -> io::Result<()> + Send + 'static,
@@ -203,12 +203,13 @@ fn level_of(settings: &LogSettings) -> LevelFilter {
 
 /// Tries to open the log file, and returns the error if that fails. A failure is not fatal: the writer thread keeps
 /// retrying, and lines are queued while there is room.
-fn try_open(path: &Path) -> Option<String> {
+fn check_log_file(path: &Path) -> Option<String> {
     let path = path.to_owned();
     let opened = within("log file", OPEN_LIMIT, move || file::open(&path));
     opened.flatten().err().map(|error| error.to_string())
 }
 
+/// Logs that the log file cannot be opened. Also prints this to stderr, unless stderr is a log destination.
 fn report_open_failure(path: &Path, why: &str, has_stderr: bool) {
     let path = path.display();
     tracing::error!("failed to open log file {path}: {why}; retrying");

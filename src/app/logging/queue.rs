@@ -41,7 +41,9 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 struct Inner {
     entries: VecDeque<Entry>,
+    /// Whether the writer has taken an entry and has not finished writing it.
     is_writing: bool,
+    /// Whether the writer has failed to write its current entry, and is retrying.
     is_failing: bool,
 }
 

@@ -71,7 +71,7 @@ impl Record {
 
     /// Formats the message and fields, for destinations that add the time and level themselves.
     pub(super) fn text(&self) -> String {
-        let mut text = escaped(&self.message);
+        let mut text = escape_controls(&self.message);
         for (name, value) in &self.fields {
             let blank = if text.is_empty() { "" } else { " " };
             // Writing to a `String` cannot fail.
@@ -111,7 +111,8 @@ impl Record {
         Value::Object(map).to_string()
     }
 
-    fn add(&mut self, field: &Field, value: FieldValue) {
+    /// Stores a field of the event. The `tracing` crate passes the log message as a field named `message`.
+    fn add_field(&mut self, field: &Field, value: FieldValue) {
         match (field.name(), value) {
             ("message", FieldValue::Text(text) | FieldValue::Plain(text)) => self.message = text,
             (name, value) => self.fields.push((name, value)),
@@ -131,7 +132,7 @@ impl FieldValue {
     fn escaped_text(&self) -> String {
         match self {
             FieldValue::Text(text) => format!("{text:?}"),
-            FieldValue::Plain(text) => escaped(text),
+            FieldValue::Plain(text) => escape_controls(text),
             FieldValue::Json(value) => value.to_string(),
         }
     }
@@ -147,30 +148,30 @@ impl FieldValue {
 impl Visit for Record {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let text = cut(format!("{value:?}"), TEXT_BYTES_MAX);
-        self.add(field, FieldValue::Plain(text));
+        self.add_field(field, FieldValue::Plain(text));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.add(
+        self.add_field(
             field,
             FieldValue::Text(cut(value.to_owned(), TEXT_BYTES_MAX)),
         );
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.add(field, FieldValue::Json(value.into()));
+        self.add_field(field, FieldValue::Json(value.into()));
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.add(field, FieldValue::Json(value.into()));
+        self.add_field(field, FieldValue::Json(value.into()));
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
-        self.add(field, FieldValue::Json(value.into()));
+        self.add_field(field, FieldValue::Json(value.into()));
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.add(field, FieldValue::Json(value.into()));
+        self.add_field(field, FieldValue::Json(value.into()));
     }
 }
 
@@ -180,7 +181,7 @@ pub(super) fn cut(mut text: String, bytes: usize) -> String {
     text
 }
 
-fn escaped(text: &str) -> String {
+fn escape_controls(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() {

@@ -22,17 +22,17 @@ impl Syslog {
     pub(super) fn new(facility: &str) -> Self {
         let wanted = facility.strip_prefix("LOG_");
         // A facility's number is its position in the list.
-        let known = (0..)
+        let numbered_facility = (0..)
             .zip(FACILITIES)
             .find(|(_, name)| wanted == Some(*name));
-        Syslog(known.map_or(FACILITY_DEFAULT, |(number, _)| number))
+        Syslog(numbered_facility.map_or(FACILITY_DEFAULT, |(number, _)| number))
     }
 
     pub(super) fn write(&self, record: &Record) -> io::Result<()> {
-        send(self.message(record).as_bytes(), SOCKET)
+        send(self.format_message(record).as_bytes(), SOCKET)
     }
 
-    fn message(&self, record: &Record) -> String {
+    fn format_message(&self, record: &Record) -> String {
         let priority = self.0 * 8 + record.severity();
         let program = program();
         let pid = std::process::id();
@@ -51,13 +51,13 @@ mod tests {
     #[test]
     fn a_message_begins_with_facility_and_severity() {
         let mut record = Record::lost(3, UtcTime::from_unix_micros(0));
-        let text = Syslog::new("LOG_LOCAL7").message(&record);
+        let text = Syslog::new("LOG_LOCAL7").format_message(&record);
         assert!(text.starts_with("<188>"), "{text}");
         assert!(text.contains(&format!("[{}]: log lines dropped", std::process::id())));
         assert!(text.ends_with(" lines=3"), "{text}");
         record.message = "x".repeat(2 * MESSAGE_BYTES_MAX);
         assert_eq!(
-            Syslog::new("LOG_USER").message(&record).len(),
+            Syslog::new("LOG_USER").format_message(&record).len(),
             MESSAGE_BYTES_MAX
         );
     }

@@ -16,6 +16,7 @@ pub struct Stop {
 #[derive(Debug, Default)]
 struct Inner {
     flag: Arc<AtomicBool>,
+    /// When shutdown was first requested.
     since: OnceLock<Instant>,
     lock: Mutex<()>,
     changed: Condvar,
@@ -62,17 +63,16 @@ impl Stop {
         self.wait_until_or(when, &AtomicBool::new(false)) == Woken::Stop
     }
 
-    /// Sets the wake-up flag `rung` and wakes any thread that waits on it in [`Stop::wait_until_or`].
-    pub fn ring(&self, rung: &AtomicBool) {
+    /// Sets `wake_flag` and wakes any thread that waits on it in [`Stop::wait_until_or`].
+    pub fn ring(&self, wake_flag: &AtomicBool) {
         let _guard = self.inner.lock.lock();
-        rung.store(true, Ordering::SeqCst);
+        wake_flag.store(true, Ordering::SeqCst);
         self.inner.changed.notify_all();
     }
 
-    /// Sleeps until the deadline `when` passes, shutdown is requested, or the wake-up flag `rung` is set. The flag is
-    /// cleared when it ends the sleep. If several apply, shutdown has the highest priority, then the deadline, then the
-    /// flag.
-    pub fn wait_until_or(&self, when: Instant, rung: &AtomicBool) -> Woken {
+    /// Sleeps until the deadline `when` passes, shutdown is requested, or `wake_flag` is set. The flag is cleared when
+    /// it ends the sleep. If several apply, shutdown has the highest priority, then the deadline, then the flag.
+    pub fn wait_until_or(&self, when: Instant, wake_flag: &AtomicBool) -> Woken {
         let mut guard = self.inner.lock.lock();
         loop {
             if self.is_set() {
@@ -82,7 +82,7 @@ impl Stop {
             if left.is_zero() {
                 return Woken::Due;
             }
-            if rung.swap(false, Ordering::SeqCst) {
+            if wake_flag.swap(false, Ordering::SeqCst) {
                 return Woken::Rung;
             }
             self.inner.changed.wait_for(&mut guard, left);
@@ -101,23 +101,32 @@ mod tests {
     #[test]
     fn wake_up_is_remembered_until_the_next_wait_and_delivered_once() {
         let stop = Stop::default();
-        let rung = Arc::new(AtomicBool::new(false));
-        stop.ring(&rung);
-        assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Rung);
-        assert_eq!(stop.wait_until_or(clock::now(), &rung), Woken::Due);
+        let wake_flag = Arc::new(AtomicBool::new(false));
+        stop.ring(&wake_flag);
+        assert_eq!(
+            stop.wait_until_or(clock::now() + HOUR, &wake_flag),
+            Woken::Rung
+        );
+        assert_eq!(stop.wait_until_or(clock::now(), &wake_flag), Woken::Due);
         let other = stop.clone();
-        let flag = Arc::clone(&rung);
+        let flag = Arc::clone(&wake_flag);
         let ringer = std::thread::spawn(move || other.ring(&flag));
-        assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Rung);
+        assert_eq!(
+            stop.wait_until_or(clock::now() + HOUR, &wake_flag),
+            Woken::Rung
+        );
         ringer.join().unwrap();
     }
 
     #[test]
     fn shutdown_and_deadline_take_priority_over_a_wake_up() {
         let stop = Stop::default();
-        let rung = AtomicBool::new(true);
-        assert_eq!(stop.wait_until_or(clock::now(), &rung), Woken::Due);
+        let wake_flag = AtomicBool::new(true);
+        assert_eq!(stop.wait_until_or(clock::now(), &wake_flag), Woken::Due);
         stop.stop();
-        assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Stop);
+        assert_eq!(
+            stop.wait_until_or(clock::now() + HOUR, &wake_flag),
+            Woken::Stop
+        );
     }
 }

@@ -45,24 +45,25 @@ impl Workers {
         work: impl FnOnce() + Send + 'static,
     ) -> Result<(), DaemonError> {
         // Reloads start and stop threads, so remove those that have exited.
-        let is_running = |end: &Receiver<()>| end.try_recv() == Err(TryRecvError::Empty);
-        self.0.retain(|(_, end)| is_running(end));
-        let end = begin(&name, work)
+        let is_running =
+            |exit_signal: &Receiver<()>| exit_signal.try_recv() == Err(TryRecvError::Empty);
+        self.0.retain(|(_, exit_signal)| is_running(exit_signal));
+        let exit_signal = begin(&name, work)
             .map_err(|error| DaemonError::failed(format!("starting thread {name}"), error))?;
-        self.0.push((name, end));
+        self.0.push((name, exit_signal));
         Ok(())
     }
 
     /// Waits at most `limit` for all threads, and returns the names of those still running.
     pub fn join(self, limit: Duration) -> Vec<String> {
         let deadline = clock::now() + limit;
-        let mut busy = Vec::new();
-        for (name, end) in self.0 {
+        let mut still_running = Vec::new();
+        for (name, exit_signal) in self.0 {
             let left = deadline.saturating_duration_since(clock::now());
-            if end.recv_timeout(left) == Err(RecvTimeoutError::Timeout) {
-                busy.push(name);
+            if exit_signal.recv_timeout(left) == Err(RecvTimeoutError::Timeout) {
+                still_running.push(name);
             }
         }
-        busy
+        still_running
     }
 }

@@ -87,10 +87,10 @@ impl Gnocchi {
             self.has_policy = true;
         }
 
-        let excluded = self.filtered_project().await?;
+        let excluded_project = self.filtered_project().await?;
         let samples: Vec<&StoredSample> = samples
             .iter()
-            .filter(|sample| sample.project.is_none() || sample.project != excluded)
+            .filter(|sample| sample.project.is_none() || sample.project != excluded_project)
             .collect();
         let is_ceilometer_meter = |meter: &str| ceilometer::archive_policy(meter).is_some();
         if !self.is_shared
@@ -102,23 +102,22 @@ impl Gnocchi {
         }
 
         let measures = message::measures(&samples, |meter| self.archive_policy_of(meter));
-        let refused = match self.post_measures(&measures).await {
-            Ok(()) => return Ok(()),
-            Err(error) => error,
+        let Err(post_error) = self.post_measures(&measures).await else {
+            return Ok(());
         };
 
         // Gnocchi creates missing metrics, but not missing resources: it lists those in its error response.
-        let ha_openstack::Error::Status { body, .. } = &refused else {
-            return Err(refused.into());
+        let ha_openstack::Error::Status { body, .. } = &post_error else {
+            return Err(post_error.into());
         };
-        let unknown = message::unknown_resources(body);
-        if unknown.is_empty() {
+        let unknown_resources = message::unknown_resources(body);
+        if unknown_resources.is_empty() {
             // Gnocchi may have lost its data, including the archive policies, so check them again next time.
             self.has_policy = false;
             self.is_shared = false;
-            return Err(refused.into());
+            return Err(post_error.into());
         }
-        for id in unknown {
+        for id in unknown_resources {
             self.create_resource(message::resources(id, &samples))
                 .await?;
         }
@@ -176,6 +175,7 @@ impl Gnocchi {
         }
     }
 
+    /// Creates an archive policy unless one with this name exists.
     async fn ensure_policy(&self, name: &str, policy: &Value) -> Result<(), SendError> {
         if self.exists(&["archive_policy", name]).await? {
             return Ok(());
@@ -195,7 +195,8 @@ impl Gnocchi {
         }
     }
 
-    /// Creates a resource with the first of these types that Gnocchi accepts.
+    /// Creates a resource. `types` lists resource types with their request bodies, and the first type that Gnocchi
+    /// accepts is used.
     async fn create_resource(&self, types: Vec<(&str, Value)>) -> Result<(), SendError> {
         let mut result = Ok(());
         for (name, resource) in types {
@@ -219,9 +220,9 @@ impl Gnocchi {
         if !self.settings.filter_service_activity {
             return Ok(None);
         }
-        let own = self.client.project(self.client.deadline()).await?;
+        let login_project = self.client.project(self.client.deadline()).await?;
         Ok(Some(message::project_id(
-            own,
+            login_project,
             &self.settings.filter_project,
         )))
     }

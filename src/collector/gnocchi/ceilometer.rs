@@ -8,8 +8,8 @@
 
 use serde_json::{Value, json};
 
-const LOW: &str = "ceilometer-low";
-const LOW_RATE: &str = "ceilometer-low-rate";
+const POLICY_LOW: &str = "ceilometer-low";
+const POLICY_LOW_RATE: &str = "ceilometer-low-rate";
 
 const INSTANCE: &str = "instance";
 /// The resource type of instance disks. `ceilometer-upgrade` creates it, so its presence in Gnocchi indicates that
@@ -24,8 +24,8 @@ const UUID_CHARS: usize = 36;
 /// The names and definitions of the policies that [`archive_policy`] returns.
 pub(super) fn archive_policies() -> [(&'static str, Value); 2] {
     let policies = [
-        (LOW, json!(["mean"])),
-        (LOW_RATE, json!(["mean", "rate:mean"])),
+        (POLICY_LOW, json!(["mean"])),
+        (POLICY_LOW_RATE, json!(["mean", "rate:mean"])),
     ];
     policies.map(|(name, methods)| {
         let points = json!([{"granularity": "5 minutes", "timespan": "30 days"}]);
@@ -36,7 +36,7 @@ pub(super) fn archive_policies() -> [(&'static str, Value); 2] {
 
 /// The archive policy of a meter, or None if Ceilometer doesn't send that meter.
 pub(super) fn archive_policy(meter: &str) -> Option<&'static str> {
-    definition(meter).map(|(_, policy)| policy)
+    type_and_policy_of(meter).map(|(_, policy)| policy)
 }
 
 /// Returns the type and required attributes of a resource with these meters, or None if Ceilometer has no such
@@ -51,7 +51,7 @@ pub(super) fn resource<'a>(
             json!({"display_name": "", "flavor_id": "", "flavor_name": "", "host": ""});
         return Some((INSTANCE, attributes));
     }
-    match meters.find_map(definition)? {
+    match meters.find_map(type_and_policy_of)? {
         (SENSOR, _) => Some((SENSOR, json!({"node": ""}))),
         (kind @ (DISK | INTERFACE), _) => {
             let (instance, name) = split_device(id)?;
@@ -62,30 +62,30 @@ pub(super) fn resource<'a>(
 }
 
 /// The resource type and archive policy of a meter.
-fn definition(meter: &str) -> Option<(&'static str, &'static str)> {
+fn type_and_policy_of(meter: &str) -> Option<(&'static str, &'static str)> {
     let parts: Vec<&str> = meter.split('.').collect();
     Some(match parts.as_slice() {
-        ["cpu"] => (INSTANCE, LOW_RATE),
+        ["cpu"] => (INSTANCE, POLICY_LOW_RATE),
         ["vcpus" | "memory"]
         | ["power", "state"]
         | ["memory", "available" | "usage" | "resident"]
         | ["memory", "swap", "in" | "out"]
-        | ["disk", "root" | "ephemeral", "size"] => (INSTANCE, LOW),
-        ["disk", "device", "read" | "write", "requests" | "bytes"] => (DISK, LOW_RATE),
+        | ["disk", "root" | "ephemeral", "size"] => (INSTANCE, POLICY_LOW),
+        ["disk", "device", "read" | "write", "requests" | "bytes"] => (DISK, POLICY_LOW_RATE),
         ["disk", "device", "read" | "write", "latency"]
-        | ["disk", "device", "capacity" | "allocation" | "usage"] => (DISK, LOW),
+        | ["disk", "device", "capacity" | "allocation" | "usage"] => (DISK, POLICY_LOW),
         ["network", "incoming" | "outgoing", "bytes" | "packets"]
         | [
             "network",
             "incoming" | "outgoing",
             "packets",
             "drop" | "error",
-        ] => (INTERFACE, LOW_RATE),
+        ] => (INTERFACE, POLICY_LOW_RATE),
         [
             "hardware",
             "ipmi",
             "power" | "temperature" | "current" | "voltage" | "fan",
-        ] => (SENSOR, LOW),
+        ] => (SENSOR, POLICY_LOW),
         _ => return None,
     })
 }

@@ -15,9 +15,9 @@ const UNIT_CHARS_MAX: usize = 31;
 
 /// Resolves a project ID or name to an ID. The only name that can be resolved is that of the project the collector is
 /// logged in to.
-pub(super) fn project_id(own: Option<Project>, id_or_name: &str) -> String {
-    match own {
-        Some(own) if own.name == id_or_name => own.id,
+pub(super) fn project_id(login_project: Option<Project>, id_or_name: &str) -> String {
+    match login_project {
+        Some(login_project) if login_project.name == id_or_name => login_project.id,
         _ => id_or_name.to_owned(),
     }
 }

@@ -57,30 +57,31 @@ pub(super) async fn spawn(
     }
     // Claim the export for this collector. If the database is unavailable, the first export pass retries the claim.
     let _ = database.claim_gnocchi(None).await;
-    let sender = Sender {
+    let exporter = Exporter {
         database,
         gnocchi: Gnocchi::new(settings, configuration.settings.catalog.clone()),
-        settled: 0,
-        size: BATCH_SAMPLES_MAX,
+        previous_last_id: 0,
+        batch_size: BATCH_SAMPLES_MAX,
     };
-    Some(tokio::spawn(sender.run()))
+    Some(tokio::spawn(exporter.run()))
 }
 
-struct Sender {
+/// The state of the export task.
+struct Exporter {
     database: Arc<Database>,
     gnocchi: Gnocchi,
     /// The highest sample ID at the time of the previous pass.
-    settled: i64,
+    previous_last_id: i64,
     /// The current batch size.
-    size: usize,
+    batch_size: usize,
 }
 
-impl Sender {
+impl Exporter {
     async fn run(mut self) {
         let mut pause = PAUSE;
         loop {
             tokio::time::sleep(pause).await;
-            match self.round().await {
+            match self.export_pass().await {
                 Ok(()) => {
                     let was_failing = pause > PAUSE;
                     if was_failing {
@@ -102,15 +103,15 @@ impl Sender {
 
     /// Sends the samples that already existed during the previous pass. Newer samples wait for the next pass, because a
     /// transaction with lower sample IDs may still be uncommitted, and its samples would be skipped.
-    async fn round(&mut self) -> Result<(), SendError> {
+    async fn export_pass(&mut self) -> Result<(), SendError> {
         let (first, last) = self.database.sample_range().await?;
-        let until = std::mem::replace(&mut self.settled, last);
+        let until = std::mem::replace(&mut self.previous_last_id, last);
         let Some(sent) = self.database.claim_gnocchi(None).await? else {
             // Another collector holds the export lease.
             WAITING.clear();
             return Ok(());
         };
-        let (mut sent, deleted) = position(sent, until, first, last);
+        let (mut sent, deleted) = resume_position(sent, until, first, last);
         if deleted > 0 {
             SAMPLES.add(&[DELETED], deleted);
             tracing::error!(
@@ -119,7 +120,7 @@ impl Sender {
         }
         WAITING.set(&[], last - sent);
         while sent < until {
-            sent = self.send(sent, until).await?;
+            sent = self.send_batch(sent, until).await?;
             WAITING.set(&[], last - sent);
             // Record the position after each batch, and stop if another collector has taken the lease meanwhile.
             if self.database.claim_gnocchi(Some(sent)).await?.is_none() {
@@ -131,10 +132,10 @@ impl Sender {
 
     /// Sends the next batch and returns the new export position. A rejected batch is halved until one sample remains.
     /// If Gnocchi rejects that sample but accepts a test sample, the rejected sample is skipped.
-    async fn send(&mut self, sent: i64, until: i64) -> Result<i64, SendError> {
+    async fn send_batch(&mut self, sent: i64, until: i64) -> Result<i64, SendError> {
         let samples = self
             .database
-            .samples_between((sent, until), self.size)
+            .samples_between((sent, until), self.batch_size)
             .await?;
         let Some(last) = samples.last() else {
             return Ok(until);
@@ -143,10 +144,10 @@ impl Sender {
         match self.gnocchi.send(&samples).await {
             Ok(()) => {
                 SAMPLES.add(&[TAKEN], count);
-                self.size = (self.size * 2).min(BATCH_SAMPLES_MAX);
+                self.batch_size = (self.batch_size * 2).min(BATCH_SAMPLES_MAX);
             }
             Err(error) if error.may_be_caused_by_samples() && count > 1 => {
-                self.size = count / 2;
+                self.batch_size = count / 2;
                 return Ok(sent);
             }
             Err(error)
@@ -171,8 +172,10 @@ impl Sender {
     }
 }
 
-/// Returns the sample ID to resume after, and the number of samples deleted before they were sent.
-fn position(sent: i64, until: i64, first: i64, last: i64) -> (i64, i64) {
+/// Returns the sample ID to resume after, and the number of samples deleted before they were sent. All arguments are
+/// sample IDs: `sent` is the last one exported, `until` is the last one that this pass may export, and `first` and
+/// `last` are the range that the database holds now.
+fn resume_position(sent: i64, until: i64, first: i64, last: i64) -> (i64, i64) {
     // SQLite restarts IDs at 1 after all samples have been deleted.
     if first == 1 && last < sent {
         return (0, 0);
@@ -199,7 +202,7 @@ mod tests {
             (0, 0, (7, 9), (0, 0)),
         ] {
             assert_eq!(
-                position(sent, until, first, last),
+                resume_position(sent, until, first, last),
                 expected,
                 "{sent} {until} {first} {last}"
             );

@@ -32,8 +32,8 @@ impl Clocks {
         let observer = &identity.observer;
         let message = match standing {
             Standing::Live => {
-                let was_off = self.0.forget(observer);
-                return was_off
+                let was_skewed = self.0.forget(observer);
+                return was_skewed
                     .then_some("the host's timestamps are within the allowed clock skew again");
             }
             // A backlog reading's timestamp is no evidence of clock skew.

@@ -23,7 +23,7 @@ const DRIFT_MAX: i64 = 1_000_000;
 
 /// How far a timestamp may go backwards, in microseconds, before the sender's clock counts as set back. Two sources in
 /// one agent may number simultaneous readings in either order.
-const SAME_MOMENT: i64 = 100_000;
+const REORDER_TOLERANCE: i64 = 100_000;
 
 /// Maximum number of observers whose clocks are tracked, at about 150 bytes each. If the limit is exceeded, all offsets
 /// are discarded. Readings are then dated by their arrival time until the offsets have been estimated again.
@@ -63,15 +63,16 @@ impl<'a> LiveReading<'a> {
 /// The estimated clock offsets of all senders.
 #[derive(Debug, Default)]
 pub struct Delays {
+    /// When the first message was dated. Monotonic times in this module are microseconds since then.
     began: Option<Instant>,
     /// Each observer's clock estimates, sorted by epoch. An observer usually has only one.
-    epochs: HashMap<String, Vec<(u64, Clock)>>,
+    epochs: HashMap<String, Vec<(u64, ClockEstimate)>>,
 }
 
 /// The estimated clock of one agent epoch, based on the readings of one pollster. A pollster produces its readings in
 /// sequence, so a timestamp that goes backwards means that the clock was set back. All times are in microseconds.
 #[derive(Debug, Clone, Copy)]
-struct Clock {
+struct ClockEstimate {
     /// An upper bound for the collector's monotonic time minus the agent's time.
     offset: i64,
     /// The monotonic time at which `offset` was estimated.
@@ -79,6 +80,7 @@ struct Clock {
     /// The last reading's sequence number; `observed_at` is its timestamp.
     seq: u64,
     observed_at: i64,
+    /// Whether the last reading was the agent's heartbeat, rather than a storage connectivity reading.
     is_heartbeat: bool,
 }
 
@@ -133,14 +135,14 @@ impl Delays {
         if let Some(is_heartbeat) = reading.is_heartbeat
             && may_learn
         {
-            let estimate = Clock {
+            let estimate = ClockEstimate {
                 offset: apparent_delay,
                 known_at: monotonic,
                 seq: identity.seq,
                 observed_at,
                 is_heartbeat,
             };
-            self.learn(identity, estimate);
+            self.update_estimate(identity, estimate);
         }
         let epochs = self.epochs.get(&identity.observer)?;
         let (_, clock) = epochs.iter().find(|(epoch, _)| *epoch == identity.epoch)?;
@@ -151,7 +153,8 @@ impl Delays {
         )
     }
 
-    fn learn(&mut self, identity: &Identity, estimate: Clock) {
+    /// Merges the estimate from one reading into the estimate of the reading's observer and epoch.
+    fn update_estimate(&mut self, identity: &Identity, estimate: ClockEstimate) {
         let observer = &identity.observer;
         // The entry API would copy the name for every reading.
         if !self.epochs.contains_key(observer) {
@@ -177,7 +180,7 @@ impl Delays {
     }
 }
 
-impl Clock {
+impl ClockEstimate {
     /// The upper bound for the offset at a later time, which allows for drift.
     fn offset_at(&self, monotonic: i64) -> i64 {
         let since = monotonic.saturating_sub(self.known_at).max(0);
@@ -186,20 +189,20 @@ impl Clock {
 
     /// Updates the estimate with another reading. Out-of-order readings are ignored. Once a heartbeat has been seen,
     /// readings of other meters are ignored too.
-    fn updated_with(self, next: Clock) -> Clock {
+    fn updated_with(self, next: ClockEstimate) -> ClockEstimate {
         let is_weaker_source = self.is_heartbeat && !next.is_heartbeat;
         if is_weaker_source || self.seq >= next.seq {
             return self;
         }
         let is_set_back = self.is_heartbeat == next.is_heartbeat
-            && next.observed_at.saturating_add(SAME_MOMENT) < self.observed_at;
+            && next.observed_at.saturating_add(REORDER_TOLERANCE) < self.observed_at;
         // The fastest delivery gives the best bound, but earlier bounds no longer hold once the clock was set back.
         let offset = if is_set_back {
             next.offset
         } else {
             next.offset.min(self.offset_at(next.known_at))
         };
-        Clock { offset, ..next }
+        ClockEstimate { offset, ..next }
     }
 }
 

@@ -58,7 +58,7 @@ pub(super) struct FairQueue<T> {
     /// The number of completed turns.
     turns_ended: u64,
     /// The sender whose sub-queue was dropped last.
-    dropped: Sender,
+    last_dropped: Sender,
 }
 
 #[derive(Debug)]
@@ -82,7 +82,7 @@ impl<T> FairQueue<T> {
             sub_queues: BTreeMap::new(),
             turns: VecDeque::new(),
             turns_ended: 0,
-            dropped: 0,
+            last_dropped: 0,
         }
     }
 
@@ -116,9 +116,9 @@ impl<T> FairQueue<T> {
 
     /// Appends an item of size `bytes` to its sender's sub-queue, or returns it if there is no room.
     pub(super) fn push(&mut self, sender: Sender, bytes: usize, item: T) -> Result<(), T> {
-        let held = self.sub_queues.get(&sender).map(|sub_queue| sub_queue.load);
-        let held = held.unwrap_or_default();
-        if !held.may_grow(bytes, self.taken, self.capacity) {
+        let sender_load = self.sub_queues.get(&sender).map(|sub_queue| sub_queue.load);
+        let sender_load = sender_load.unwrap_or_default();
+        if !sender_load.may_grow(bytes, self.taken, self.capacity) {
             return Err(item);
         }
         self.taken.add(bytes);
@@ -208,12 +208,14 @@ impl<T> FairQueue<T> {
 
     /// Drops one whole sub-queue and returns its length. Successive calls rotate through the senders.
     pub(super) fn drop_one(&mut self) -> usize {
-        let mut later = self.sub_queues.range((Excluded(self.dropped), Unbounded));
+        let mut later = self
+            .sub_queues
+            .range((Excluded(self.last_dropped), Unbounded));
         let next = later.next().or_else(|| self.sub_queues.first_key_value());
         let Some((&sender, _)) = next else {
             return 0;
         };
-        self.dropped = sender;
+        self.last_dropped = sender;
         self.turns.retain(|other| *other != sender);
         let Some(sub_queue) = self.sub_queues.remove(&sender) else {
             return 0;

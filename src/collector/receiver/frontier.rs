@@ -27,8 +27,8 @@ impl<'a> Frontier<'a> {
             .map(|frame| (&frame.observer, order_of(frame)));
         let mut newest: HashMap<&str, (u64, u64)> = HashMap::default();
         for (observer, order) in of_messages.chain(of_frames) {
-            let known = newest.entry(observer).or_default();
-            *known = order.max(*known);
+            let newest_order = newest.entry(observer).or_default();
+            *newest_order = order.max(*newest_order);
         }
         Frontier(newest)
     }
@@ -46,6 +46,7 @@ impl<'a> Frontier<'a> {
         self.follows(&identity.observer, (identity.epoch, identity.seq))
     }
 
+    /// Whether the batch has a reading of `observer` that is newer than `order`, an epoch and a sequence number.
     fn follows(&self, observer: &str, order: (u64, u64)) -> bool {
         self.0.get(observer).is_some_and(|newest| order < *newest)
     }

@@ -22,10 +22,13 @@ pub struct ReceiverHealth(Mutex<HealthState>);
 
 #[derive(Debug, Default)]
 struct HealthState {
+    /// When messages were last dropped because the write queue was full.
     queue_full: Option<Instant>,
+    /// When datagrams were last dropped before they were verified.
     dropped_unread: Option<Instant>,
     /// When a datagram or a current-state update was last lost.
     lost: Option<Instant>,
+    /// The topics that currently have no consumer, by name.
     unconsumed: BTreeMap<String, Unconsumed>,
     clocks: Clocks,
     refused: RefusedHosts,

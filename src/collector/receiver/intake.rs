@@ -90,9 +90,11 @@ pub enum Work {
     States(States),
 }
 
+/// The state that both ends of the queue share.
 #[derive(Debug, Default)]
 struct Intake {
     senders: Senders,
+    /// The quiet route, which keeps repeated frames in memory so that they need not be queued and written.
     quiet_route: OnceLock<QuietRoute>,
     state: Mutex<IntakeState>,
     /// Wakes the writer when enough messages are queued or the queue is closed.
@@ -103,14 +105,16 @@ struct Intake {
 
 #[derive(Debug, Default)]
 struct IntakeState {
+    /// The ordinary queue, which holds decoded messages.
     waiting: Waiting,
+    /// The queue of undecoded frames that repeat the states of an earlier frame.
     repeats: RepeatQueue,
     /// Whether the latest job was taken from `repeats`. The writer alternates between `repeats` and `waiting`.
     took_repeats: bool,
     /// The number of live [`Inlet`] handles.
     inlets: usize,
     /// The number of queued messages at which the writer is woken before its deadline.
-    wanted: usize,
+    wake_threshold: usize,
     /// When the writer last committed.
     committed_at: Option<Instant>,
 }
@@ -128,13 +132,13 @@ impl IntakeState {
     /// due, because that batch may contain later frames from the same hosts.
     fn take_repeats(&mut self, due: Due, limits: Limits, now: Instant) -> Option<RepeatBatch> {
         let is_closed = self.inlets == 0;
-        let is_other_due = matches!(due, Due::Batch | Due::States);
+        let is_ordinary_due = matches!(due, Due::Batch | Due::States);
         let is_due = self
             .repeats
             .due_at(limits.timeout)
             .is_some_and(|at| at <= now);
         // While both queues have work, they alternate.
-        let has_turn = if is_other_due {
+        let has_turn = if is_ordinary_due {
             !self.took_repeats
         } else {
             is_due || is_closed
@@ -171,14 +175,15 @@ impl Intake {
 
     /// Wakes the writer if enough messages are queued.
     fn notify_writer(&self, state: MutexGuard<'_, IntakeState>) {
-        let is_wanted = state.waiting.fills(state.wanted);
+        let should_wake = state.waiting.fills(state.wake_threshold);
         drop(state);
-        if is_wanted {
+        if should_wake {
             self.wake_writer.notify_one();
         }
     }
 
-    fn arrived(
+    /// Adds what the queue needs to know to a message: its sender, its arrival time and any receipt.
+    fn wrap_message(
         &self,
         message: Received,
         from: Option<IpAddr>,
@@ -221,7 +226,7 @@ impl Inlet {
         let mut lost = Lost::default();
         let mut state = self.0.state.lock();
         for message in messages {
-            let arrived = self.0.arrived(message, from, at, None);
+            let arrived = self.0.wrap_message(message, from, at, None);
             if let Err(arrived) = state.waiting.queue(arrived) {
                 // The queue has no room for the history, but the reading may still update the current state.
                 if state.waiting.keep_state(arrived) {
@@ -255,7 +260,8 @@ impl Inlet {
         self.queue_frames(frames, from, is_urgent, at)
     }
 
-    /// Queues the kept frames that a decoded frame follows. Returns those for which the queue has no room.
+    /// Reports the readings of a decoded frame to the quiet route, and queues the earlier frames that the route
+    /// returns, because they must be stored first. Returns the frames for which the queue has no room.
     pub(super) fn announce(
         &self,
         readings: &[Received],
@@ -323,14 +329,14 @@ impl Inlet {
     /// receipt is settled. If the future is dropped, the remaining receipts stay unsettled.
     pub async fn deliver(&self, messages: Vec<(Received, Receipt)>, at: Instant) {
         for (message, receipt) in messages {
-            let mut next = self.0.arrived(message, None, at, Some(receipt));
+            let mut next = self.0.wrap_message(message, None, at, Some(receipt));
             loop {
                 let mut room = pin!(self.0.room.notified());
                 // Register before trying, so that no notification is missed.
                 room.as_mut().enable();
                 match self.0.queue(next) {
                     Ok(()) => break,
-                    Err(back) => next = back,
+                    Err(without_room) => next = without_room,
                 }
                 room.await;
             }
@@ -343,7 +349,7 @@ impl Inlet {
         let mut state = self.0.state.lock();
         let mut lost = 0;
         for message in messages {
-            let arrived = self.0.arrived(message, None, at, None);
+            let arrived = self.0.wrap_message(message, None, at, None);
             if !state.waiting.keep_state(arrived) {
                 lost += 1;
             }
@@ -380,7 +386,8 @@ impl Outlet {
                 let is_closed = state.inlets == 0;
                 let due = state.waiting.due(limits, is_closed, now);
                 if let Some(repeats) = state.take_repeats(due, limits, now) {
-                    // A transaction costs as much as hundreds of readings, so whatever else waits shares it.
+                    // A transaction costs as much as hundreds of readings. The last batch of frames therefore also
+                    // takes the ordinary messages that are waiting.
                     let is_last = state.repeats.len() == 0;
                     let others = if is_last {
                         state.waiting.take_all(limits.size, now)
@@ -403,12 +410,12 @@ impl Outlet {
                     Due::Nothing if is_closed => return None,
                     Due::Nothing => {
                         // The first message starts the batch timeout, so it must wake the writer.
-                        state.wanted = 1;
+                        state.wake_threshold = 1;
                         None
                     }
                     Due::At(at) => {
                         // The timeout is running, and only a full batch is due sooner.
-                        state.wanted = limits.size;
+                        state.wake_threshold = limits.size;
                         Some(at)
                     }
                 };
@@ -423,7 +430,8 @@ impl Outlet {
         }
     }
 
-    /// Adds the queued readings that their hosts sent before those of a batch and its frames.
+    /// Moves queued messages into `batch`, and queued frames into `frames`, if they are older than a reading of the
+    /// same host that is about to be stored.
     pub(crate) fn complete(&self, batch: &mut Batch, frames: &mut Vec<RepeatedFrame>) {
         let frontier = Frontier::of(&batch.messages, frames);
         let (messages, earlier) = self.take_before(&frontier);
@@ -431,8 +439,9 @@ impl Outlet {
         batch.messages.splice(..0, messages);
     }
 
-    /// Removes the queued readings that states from RabbitMQ would overtake, if there are any. Other states come from
-    /// an overflow, and must not wait for the queue.
+    /// Removes and returns the queued readings that are older than a state from RabbitMQ of the same host, so that they
+    /// can be stored first. Returns `None` if there are none. States from UDP are not considered: they come from a full
+    /// queue, and must not wait for it.
     pub(crate) fn overtaken_by(&self, states: &States) -> Option<(Batch, Vec<RepeatedFrame>)> {
         let from_broker: Vec<Arc<Received>> = states
             .alone
@@ -456,6 +465,7 @@ impl Outlet {
         Some((batch, frames))
     }
 
+    /// Removes the messages and frames that precede `frontier` from both queues.
     fn take_before(&self, frontier: &Frontier<'_>) -> (Vec<Arc<Received>>, Vec<RepeatedFrame>) {
         let mut state = self.0.state.lock();
         let messages = state.waiting.take_before(frontier);

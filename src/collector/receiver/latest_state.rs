@@ -93,10 +93,10 @@ impl OverflowStates {
             arrived.message.resource_id.clone(),
         );
 
-        if let Some(of_sender) = self.senders.get_mut(&arrived.sender)
-            && let Some((held_bytes, held)) = of_sender.states.get_mut(&key)
+        if let Some(sender_states) = self.senders.get_mut(&arrived.sender)
+            && let Some((held_bytes, held)) = sender_states.states.get_mut(&key)
         {
-            if order(&arrived.message) <= order(&held.message) {
+            if sort_key(&arrived.message) <= sort_key(&held.message) {
                 return true;
             }
             // A replacement needs no further slot, so only the total size is checked.
@@ -105,7 +105,7 @@ impl OverflowStates {
                 return false;
             }
             self.taken.bytes = total_bytes;
-            of_sender.load.bytes = of_sender.load.bytes - *held_bytes + bytes;
+            sender_states.load.bytes = sender_states.load.bytes - *held_bytes + bytes;
             *held_bytes = bytes;
             *held = arrived;
             return true;
@@ -114,14 +114,14 @@ impl OverflowStates {
         let load = self
             .senders
             .get(&arrived.sender)
-            .map(|of_sender| of_sender.load);
+            .map(|sender_states| sender_states.load);
         if !fits(load.unwrap_or_default(), self.taken) {
             return false;
         }
         self.taken.add(bytes);
-        let of_sender = self.senders.entry(arrived.sender).or_default();
-        of_sender.load.add(bytes);
-        of_sender.states.insert(key, (bytes, arrived));
+        let sender_states = self.senders.entry(arrived.sender).or_default();
+        sender_states.load.add(bytes);
+        sender_states.states.insert(key, (bytes, arrived));
         true
     }
 
@@ -179,20 +179,20 @@ pub fn newest_of<'m>(
     let mut newest = Vec::new();
     let mut older = Vec::new();
     for readings in states.into_values() {
-        let last = readings.iter().map(|reading| order(reading)).max();
+        let newest_key = readings.iter().map(|reading| sort_key(reading)).max();
         for reading in readings {
-            if Some(order(reading)) == last {
+            if Some(sort_key(reading)) == newest_key {
                 newest.push(Arc::clone(reading));
             } else {
                 older.push(Arc::clone(reading));
             }
         }
     }
-    newest.sort_unstable_by(|a, b| observer(a).cmp(&observer(b)));
+    newest.sort_unstable_by(|a, b| observer_of(a).cmp(&observer_of(b)));
     (newest, older)
 }
 
-fn observer(message: &Received) -> Option<&str> {
+fn observer_of(message: &Received) -> Option<&str> {
     let identity = message.identity.as_ref();
     identity.map(|identity| identity.observer.as_str())
 }
@@ -207,7 +207,7 @@ pub(super) fn live_identity(message: &Received) -> Option<&Identity> {
 }
 
 /// The sort key of one observer's readings: epoch and sequence number.
-fn order(message: &Received) -> Option<(u64, u64)> {
+fn sort_key(message: &Received) -> Option<(u64, u64)> {
     let identity = message.identity.as_ref();
     identity.map(|identity| (identity.epoch, identity.seq))
 }

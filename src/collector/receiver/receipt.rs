@@ -16,7 +16,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 /// Tracks one message of a delivery until it is stored. It is not `Clone`, because each receipt is settled exactly
 /// once.
 #[derive(Debug)]
-pub struct Receipt(Arc<Open>);
+pub struct Receipt(Arc<PendingDelivery>);
 
 /// The outcome of a whole delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,8 +39,9 @@ pub fn receipts() -> (Tickets, UnboundedReceiver<Settled>) {
 #[derive(Debug)]
 pub struct Tickets(UnboundedSender<Settled>);
 
+/// The state that all receipts of one delivery share.
 #[derive(Debug)]
-struct Open {
+struct PendingDelivery {
     delivery: u64,
     /// The number of unsettled receipts. It never reaches zero if a receipt was dropped without being settled.
     unsettled: AtomicUsize,
@@ -52,7 +53,7 @@ impl Tickets {
     /// Starts tracking a delivery and returns its first receipt. The delivery stays unsettled at least until this
     /// receipt is settled, so the caller can safely add more receipts.
     pub fn open(&self, delivery: u64) -> Receipt {
-        Receipt(Arc::new(Open {
+        Receipt(Arc::new(PendingDelivery {
             delivery,
             unsettled: AtomicUsize::new(1),
             is_lost: AtomicBool::new(false),

@@ -70,7 +70,7 @@ pub(super) struct RepeatQueue {
     /// The queued frames, numbered in order of arrival.
     frames: VecDeque<(u64, QueuedFrame)>,
     /// The number of the last frame that was queued.
-    pushed: u64,
+    last_frame_number: u64,
     load: Load,
     /// Each sender's part of `load`.
     shares: HashMap<Sender, Load>,
@@ -97,8 +97,8 @@ impl RepeatQueue {
             load.bytes += size.bytes;
         }
         *self.hosts.entry(queued.host).or_default() += 1;
-        self.pushed += 1;
-        self.frames.push_back((self.pushed, queued));
+        self.last_frame_number += 1;
+        self.frames.push_back((self.last_frame_number, queued));
         None
     }
 
@@ -114,7 +114,7 @@ impl RepeatQueue {
         if self.heartbeats.len() < HEARTBEATS_MAX {
             self.heartbeats.push_back(QueuedHeartbeat {
                 number,
-                after_frame: self.pushed,
+                after_frame: self.last_frame_number,
             });
         }
     }
@@ -135,16 +135,16 @@ impl RepeatQueue {
     /// with other frames.
     pub(super) fn due_at(&self, timeout: Duration) -> Option<Instant> {
         let urgent_at = self.urgent_since.map(|since| since + timeout.min(WAIT_MAX));
-        earliest(self.all_due_at(), urgent_at)
+        earliest(self.regular_due_at(), urgent_at)
     }
 
     /// The deadlines that [`Self::due_at`] depends on.
     pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {
-        [self.all_due_at(), self.urgent_since]
+        [self.regular_due_at(), self.urgent_since]
     }
 
     /// When the frames are due even if none is urgent. A full batch or a heartbeat ends the wait.
-    fn all_due_at(&self) -> Option<Instant> {
+    fn regular_due_at(&self) -> Option<Instant> {
         let (_, first) = self.frames.front()?;
         if self.load.count < BATCH_READINGS && self.heartbeats.is_empty() {
             Some(first.at + WAIT_MAX)
@@ -155,7 +155,7 @@ impl RepeatQueue {
 
     /// Takes the oldest frames, if any frame is due or urgent, or if `is_ending` is true.
     pub(super) fn take(&mut self, is_ending: bool, now: Instant) -> Option<RepeatBatch> {
-        let is_due = self.all_due_at()? <= now || self.urgent_since.is_some();
+        let is_due = self.regular_due_at()? <= now || self.urgent_since.is_some();
         if !is_due && !is_ending {
             return None;
         }
@@ -166,7 +166,7 @@ impl RepeatQueue {
         while readings < BATCH_READINGS
             && let Some((_, queued)) = self.frames.pop_front()
         {
-            self.uncount(&queued);
+            self.release_capacity(&queued);
             readings += queued.frame.measurements.len();
             frames.push(queued.frame);
         }
@@ -176,14 +176,14 @@ impl RepeatQueue {
         Some(RepeatBatch { frames, since })
     }
 
-    /// Removes the frames that precede a batch.
+    /// Removes the frames that are older than a reading of the same host in the batch that `frontier` describes.
     pub(super) fn take_before(&mut self, frontier: &Frontier<'_>) -> Vec<RepeatedFrame> {
         let mut frames = Vec::from(std::mem::take(&mut self.frames));
         let mut taken = Vec::new();
         for (_, queued) in
             frames.extract_if(.., |(_, queued)| frontier.follows_frame(&queued.frame))
         {
-            self.uncount(&queued);
+            self.release_capacity(&queued);
             taken.push(queued.frame);
         }
         self.frames = frames.into();
@@ -194,7 +194,7 @@ impl RepeatQueue {
     }
 
     /// Subtracts a frame that has left the queue from the loads and from the count of its host.
-    fn uncount(&mut self, queued: &QueuedFrame) {
+    fn release_capacity(&mut self, queued: &QueuedFrame) {
         let size = size_of_frame(&queued.frame);
         let share = self.shares.entry(queued.sender).or_default();
         for load in [&mut self.load, &mut *share] {

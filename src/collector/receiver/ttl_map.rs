@@ -18,10 +18,10 @@ impl<T: PartialEq, const CAPACITY: usize> TtlMap<T, CAPACITY> {
     /// Returns false if the value is unchanged or the map is full.
     pub fn note(&mut self, name: &str, value: T, now: Instant) -> bool {
         let is_expired = |at: Instant| now.saturating_duration_since(at) >= TTL;
-        if let Some((at, known)) = self.0.get_mut(name) {
-            let is_changed = is_expired(*at) || *known != value;
+        if let Some((at, current)) = self.0.get_mut(name) {
+            let is_changed = is_expired(*at) || *current != value;
             *at = now;
-            *known = value;
+            *current = value;
             return is_changed;
         }
         // Expired entries are removed only when their space is needed.

@@ -298,7 +298,7 @@ impl Waiting {
     /// When a state update and a batch are both due, they alternate, so that neither starves. Overflow states are due
     /// whenever a batch is due, so that the current state doesn't lag behind history.
     pub(super) fn due(&self, limits: Limits, is_ending: bool, now: Instant) -> Due {
-        let batch_at = self.oldest().map(|oldest| oldest + limits.timeout);
+        let batch_at = self.oldest_arrival().map(|oldest| oldest + limits.timeout);
         let is_batch_due =
             self.fills(limits.size) || batch_at.is_some_and(|at| is_ending || at <= now);
 
@@ -315,7 +315,7 @@ impl Waiting {
         let are_states_due = are_states_late || is_overflow_due || is_heartbeat_due;
 
         // A batch that empties the queue also stores all pending states, so no separate state update is needed.
-        let empties_queue = self.queued.load().count <= self.room_in(limits.size);
+        let empties_queue = self.queued.load().count <= self.udp_room_in(limits.size);
         let is_batch_enough = !self.has_states() && (!limits.states_first || empties_queue);
         let batch_has_priority = is_batch_due && (is_batch_enough || self.batches_first > 0);
 
@@ -331,9 +331,9 @@ impl Waiting {
     /// Removes a batch of up to `size` messages within the byte limit, in queue order. An oversized message forms its
     /// own batch. Returns `None` if no message is queued.
     pub(super) fn take(&mut self, size: usize) -> Option<Batch> {
-        let since = self.oldest()?;
+        let since = self.oldest_arrival()?;
         let bytes_max = self.bounds.batch_bytes;
-        let udp_max = self.room_in(size);
+        let udp_max = self.udp_room_in(size);
         let mut messages = Vec::with_capacity(size);
         let mut receipts = Vec::new();
         let mut batch_bytes = 0;
@@ -379,13 +379,14 @@ impl Waiting {
         })
     }
 
-    /// Removes the UDP messages that precede a batch.
+    /// Removes the UDP messages that are older than a reading of the same host in the batch that `frontier` describes.
     pub(super) fn take_before(&mut self, frontier: &Frontier<'_>) -> Vec<Arrived> {
         self.queued
             .extract(|arrived| frontier.follows_message(&arrived.message))
     }
 
-    /// Removes everything ahead of its time, unless it is too much for one batch. The result may hold only a heartbeat.
+    /// Removes all queued messages although they are not due yet. Returns `None` if they would fill a batch, or if
+    /// there are overflow states. The returned batch may be empty, or hold only a heartbeat.
     pub(super) fn take_all(&mut self, size: usize, now: Instant) -> Option<Batch> {
         if self.fills(size) || self.has_states() {
             return None;
@@ -393,8 +394,9 @@ impl Waiting {
         if let Some(batch) = self.take(size) {
             return Some(batch);
         }
+        let is_overflow_done = true;
         Some(Batch {
-            sign: self.take_heartbeat(true),
+            sign: self.take_heartbeat(is_overflow_done),
             ..Batch::empty(now)
         })
     }
@@ -421,7 +423,8 @@ impl Waiting {
             let newest = self.heartbeats.drain(..).next_back();
             newest.map(|heartbeat| heartbeat.number)
         } else {
-            self.take_heartbeat(true)
+            let is_overflow_done = true;
+            self.take_heartbeat(is_overflow_done)
         };
         States {
             waiting,
@@ -454,7 +457,7 @@ impl Waiting {
     }
 
     /// The arrival time of the oldest message queued for history.
-    fn oldest(&self) -> Option<Instant> {
+    fn oldest_arrival(&self) -> Option<Instant> {
         let backlog = self.backlog.front().map(|(_, oldest)| oldest);
         let all = self.queued.first().chain(backlog);
         all.map(|arrived| arrived.at).min()
@@ -478,7 +481,7 @@ impl Waiting {
     }
 
     /// The number of UDP messages that a batch of this size may contain.
-    fn room_in(&self, size: usize) -> usize {
+    fn udp_room_in(&self, size: usize) -> usize {
         size - self.backlog.len().min(size / BACKLOG_SHARE)
     }
 }

@@ -56,8 +56,9 @@ impl Cloud {
         }
     }
 
-    /// A key as the cloud's file spells it.
-    fn spelled(&self, key: &str) -> String {
+    /// Returns a key as it is written in the cloud's file. For example, `auth.username` is `OS_USERNAME` in an `openrc`
+    /// file.
+    fn spell_key(&self, key: &str) -> String {
         if self.is_openrc {
             format!(
                 "OS_{}",
@@ -68,6 +69,7 @@ impl Cloud {
         }
     }
 
+    /// Whether the decider uses this key.
     pub(super) fn reads(key: &str) -> bool {
         KEYS.split(' ').any(|known| known == key)
     }
@@ -120,7 +122,7 @@ impl Cloud {
     /// a password to be parsed as a key.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.unknown_keys.iter().map(|key| {
-            let is_word = key.len() <= 64
+            let looks_like_word = key.len() <= 64
                 && key
                     .bytes()
                     .all(|byte| byte.is_ascii_alphabetic() || byte == b'_');
@@ -131,10 +133,10 @@ impl Cloud {
                 &["auth", "regions"]
             };
             let meant = nearest(key, KEYS.split(' ').chain(sections.iter().copied()));
-            let key = self.spelled(key);
-            match meant.map(|meant| self.spelled(meant)) {
+            let key = self.spell_key(key);
+            match meant.map(|meant| self.spell_key(meant)) {
                 Some(meant) => format!("ignoring the unknown key {key:?}; did you mean {meant}?"),
-                None if is_word => format!("ignoring the unknown key {key:?}"),
+                None if looks_like_word => format!("ignoring the unknown key {key:?}"),
                 None => "ignoring an unknown key".to_owned(),
             }
         })
@@ -145,11 +147,13 @@ impl Cloud {
         keys.iter().find_map(|key| self.values.get(*key)).cloned()
     }
 
+    /// Returns the value of a key of the `auth` section, or an error that names the missing key.
     fn require(&self, key: &str) -> Result<String, String> {
-        let missing = || format!("{} is missing", self.spelled(&format!("auth.{key}")));
+        let missing = || format!("{} is missing", self.spell_key(&format!("auth.{key}")));
         self.get(&[key]).ok_or_else(missing)
     }
 
+    /// Builds the client's settings. Relative paths of TLS files are resolved against `directory`.
     pub(super) fn settings(&self, directory: &Path) -> Result<Settings, String> {
         let region = self.get(&["region_name"]).unwrap_or_default();
         let auth_url = self.require("auth_url")?.replace("{region_name}", &region);
@@ -161,64 +165,67 @@ impl Cloud {
         parse_url(&auth_url, url_option).map_err(|error| error.to_string())?;
         Ok(Settings {
             auth_url,
-            credentials: self.credentials()?,
-            endpoint: self.endpoint()?,
-            tls: self.tls(directory)?,
+            credentials: self.parse_credentials()?,
+            endpoint: self.parse_endpoint()?,
+            tls: self.check_tls_files(directory)?,
         })
     }
 
-    fn credentials(&self) -> Result<Credentials, String> {
+    /// Reads the credentials that `auth_type` selects. Without `auth_type`, an application credential is used if one is
+    /// named, and a password otherwise.
+    fn parse_credentials(&self) -> Result<Credentials, String> {
         let application = ["application_credential_id", "application_credential_name"];
         match self.get(&["auth_type"]).as_deref() {
-            Some("v3applicationcredential") => self.application_credential(),
-            None if self.get(&application).is_some() => self.application_credential(),
+            Some("v3applicationcredential") => self.parse_application_credential(),
+            None if self.get(&application).is_some() => self.parse_application_credential(),
             None | Some("password" | "v3password") => Ok(Credentials::Password {
-                user: self.user()?,
+                user: self.parse_user()?,
                 password: Secret::new(self.require("password")?),
-                project: self.project()?,
+                project: self.parse_project()?,
             }),
             Some(other) => Err(format!(
                 "{} {other:?} is not supported; use password or v3applicationcredential",
-                self.spelled("auth_type")
+                self.spell_key("auth_type")
             )),
         }
     }
 
-    fn application_credential(&self) -> Result<Credentials, String> {
+    fn parse_application_credential(&self) -> Result<Credentials, String> {
         let secret = Secret::new(self.require("application_credential_secret")?);
         // A name needs its user, so it is used only if there is no ID.
         if self.get(&["application_credential_id"]).is_none()
             && let Some(name) = self.get(&["application_credential_name"])
         {
-            let user = self.user()?;
+            let user = self.parse_user()?;
             return Ok(Credentials::NamedApplication { name, user, secret });
         }
         let id = self.require("application_credential_id")?;
         Ok(Credentials::Application { id, secret })
     }
 
-    fn user(&self) -> Result<Reference, String> {
+    fn parse_user(&self) -> Result<Reference, String> {
         if let Some(id) = self.get(&["user_id"]) {
             return Ok(Reference::Id(id));
         }
         let name = self.require("username")?;
-        let domain = self.domain("user");
+        let domain = self.parse_domain("user");
         Ok(Reference::Name { name, domain })
     }
 
-    fn project(&self) -> Result<Reference, String> {
+    fn parse_project(&self) -> Result<Reference, String> {
         if let Some(id) = self.get(&["project_id", "tenant_id"]) {
             return Ok(Reference::Id(id));
         }
         let name = self.get(&["project_name", "tenant_name"]);
-        let key = self.spelled("auth.project_name");
+        let key = self.spell_key("auth.project_name");
         let name = name.ok_or_else(|| format!("{key} is missing; Nova needs a project scope"))?;
-        let domain = self.domain("project");
+        let domain = self.parse_domain("project");
         Ok(Reference::Name { name, domain })
     }
 
-    /// The domain of the user or the project. Its own keys take precedence over those that both share.
-    fn domain(&self, owner: &str) -> Named {
+    /// Reads the domain of `owner`, which is `user` or `project`. A specific key, such as `user_domain_id`, takes
+    /// precedence over the shared keys `domain_id` and `domain_name`.
+    fn parse_domain(&self, owner: &str) -> Named {
         for prefix in [format!("{owner}_"), String::new()] {
             if let Some(id) = self.get(&[&format!("{prefix}domain_id")]) {
                 return Named::Id(id);
@@ -231,7 +238,7 @@ impl Cloud {
         Named::Id(default.unwrap_or_else(|| "default".to_owned()))
     }
 
-    fn endpoint(&self) -> Result<Endpoint, String> {
+    fn parse_endpoint(&self) -> Result<Endpoint, String> {
         let url = self.get(&["compute_endpoint_override"]);
         let url_option = if self.is_openrc {
             "OS_COMPUTE_ENDPOINT_OVERRIDE"
@@ -258,7 +265,7 @@ impl Cloud {
     }
 
     /// Returns the TLS file paths. The files are also checked, so that a wrong path is reported at startup.
-    fn tls(&self, directory: &Path) -> Result<TlsFiles, String> {
+    fn check_tls_files(&self, directory: &Path) -> Result<TlsFiles, String> {
         let is_one_of = |key, words: [&str; 3]| {
             let value = self.get(&[key]).unwrap_or_default();
             words.contains(&value.to_ascii_lowercase().as_str())
@@ -268,10 +275,10 @@ impl Cloud {
         {
             return Err(format!(
                 "certificate verification cannot be disabled; set {} instead",
-                self.spelled("cacert")
+                self.spell_key("cacert")
             ));
         }
-        let file = |keys: &[&str]| self.get(keys).map(|name| locate(directory, &name));
+        let file = |keys: &[&str]| self.get(keys).map(|name| resolve_path(directory, &name));
         let files = TlsFiles {
             ca: file(&["cacert"]),
             // Without `key`, the certificate file also holds the key.
@@ -286,7 +293,7 @@ impl Cloud {
 
 /// Resolves a path relative to the configuration file's directory. A path that starts with `~/` is relative to the
 /// user's home directory.
-fn locate(directory: &Path, name: &str) -> PathBuf {
+fn resolve_path(directory: &Path, name: &str) -> PathBuf {
     if let Some(rest) = name.strip_prefix("~/")
         && let Some(home) = std::env::home_dir()
     {

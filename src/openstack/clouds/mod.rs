@@ -26,6 +26,7 @@ const LISTED_MAX: usize = 12;
 
 const READ_BY_OTHERS: u32 = 0o004;
 
+/// The keys whose values are secrets. A file that sets one must not be readable by all users.
 const SECRETS: [&str; 2] = ["password", "application_credential_secret"];
 
 /// Why a cloud's settings cannot be used. It never quotes a secret.
@@ -44,22 +45,22 @@ pub fn load(path: &Path, name: Option<&str>) -> Result<(Settings, Vec<String>), 
         path: path.to_owned(),
         problem,
     };
-    let mut clouds = read(path, name).map_err(error)?;
+    let mut clouds = read_clouds(path, name).map_err(error)?;
     for (name, cloud) in read_beside(path, "secure")? {
         clouds.entry(name).or_default().merge(cloud);
     }
-    let (name, own) = select(&clouds, name).map_err(error)?;
+    let (name, selected) = select_cloud(&clouds, name).map_err(error)?;
 
     // The profile supplies defaults, which the cloud's own keys and then those of its region override.
     let mut cloud = Cloud::default();
     let mut warnings = Vec::new();
-    if let Some(profile) = own.get(&["profile"]) {
+    if let Some(profile) = selected.get(&["profile"]) {
         match read_beside(path, "clouds-public")?.remove(&profile) {
             Some(defaults) => cloud = defaults,
             None => warnings.push(format!("ignoring the profile {profile:?}, which no clouds-public.yaml beside the file defines")),
         }
     }
-    cloud.merge(own.clone());
+    cloud.merge(selected.clone());
     cloud.enter_region();
     warnings.extend(cloud.warnings().take(LISTED_MAX));
 
@@ -86,11 +87,11 @@ fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
     let Some(path) = paths.into_iter().find(|path| path != main && path.exists()) else {
         return Ok(Clouds::new());
     };
-    read(&path, None).map_err(|problem| CloudsError { path, problem })
+    read_clouds(&path, None).map_err(|problem| CloudsError { path, problem })
 }
 
 /// Reads the clouds that one file defines. An `openrc` file defines a single cloud, which is given the name `name`.
-fn read(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
+fn read_clouds(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
     let (mode, bytes) =
         read_with_mode(path).map_err(|error| format!("cannot read the file: {error}"))?;
     let text = match str::from_utf8(&bytes) {
@@ -123,7 +124,10 @@ fn read_with_mode(path: &Path) -> io::Result<(u32, Vec<u8>)> {
 }
 
 /// Returns the cloud with this name, or the only cloud if no name is given.
-fn select<'a>(clouds: &'a Clouds, name: Option<&str>) -> Result<(&'a String, &'a Cloud), String> {
+fn select_cloud<'a>(
+    clouds: &'a Clouds,
+    name: Option<&str>,
+) -> Result<(&'a String, &'a Cloud), String> {
     let Some(first) = clouds.first_key_value() else {
         return Err("no cloud is defined under the key \"clouds\"".to_owned());
     };

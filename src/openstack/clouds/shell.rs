@@ -35,9 +35,9 @@ pub(super) fn variables(script: &str) -> Result<Variables, String> {
     while reader.chars.peek().is_some() {
         let line = reader.line;
         let (words, end) = reader
-            .command()
+            .read_command()
             .ok_or(format!("line {line}: a quote or bracket is not closed"))?;
-        reader.apply(&words, line, is_conditional)?;
+        reader.apply_command(&words, line, is_conditional)?;
 
         // A command after `&&` or `||` may not run. Empty commands, such as a line break after the operator, pass that
         // on to the next one.
@@ -73,7 +73,12 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// Applies a command's effect on the variables. `is_conditional` means that it follows `&&` or `||`.
-    fn apply(&mut self, words: &[Word], line: usize, is_conditional: bool) -> Result<(), String> {
+    fn apply_command(
+        &mut self,
+        words: &[Word],
+        line: usize,
+        is_conditional: bool,
+    ) -> Result<(), String> {
         let words = self.skip_keywords(words);
         let [command, arguments @ ..] = words else {
             return Ok(());
@@ -155,17 +160,17 @@ impl Reader<'_> {
     }
 
     /// The words of the next command, and the character that ends it.
-    fn command(&mut self) -> Option<(Vec<Word>, Option<char>)> {
+    fn read_command(&mut self) -> Option<(Vec<Word>, Option<char>)> {
         let mut words = Vec::new();
         loop {
             match self.chars.peek() {
                 Some(' ' | '\t') => {
-                    self.next();
+                    self.next_char();
                 }
                 Some('#') => self.skip_comment(),
-                None | Some('\n' | ';' | '&' | '|') => return Some((words, self.next())),
+                None | Some('\n' | ';' | '&' | '|') => return Some((words, self.next_char())),
                 Some(_) => {
-                    let word = self.word()?;
+                    let word = self.read_word()?;
                     if word.is_uncertain || !word.text.is_empty() {
                         words.push(word);
                     }
@@ -179,23 +184,24 @@ impl Reader<'_> {
         while self.chars.next_if(|c| *c != '\n').is_some() {}
     }
 
-    fn word(&mut self) -> Option<Word> {
+    /// Reads one word, removing its quotes and expanding its variables.
+    fn read_word(&mut self) -> Option<Word> {
         let mut word = Word::default();
         // The quotation mark that is open, if any.
         let mut quote = None;
         while quote.is_some() || !self.is_at_word_end() {
-            let next = self.next()?;
+            let next = self.next_char()?;
             match next {
                 _ if quote == Some(next) => quote = None,
                 // Nothing is special within single quotes.
                 _ if quote == Some('\'') => word.text.push(next),
                 '\'' | '"' if quote.is_none() => quote = Some(next),
-                '\\' => self.escape(&mut word, quote.is_some())?,
+                '\\' => self.read_escape(&mut word, quote.is_some())?,
                 '`' => {
-                    self.until_closed('`', '`')?;
+                    self.read_until_closed('`', '`')?;
                     word.is_uncertain = true;
                 }
-                '$' => match self.expansion(quote.is_some())? {
+                '$' => match self.read_expansion(quote.is_some())? {
                     Expansion::Known(value) if word.text.len() <= VALUE_BYTES_MAX => {
                         word.text += &value;
                     }
@@ -217,8 +223,8 @@ impl Reader<'_> {
     }
 
     /// Reads the character after a backslash into `word`.
-    fn escape(&mut self, word: &mut Word, is_quoted: bool) -> Option<()> {
-        match self.next()? {
+    fn read_escape(&mut self, word: &mut Word, is_quoted: bool) -> Option<()> {
+        match self.next_char()? {
             // The word continues on the next line.
             '\n' => {}
             // Within double quotes, a backslash escapes only a few characters, and is otherwise kept.
@@ -229,13 +235,13 @@ impl Reader<'_> {
     }
 
     /// Parses the expansion after a dollar sign.
-    fn expansion(&mut self, is_quoted: bool) -> Option<Expansion> {
+    fn read_expansion(&mut self, is_quoted: bool) -> Option<Expansion> {
         if self.chars.next_if_eq(&'(').is_some() {
-            self.until_closed('(', ')')?;
+            self.read_until_closed('(', ')')?;
             return Some(Expansion::Unknown);
         }
         let parameter = if self.chars.next_if_eq(&'{').is_some() {
-            self.until_closed('{', '}')?
+            self.read_until_closed('{', '}')?
         } else {
             std::iter::from_fn(|| self.chars.next_if(|c| is_name_char(*c))).collect()
         };
@@ -276,11 +282,11 @@ impl Reader<'_> {
     }
 
     /// The text up to the matching bracket.
-    fn until_closed(&mut self, open: char, close: char) -> Option<String> {
+    fn read_until_closed(&mut self, open: char, close: char) -> Option<String> {
         let mut text = String::new();
         let mut depth = 0_usize;
         loop {
-            let next = self.next()?;
+            let next = self.next_char()?;
             if next == close {
                 if depth == 0 {
                     return Some(text);
@@ -294,7 +300,7 @@ impl Reader<'_> {
     }
 
     /// Consumes a character, and counts lines.
-    fn next(&mut self) -> Option<char> {
+    fn next_char(&mut self) -> Option<char> {
         let next = self.chars.next();
         if next == Some('\n') {
             self.line += 1;

@@ -41,18 +41,19 @@ pub(super) fn tags(host: &Host) -> Metadata {
 /// Returns the samples of one poll, with one list per pollster.
 pub(super) fn poll(cloud: &Cloud, host: &Host) -> [Vec<Sample>; 4] {
     [
-        liveness(cloud, host),
-        storage(cloud, host),
-        instances(cloud, host),
-        external_probes(cloud, host),
+        liveness_samples(cloud, host),
+        storage_samples(cloud, host),
+        instance_samples(cloud, host),
+        external_probe_samples(cloud, host),
     ]
 }
 
-fn liveness(cloud: &Cloud, host: &Host) -> Vec<Sample> {
+/// The host's heartbeat, its boot ID and addresses, and the state of its hypervisor.
+fn liveness_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let sample = |meter: Meter, volume| Sample::of_host(meter, volume, &host.name, cloud.now);
     let boot_id = stable_uuid(&format!("{} {}", host.name, host.booted_at.unix_micros()));
     let addresses =
-        [MANAGEMENT, STORAGE].map(|network| format!("{}/24", address(network, host)).into());
+        [MANAGEMENT, STORAGE].map(|network| format!("{}/24", address_on(network, host)).into());
     let mut heartbeat = sample(meters::HEARTBEAT, 0);
     let mut info = sample(meters::HOST, 1);
     heartbeat.metadata.extend(metadata([
@@ -66,7 +67,8 @@ fn liveness(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     vec![heartbeat, info, sample(meters::HYPERVISOR_CONNECTIVITY, 1)]
 }
 
-fn storage(cloud: &Cloud, host: &Host) -> Vec<Sample> {
+/// The host's storage connectivity, and the results for each gateway.
+fn storage_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let status = if !host.has_storage_link {
         GatewayStatus::LocalPathLost
     } else if cloud.is_storage_down {
@@ -81,8 +83,8 @@ fn storage(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let mut samples = vec![verdict];
     for gateway in GATEWAYS {
         let sample = |meter, volume| {
-            let about = metadata([("node", name.into()), ("gateway", gateway.into())]);
-            Sample::new(meter, volume, format!("{name}/{gateway}"), now, about)
+            let details = metadata([("node", name.into()), ("gateway", gateway.into())]);
+            Sample::new(meter, volume, format!("{name}/{gateway}"), now, details)
         };
         let loss = Volume::ratio(if is_up { 0.0 } else { 1.0 });
         samples.push(sample(meters::GATEWAY_STATUS, Volume::Int(status.code())));
@@ -96,14 +98,15 @@ fn storage(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     samples
 }
 
-fn instances(cloud: &Cloud, host: &Host) -> Vec<Sample> {
+/// The state of each instance on the host, and the number of instances.
+fn instance_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let sample = |instance: &Instance| {
         // These are libvirt's domain states: 1 is running, and 5 is shut off.
         let (state, reason) = match instance.vm_state {
             "active" => (1, "booted"),
             _ => (5, "shutdown"),
         };
-        let about = metadata([
+        let details = metadata([
             ("node", host.name.as_str().into()),
             ("host", host.name.as_str().into()),
             ("name", instance.name.as_str().into()),
@@ -114,7 +117,7 @@ fn instances(cloud: &Cloud, host: &Host) -> Vec<Sample> {
         ]);
         let meter = meters::INSTANCE_STATE;
         let id = instance.id.as_str();
-        Sample::new(meter, Volume::Int(state), id, cloud.now, about)
+        Sample::new(meter, Volume::Int(state), id, cloud.now, details)
     };
     let mut samples: Vec<Sample> = cloud.instances_on(host).map(sample).collect();
     let count = i64::try_from(samples.len()).unwrap_or(i64::MAX);
@@ -126,7 +129,8 @@ fn instances(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     samples
 }
 
-fn external_probes(cloud: &Cloud, observer: &Host) -> Vec<Sample> {
+/// The results of probing all other hosts. The list is empty unless this host is an observer.
+fn external_probe_samples(cloud: &Cloud, observer: &Host) -> Vec<Sample> {
     if observer.number > OBSERVERS {
         return Vec::new();
     }
@@ -158,10 +162,10 @@ fn network_probe(cloud: &Cloud, host: &Host, network: Network, is_up: bool) -> [
     } else {
         GatewayStatus::Silent
     };
-    let about = metadata([
+    let details = metadata([
         ("node", host.name.as_str().into()),
         ("network", network.name.into()),
-        ("address", address(network, host).into()),
+        ("address", address_on(network, host).into()),
     ]);
     let sample = |meter, volume| {
         let resource = format!("{}/{}", host.name, network.name);
@@ -170,7 +174,7 @@ fn network_probe(cloud: &Cloud, host: &Host, network: Network, is_up: bool) -> [
             Volume::Int(volume),
             resource,
             cloud.now,
-            about.clone(),
+            details.clone(),
         )
     };
     [
@@ -179,6 +183,6 @@ fn network_probe(cloud: &Cloud, host: &Host, network: Network, is_up: bool) -> [
     ]
 }
 
-fn address(network: Network, host: &Host) -> String {
+fn address_on(network: Network, host: &Host) -> String {
     format!("{}.{}", network.prefix, host.number)
 }

@@ -176,6 +176,7 @@ impl Cloud {
         instance.ok_or_else(|| Refusal::NotFound(format!("Instance {id} could not be found.")))
     }
 
+    /// Whether Nova considers the service up: it is not forced down, and has reported recently.
     pub(super) fn is_up(&self, service: &Service) -> bool {
         !service.is_forced_down && self.now.seconds_since(service.updated_at) < DOWN_SECONDS
     }
@@ -218,7 +219,7 @@ impl Cloud {
             .filter(|migration| migration.is_open())
         {
             if now.seconds_since(migration.started_at) >= migration.seconds {
-                self.finish(migration);
+                self.finish_migration(migration);
             }
         }
         self.migrations = migrations;
@@ -238,7 +239,8 @@ impl Cloud {
             let message = format!("Compute service of {source} is still in use.");
             return Err(Refusal::BadRequest(message));
         }
-        self.add_migration(id, source, false);
+        let is_live = false;
+        self.add_migration(id, source, is_live);
         Ok(())
     }
 
@@ -250,7 +252,8 @@ impl Cloud {
                 "Cannot 'os-migrateLive' instance {id} in its state"
             )));
         }
-        self.add_migration(id, instance.host.clone(), true);
+        let is_live = true;
+        self.add_migration(id, instance.host.clone(), is_live);
         Ok(())
     }
 
@@ -302,7 +305,7 @@ impl Cloud {
     }
 
     /// Ends a migration, and moves its instance if there is a destination.
-    fn finish(&mut self, migration: &mut Migration) {
+    fn finish_migration(&mut self, migration: &mut Migration) {
         migration.destination = self.destination_of(migration).map(|host| host.name.clone());
         migration.status = if migration.destination.is_none() {
             "error"
@@ -349,6 +352,7 @@ impl Host {
 }
 
 impl Migration {
+    /// Whether the migration is still in progress.
     pub(super) fn is_open(&self) -> bool {
         self.status == "accepted"
     }

@@ -27,7 +27,7 @@ const ACTIONS: [(&str, &str); 6] = [
 
 /// The route that the buttons post to.
 pub(super) fn routes(cloud: SharedCloud, switches: Switches, journal: Journal) -> Router {
-    let routes = Router::new().route("/demo", post(handle));
+    let routes = Router::new().route("/demo", post(handle_button));
     routes.with_state((cloud, switches, Arc::new(journal)))
 }
 
@@ -52,7 +52,8 @@ pub(super) fn banner(language: Language, root: &str) -> Markup {
     }
 }
 
-async fn handle(
+/// Performs the action of a submitted button, and redirects to the dashboard.
+async fn handle_button(
     State((cloud, switches, journal)): State<(SharedCloud, Switches, Arc<Journal>)>,
     headers: HeaderMap,
     form: String,

@@ -49,7 +49,7 @@ impl Directory {
         directory.write("fence_demo", 0o700, FENCE_AGENT)?;
         directory.write("fence_devices.yaml", 0o600, &devices)?;
         directory.write("clouds.yaml", 0o600, clouds_yaml)?;
-        directory.write("demo.conf", 0o600, &configuration(listen)?)?;
+        directory.write("demo.conf", 0o600, &generate_configuration(listen)?)?;
         Ok(directory)
     }
 
@@ -87,7 +87,7 @@ impl Switches {
 
 /// Generates the demo's configuration. It keeps the default grace period, but shortens the startup period and the
 /// delays for a host's recovery.
-fn configuration(listen: SocketAddr) -> io::Result<String> {
+fn generate_configuration(listen: SocketAddr) -> io::Result<String> {
     let free_port = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?
         .port();

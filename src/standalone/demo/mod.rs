@@ -78,13 +78,17 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
     let _log = process::begin(&settings, None, &[])?;
     let secret = secret::telemetry_secret(&settings)?;
     runtime.block_on(async {
-        let routes = controls::routes(cloud.clone(), directory.switches(), journal(&for_decider)?);
+        let routes = controls::routes(
+            cloud.clone(),
+            directory.switches(),
+            open_journal(&for_decider)?,
+        );
         let dashboard = Dashboard::bind(&settings, listen).await?;
         let collector = Collector::start(&for_collector, &secret).await?;
         let decider = Decider::start(&for_decider)?;
         let (hosts, stop) = start_hosts(&settings, secret, &cloud, directory.switches())?;
         tokio::spawn(dashboard.extended(routes, controls::banner).serve());
-        tokio::spawn(scenario::play(journal(&for_decider)?, cloud));
+        tokio::spawn(scenario::play(open_journal(&for_decider)?, cloud));
         print_hints(listen, &directory)?;
         tokio::select! {
             () = shutdown.wait() => {}
@@ -100,7 +104,7 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
     Ok(())
 }
 
-fn journal(configuration: &Configuration) -> Result<Journal, DaemonError> {
+fn open_journal(configuration: &Configuration) -> Result<Journal, DaemonError> {
     Journal::new(&configuration.settings.database.connection)
         .map_err(|error| DaemonError::failed("opening the journal", error))
 }

@@ -46,32 +46,38 @@ struct ServiceUpdate {
 pub async fn serve(cloud: SharedCloud) -> io::Result<String> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let url = format!("http://{}", listener.local_addr()?);
-    let token = token(&url);
+    let token = token_body(&url);
     let log_in = async move || ([("x-subject-token", "demo")], Json(token));
     let routes = Router::new()
         .route("/v3", get(async || Json(json!({"version": {"id": "v3"}}))))
         .route("/v3/auth/tokens", post(log_in))
-        .route("/v2.1/os-services", get(services))
+        .route("/v2.1/os-services", get(list_services))
         .route(
             "/v2.1/os-aggregates",
             get(async || json!({"aggregates": []}).to_string()),
         )
         .route("/v2.1/os-services/{id}", put(update_service))
-        .route("/v2.1/os-migrations", get(migrations))
+        .route("/v2.1/os-migrations", get(list_migrations))
         .route(
             "/v2.1/os-server-groups",
             get(async || Json(json!({"server_groups": []}))),
         )
-        .route("/v2.1/servers/detail", get(servers))
-        .route("/v2.1/servers/{id}", get(server))
-        .route("/v2.1/servers/{id}/action", post(act))
-        .route("/v2.1/servers/{id}/os-instance-actions", get(actions))
+        .route("/v2.1/servers/detail", get(list_servers))
+        .route("/v2.1/servers/{id}", get(show_server))
+        .route("/v2.1/servers/{id}/action", post(run_server_action))
+        .route(
+            "/v2.1/servers/{id}/os-instance-actions",
+            get(list_instance_actions),
+        )
         .route(
             "/v2.1/servers/{id}/os-volume_attachments",
             get(async || Json(json!({"volumeAttachments": []}))),
         )
-        .route("/placement/resource_providers", get(providers))
-        .route("/placement/allocation_candidates", get(candidates))
+        .route("/placement/resource_providers", get(list_providers))
+        .route(
+            "/placement/allocation_candidates",
+            get(list_allocation_candidates),
+        )
         .with_state(cloud);
     tokio::spawn(axum::serve(listener, routes).into_future());
     Ok(format!(
@@ -79,7 +85,7 @@ pub async fn serve(cloud: SharedCloud) -> io::Result<String> {
     ))
 }
 
-fn token(url: &str) -> Value {
+fn token_body(url: &str) -> Value {
     let service = |kind: &str, path: &str| {
         let endpoint = json!({"interface": "public", "url": format!("{url}/{path}")});
         json!({"type": kind, "endpoints": [endpoint]})
@@ -91,7 +97,7 @@ fn token(url: &str) -> Value {
     json!({"token": {"catalog": catalog, "roles": [{"name": "admin"}, {"name": "service"}]}})
 }
 
-async fn services(State(cloud): State<SharedCloud>) -> Json {
+async fn list_services(State(cloud): State<SharedCloud>) -> Json {
     let cloud = cloud.lock();
     let service = |host: &Host| {
         let service = &host.service;
@@ -102,7 +108,7 @@ async fn services(State(cloud): State<SharedCloud>) -> Json {
             "state": if cloud.is_up(service) { "up" } else { "down" },
             "disabled_reason": service.disabled_reason,
             "forced_down": service.is_forced_down,
-            "updated_at": time(service.updated_at),
+            "updated_at": format_time(service.updated_at),
         })
     };
     let services: Vec<Value> = cloud.hosts.iter().map(service).collect();
@@ -114,7 +120,7 @@ async fn update_service(
     Path(id): Path<String>,
     body: String,
 ) -> Result<Json, Refusal> {
-    let is_unanswered = apply(&mut cloud.lock(), &id, &parse(&body)?)?;
+    let is_unanswered = apply_service_update(&mut cloud.lock(), &id, &parse_body(&body)?)?;
     if is_unanswered {
         tokio::time::sleep(RPC_TIMEOUT).await;
     }
@@ -123,7 +129,11 @@ async fn update_service(
 
 /// Applies a service update. Returns whether a real Nova would block on this request, which happens if nova-compute is
 /// dead but still considered up.
-fn apply(cloud: &mut Cloud, id: &str, update: &ServiceUpdate) -> Result<bool, Refusal> {
+fn apply_service_update(
+    cloud: &mut Cloud,
+    id: &str,
+    update: &ServiceUpdate,
+) -> Result<bool, Refusal> {
     let host = cloud.hosts.iter().find(|host| host.service.id == id);
     let host = host.ok_or_else(|| Refusal::NotFound(format!("Service {id} not found.")))?;
     let is_unanswered = update.status.is_some() && !host.is_running() && cloud.is_up(&host.service);
@@ -148,7 +158,7 @@ fn apply(cloud: &mut Cloud, id: &str, update: &ServiceUpdate) -> Result<bool, Re
     Ok(is_unanswered)
 }
 
-async fn migrations(State(cloud): State<SharedCloud>, Query(filters): Filters) -> Json {
+async fn list_migrations(State(cloud): State<SharedCloud>, Query(filters): Filters) -> Json {
     let cloud = cloud.lock();
     let mut rows = Vec::new();
     for (id, migration) in (1_u64..).zip(&cloud.migrations) {
@@ -181,25 +191,28 @@ fn matches_filters(migration: &Migration, filters: &BTreeMap<String, String>) ->
     involves_host && has_instance && has_status
 }
 
-async fn servers(State(cloud): State<SharedCloud>, Query(filters): Filters) -> Json {
+async fn list_servers(State(cloud): State<SharedCloud>, Query(filters): Filters) -> Json {
     let cloud = cloud.lock();
     let host = filters.get("host");
     let servers: Vec<Value> = cloud
         .instances
         .iter()
         .filter(|instance| host.is_none_or(|host| *host == instance.host))
-        .map(|instance| describe(&cloud, instance))
+        .map(|instance| describe_server(&cloud, instance))
         .collect();
     Json(json!({"servers": servers}))
 }
 
-async fn server(State(cloud): State<SharedCloud>, Path(id): Path<String>) -> Result<Json, Refusal> {
+async fn show_server(
+    State(cloud): State<SharedCloud>,
+    Path(id): Path<String>,
+) -> Result<Json, Refusal> {
     let cloud = cloud.lock();
-    let server = describe(&cloud, cloud.instance(&id)?);
+    let server = describe_server(&cloud, cloud.instance(&id)?);
     Ok(Json(json!({"server": server})))
 }
 
-fn describe(cloud: &Cloud, instance: &Instance) -> Value {
+fn describe_server(cloud: &Cloud, instance: &Instance) -> Value {
     let task_state = cloud
         .migrations_of(&instance.id)
         .find(|migration| migration.is_open())
@@ -218,16 +231,16 @@ fn describe(cloud: &Cloud, instance: &Instance) -> Value {
         "OS-EXT-SRV-ATTR:host": instance.host,
         "OS-EXT-STS:vm_state": instance.vm_state,
         "OS-EXT-STS:task_state": task_state,
-        "OS-SRV-USG:launched_at": cloud.host(&instance.host).map(|host| time(host.booted_at)),
+        "OS-SRV-USG:launched_at": cloud.host(&instance.host).map(|host| format_time(host.booted_at)),
     })
 }
 
-async fn act(
+async fn run_server_action(
     State(cloud): State<SharedCloud>,
     Path(id): Path<String>,
     body: String,
 ) -> Result<StatusCode, Refusal> {
-    let action: Value = parse(&body)?;
+    let action: Value = parse_body(&body)?;
     let mut cloud = cloud.lock();
     let evacuation = action.get("evacuate");
     let live_migration = action.get("os-migrateLive");
@@ -253,23 +266,23 @@ async fn act(
     }
 }
 
-async fn actions(State(cloud): State<SharedCloud>, Path(id): Path<String>) -> Json {
+async fn list_instance_actions(State(cloud): State<SharedCloud>, Path(id): Path<String>) -> Json {
     let actions: Vec<Value> = cloud
         .lock()
         .migrations_of(&id)
         .filter(|migration| !migration.is_live)
-        .map(|evacuation| json!({"action": "evacuate", "start_time": time(evacuation.started_at)}))
+        .map(|evacuation| json!({"action": "evacuate", "start_time": format_time(evacuation.started_at)}))
         .collect();
     Json(json!({"instanceActions": actions}))
 }
 
-async fn providers(State(cloud): State<SharedCloud>) -> Json {
+async fn list_providers(State(cloud): State<SharedCloud>) -> Json {
     let provider = |host: &Host| json!({"uuid": host.service.id, "name": host.name});
     let providers: Vec<Value> = cloud.lock().hosts.iter().map(provider).collect();
     Json(json!({"resource_providers": providers}))
 }
 
-async fn candidates(State(cloud): State<SharedCloud>) -> Json {
+async fn list_allocation_candidates(State(cloud): State<SharedCloud>) -> Json {
     let cloud = cloud.lock();
     let summary = |host: &Host| {
         let count = cloud.instances_on(host).count();
@@ -281,12 +294,12 @@ async fn candidates(State(cloud): State<SharedCloud>) -> Json {
     Json(json!({"provider_summaries": summaries}))
 }
 
-fn parse<'a, T: Deserialize<'a>>(body: &'a str) -> Result<T, Refusal> {
+fn parse_body<'a, T: Deserialize<'a>>(body: &'a str) -> Result<T, Refusal> {
     serde_json::from_str(body).map_err(|error| Refusal::BadRequest(error.to_string()))
 }
 
 /// Formats a time as Nova does, with whole seconds and no zone.
-fn time(at: UtcTime) -> String {
+fn format_time(at: UtcTime) -> String {
     format!("{}.000000", at.to_second_text().replace(' ', "T"))
 }
 

@@ -52,13 +52,13 @@ pub(super) fn cloud(now: UtcTime) -> Cloud {
 
 /// Confirms that each power switch belongs to its host, and then cuts one host's storage.
 pub(super) async fn play(journal: Journal, cloud: SharedCloud) {
-    let enrol = async {
+    let confirm_devices = async {
         for host in HOSTS.map(str::to_owned) {
-            carry_out(&journal, Order::ConfirmIdentity { host }).await;
+            submit_until_done(&journal, Order::ConfirmIdentity { host }).await;
         }
-        carry_out(&journal, Order::RefreshCoverage).await;
+        submit_until_done(&journal, Order::RefreshCoverage).await;
     };
-    tokio::join!(enrol, tokio::time::sleep(FAIL_AFTER));
+    tokio::join!(confirm_devices, tokio::time::sleep(FAIL_AFTER));
     if let Some(host) = cloud.lock().host_mut(FAILING_HOST) {
         host.has_storage_link = false;
     }
@@ -73,7 +73,7 @@ pub(super) async fn drain(journal: Arc<Journal>, host: String) {
         is_dry_run: false,
     });
     loop {
-        match send(&journal, order.clone()).await {
+        match submit_order(&journal, order.clone()).await {
             Ok(Response::Pending) => {}
             Ok(Response::Refused(why)) => {
                 tracing::warn!("the drain was refused: {why}");
@@ -85,14 +85,17 @@ pub(super) async fn drain(journal: Arc<Journal>, host: String) {
 }
 
 /// Resends an order until the decider accepts it. The decider accepts it once it has started and knows the host.
-async fn carry_out(journal: &Journal, order: Order) {
-    while !matches!(send(journal, order.clone()).await, Ok(Response::Done(_))) {
+async fn submit_until_done(journal: &Journal, order: Order) {
+    while !matches!(
+        submit_order(journal, order.clone()).await,
+        Ok(Response::Done(_))
+    ) {
         tokio::time::sleep(RETRY).await;
     }
 }
 
 /// Submits an order and waits for the response, which is `Pending` if the decider gives none in time.
-async fn send(journal: &Journal, order: Order) -> Result<Response, JournalError> {
+async fn submit_order(journal: &Journal, order: Order) -> Result<Response, JournalError> {
     let ticket = Ticket::random();
     journal.submit(ticket, "demo", "", order).await?;
     let answered = async {

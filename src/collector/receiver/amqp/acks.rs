@@ -24,30 +24,30 @@ pub(super) struct Unacked(BTreeSet<u64>);
 
 impl Unacked {
     /// Records a new delivery on the channel.
-    pub(super) fn taken(&mut self, delivery: u64) {
+    pub(super) fn insert(&mut self, delivery: u64) {
         self.0.insert(delivery);
     }
 
     /// Returns the frames that settle exactly these deliveries, in the order in which they must be sent.
-    pub(super) fn answer(&mut self, settled: &[Settled]) -> Vec<Ack> {
+    pub(super) fn settle(&mut self, settled: &[Settled]) -> Vec<Ack> {
         for settlement in settled {
             self.0.remove(&settlement.delivery);
         }
-        let mut answers = Vec::new();
+        let mut acks = Vec::new();
         let mut up_to = None;
         for &Settled { delivery, is_lost } in settled {
             if is_lost {
-                answers.push(Ack::Reject(delivery));
+                acks.push(Ack::Reject(delivery));
             } else if self.0.first().is_some_and(|oldest| *oldest < delivery) {
                 // An earlier delivery is still being stored, and a cumulative acknowledgement would include it.
-                answers.push(Ack::Acknowledge(delivery));
+                acks.push(Ack::Acknowledge(delivery));
             } else {
                 up_to = up_to.max(Some(delivery));
             }
         }
         // This frame comes last, because it would also acknowledge the deliveries that are to be rejected.
-        answers.extend(up_to.map(Ack::AcknowledgeUpTo));
-        answers
+        acks.extend(up_to.map(Ack::AcknowledgeUpTo));
+        acks
     }
 }
 
@@ -65,7 +65,7 @@ mod tests {
     fn oldest_deliveries_share_one_acknowledgement() {
         let mut unacked = Unacked((1..=5).collect());
         let batch = [2, 3, 1].map(|delivery| settled(delivery, false));
-        assert_eq!(unacked.answer(&batch), [Ack::AcknowledgeUpTo(3)]);
+        assert_eq!(unacked.settle(&batch), [Ack::AcknowledgeUpTo(3)]);
     }
 
     proptest! {
@@ -80,7 +80,7 @@ mod tests {
             for batch in order.chunks(at_once) {
                 let mut batch: Vec<Settled> = batch.iter().map(|tag| settled(*tag, lost.contains(tag))).collect();
                 let mut decoded = Vec::new();
-                for answer in unacked.answer(&batch) {
+                for answer in unacked.settle(&batch) {
                     let (tags, is_lost) = match answer {
                         Ack::Reject(tag) => (tag..=tag, true),
                         Ack::Acknowledge(tag) => (tag..=tag, false),

@@ -41,6 +41,7 @@ impl Consumer {
         quarantine.close().await;
     }
 
+    /// Connects and runs one session after another, with a pause after each failure, until `stop` is set.
     async fn consume(
         &self,
         inlet: Inlet,

@@ -49,7 +49,7 @@ pub struct NotificationListener {
 }
 
 /// An error that ended listening unexpectedly. The error is only logged.
-type Interrupted = Box<dyn Error + Send + Sync>;
+type ListenError = Box<dyn Error + Send + Sync>;
 
 impl NotificationListener {
     /// Listens until `stop` is set. A failed call to `store` is retried, and the notifications stay in RabbitMQ until
@@ -79,7 +79,8 @@ impl NotificationListener {
         let mut backoff = Backoff::up_to(PAUSE_LIMIT);
         let (declared, queues) =
             queues::notifications(&exchange, &self.topics, &self.settings.declared);
-        let mut waiting_for_nova: Option<Backoff> = None;
+        // This slower backoff is set, and replaces the other one, while Nova's exchange does not exist.
+        let mut no_exchange_backoff: Option<Backoff> = None;
         let vhost = self.settings.virtual_host.as_str();
         loop {
             let listening = async {
@@ -88,14 +89,14 @@ impl NotificationListener {
                 link.close().await;
                 ended
             };
-            let ended: Result<Infallible, Interrupted> = tokio::select! {
+            let ended: Result<Infallible, ListenError> = tokio::select! {
                 biased;
                 () = stopped(&mut stop) => return,
                 ended = listening => ended,
             };
             let Err(error) = ended;
             if !is_missing_exchange(&error) {
-                waiting_for_nova = None;
+                no_exchange_backoff = None;
                 if let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now()) {
                     tracing::warn!(
                         vhost,
@@ -104,16 +105,16 @@ impl NotificationListener {
                         Chain(&*error)
                     );
                 }
-            } else if waiting_for_nova.is_none() {
+            } else if no_exchange_backoff.is_none() {
                 // Log a missing exchange only once. It can be permanent, because a copied ceilometer.conf also lists
                 // the virtual hosts of services other than Nova.
                 tracing::warn!(
                     vhost,
                     "no {exchange} exchange on this virtual host; waiting for Nova to create it"
                 );
-                waiting_for_nova = Some(Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT));
+                no_exchange_backoff = Some(Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT));
             }
-            let pause = waiting_for_nova.as_mut().unwrap_or(&mut backoff).pause();
+            let pause = no_exchange_backoff.as_mut().unwrap_or(&mut backoff).pause();
             tokio::select! {
                 biased;
                 () = stopped(&mut stop) => return,
@@ -122,12 +123,13 @@ impl NotificationListener {
         }
     }
 
+    /// Stores and acknowledges notifications over one connection. Returns only on an error.
     async fn listen<E, F>(
         &self,
         link: &Link,
         store: &impl Fn(Vec<NovaNotification>) -> F,
         backoff: &mut Backoff,
-    ) -> Result<Infallible, Interrupted>
+    ) -> Result<Infallible, ListenError>
     where
         E: Error + Send + Sync + 'static,
         F: Future<Output = Result<(), E>>,
@@ -140,26 +142,26 @@ impl NotificationListener {
         );
         loop {
             let first = subscription.next(link).await?;
-            let mut last = first.delivery_tag;
+            let mut last_tag = first.delivery_tag;
             let mut notifications = Vec::new();
-            notifications.extend(read(&first));
+            notifications.extend(parse_notification(&first));
             // Store the deliveries that have already arrived in one batch.
             for delivery in iter::from_fn(|| subscription.ready()).take(PREFETCH.into()) {
-                last = delivery.delivery_tag;
-                notifications.extend(read(&delivery));
+                last_tag = delivery.delivery_tag;
+                notifications.extend(parse_notification(&delivery));
             }
             let count = notifications.len();
             if count > 0 {
                 store_with_retries(store, notifications).await;
                 NOTIFICATIONS.add(&["stored"], count);
             }
-            subscription.acknowledge_up_to(last).await?;
+            subscription.acknowledge_up_to(last_tag).await?;
             backoff.worked();
         }
     }
 }
 
-fn is_missing_exchange(error: &Interrupted) -> bool {
+fn is_missing_exchange(error: &ListenError) -> bool {
     let Some(BrokerError::Failed { source, .. }) = error.downcast_ref() else {
         return false;
     };
@@ -192,7 +194,7 @@ async fn store_with_retries<E, F>(
 }
 
 /// Parses a delivery. Counts it and returns `None` if it is irrelevant or malformed.
-fn read(delivery: &Delivery) -> Option<NovaNotification> {
+fn parse_notification(delivery: &Delivery) -> Option<NovaNotification> {
     match nova::read(&delivery.data) {
         Ok(Some(notification)) => return Some(notification),
         Ok(None) => NOTIFICATIONS.inc(&["ignored"]),

@@ -24,9 +24,9 @@ use super::queues;
 const TRIES_MAX: u32 = 3;
 
 /// The header that holds the reason for the refusal.
-const REASON: &str = "ha_reason";
+const REASON_HEADER: &str = "ha_reason";
 /// The header that holds the topic that the message was consumed from.
-const TOPIC: &str = "ha_topic";
+const TOPIC_HEADER: &str = "ha_topic";
 
 /// Publishes invalid message bodies to a topic's quarantine queue.
 pub(super) struct Quarantine<'a> {
@@ -88,6 +88,7 @@ impl<'a> Quarantine<'a> {
         }
     }
 
+    /// Publishes a copy of the delivery to the quarantine queue, and waits for RabbitMQ's confirmation.
     async fn publish(
         &mut self,
         delivery: &Delivery,
@@ -102,7 +103,7 @@ impl<'a> Quarantine<'a> {
         let queue = format!("{topic}.quarantine");
         let properties = delivery.properties.clone();
         let mut headers = properties.headers().clone().unwrap_or_default();
-        for (name, text) in [(REASON, reason.as_str()), (TOPIC, topic)] {
+        for (name, text) in [(REASON_HEADER, reason.as_str()), (TOPIC_HEADER, topic)] {
             headers.insert(name.into(), AMQPValue::LongString(text.into()));
         }
         let options = BasicPublishOptions {

@@ -37,11 +37,11 @@ const NOTIFICATIONS_BYTES_MAX: u32 = 256 << 20;
 
 /// The history queue and the live queue of a topic.
 pub(super) fn of_topic(topic: &str) -> [Queue; 2] {
-    [Queue::of_topic(topic), live(topic)]
+    [Queue::of_topic(topic), live_queue(topic)]
 }
 
 /// The live queue of a topic, from which collectors update the current state.
-fn live(topic: &str) -> Queue {
+fn live_queue(topic: &str) -> Queue {
     let arguments = [
         ("x-message-ttl", millis(LIVE_AGE_MAX)),
         ("x-expires", millis(LIVE_IDLE_MAX)),
@@ -51,7 +51,10 @@ fn live(topic: &str) -> Queue {
     Queue {
         name: format!("{topic}.live"),
         routing_key: Queue::of_topic(topic).routing_key,
-        own: Some((QueueDeclareOptions::default(), bounded(&arguments))),
+        own: Some((
+            QueueDeclareOptions::default(),
+            bounded_arguments(&arguments),
+        )),
     }
 }
 
@@ -77,7 +80,7 @@ pub(super) fn notifications(
     topics: &[String],
     declared: &Declared,
 ) -> (Declared, Vec<Queue>) {
-    let own = with_configured_durability(
+    let properties = with_configured_durability(
         declared,
         &[
             ("x-expires", millis(NOTIFICATIONS_IDLE_MAX)),
@@ -91,7 +94,7 @@ pub(super) fn notifications(
             queues.push(Queue {
                 name: NOTIFICATIONS.to_owned(),
                 routing_key: Some(format!("{topic}.{priority}")),
-                own: Some(own.clone()),
+                own: Some(properties.clone()),
             });
         }
     }
@@ -105,9 +108,9 @@ pub(super) fn notifications(
 /// The properties of a bounded queue with the configured durability and queue type.
 fn with_configured_durability(
     declared: &Declared,
-    numbers: &[(&str, u32)],
+    limits: &[(&str, u32)],
 ) -> (QueueDeclareOptions, FieldTable) {
-    let mut arguments = bounded(numbers);
+    let mut arguments = bounded_arguments(limits);
     if declared.quorum {
         let quorum = AMQPValue::LongString("quorum".into());
         arguments.insert("x-queue-type".into(), quorum);
@@ -120,9 +123,9 @@ fn with_configured_durability(
 }
 
 /// Queue arguments with these limits, plus the policy to drop the oldest message on overflow.
-fn bounded(numbers: &[(&str, u32)]) -> FieldTable {
+fn bounded_arguments(limits: &[(&str, u32)]) -> FieldTable {
     let mut arguments = FieldTable::default();
-    for (name, number) in numbers {
+    for (name, number) in limits {
         arguments.insert((*name).into(), AMQPValue::LongLongInt(i64::from(*number)));
     }
     let oldest = AMQPValue::LongString("drop-head".into());

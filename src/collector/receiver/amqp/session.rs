@@ -104,10 +104,10 @@ impl Subscription {
                     let doing = format!("failed to consume from queue {}", self.queue);
                     return Err(BrokerError::Failed { doing, source }.into());
                 }
-                Ok(None) => return Err(self.cancelled(link)),
+                Ok(None) => return Err(self.cancelled_error(link)),
                 Err(_) => {
                     if link.queue_state(&self.queue).await?.is_none() {
-                        return Err(self.cancelled(link));
+                        return Err(self.cancelled_error(link));
                     }
                 }
             }
@@ -127,7 +127,7 @@ impl Subscription {
         send_ack(&self.channel, Ack::AcknowledgeUpTo(delivery)).await
     }
 
-    fn cancelled(&self, link: &Link) -> ConsumeError {
+    fn cancelled_error(&self, link: &Link) -> ConsumeError {
         ConsumeError::Cancelled {
             member: link.member().to_owned(),
             queue: self.queue.clone(),
@@ -153,7 +153,7 @@ impl Session<'_> {
         let (mut history, mut live) = tokio::select! {
             biased;
             () = stopped(stop) => return Ok(()),
-            begun = self.begin(delays) => begun?,
+            begun = self.subscribe(delays) => begun?,
         };
         events.connected(self.link.member());
         backoff.worked();
@@ -162,11 +162,13 @@ impl Session<'_> {
         let unacked = Mutex::default();
         let channel = history.channel.clone();
         let mut acknowledging = pin!(self.acknowledge(&channel, settlements, &unacked));
+        // Run the two consumers and the acknowledgements until one of them fails. `None` means that shutdown was
+        // requested.
         let failure = tokio::select! {
             biased;
             () = stopped(stop) => None,
             result = &mut acknowledging => match result {
-                Ok(()) => Some(history.cancelled(self.link)),
+                Ok(()) => Some(history.cancelled_error(self.link)),
                 Err(error) => Some(error.into()),
             },
             error = self.consume_live(&mut live, delays, open_inlet) => Some(error),
@@ -179,8 +181,8 @@ impl Session<'_> {
                 // will arrive.
                 *inlet = None;
                 drop(tickets);
-                cancel(&live).await?;
-                cancel(&history).await?;
+                cancel_subscription(&live).await?;
+                cancel_subscription(&history).await?;
                 acknowledging.await.map_err(ConsumeError::from)
             }
         };
@@ -188,7 +190,11 @@ impl Session<'_> {
         result
     }
 
-    async fn begin(&self, delays: &Delays) -> Result<(Subscription, Subscription), BrokerError> {
+    /// Subscribes to both queues of the topic. Returns the history subscription first, and then the live one.
+    async fn subscribe(
+        &self,
+        delays: &Delays,
+    ) -> Result<(Subscription, Subscription), BrokerError> {
         let Consumer {
             topic, prefetch, ..
         } = self.consumer;
@@ -204,6 +210,8 @@ impl Session<'_> {
         Ok((history, live))
     }
 
+    /// Queues the deliveries of the history queue for the writer, and quarantines invalid ones. Returns only on an
+    /// error.
     async fn consume_history(
         &self,
         subscription: &mut Subscription,
@@ -220,7 +228,7 @@ impl Session<'_> {
                 Ok(delivery) => delivery,
                 Err(error) => return error,
             };
-            unacked.lock().taken(delivery.delivery_tag);
+            unacked.lock().insert(delivery.delivery_tag);
             let ticket = tickets.open(delivery.delivery_tag);
             match self.process_delivery(&delivery, &ticket, inlet).await {
                 Some(reason) => quarantine.keep(&delivery, reason, ticket).await,
@@ -290,9 +298,9 @@ impl Session<'_> {
             }
         }
         // A run of equal refusals is counted and logged in one step.
-        for alike in refusals.chunk_by(|refusal, next| refusal == next) {
-            if let [refusal, ..] = alike {
-                events.refused(*refusal, alike.len(), now);
+        for equal_refusals in refusals.chunk_by(|refusal, next| refusal == next) {
+            if let [refusal, ..] = equal_refusals {
+                events.refused(*refusal, equal_refusals.len(), now);
             }
         }
         refusals.first().copied()
@@ -328,6 +336,7 @@ impl Session<'_> {
         }
     }
 
+    /// Verifies a delivery from the live queue, and queues its readings as updates of the current state.
     fn queue_states(&self, delivery: &Delivery, delays: &mut Delays, inlet: &Inlet) {
         let Consumer { topic, events, .. } = self.consumer;
         let wall = clock::utc();
@@ -365,9 +374,9 @@ impl Session<'_> {
     ) -> Result<(), BrokerError> {
         let mut settled = Vec::new();
         while settlements.recv_many(&mut settled, usize::MAX).await > 0 {
-            let answers = unacked.lock().answer(&settled);
-            for answer in answers {
-                send_ack(channel, answer).await?;
+            let acks = unacked.lock().settle(&settled);
+            for ack in acks {
+                send_ack(channel, ack).await?;
             }
             for settlement in settled.drain(..) {
                 self.consumer.events.answered(settlement.is_lost);
@@ -394,8 +403,8 @@ fn accept_as_history<K: AsRef<str>>(
 }
 
 /// Sends an acknowledgement or rejection to the broker.
-async fn send_ack(channel: &Channel, answer: Ack) -> Result<(), BrokerError> {
-    let (delivery, multiple) = match answer {
+async fn send_ack(channel: &Channel, ack: Ack) -> Result<(), BrokerError> {
+    let (delivery, multiple) = match ack {
         Ack::Acknowledge(delivery) => (delivery, false),
         Ack::AcknowledgeUpTo(delivery) => (delivery, true),
         Ack::Reject(delivery) => {
@@ -417,7 +426,7 @@ async fn send_ack(channel: &Channel, answer: Ack) -> Result<(), BrokerError> {
     .await
 }
 
-async fn cancel(subscription: &Subscription) -> Result<(), BrokerError> {
+async fn cancel_subscription(subscription: &Subscription) -> Result<(), BrokerError> {
     let tag = subscription.deliveries.get_ref().tag();
     let cancelling = subscription
         .channel

@@ -40,9 +40,11 @@ pub(super) struct FrameKind {
 /// The properties of a reading that are needed to process a repeat without decoding it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Role {
+    /// Whether the reading reports a state. A frame is a repeat only if the volumes of such readings are unchanged.
     is_state: bool,
-    /// See [`delay::is_heartbeat`].
-    pub(super) shows_clock: Option<bool>,
+    /// `Some(true)` for a heartbeat, `Some(false)` for a storage connectivity reading, and `None` if the reading is not
+    /// used to estimate the sender's clock. See [`delay::is_heartbeat`].
+    pub(super) is_heartbeat: Option<bool>,
 }
 
 /// The last accepted frame of a kind.
@@ -54,19 +56,23 @@ pub(super) struct KnownFrame {
     first_seq: u64,
     observed_at: UtcTime,
     /// The configuration's reload count at the time when the sender's permissions were last checked.
-    pub(super) checked_in: u64,
+    pub(super) checked_at_reload: u64,
+    /// The longest time between two frames that does not count as a gap.
     gap_max: Duration,
     /// How long the frame's readings are valid.
     timeout_seconds: f64,
+    /// When the last frame of this kind was processed.
     last_at: Instant,
     /// The start of the current series of repeated frames that has no gap.
     regular_since: Instant,
 }
 
+/// The last accepted frame of each kind.
 #[derive(Debug, Default)]
 pub(super) struct KnownFrames {
     hasher: RandomState,
     kinds: HashMap<u64, KnownFrame>,
+    /// When the kinds that have stopped arriving were last removed.
     swept_at: Option<Instant>,
 }
 
@@ -82,7 +88,7 @@ impl KnownFrames {
         &mut self,
         kind: FrameKind,
         readings: &[Received],
-        checked_in: u64,
+        checked_at_reload: u64,
         now: Instant,
     ) -> Option<()> {
         self.forget_stale_kinds(now);
@@ -101,7 +107,7 @@ impl KnownFrames {
         let gap_max = interval.min(INTERVAL_SECONDS_MAX) * INTERVALS_APART_MAX;
         let role = |reading: &Received| Role {
             is_state: meters::is_state(&reading.meter.name),
-            shows_clock: delay::is_heartbeat(reading),
+            is_heartbeat: delay::is_heartbeat(reading),
         };
         let roles: Box<[Role]> = readings.iter().map(role).collect();
         let volumes = readings.iter().filter_map(|reading| reading.volume);
@@ -110,7 +116,7 @@ impl KnownFrames {
             roles,
             first_seq,
             observed_at: first.timestamp?,
-            checked_in,
+            checked_at_reload,
             gap_max: Duration::try_from_secs_f64(gap_max).ok()?,
             timeout_seconds: believed_for(Some(interval)).as_secs_f64(),
             last_at: now,

@@ -52,8 +52,8 @@ const READ_AHEAD: usize = 256;
 /// How many datagrams are verified before more are read.
 const VERIFIED_AT_ONCE: usize = 16;
 
-/// The pause after a read pass that returned only repeated frames, for each of them. Waking up for each such frame would
-/// cost more than verifying it.
+/// Once the socket is empty and nothing waits for verification, the receiver sleeps this long for each repeated frame
+/// that it has just read. Waking up for every such frame would cost more than verifying it.
 const PAUSE_PER_REPEAT: Duration = Duration::from_millis(1);
 /// The longest such pause, which a collector reaches at 1,000 frames a second.
 const PAUSE_MAX: Duration = Duration::from_millis(25);
@@ -90,13 +90,13 @@ impl UdpReceiver {
     pub fn run(
         mut self,
         verifier: &Shared<Verifier>,
-        out: &Inlet,
+        inlet: &Inlet,
         health: &ReceiverHealth,
         stop: &AtomicBool,
     ) {
         let mut buffer = vec![0; DATAGRAM_MAX];
-        let mut pending = LoadShedder::new(out, health);
-        let mut verifier = DatagramVerifier::new(verifier, out, health);
+        let mut pending = LoadShedder::new(inlet, health);
+        let mut verifier = DatagramVerifier::new(verifier, inlet, health);
         let mut drain_deadline = None;
         while drain_deadline.is_none_or(|deadline| clock::now() < deadline) {
             if drain_deadline.is_none() && stop.load(Ordering::Relaxed) {
@@ -104,14 +104,14 @@ impl UdpReceiver {
             }
             let is_draining = drain_deadline.is_some();
             let now = clock::now();
-            let is_congested = !is_draining && out.is_congested(now);
+            let is_congested = !is_draining && inlet.is_congested(now);
             // Wait for a datagram only if there is nothing to verify, or if verification is paused.
             let may_block = !is_draining && (pending.is_empty() || is_congested);
 
-            let mut read = 0;
+            let mut read_count = 0;
             let mut repeats = 0;
-            while read < READ_AHEAD {
-                let flags = if read == 0 && may_block {
+            while read_count < READ_AHEAD {
+                let flags = if read_count == 0 && may_block {
                     MsgFlags::empty()
                 } else {
                     MsgFlags::MSG_DONTWAIT
@@ -123,17 +123,17 @@ impl UdpReceiver {
                 // Repeated frames are cheap to store, but only if the host's frames have no gaps. Under overload,
                 // repeated frames therefore bypass the buffered datagrams. More and more hosts then stay on this cheap
                 // path.
-                let may_pass = is_congested || !pending.holds_sender_of(&arrived);
-                if may_pass && verifier.take_repeat(datagram, &arrived) {
+                let may_bypass_buffer = is_congested || !pending.holds_sender_of(&arrived);
+                if may_bypass_buffer && verifier.take_repeat(datagram, &arrived) {
                     repeats += 1;
                 } else {
                     pending.push(datagram, arrived);
                 }
-                read += 1;
+                read_count += 1;
             }
 
             // A pass ends early when the socket has nothing more to read.
-            let is_caught_up = read < READ_AHEAD && pending.is_empty();
+            let is_caught_up = read_count < READ_AHEAD && pending.is_empty();
             if is_caught_up && is_draining {
                 return;
             }

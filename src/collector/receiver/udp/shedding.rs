@@ -15,7 +15,7 @@ use crate::receiver::health::ReceiverHealth;
 use crate::receiver::intake::Inlet;
 
 /// The maximum size in bytes of one storage poll of a host with up to eight gateways.
-const USUAL_MAX: usize = 16_384;
+const STORAGE_POLL_BYTES_MAX: usize = 16_384;
 /// How long a datagram may wait unverified while many senders are queued. A longer wait indicates overload, and load is
 /// shed.
 const LATE_AFTER: Duration = Duration::from_secs(1);
@@ -26,45 +26,45 @@ const UNREAD_MAX: usize = 65_536;
 const UNREAD_BYTES_MAX: usize = 16 << 20;
 /// How many datagrams from one address are verified in a row. This keeps one second of a host's traffic in one batch.
 /// Storing that traffic would cost several times as much if it were spread over several batches.
-const TURN: usize = 8;
+const TURN_LENGTH: usize = 8;
 /// A sender with more queued datagrams than this counts as flooding. An agent sends fewer even in several seconds. A
 /// flooding sender delays only itself, and never causes the datagrams of other senders to be dropped.
-const FLOOD: usize = 256;
+const FLOOD_THRESHOLD: usize = 256;
 /// The minimum number of addresses with queued datagrams at which a delay counts as overload. A backlog from fewer
 /// addresses is treated as a burst and is processed in full.
 const OVERLOAD_SENDERS_MIN: usize = 16;
 
 /// The datagrams that were read from the socket and are not verified yet.
 pub(super) struct LoadShedder<'a> {
-    out: &'a Inlet,
+    inlet: &'a Inlet,
     health: &'a ReceiverHealth,
-    unread: FairQueue<(DatagramInfo, Vec<u8>)>,
+    unverified: FairQueue<(DatagramInfo, Vec<u8>)>,
 }
 
 impl<'a> LoadShedder<'a> {
-    pub(super) fn new(out: &'a Inlet, health: &'a ReceiverHealth) -> Self {
+    pub(super) fn new(inlet: &'a Inlet, health: &'a ReceiverHealth) -> Self {
         LoadShedder {
-            out,
+            inlet,
             health,
-            unread: unread(),
+            unverified: new_unverified_queue(),
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.unread.load().count
+        self.unverified.load().count
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.unread.is_empty()
+        self.unverified.is_empty()
     }
 
     /// The next datagram to verify. Sheds load if it has waited too long.
     pub(super) fn pop(&mut self) -> Option<(DatagramInfo, Vec<u8>)> {
-        let (arrived, datagram) = self.unread.pop()?;
+        let (arrived, datagram) = self.unverified.pop()?;
         let now = clock::now();
         let is_late =
-            now > arrived.read_at + LATE_AFTER && self.unread.senders() >= OVERLOAD_SENDERS_MIN;
-        if is_late && !self.is_flooded_by(self.sender(&arrived)) {
+            now > arrived.read_at + LATE_AFTER && self.unverified.senders() >= OVERLOAD_SENDERS_MIN;
+        if is_late && !self.is_flooded_by(self.sender_of(&arrived)) {
             self.shed(now);
         }
         Some((arrived, datagram))
@@ -72,21 +72,21 @@ impl<'a> LoadShedder<'a> {
 
     /// Whether an earlier datagram of this sender is still queued.
     pub(super) fn holds_sender_of(&self, arrived: &DatagramInfo) -> bool {
-        !self.is_empty() && self.unread.count_of(self.sender(arrived)) > 0
+        !self.is_empty() && self.unverified.count_of(self.sender_of(arrived)) > 0
     }
 
     /// Buffers a datagram. Sheds load if the buffer is full.
     pub(super) fn push(&mut self, datagram: &[u8], arrived: DatagramInfo) {
-        let sender = self.sender(&arrived);
-        let free = self.unread.free();
+        let sender = self.sender_of(&arrived);
+        let free = self.unverified.free();
         // Shed load even if this datagram is small enough to fit. If there were only ever room for small datagrams,
         // every host would lose its larger storage readings.
-        let is_full = free.count == 0 || free.bytes < USUAL_MAX;
+        let is_full = free.count == 0 || free.bytes < STORAGE_POLL_BYTES_MAX;
         if is_full && !self.is_flooded_by(sender) {
             self.shed(arrived.read_at);
         }
         let kept = (arrived, datagram.to_vec());
-        if self.unread.push(sender, datagram.len(), kept).is_ok() {
+        if self.unverified.push(sender, datagram.len(), kept).is_ok() {
             return;
         }
         if !self.is_flooded_by(sender) {
@@ -106,18 +106,20 @@ impl<'a> LoadShedder<'a> {
         }
     }
 
-    fn sender(&self, arrived: &DatagramInfo) -> Sender {
-        arrived.from.map_or(0, |from| self.out.sender_at(from.ip()))
+    fn sender_of(&self, arrived: &DatagramInfo) -> Sender {
+        arrived
+            .from
+            .map_or(0, |from| self.inlet.sender_at(from.ip()))
     }
 
     fn is_flooded_by(&self, sender: Sender) -> bool {
-        self.unread.count_of(sender) > FLOOD
+        self.unverified.count_of(sender) > FLOOD_THRESHOLD
     }
 
     /// Drops all queued datagrams of one address. Successive calls rotate through the addresses. The affected host
     /// loses one second of readings, which removes its load, and is seen again in the next second.
     fn shed(&mut self, now: Instant) {
-        let datagrams = self.unread.drop_one();
+        let datagrams = self.unverified.drop_one();
         self.record_dropped(datagrams, now);
     }
 
@@ -136,12 +138,12 @@ impl<'a> LoadShedder<'a> {
 }
 
 /// Creates the round-robin queue for unverified datagrams.
-fn unread<T>() -> FairQueue<T> {
+fn new_unverified_queue<T>() -> FairQueue<T> {
     let capacity = Load {
         count: UNREAD_MAX,
         bytes: UNREAD_BYTES_MAX,
     };
-    FairQueue::new(capacity, TURN)
+    FairQueue::new(capacity, TURN_LENGTH)
 }
 
 #[cfg(test)]
@@ -161,7 +163,7 @@ mod tests {
             (now, 1, OVERLOAD_SENDERS_MIN, false),
             (long_ago, 1, OVERLOAD_SENDERS_MIN, true),
             (long_ago, 1, OVERLOAD_SENDERS_MIN - 1, false),
-            (long_ago, 10 * FLOOD, OVERLOAD_SENDERS_MIN, false),
+            (long_ago, 10 * FLOOD_THRESHOLD, OVERLOAD_SENDERS_MIN, false),
         ] {
             let health = ReceiverHealth::default();
             let mut pending = LoadShedder::new(&inlet, &health);
@@ -191,18 +193,18 @@ mod tests {
     /// In each second 100 hosts send in the same order, and there is capacity for 90.
     #[test]
     fn shedding_drops_all_senders_equally_often() {
-        let mut unread = unread();
+        let mut unverified = new_unverified_queue();
         let mut dropped = [0; 100];
         for _ in 0..100 {
             for sender in (0..100).chain(0..100) {
-                assert!(unread.push(sender, 1, sender).is_ok());
+                assert!(unverified.push(sender, 1, sender).is_ok());
             }
             for _ in 0..10 {
-                assert_eq!(unread.drop_one(), 2);
+                assert_eq!(unverified.drop_one(), 2);
             }
-            unread.assert_bounds();
+            unverified.assert_bounds();
             dropped.iter_mut().for_each(|times| *times += 2);
-            while let Some(sender) = unread.pop() {
+            while let Some(sender) = unverified.pop() {
                 dropped[usize::try_from(sender).unwrap()] -= 1;
             }
         }
@@ -210,26 +212,29 @@ mod tests {
     }
 
     /// Offers `count` datagrams of sender 1, and returns how many were queued.
-    fn flood(unread: &mut FairQueue<u64>, count: usize, bytes: usize) -> usize {
-        let results = (0..count).map(|_| unread.push(1, bytes, 1));
+    fn flood(unverified: &mut FairQueue<u64>, count: usize, bytes: usize) -> usize {
+        let results = (0..count).map(|_| unverified.push(1, bytes, 1));
         results.filter(Result::is_ok).count()
     }
 
     #[test]
     fn flooding_sender_gets_limited_space_and_does_not_delay_other_senders() {
-        let mut unread = unread();
+        let mut unverified = new_unverified_queue();
         assert_eq!(
-            flood(&mut unread, 2 * UNREAD_MAX, 100),
+            flood(&mut unverified, 2 * UNREAD_MAX, 100),
             UNREAD_MAX * 4 / 5 + 1
         );
         for sender in 2..1000 {
-            assert!(unread.push(sender, 1000, sender).is_ok(), "{sender}");
+            assert!(unverified.push(sender, 1000, sender).is_ok(), "{sender}");
         }
-        let first: Vec<u64> = (0..1000).filter_map(|_| unread.pop()).collect();
-        assert_eq!(first.iter().filter(|sender| **sender == 1).count(), TURN);
-        while unread.pop().is_some() {}
-        assert!(unread.is_empty());
-        let large = flood(&mut unread, 1000, 65_000);
+        let first: Vec<u64> = (0..1000).filter_map(|_| unverified.pop()).collect();
+        assert_eq!(
+            first.iter().filter(|sender| **sender == 1).count(),
+            TURN_LENGTH
+        );
+        while unverified.pop().is_some() {}
+        assert!(unverified.is_empty());
+        let large = flood(&mut unverified, 1000, 65_000);
         assert_eq!(large, (UNREAD_BYTES_MAX * 4 / 5).div_ceil(65_000));
     }
 }

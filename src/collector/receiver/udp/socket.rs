@@ -30,7 +30,7 @@ pub(super) struct Socket {
     /// The kernel's count of dropped datagrams, as of the last read.
     dropped: u32,
     /// The address of [`Socket::own_sender`].
-    own: Option<SocketAddr>,
+    own_sender_address: Option<SocketAddr>,
 }
 
 impl Socket {
@@ -55,10 +55,12 @@ impl Socket {
             socket,
             control: nix::cmsg_space!(u32, libc::in_pktinfo, libc::in6_pktinfo, libc::timespec),
             dropped: 0,
-            own: None,
+            own_sender_address: None,
         })
     }
 
+    /// Opens a non-blocking socket that is connected to this one, for collector heartbeats. Datagrams from the new
+    /// socket are marked with [`DatagramInfo::is_own`].
     pub(super) fn own_sender(&mut self) -> io::Result<UdpSocket> {
         let mut to = self.local;
         match to.ip() {
@@ -71,7 +73,7 @@ impl Socket {
         let socket = UdpSocket::bind(from)?;
         socket.connect(to)?;
         socket.set_nonblocking(true)?;
-        self.own = socket.local_addr().ok();
+        self.own_sender_address = socket.local_addr().ok();
         Ok(socket)
     }
 
@@ -115,6 +117,7 @@ impl Socket {
         }
     }
 
+    /// Reads one datagram and its control messages, and records any datagrams that the kernel has dropped.
     fn receive(
         &mut self,
         buffer: &mut [u8],
@@ -144,10 +147,10 @@ impl Socket {
                 _ => {}
             }
         }
-        let from = message.address.as_ref().and_then(address_of);
+        let from = message.address.as_ref().and_then(to_socket_addr);
         Ok(DatagramInfo {
             length: message.bytes,
-            is_own: from.is_some() && from == self.own,
+            is_own: from.is_some() && from == self.own_sender_address,
             from,
             to,
             at,
@@ -191,7 +194,7 @@ fn record_kernel_drops(datagrams: u32, health: &ReceiverHealth) {
     }
 }
 
-fn address_of(address: &SockaddrStorage) -> Option<SocketAddr> {
+fn to_socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
     if let Some(v4) = address.as_sockaddr_in() {
         return Some(SocketAddr::V4((*v4).into()));
     }

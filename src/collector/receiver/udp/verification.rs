@@ -21,30 +21,30 @@ pub(super) struct DatagramVerifier<'a> {
     /// The verifier in effect; `reloads` counts how often it was replaced.
     verifier: Arc<Verifier>,
     reloads: u64,
-    out: &'a Inlet,
+    inlet: &'a Inlet,
     health: &'a ReceiverHealth,
     verdicts: Verdicts,
     datagrams: prometheus::Counter,
     delays: Delays,
-    known: KnownFrames,
+    known_frames: KnownFrames,
 }
 
 impl<'a> DatagramVerifier<'a> {
     pub(super) fn new(
         configured: &'a Shared<Verifier>,
-        out: &'a Inlet,
+        inlet: &'a Inlet,
         health: &'a ReceiverHealth,
     ) -> Self {
         DatagramVerifier {
             configured,
             verifier: configured.get(),
             reloads: 0,
-            out,
+            inlet,
             health,
             verdicts: Verdicts::of(TRANSPORT),
             datagrams: DATAGRAMS.one(&[TRANSPORT]),
             delays: Delays::default(),
-            known: KnownFrames::default(),
+            known_frames: KnownFrames::default(),
         }
     }
 
@@ -58,14 +58,14 @@ impl<'a> DatagramVerifier<'a> {
             let (messages, _) = ha_wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
             for message in &messages {
                 if let Some(heartbeat) = &message.identity {
-                    self.out.push_heartbeat(heartbeat.seq);
+                    self.inlet.push_heartbeat(heartbeat.seq);
                 }
             }
             return;
         }
-        self.count(datagram);
+        self.count_datagram(datagram);
         let messages = self.decode(datagram, arrived);
-        self.push(messages, arrived);
+        self.queue_messages(messages, arrived);
     }
 
     /// Like [`Self::verify`] if the datagram repeats an accepted frame. Otherwise it does nothing and returns false.
@@ -75,27 +75,28 @@ impl<'a> DatagramVerifier<'a> {
             self.verifier = verifier;
             self.reloads += 1;
         }
-        let Some((frame, is_urgent)) = self.as_repeat(datagram, arrived) else {
+        let Some((frame, is_urgent)) = self.accept_as_repeat(datagram, arrived) else {
             return false;
         };
-        self.count(datagram);
+        self.count_datagram(datagram);
         self.verdicts.accepted(frame.measurements.len());
         let from = arrived.source_ip();
         // A frame for which the repeat queue has no room is decoded, and goes to the ordinary queue.
-        for without_room in self.out.push_repeat(frame, from, is_urgent, clock::now()) {
-            self.push(without_room.readings(), arrived);
+        for without_room in self.inlet.push_repeat(frame, from, is_urgent, clock::now()) {
+            self.queue_messages(without_room.readings(), arrived);
         }
         true
     }
 
-    fn count(&self, datagram: &[u8]) {
+    fn count_datagram(&self, datagram: &[u8]) {
         self.datagrams.inc();
         self.verdicts.received(datagram.len());
     }
 
-    fn push(&self, messages: Vec<Received>, arrived: &DatagramInfo) {
+    /// Queues accepted messages for the writer, and records those that were dropped for lack of space.
+    fn queue_messages(&self, messages: Vec<Received>, arrived: &DatagramInfo) {
         let now = clock::now();
-        let lost = self.out.push(messages, arrived.source_ip(), now);
+        let lost = self.inlet.push(messages, arrived.source_ip(), now);
         if lost != Lost::default() {
             self.health.queue_full(lost.states, now);
             lost.record(now);
@@ -104,23 +105,23 @@ impl<'a> DatagramVerifier<'a> {
 
     /// Accepts a datagram if it repeats a previously accepted frame. Returns the frame and whether it is urgent.
     /// Returns `None` for all other datagrams, including those that must be refused. [`Self::decode`] handles these.
-    fn as_repeat(
+    fn accept_as_repeat(
         &mut self,
         datagram: &[u8],
         arrived: &DatagramInfo,
     ) -> Option<(RepeatedFrame, bool)> {
         let frame = Frame::open(datagram).ok()?;
-        let kind = self.known.kind_of(&frame, arrived.to);
+        let kind = self.known_frames.kind_of(&frame, arrived.to);
         let measurements = frame.measurements().ok()?;
-        let known = self.known.repeated_by(kind, &measurements)?;
+        let known = self.known_frames.repeated_by(kind, &measurements)?;
         let proof = frame.authenticate(&self.verifier).ok()?;
         // A reload may have changed what the sender may report, so check the whole frame once more.
-        if known.checked_in != self.reloads {
+        if known.checked_at_reload != self.reloads {
             let (_, refusals) = frame.receive(&self.verifier, Via::Udp(arrived.to));
             if !refusals.is_empty() {
                 return None;
             }
-            known.checked_in = self.reloads;
+            known.checked_at_reload = self.reloads;
         }
 
         // Read the wall clock before the monotonic clock. A stall between the two reads then only makes a reading
@@ -150,7 +151,7 @@ impl<'a> DatagramVerifier<'a> {
             // Readings of one poll share their arrival time, unless one of them updates the clock estimate.
             let arrived_at = if let Some((previous, arrived_at)) = dated.last()
                 && previous.observed_at == measurement.observed_at
-                && role.shows_clock.is_none()
+                && role.is_heartbeat.is_none()
             {
                 *arrived_at
             } else {
@@ -158,7 +159,7 @@ impl<'a> DatagramVerifier<'a> {
                 let reading = LiveReading {
                     identity: &identity,
                     observed_at: measurement.observed_at,
-                    is_heartbeat: role.shows_clock,
+                    is_heartbeat: role.is_heartbeat,
                 };
                 self.delays.arrival(Some(reading), arrived.at, now, wall)
             };
@@ -180,7 +181,7 @@ impl<'a> DatagramVerifier<'a> {
     fn decode(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
         let verifier = &*self.verifier;
         let (messages, mut refusals) = ha_wire::receive(datagram, verifier, Via::Udp(arrived.to));
-        // Read the wall clock first, for the same reason as in `as_repeat`.
+        // Read the wall clock first, for the same reason as in `accept_as_repeat`.
         let wall = clock::utc();
         let now = clock::now();
         let mut dated = Vec::with_capacity(messages.len());
@@ -203,15 +204,15 @@ impl<'a> DatagramVerifier<'a> {
                 // Repeats are not decoded, so remember only a frame whose readings were all accepted as live.
                 let is_live = |message: &Received| message.evidence.standing == Standing::Live;
                 if refusals.is_empty() && dated.iter().all(is_live) {
-                    let kind = self.known.kind_of(&frame, arrived.to);
-                    self.known.learn(kind, &dated, self.reloads, now);
+                    let kind = self.known_frames.kind_of(&frame, arrived.to);
+                    self.known_frames.learn(kind, &dated, self.reloads, now);
                 }
             }
         } else if let Some(refusal) = refusals.first() {
             self.record_refused_host(datagram, *refusal, now);
         }
         self.verdicts.accepted(dated.len());
-        self.report(refusals, arrived, now);
+        self.record_refusals(refusals, arrived, now);
         dated
     }
 
@@ -223,10 +224,10 @@ impl<'a> DatagramVerifier<'a> {
         arrived: &DatagramInfo,
         now: Instant,
     ) {
-        for without_room in self.out.announce(readings, arrived.source_ip(), now) {
-            self.push(without_room.readings(), arrived);
+        for without_room in self.inlet.announce(readings, arrived.source_ip(), now) {
+            self.queue_messages(without_room.readings(), arrived);
         }
-        self.out.mark_urgent(frame.observer, now);
+        self.inlet.mark_urgent(frame.observer, now);
     }
 
     /// Records the host that a wholly refused datagram names, so that the host is not mistaken for a silent one.
@@ -239,7 +240,7 @@ impl<'a> DatagramVerifier<'a> {
     }
 
     /// Logs and counts refusals.
-    fn report(&self, refusals: Vec<Refusal>, arrived: &DatagramInfo, now: Instant) {
+    fn record_refusals(&self, refusals: Vec<Refusal>, arrived: &DatagramInfo, now: Instant) {
         for refusal in refusals {
             if let Some(kept_back) = self.verdicts.refused(refusal, 1, now) {
                 let from = arrived.from.map(|from| from.to_string());
