@@ -27,12 +27,12 @@ pub(crate) fn summarize(open: &[Incident], problems: &[CodedProblem]) -> Vec<Ope
         }
     }
     open.iter()
-        .map(|incident| summary(incident, &symptoms))
+        .map(|incident| summarize_incident(incident, &symptoms))
         .collect()
 }
 
 /// Summarizes one incident. `symptoms` has the problems that an incident would explain, by host.
-fn summary(incident: &Incident, symptoms: &BTreeMap<&str, Vec<&CodedProblem>>) -> OpenIncident {
+fn summarize_incident(incident: &Incident, symptoms: &BTreeMap<&str, Vec<&CodedProblem>>) -> OpenIncident {
     let language = Language::English;
     let needs_operator = !incident.needs.is_empty();
     let key = if needs_operator {
@@ -53,7 +53,7 @@ fn summary(incident: &Incident, symptoms: &BTreeMap<&str, Vec<&CodedProblem>>) -
     );
     let is_failover_stuck = needs_operator && !incident.is_draining();
     let awaits_evacuation = incident.phase < Phase::Evacuated;
-    let of_host = symptoms
+    let host_symptoms = symptoms
         .get(host.as_str())
         .map(Vec::as_slice)
         .unwrap_or_default();
@@ -63,11 +63,12 @@ fn summary(incident: &Incident, symptoms: &BTreeMap<&str, Vec<&CodedProblem>>) -
         urgent: is_failover_stuck || awaits_evacuation,
         words,
         powered_off: is_powered_off(incident),
-        symptoms: of_host.iter().map(|&problem| problem.clone()).collect(),
+        symptoms: host_symptoms.iter().map(|&problem| problem.clone()).collect(),
         host,
     }
 }
 
+/// Whether the host is confirmed off. A host that is only blocklisted in Ceph is fenced, but may still be running.
 pub(crate) fn is_powered_off(incident: &Incident) -> bool {
     incident.fence.is_some() && !incident.is_storage_fenced()
 }

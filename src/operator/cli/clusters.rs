@@ -73,7 +73,7 @@ pub fn run(config: &ConfigArgs, args: &ClustersArgs) -> Result<(), DaemonError> 
                     .aggregates()
                     .await
                     .map_err(|error| failed(error.message))?;
-                of_aggregates(&aggregates, args.key.as_deref()).map_err(failed)
+                clusters_from_aggregates(&aggregates, args.key.as_deref()).map_err(failed)
             }
         }
     })?;
@@ -86,7 +86,9 @@ pub fn run(config: &ConfigArgs, args: &ClustersArgs) -> Result<(), DaemonError> 
     })
 }
 
-fn of_aggregates(
+/// Maps each host to its cluster: the name of its aggregate or, with `key`, that aggregate's metadata value. Fails if a
+/// host would be in two clusters.
+fn clusters_from_aggregates(
     aggregates: &[Aggregate],
     key: Option<&str>,
 ) -> Result<BTreeMap<String, String>, String> {

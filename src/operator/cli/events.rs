@@ -16,11 +16,11 @@ use crate::fleet_status;
 pub struct EventsArgs {
     /// Start of the range: a time such as "2026-03-01 02:00" (UTC unless it has an offset), yesterday, or an age such
     /// as 30min, -2h or "7 days ago"
-    #[arg(long, value_name = "TIME", default_value = "24h", allow_hyphen_values = true, value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "24h", allow_hyphen_values = true, value_parser = validate_time)]
     since: String,
 
     /// End of the range, in the same format as --since
-    #[arg(long, value_name = "TIME", default_value = "0s", allow_hyphen_values = true, value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "0s", allow_hyphen_values = true, value_parser = validate_time)]
     until: String,
 
     /// Show only events about this host or reported by it
@@ -33,7 +33,7 @@ pub struct EventsArgs {
 }
 
 /// Checks the syntax of a time argument.
-fn time(text: &str) -> Result<String, TimeRangeError> {
+fn validate_time(text: &str) -> Result<String, TimeRangeError> {
     parse_time_range(text, text, clock::utc()).map(|_| text.to_owned())
 }
 
@@ -44,7 +44,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
         .map_err(|why| DaemonError::failed(what, why))?;
     super::run(config, async |settings| {
         let database = Database::open_read_only(&settings.database.connection);
-        let events = with_database(what, database, async |database| read(database, args).await)
+        let events = with_database(what, database, async |database| read_events(database, args).await)
             .await?
             .map_err(|why| DaemonError::failed(what, why))?;
         output::write(&format::text(args.format, &events, |options| {
@@ -58,7 +58,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
 }
 
 /// Reads the events. The inner error reports an unknown or ambiguous host name.
-async fn read(
+async fn read_events(
     database: &Database,
     args: &EventsArgs,
 ) -> Result<Result<Vec<DetailedEvent>, String>, StoreError> {

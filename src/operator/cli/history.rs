@@ -18,7 +18,7 @@ pub struct Question {
     /// resource_id, user_id, project_id, source, message_id, meter (= and !=), timestamp (<, <=, >, >=) and
     /// metadata.KEY (any operator for numbers). A value may have a type prefix, as in metadata.vcpus=integer::8;
     /// otherwise its type is inferred as for a Python literal
-    #[arg(short, long, default_value = "", hide_default_value = true, value_parser = filter)]
+    #[arg(short, long, default_value = "", hide_default_value = true, value_parser = parse_filter)]
     query: Filter,
 
     /// Output format
@@ -26,7 +26,7 @@ pub struct Question {
     format: Format,
 }
 
-fn filter(text: &str) -> Result<Filter, QueryError> {
+fn parse_filter(text: &str) -> Result<Filter, QueryError> {
     Filter::parse_at(text, Some(clock::utc()))
 }
 
@@ -141,15 +141,15 @@ impl Question {
     ) -> Result<(), DaemonError> {
         super::run(config, async |settings| {
             let mut answer = Answer::new(self.format, columns, io::stdout().is_terminal());
-            let mut left = usize::try_from(limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+            let mut rows_left = usize::try_from(limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
             let database = Database::open_read_only(&settings.database.connection);
             // The outer result holds a database error, and the inner one an error from writing to stdout.
             let shown = with_database("reading history", database, async |database| {
-                while left > 0
+                while rows_left > 0
                     && let Some(mut rows) = next_page(database).await?
                 {
-                    rows.truncate(left);
-                    left -= rows.len();
+                    rows.truncate(rows_left);
+                    rows_left -= rows.len();
                     if let Err(error) = output::write(&answer.rows(&rows)) {
                         return Ok(Err(error));
                     }

@@ -27,12 +27,12 @@ pub struct ImportArgs {
     password_file: Option<PathBuf>,
 
     /// A further default for each BMC, such as cipher=17, agent=fence_redfish or ssl_insecure=true; repeatable
-    #[arg(long, value_name = "NAME=VALUE", value_parser = option)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     option: Vec<(String, String)>,
 
     /// The column of a CSV file that holds host, address, port, username, password, agent or cipher, such as
     /// 'address=iLO IP'; an empty title means none; repeatable
-    #[arg(long, value_name = "NAME=TITLE", value_parser = option)]
+    #[arg(long, value_name = "NAME=TITLE", value_parser = parse_name_value)]
     column: Vec<(String, String)>,
 
     /// The file to write [default: [decider] fence_devices_file]
@@ -57,7 +57,7 @@ pub struct ImportArgs {
     validate: bool,
 }
 
-fn option(text: &str) -> Result<(String, String), &'static str> {
+fn parse_name_value(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
@@ -83,8 +83,8 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
             (path, Some(settings))
         }
     };
-    let mut import = parse(args)?;
-    let has_ceph_level = has_ceph_level(args, &output)?;
+    let mut import = parse_input_file(args)?;
+    let has_ceph_level = should_add_ceph_level(args, &output)?;
     if has_ceph_level {
         import.add_ceph_level();
     }
@@ -97,7 +97,7 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     }
     let imported = import
         .finish()
-        .map_err(|problems| invalid(args, problems))?;
+        .map_err(|problems| invalid_input_error(args, problems))?;
     for line in &imported.devices {
         print_line!("{}", printable(line))?;
     }
@@ -105,7 +105,7 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     if has_ceph_level {
         print_line!("each host's last level is the Ceph blocklist")?;
     }
-    let outcome = save(args, &output, &imported.text)?;
+    let outcome = save_devices_file(args, &output, &imported.text)?;
     let count = counted(imported.devices.len(), "BMC");
     let skipped = imported.skipped.len();
     print_line!("{outcome} {}: {count}, {skipped} skipped", output.display())
@@ -113,20 +113,20 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
 
 /// Runs `--validate`.
 fn validate(args: &ImportArgs) -> Result<(), DaemonError> {
-    let import = parse(args)?;
+    let import = parse_input_file(args)?;
     let is_empty = import.is_empty();
     let imported = import
         .finish()
-        .map_err(|problems| invalid(args, problems))?;
+        .map_err(|problems| invalid_input_error(args, problems))?;
     report_skipped(&imported, is_empty)?;
     print_line!("{} has no invalid entry", args.file.display())
 }
 
 /// Reads the input file, and prints how it was interpreted.
-fn parse(args: &ImportArgs) -> Result<Import, DaemonError> {
-    let (source, _) = secret_file::read_bytes(&args.file).map_err(unreadable(&args.file))?;
-    let import = Import::parse(source, &defaults(args)?, &args.column)
-        .map_err(|problems| invalid(args, problems))?;
+fn parse_input_file(args: &ImportArgs) -> Result<Import, DaemonError> {
+    let (source, _) = secret_file::read_bytes(&args.file).map_err(read_error_for(&args.file))?;
+    let import = Import::parse(source, &default_options(args)?, &args.column)
+        .map_err(|problems| invalid_input_error(args, problems))?;
     for line in import.account() {
         print_line!("{}", printable(line))?;
     }
@@ -145,8 +145,9 @@ async fn match_hosts(import: &mut Import, settings: &AllSettings) -> Result<(), 
     Ok(())
 }
 
-/// Whether the hosts get a Ceph level. Importing again keeps the meaning of an existing file.
-fn has_ceph_level(args: &ImportArgs, output: &Path) -> Result<bool, DaemonError> {
+/// Decides whether the hosts get the Ceph blocklist as their last fence level. That needs a Ceph login beside `output`.
+/// Without `--ceph-fence`, the level is added unless `output` is already a valid file without it.
+fn should_add_ceph_level(args: &ImportArgs, output: &Path) -> Result<bool, DaemonError> {
     let login = output.with_file_name(ceph_login::FILE_NAME);
     match (args.ceph_fence, login.exists()) {
         (Some(true), false) => Err(failed(format!(
@@ -162,7 +163,7 @@ fn has_ceph_level(args: &ImportArgs, output: &Path) -> Result<bool, DaemonError>
     }
 }
 
-/// Lists the devices that were left out, and fails if no other remains.
+/// Prints the devices that were left out. Fails if `is_empty`, which means that no device was imported.
 fn report_skipped(imported: &Imported, is_empty: bool) -> Result<(), DaemonError> {
     for problem in &imported.skipped {
         print_line!("skipped {}", sanitize(&problem.to_string()))?;
@@ -178,21 +179,22 @@ fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonE
     DaemonError::failed("importing the fence devices", cause)
 }
 
-fn invalid(args: &ImportArgs, problems: Vec<Problem>) -> DaemonError {
+fn invalid_input_error(args: &ImportArgs, problems: Vec<Problem>) -> DaemonError {
     failed(LoadError::Invalid {
         path: args.file.clone(),
         problems,
     })
 }
 
-fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> DaemonError {
+fn read_error_for(path: &Path) -> impl FnOnce(io::Error) -> DaemonError {
     |source| DaemonError::Read {
         path: path.to_owned(),
         source,
     }
 }
 
-fn defaults(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonError> {
+/// Collects the options for BMCs that the input gives none: `--option`, `--username` and `--password-file`.
+fn default_options(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonError> {
     let mut defaults = args.option.clone();
     if defaults.iter().any(|(name, _)| Import::is_secret(name)) {
         return Err(failed(
@@ -203,15 +205,16 @@ fn defaults(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonError> {
         defaults.push(("username".to_owned(), name.clone()));
     }
     if let Some(path) = &args.password_file {
-        let text = secret_file::read(path).map_err(unreadable(path))?.text;
+        let text = secret_file::read(path).map_err(read_error_for(path))?.text;
         let password = text.trim_end_matches(['\r', '\n']).to_owned();
         defaults.push(("password".to_owned(), password));
     }
     Ok(defaults)
 }
 
-/// Writes the file unless that would lose other contents. Returns a word for what happened.
-fn save(args: &ImportArgs, output: &Path, text: &str) -> Result<&'static str, DaemonError> {
+/// Writes the file. An existing file that differs is overwritten only with `--replace`. Returns the start of the
+/// summary line: `unchanged`, `would write` or `wrote`.
+fn save_devices_file(args: &ImportArgs, output: &Path, text: &str) -> Result<&'static str, DaemonError> {
     let shown = output.display();
     let exists = match secret_file::read(output) {
         Ok(existing) if existing.text == text && existing.exposure.is_none() => {

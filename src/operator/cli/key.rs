@@ -55,16 +55,16 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
             return Err(DaemonError::failed("locating the host keys file", why));
         };
         match command {
-            Command::Issue { host, output } => issue(path, host, output.as_deref()),
-            Command::Rotate => rotate(settings, path),
+            Command::Issue { host, output } => issue_key(path, host, output.as_deref()),
+            Command::Rotate => add_master_key(settings, path),
             Command::Retire { number, host } => {
-                retire(settings, path, *number, host.as_deref())?;
+                retire_key(settings, path, *number, host.as_deref())?;
                 warn_about_users(settings, *number, host.as_deref()).await
             }
             Command::List { format } => {
                 let ring = keys::ring(path)?;
-                let listed = KeyListing::of(&ring, &uses(settings).await?);
-                print_result(*format, &listed, |_| listed.table())
+                let listing = KeyListing::new(&ring, &read_key_uses(settings).await?);
+                print_result(*format, &listing, |_| listing.table())
             }
         }
     })
@@ -78,7 +78,7 @@ async fn warn_about_users(
 ) -> Result<(), DaemonError> {
     // This warning is best effort. If the database is unreadable, `compute-ha doctor` later reports any rejected
     // readings.
-    let users_by_key = uses(settings).await.map(key_users).unwrap_or_default();
+    let users_by_key = read_key_uses(settings).await.map(key_users).unwrap_or_default();
     let mut users = users_by_key.get(&number).cloned().unwrap_or_default();
     if let Some(host) = host {
         users.retain(|user| user == host);
@@ -93,13 +93,14 @@ async fn warn_about_users(
 }
 
 /// Reads from the database which keys each host has used.
-async fn uses(settings: &Settings) -> Result<Vec<HostKeyUse>, DaemonError> {
+async fn read_key_uses(settings: &Settings) -> Result<Vec<HostKeyUse>, DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
     let read = async |database: &Database| database.host_key_uses().await;
     with_database("reading key usage", database, read).await
 }
 
-fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> {
+/// Prints the host's newest key, or writes it to `output_file`.
+fn issue_key(path: &Path, host: &str, output_file: Option<&Path>) -> Result<(), DaemonError> {
     let failed = |why| DaemonError::failed(format!("issuing a key for {}", printable(host)), why);
     // Fields in the keys file are separated by spaces, and `#` starts a comment.
     if host.starts_with('#') || host.contains(' ') || !is_host_name(host) {
@@ -108,7 +109,7 @@ fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> 
     let ring = keys::ring(path)?;
     let no_master = "the keys file has no active master key; add one with `compute-ha key rotate`";
     let key = ring.newest(host).ok_or_else(|| failed(no_master))?;
-    let Some(file) = to else {
+    let Some(file) = output_file else {
         return output::write(&key.issued());
     };
     key_files::write_host_key(file, &key).map_err(|error| write_error(file, error))?;
@@ -118,7 +119,8 @@ fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> 
     output::print_line!("wrote key {number} for {host} to {file}")
 }
 
-fn rotate(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
+/// Appends a random master key to the keys file, which need not exist yet.
+fn add_master_key(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
     let ring = if path.exists() {
         keys::ring(path)?
     } else {
@@ -138,7 +140,8 @@ fn rotate(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
     )
 }
 
-fn retire(
+/// Marks a key number as retired in the keys file, for `host` or else for all hosts.
+fn retire_key(
     settings: &Settings,
     path: &Path,
     number: u32,
@@ -209,7 +212,7 @@ struct ListedUse {
 }
 
 impl KeyListing {
-    fn of(ring: &KeyRing, uses: &[HostKeyUse]) -> Self {
+    fn new(ring: &KeyRing, uses: &[HostKeyUse]) -> Self {
         let mut keys: BTreeMap<u32, ListedKey> = BTreeMap::new();
         let mut add = |number, is_master, is_retired, host: Option<&str>| {
             let key = keys.entry(number).or_insert_with(|| ListedKey {

@@ -30,7 +30,7 @@ pub struct MaintenanceArgs {
 
     /// When maintenance expires: a duration such as 2h, or a time such as "2026-03-01 06:00" (UTC unless it has an
     /// offset). Replaces an earlier period
-    #[arg(long, value_name = "TIME", requires = "reason", allow_hyphen_values = true, value_parser = time)]
+    #[arg(long, value_name = "TIME", requires = "reason", allow_hyphen_values = true, value_parser = validate_time)]
     until: Option<String>,
 
     /// Why the host is in maintenance
@@ -46,13 +46,14 @@ pub struct MaintenanceArgs {
     format: Format,
 }
 
-fn time(text: &str) -> Result<String, String> {
+fn validate_time(text: &str) -> Result<String, String> {
     let parsed = parse_time(text, clock::utc(), Direction::Future);
     parsed
         .map(|_| text.to_owned())
         .map_err(|error| error.to_string())
 }
 
+/// Parses a `--reason` argument: trims it, and checks that it is not empty and fits into the database.
 pub(super) fn reason(text: &str) -> Result<String, String> {
     match text.trim().chars().count() {
         1..=REASON_CHARS_MAX => Ok(text.trim().to_owned()),
@@ -63,28 +64,30 @@ pub(super) fn reason(text: &str) -> Result<String, String> {
 /// Runs the command.
 pub fn run(config: &ConfigArgs, args: &MaintenanceArgs) -> Result<(), DaemonError> {
     super::run(config, async |settings| match &args.host {
-        Some(host) => change(settings, host, args).await,
-        None => list(settings, args.format).await,
+        Some(host) => change_maintenance(settings, host, args).await,
+        None => list_maintenance(settings, args.format).await,
     })
 }
 
-async fn change(
+/// Starts or ends the maintenance of the host `name`, and logs the change.
+async fn change_maintenance(
     settings: &Settings,
     name: &str,
     args: &MaintenanceArgs,
 ) -> Result<(), DaemonError> {
     let what = format!("changing the maintenance of {}", printable(name));
     let database = Database::open(&settings.database.connection);
+    // The outer result holds a database error, and the inner one an invalid `--until`.
     let outcome = with_database(&what, database, async |database| {
         let now = database.now().await?;
-        let window = match window(settings, args, now) {
-            Ok(window) => window,
+        let period = match requested_period(settings, args, now) {
+            Ok(period) => period,
             Err(why) => return Ok(Err(why)),
         };
-        let change = database.set_maintenance(name, window.as_ref()).await?;
-        Ok(Ok((change, window)))
+        let change = database.set_maintenance(name, period.as_ref()).await?;
+        Ok(Ok((change, period)))
     });
-    let (change, window) = outcome
+    let (change, period) = outcome
         .await?
         .map_err(|why| DaemonError::failed(&what, why))?;
     let host = match change {
@@ -97,7 +100,7 @@ async fn change(
         }
         MaintenanceChange::Unknown(nearest) => return Err(unknown_host(what, &nearest)),
     };
-    let message = match window {
+    let message = match period {
         Some(Maintenance { until, reason, .. }) => {
             let until = until.to_second_text();
             let reason = printable(&reason);
@@ -113,7 +116,7 @@ async fn change(
 
 /// Returns the maintenance period to store, or `None` to end maintenance. `now` must come from the database's clock,
 /// because that clock decides when the period expires.
-fn window(
+fn requested_period(
     settings: &Settings,
     args: &MaintenanceArgs,
     now: UtcTime,
@@ -152,7 +155,7 @@ pub(super) fn operator(settings: &Settings) -> String {
     name.chars().take(REASON_CHARS_MAX).collect()
 }
 
-async fn list(settings: &Settings, format: Format) -> Result<(), DaemonError> {
+async fn list_maintenance(settings: &Settings, format: Format) -> Result<(), DaemonError> {
     #[derive(Serialize)]
     struct Entry<'a> {
         host: &'a str,

@@ -21,14 +21,14 @@ const COLLECTOR: &str = "ceilometer-collector-ha";
 /// override it.
 const ORIGINAL_RATIO_MEANING: &str = "[compute]\nping_ratio_meaning = success\n";
 /// Ceilometer's default port, applied if the original collector configured none.
-const PORT: &str = "[collector]\nudp_port = 4952\n";
+const ORIGINAL_PORT_DEFAULT: &str = "[collector]\nudp_port = 4952\n";
 /// Allows a publicly known secret. Such a secret must stay in use as long as hosts that are not yet migrated use it.
 const ALLOW_WEAK_SECRET: &str = "[publisher]\nallow_weak_secret = true\n";
 /// Ceilometer's default secret, applied if the original's files set none.
-const SECRET: &str = "[publisher]\ntelemetry_secret = change this for valid signing\n";
+const ORIGINAL_SECRET_DEFAULT: &str = "[publisher]\ntelemetry_secret = change this for valid signing\n";
 
 /// Options that the migration adds, each with its explanation.
-const ADDED: &[(&str, &str)] = &[
+const ADDED_OPTIONS: &[(&str, &str)] = &[
     (
         "ping_ratio_meaning",
         "The original compared ping_loss_ratio with the fraction of ANSWERED probes, despite its name.",
@@ -45,22 +45,22 @@ const SHIPPED_INTERVAL: Duration = Duration::from_secs(1);
 /// Advice for the operator when the original pipeline polls more slowly than the shipped one.
 const INTERVAL_ADVICE: &str = "With `interval: 1`, storage loss is detected within three seconds; then set [database] \
      history_interval = 30 on the collectors, for HA tools that count samples";
-const EVERY_READING: &str = "[database] history_interval is not set, so a database taken over from Ceilometer \
+const NOTE_EVERY_READING: &str = "[database] history_interval is not set, so a database taken over from Ceilometer \
      keeps every reading. Set it to 30 to keep one sample per meter every 30 s";
-const NO_USER_METADATA: &str = "[DEFAULT] reserved_metadata_keys has no effect, because libvirt has no user \
+const NOTE_NO_USER_METADATA: &str = "[DEFAULT] reserved_metadata_keys has no effect, because libvirt has no user \
      metadata. If your HA tooling needs a node's cluster, set [compute] cluster";
 
-const DEFAULT_SECRET: &str = "[publisher] telemetry_secret was not set, so the new file has Ceilometer's \
+const NOTE_DEFAULT_SECRET: &str = "[publisher] telemetry_secret was not set, so the new file has Ceilometer's \
      default, with which the original signed. Replace it on all hosts after the migration";
-const EMPTY_SECRET: &str = "[publisher] telemetry_secret is empty, which turned signing off. Signing is now \
+const NOTE_EMPTY_SECRET: &str = "[publisher] telemetry_secret is empty, which turned signing off. Signing is now \
      required: set the same secret on all hosts, old and new, or the new collector rejects every sample";
-const TOPIC: &str = "[publisher_notifier] metering_topic is not set. The original's default was metering and \
+const NOTE_NO_TOPIC: &str = "[publisher_notifier] metering_topic is not set. The original's default was metering and \
      the new one is metering_ha; while old and new hosts share a broker, set the same topic on all of them";
-const NO_GATEWAYS: &str =
+const NOTE_NO_GATEWAYS: &str =
     "[compute] storage_server_address is empty, so this node cannot detect a storage outage";
-const OTHER_PORT: &str = "a udp:// publisher sends to port 4952. If its URL has no port, the original used \
+const NOTE_OTHER_PORT: &str = "a udp:// publisher sends to port 4952. If its URL has no port, the original used \
      [collector] udp_port instead; add that port to the URL";
-const DEFAULT_PIPELINE: &str = "[DEFAULT] pipeline_cfg_file is not set. Ceilometer's default is pipeline.yaml; \
+const NOTE_DEFAULT_PIPELINE: &str = "[DEFAULT] pipeline_cfg_file is not set. Ceilometer's default is pipeline.yaml; \
      if the original used that file, pass it with --pipeline";
 
 /// The arguments of `compute-ha migrate-from-original`.
@@ -89,10 +89,10 @@ struct Roles {
 
 impl Roles {
     /// Infers the roles from the options and from the daemon that the upstart job starts, if that is known.
-    fn infer(found: &Loaded, job_scope: Option<Scope>) -> Self {
-        let looks_like_agent = has_gateways(found) || job_scope == Some(Scope::Agent);
+    fn infer(as_written: &Loaded, job_scope: Option<Scope>) -> Self {
+        let looks_like_agent = has_gateways(as_written) || job_scope == Some(Scope::Agent);
         let is_agent = looks_like_agent && job_scope != Some(Scope::Collector);
-        let has_database = option(found, "connection").is_some_and(|option| !option.is_default);
+        let has_database = find_option(as_written, "connection").is_some_and(|option| !option.is_default);
         Roles {
             is_agent,
             is_collector: !is_agent || has_database,
@@ -117,18 +117,19 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     let texts = read_sources(config, args, &mut job)?;
     // This first load only reads the option values. Configuration problems are reported by the second load, once it is
     // known whether the files belong to an agent or a collector.
-    let found = load(&texts, Scope::Agent, false, "")?;
-    let roles = Roles::infer(&found, job.scope);
-    let secret = option(&found, "telemetry_secret");
-    let lacks_secret = secret.is_none() && option(&found, "telemetry_secret_file").is_none();
+    let is_strict = false;
+    let as_written = load_original(&texts, Scope::Agent, is_strict, "")?;
+    let roles = Roles::infer(&as_written, job.scope);
+    let secret = find_option(&as_written, "telemetry_secret");
+    let lacks_secret = secret.is_none() && find_option(&as_written, "telemetry_secret_file").is_none();
     let mut defaults = String::new();
     if roles.is_collector {
-        defaults += PORT;
+        defaults += ORIGINAL_PORT_DEFAULT;
     }
     if lacks_secret {
-        defaults += SECRET;
+        defaults += ORIGINAL_SECRET_DEFAULT;
     }
-    let mut old = load(&texts, roles.scope(), config.strict, &defaults)?;
+    let mut old = load_original(&texts, roles.scope(), config.strict, &defaults)?;
     // The effective URL includes oslo.db's connection_parameters.
     for option in &mut old.options {
         if option.spec.name == "connection" {
@@ -136,9 +137,9 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
         }
     }
 
-    let kept = kept(&old.options);
-    let text = configuration(&kept);
-    let mut written = vec![(CONFIGURATION, text.clone())];
+    let kept = options_to_keep(&old.options);
+    let text = render_configuration(&kept);
+    let mut files_to_write = vec![(CONFIGURATION, text.clone())];
     // Load the new file too, to find the problems that remain and the values that the conversion changed.
     let path = PathBuf::from(CONFIGURATION);
     let new = ha_config::load(roles.scope(), &[ConfigText { path, text }], &[], "", false)
@@ -147,11 +148,11 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
 
     let mut to_review = job.notes;
     to_review.extend(new.warnings.iter().map(Problem::to_string));
-    to_review.extend(altered(&kept, &new));
+    to_review.extend(altered_value_warnings(&kept, &new));
     if lacks_secret {
-        to_review.push(DEFAULT_SECRET.to_owned());
+        to_review.push(NOTE_DEFAULT_SECRET.to_owned());
     } else if secret.is_some_and(|secret| secret.is_default) {
-        to_review.push(EMPTY_SECRET.to_owned());
+        to_review.push(NOTE_EMPTY_SECRET.to_owned());
     }
     let mut daemons = Vec::new();
     let is_kept = |name| kept.iter().any(|option| option.spec.name == name);
@@ -160,7 +161,7 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
         daemons.push(COLLECTOR);
         print_section("database", [check_database(&old.settings.database)?])?;
         if !is_kept("history_interval") {
-            to_review.push(EVERY_READING.to_owned());
+            to_review.push(NOTE_EVERY_READING.to_owned());
         }
     }
     if roles.is_agent {
@@ -172,22 +173,22 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
             "is copied unchanged, with the warnings below"
         };
         print_section("pipeline", [format!("{} {verdict}", file.path.display())])?;
-        written.push((PIPELINE, file.text));
+        files_to_write.push((PIPELINE, file.text));
         to_review.extend(warnings.iter().map(Problem::to_string));
         uses_broker |=
             publishers(&pipeline).any(|publisher| matches!(publisher, Publisher::Notifier(_)));
-        to_review.extend(agent_notes(args, &found, &old, &pipeline));
+        to_review.extend(agent_notes(args, &as_written, &old, &pipeline));
         if is_kept("reserved_metadata_keys") {
-            to_review.push(NO_USER_METADATA.to_owned());
+            to_review.push(NOTE_NO_USER_METADATA.to_owned());
         }
     }
-    if uses_broker && option(&old, "metering_topic").is_none() {
-        to_review.push(TOPIC.to_owned());
+    if uses_broker && find_option(&old, "metering_topic").is_none() {
+        to_review.push(NOTE_NO_TOPIC.to_owned());
     }
     print_section("to review", to_review)?;
     match &args.output {
         Some(directory) if !config.check_config => {
-            config_files::create(directory, &written)?;
+            config_files::create(directory, &files_to_write)?;
             print_next_steps(directory, &daemons, args)
         }
         _ => output::print_line!(
@@ -204,29 +205,29 @@ fn publishers(pipeline: &Pipeline) -> impl Iterator<Item = &Publisher> {
     pipeline.sinks.iter().flat_map(|sink| &sink.publishers)
 }
 
-/// Lists what the operator should review on an agent's host. `found` has the original's options as written, and `old`
-/// has them on top of the original's defaults.
+/// Lists what the operator should review on an agent's host. `as_written` has only the options in the original's files,
+/// and `old` has them on top of the original's defaults.
 fn agent_notes(
     args: &MigrateArgs,
-    found: &Loaded,
+    as_written: &Loaded,
     old: &Loaded,
     pipeline: &Pipeline,
 ) -> Vec<String> {
     let mut notes = Vec::new();
-    if !has_gateways(found) {
-        notes.push(NO_GATEWAYS.to_owned());
+    if !has_gateways(as_written) {
+        notes.push(NOTE_NO_GATEWAYS.to_owned());
     }
-    let has_other_port = option(found, "udp_port").is_some()
-        && found.settings.collector.udp_port != DEFAULT_UDP_PORT;
+    let has_other_port = find_option(as_written, "udp_port").is_some()
+        && as_written.settings.collector.udp_port != DEFAULT_UDP_PORT;
     let sends_to_default_port = publishers(pipeline).any(|publisher| match publisher {
         Publisher::Udp(target) => target.port == DEFAULT_UDP_PORT,
         _ => false,
     });
     if has_other_port && sends_to_default_port {
-        notes.push(OTHER_PORT.to_owned());
+        notes.push(NOTE_OTHER_PORT.to_owned());
     }
-    if args.pipeline.is_none() && option(old, "pipeline_cfg_file").is_none() {
-        notes.push(DEFAULT_PIPELINE.to_owned());
+    if args.pipeline.is_none() && find_option(old, "pipeline_cfg_file").is_none() {
+        notes.push(NOTE_DEFAULT_PIPELINE.to_owned());
     }
     let intervals = pipeline.sources.iter().map(|source| source.interval);
     let shortest = intervals.min().unwrap_or_default();
@@ -314,7 +315,7 @@ fn read_sources(
     Ok(texts)
 }
 
-fn option<'a>(loaded: &'a Loaded, name: &str) -> Option<&'a SetOption> {
+fn find_option<'a>(loaded: &'a Loaded, name: &str) -> Option<&'a SetOption> {
     loaded
         .options
         .iter()
@@ -322,7 +323,7 @@ fn option<'a>(loaded: &'a Loaded, name: &str) -> Option<&'a SetOption> {
 }
 
 /// Returns a warning for each option whose value changes when the new file is written and read back.
-fn altered(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
+fn altered_value_warnings(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
     let is_same = |old: &SetOption, new: &SetOption| {
         old.spec.title() == new.spec.title() && old.value.expose() == new.value.expose()
     };
@@ -340,7 +341,7 @@ fn altered(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
 
 /// Loads the original's configuration files on top of `defaults`. `defaults` contains those default values of the
 /// original that differ from this project's defaults.
-fn load(
+fn load_original(
     texts: &[ConfigText],
     scope: Scope,
     strict: bool,
@@ -361,7 +362,7 @@ fn load(
 }
 
 /// Selects the options to write to the new file.
-fn kept(options: &[SetOption]) -> Vec<&SetOption> {
+fn options_to_keep(options: &[SetOption]) -> Vec<&SetOption> {
     let has_ratio = options
         .iter()
         .any(|option| option.spec.name == "ping_loss_ratio" && !option.is_default);
@@ -377,12 +378,12 @@ fn kept(options: &[SetOption]) -> Vec<&SetOption> {
 }
 
 fn reason_added(option: &SetOption) -> Option<&'static str> {
-    let added = ADDED.iter().find(|(name, _)| *name == option.spec.name);
+    let added = ADDED_OPTIONS.iter().find(|(name, _)| *name == option.spec.name);
     added.map(|(_, why)| *why)
 }
 
 /// Renders the new configuration file.
-fn configuration(options: &[&SetOption]) -> String {
+fn render_configuration(options: &[&SetOption]) -> String {
     let mut text = "# Options not listed here use their defaults.\n".to_owned();
     let mut group = "";
     for option in options {
@@ -430,14 +431,14 @@ fn check_database(settings: &DatabaseSettings) -> Result<String, DaemonError> {
         database.close().await;
         Ok(())
     });
-    let found = match opened {
+    let description = match opened {
         Ok(()) => "already has the ceilometer-ha schema".to_owned(),
         Err(StoreError::NoSchema(_)) => {
             "reachable; dbsync will keep its data and add the ceilometer-ha tables".to_owned()
         }
         Err(error) => Chain(&error).to_string(),
     };
-    Ok(format!("{}: {found}", settings.shown()))
+    Ok(format!("{}: {description}", settings.shown()))
 }
 
 /// Prints one section of the plan, unless it is empty.

@@ -64,7 +64,8 @@ pub(crate) async fn with_database<T>(
 }
 
 /// Sends readings to the publisher URLs and prints a summary. Without URLs, sends to the `[collector]` UDP port on this
-/// machine. Fails if any reading was not sent, or if a broker did not confirm one.
+/// machine, with `default_options` appended to the URL. `readings` does the sending, and returns the summary line and
+/// the statistics. Fails if any reading was not sent, or if a broker did not confirm one.
 fn send(
     config: &ConfigArgs,
     urls: &[String],

@@ -26,7 +26,8 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let database = Database::open(&settings.database.connection);
         let outcome = with_database(&what, database, async |database| {
-            database.reset_identity(host, !yes).await
+            let is_dry_run = !yes;
+            database.reset_identity(host, is_dry_run).await
         });
         let reset = match outcome.await? {
             Resetting::Reset(reset) => reset,

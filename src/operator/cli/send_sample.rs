@@ -12,7 +12,7 @@ use ha_transport::publisher::queue::Batch;
 
 /// Prefix of the observer name. Host names cannot contain `@`, so a test reading is never mistaken for a reading from a
 /// real node.
-const OBSERVER: &str = "send-sample@";
+const OBSERVER_PREFIX: &str = "send-sample@";
 /// Maximum number of readings per batch. Any remaining readings are sent in later batches, so none is lost.
 const BATCH_MAX: u64 = 64;
 /// Interval between progress updates on a terminal.
@@ -31,7 +31,7 @@ pub struct SendArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
     /// Maximum readings per second
-    #[arg(long, value_name = "N", default_value_t = 100.0, value_parser = rate)]
+    #[arg(long, value_name = "N", default_value_t = 100.0, value_parser = parse_rate)]
     rate: f64,
     /// Meter name
     #[arg(long, value_name = "NAME", default_value = "test.sample")]
@@ -43,13 +43,13 @@ pub struct SendArgs {
     #[arg(long, default_value = "")]
     unit: String,
     /// Sample value
-    #[arg(long, value_name = "NUMBER", default_value = "1", allow_hyphen_values = true, value_parser = volume)]
+    #[arg(long, value_name = "NUMBER", default_value = "1", allow_hyphen_values = true, value_parser = parse_volume)]
     volume: Volume,
     /// Resource ID. Default: send-sample@HOST
     #[arg(long, value_name = "ID")]
     resource: Option<String>,
     /// Resource metadata entry; repeatable
-    #[arg(long, value_name = "KEY=VALUE", value_parser = entry)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_metadata_entry)]
     metadata: Vec<(String, String)>,
 }
 
@@ -70,23 +70,23 @@ fn send_all(
     mut sending: CommandPublishers,
     stop: &Stop,
 ) -> (String, Sent) {
-    let observer = format!("{OBSERVER}{}", settings.host);
+    let observer = format!("{OBSERVER_PREFIX}{}", settings.host);
     let emitter = Emitter::new(&observer, clock::utc().unix_millis(), Metadata::new());
     let started = clock::now();
-    let mut given = 0;
+    let mut submitted = 0;
     let mut last_progress = started;
-    while given < send.count {
-        let due = due(send.rate, clock::now() - started).clamp(given, send.count);
-        let batch_size = (due - given).min(BATCH_MAX);
+    while submitted < send.count {
+        let due = readings_due(send.rate, clock::now() - started).clamp(submitted, send.count);
+        let batch_size = (due - submitted).min(BATCH_MAX);
         if batch_size > 0 {
-            sending.send(&batch(send, &observer, &emitter, batch_size), stop);
-            given += batch_size;
+            sending.send(&build_batch(send, &observer, &emitter, batch_size), stop);
+            submitted += batch_size;
         }
         if clock::now() - last_progress >= PROGRESS_INTERVAL {
             last_progress = clock::now();
-            output::progress(&format!("{given} of {} readings", send.count));
+            output::progress(&format!("{submitted} of {} readings", send.count));
         }
-        let next = started + next_due(send.rate, given);
+        let next = started + next_due(send.rate, submitted);
         if stop.wait_until(next) {
             break;
         }
@@ -108,7 +108,7 @@ fn send_all(
         "confirmed by the broker"
     };
     let summary = format!(
-        "{sent} of {given} readings of {} by {observer}, epoch {}, to {path}: {confirmed}; {messages} \
+        "{sent} of {submitted} readings of {} by {observer}, epoch {}, to {path}: {confirmed}; {messages} \
          messages, {bytes} bytes, {rate:.0} readings per second",
         send.meter,
         emitter.epoch()
@@ -116,7 +116,8 @@ fn send_all(
     (summary, outcome)
 }
 
-fn batch(send: &SendArgs, observer: &str, emitter: &Emitter, count: u64) -> Batch {
+/// Builds `count` readings from the command's arguments, with consecutive sequence numbers.
+fn build_batch(send: &SendArgs, observer: &str, emitter: &Emitter, count: u64) -> Batch {
     let sample = |_| {
         let meter = Meter {
             name: send.meter.clone().into(),
@@ -138,24 +139,24 @@ fn batch(send: &SendArgs, observer: &str, emitter: &Emitter, count: u64) -> Batc
 }
 
 /// Returns how many readings are due after `elapsed`. The first is due immediately.
-fn due(rate: f64, elapsed: Duration) -> u64 {
+fn readings_due(rate: f64, elapsed: Duration) -> u64 {
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // The cast saturates.
     let due = (elapsed.as_secs_f64() * rate) as u64;
     due.saturating_add(1)
 }
 
-/// Returns when the next reading is due, relative to the start, after `given` readings were submitted.
-fn next_due(rate: f64, given: u64) -> Duration {
-    Duration::try_from_secs_f64(given as f64 / rate).unwrap_or(Duration::MAX / 4)
+/// Returns when the next reading is due, relative to the start, after `submitted` readings were submitted.
+fn next_due(rate: f64, submitted: u64) -> Duration {
+    Duration::try_from_secs_f64(submitted as f64 / rate).unwrap_or(Duration::MAX / 4)
 }
 
-fn rate(text: &str) -> Result<f64, String> {
+fn parse_rate(text: &str) -> Result<f64, String> {
     let rate: Option<f64> = text.parse().ok();
     rate.filter(|rate| (1e-3..=RATE_MAX).contains(rate))
         .ok_or_else(|| format!("expected 0.001 to {RATE_MAX} readings per second"))
 }
 
-fn volume(text: &str) -> Result<Volume, String> {
+fn parse_volume(text: &str) -> Result<Volume, String> {
     if let Ok(whole) = text.parse() {
         return Ok(Volume::Int(whole));
     }
@@ -163,7 +164,7 @@ fn volume(text: &str) -> Result<Volume, String> {
     number.ok_or_else(|| "expected a number".to_owned())
 }
 
-fn entry(text: &str) -> Result<(String, String), String> {
+fn parse_metadata_entry(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("expected KEY=VALUE".to_owned()),
@@ -185,20 +186,20 @@ mod tests {
             (0.5, ms(2000), 2),
             (RATE_MAX, ms(1000), 1_000_001),
         ] {
-            assert_eq!(due(rate, elapsed), expected, "{rate} {elapsed:?}");
+            assert_eq!(readings_due(rate, elapsed), expected, "{rate} {elapsed:?}");
             let next = next_due(rate, expected);
             assert!(next > elapsed, "{rate} {elapsed:?}");
-            assert!(due(rate, next + ms(1)) > expected, "{rate} {elapsed:?}");
+            assert!(readings_due(rate, next + ms(1)) > expected, "{rate} {elapsed:?}");
         }
     }
 
     #[test]
     fn volume_rate_and_metadata_arguments_are_validated() {
-        assert_eq!(volume("-3"), Ok(Volume::Int(-3)));
-        assert_eq!(volume("0.1234567"), Ok(Volume::Float(0.123_457)));
-        assert!(volume("NaN").is_err() && volume("inf").is_err() && volume("x").is_err());
-        assert!(rate("0").is_err() && rate("1e7").is_err() && rate("0.5") == Ok(0.5));
-        assert_eq!(entry("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
-        assert!(entry("=b").is_err() && entry("a").is_err());
+        assert_eq!(parse_volume("-3"), Ok(Volume::Int(-3)));
+        assert_eq!(parse_volume("0.1234567"), Ok(Volume::Float(0.123_457)));
+        assert!(parse_volume("NaN").is_err() && parse_volume("inf").is_err() && parse_volume("x").is_err());
+        assert!(parse_rate("0").is_err() && parse_rate("1e7").is_err() && parse_rate("0.5") == Ok(0.5));
+        assert_eq!(parse_metadata_entry("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
+        assert!(parse_metadata_entry("=b").is_err() && parse_metadata_entry("a").is_err());
     }
 }

@@ -42,16 +42,16 @@ pub fn run(config: &ConfigArgs, args: &SetupDatabaseArgs) -> Result<(), DaemonEr
     if config.check_config {
         return check_config::load(config, Scope::Operator).map(drop);
     }
-    let shared = login(config, Account::Shared)?;
+    let shared = read_login(config, Account::Shared)?;
     let admin = MysqlConnection {
         user: args.admin_user.clone(),
-        password: password(args)?,
+        password: read_admin_password(args)?,
         ..shared.clone()
     };
     let logins = [
         (Account::Shared, shared),
-        (Account::Collector, login(config, Account::Collector)?),
-        (Account::Decider, login(config, Account::Decider)?),
+        (Account::Collector, read_login(config, Account::Collector)?),
+        (Account::Decider, read_login(config, Account::Decider)?),
     ];
     let changes = signals::runtime()?.block_on(accounts::set_up(&admin, &logins, args.dry_run));
     let outcome = Outcome {
@@ -70,7 +70,7 @@ pub fn run(config: &ConfigArgs, args: &SetupDatabaseArgs) -> Result<(), DaemonEr
 }
 
 /// Returns the configured login of an account.
-fn login(config: &ConfigArgs, account: Account) -> Result<MysqlConnection, DaemonError> {
+fn read_login(config: &ConfigArgs, account: Account) -> Result<MysqlConnection, DaemonError> {
     let url = files::connection_of(config, account)?;
     match Connection::parse(url.expose()) {
         Ok(Connection::Mysql(login)) => Ok(login),
@@ -80,7 +80,7 @@ fn login(config: &ConfigArgs, account: Account) -> Result<MysqlConnection, Daemo
     }
 }
 
-fn password(args: &SetupDatabaseArgs) -> Result<Option<Secret>, DaemonError> {
+fn read_admin_password(args: &SetupDatabaseArgs) -> Result<Option<Secret>, DaemonError> {
     let Some(path) = &args.admin_password_file else {
         return Ok(None);
     };

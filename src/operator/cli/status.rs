@@ -44,15 +44,15 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let connection = &settings.database.connection;
         if let Some(seconds) = args.watch {
-            let end = ShutdownSignals::here()?;
+            let shutdown = ShutdownSignals::here()?;
             return tokio::select! {
-                () = end.wait() => Ok(()),
+                () = shutdown.wait() => Ok(()),
                 failed = watch(connection, args, seconds) => failed,
             };
         }
         let view = fleet(connection).await?;
         let failover = Failover::read(connection).await;
-        output::write(&text(&view, &failover, args)?)?;
+        output::write(&render_output(&view, &failover, args)?)?;
         let is_urgent = view.problems.iter().any(|problem| problem.urgent);
         if args.problems && is_urgent {
             Err(DaemonError::Unwell)
@@ -68,7 +68,7 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
         ticks.tick().await;
         // Show a database error, for example during a restart, and retry at the next tick.
         let text = match fleet(connection).await {
-            Ok(view) => text(&view, &Failover::read(connection).await, args)?,
+            Ok(view) => render_output(&view, &Failover::read(connection).await, args)?,
             Err(error) => format!("{}\n", Chain(&error)),
         };
         if io::stdout().is_terminal() && args.format == Format::Table {
@@ -89,17 +89,17 @@ pub async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
     .await
 }
 
-/// What the deciders add to the status.
+/// The part of the status that comes from the deciders' journal.
 #[derive(Default)]
 struct Failover {
     /// The open incidents. Those that require operator action come first.
     open: Vec<Incident>,
-    /// The deciders that have their stop file. If the leader is among them, it comes first.
+    /// The deciders that are paused because their stop file exists. If the leader is among them, it comes first.
     stopped: Vec<RunningDecider>,
 }
 
 impl Failover {
-    /// The result is empty if the journal cannot be read.
+    /// Reads the open incidents and the paused deciders. The result is empty if the journal cannot be read.
     async fn read(connection: &Secret) -> Failover {
         let Ok(journal) = Journal::new(connection) else {
             return Failover::default();
@@ -124,7 +124,7 @@ impl Failover {
             .collect()
     }
 
-    /// The paragraph about a pause, if there is one.
+    /// Returns a paragraph that warns about paused deciders, or an empty string if there are none.
     fn pause_text(&self, options: &TableOptions) -> String {
         let Some(first) = self.stopped.first() else {
             return String::new();
@@ -153,7 +153,8 @@ struct Output<'a, T> {
     stopped_deciders: Vec<&'a str>,
 }
 
-fn text(
+/// Formats the status, or only the problems with `--problems`, in the requested format.
+fn render_output(
     fleet: &FleetStatus,
     failover: &Failover,
     args: &StatusArgs,

@@ -34,6 +34,7 @@ pub(super) enum Source {
 }
 
 impl Job {
+    /// Reads a job file line by line, tracks its variables, and converts the arguments of the daemon's command.
     pub(super) fn parse(text: &str) -> Self {
         let mut job = Job::default();
         let mut variables = BTreeMap::new();
@@ -47,7 +48,7 @@ impl Job {
             if first.starts_with('#') || matches!(first, "description" | "author") {
                 continue;
             }
-            let words = split(&expand(line, &variables));
+            let words = split_words(&expand_variables(line, &variables));
             let has = |wanted: &str| words.iter().any(|word| word == wanted);
             if has("if") || has("case") {
                 depth += 1;
@@ -60,7 +61,7 @@ impl Job {
                 "env" | "export" => rest.trim(),
                 _ => line,
             };
-            let sourced_file = words.iter().skip_while(|word| !is_source(word)).nth(1);
+            let sourced_file = words.iter().skip_while(|word| !is_source_command(word)).nth(1);
             if let Some(file) = sourced_file {
                 job.notes
                     .push(format!("the job sources {file}, which was not read"));
@@ -69,9 +70,9 @@ impl Job {
             } else if first == "chdir" {
                 directory = rest.trim().into();
             } else if let Some((name, value)) = assignment.split_once('=')
-                && is_name(name)
+                && is_variable_name(name)
             {
-                let value = split(&expand(value, &variables)).join(" ");
+                let value = split_words(&expand_variables(value, &variables)).join(" ");
                 if name.starts_with("OS_") {
                     job.notes
                         .push(format!("the job sets {name}, which was not converted"));
@@ -101,6 +102,7 @@ impl Job {
         job
     }
 
+    /// Adds a note for each flag in a conditional assignment, since the condition cannot be evaluated here.
     fn note_conditional_flags(&mut self, words: &[String]) {
         for word in words.iter().filter(|word| word.starts_with("--")) {
             let flag = word.split('=').next().unwrap_or_default();
@@ -110,11 +112,12 @@ impl Job {
         }
     }
 
+    /// Finds the daemon's arguments among the words of its command, and applies each option.
     fn read_command(&mut self, words: &[String]) {
-        self.scope = words.iter().rev().find_map(|word| daemon(word));
+        self.scope = words.iter().rev().find_map(|word| daemon_named_by(word));
         // Skip the options before `--` or the daemon's name. They belong to a wrapper such as start-stop-daemon or su.
         let start = words.iter().position(|word| word == "--");
-        let start = start.or_else(|| words.iter().position(|word| daemon(word).is_some()));
+        let start = start.or_else(|| words.iter().position(|word| daemon_named_by(word).is_some()));
         let arguments = words.iter().skip(start.map_or(0, |at| at + 1));
         // The daemon's arguments end at a redirection, a pipe or `&`.
         let arguments = arguments.take_while(|word| !word.contains(['>', '|', '&']));
@@ -159,6 +162,8 @@ impl Job {
         1
     }
 
+    /// Converts a command-line option to a line of configuration, or adds a note if that is not possible. Returns how
+    /// many of `values` the option consumes.
     fn read_override(&mut self, flag: &str, name: &str, values: &[&str]) -> usize {
         let find = |name| {
             find_by_any_name(DEFAULT, name)
@@ -188,7 +193,7 @@ impl Job {
 /// Selects the daemon's command. The job's pre-start and post-stop scripts may contain other commands.
 fn daemon_command(commands: &[Vec<String>]) -> Option<&Vec<String>> {
     let names_config = |words: &[String]| words.iter().any(|word| word.starts_with("--config-"));
-    let names_daemon = |words: &[String]| words.iter().any(|word| daemon(word).is_some());
+    let names_daemon = |words: &[String]| words.iter().any(|word| daemon_named_by(word).is_some());
     commands
         .iter()
         .rfind(|words| names_daemon(words) && names_config(words))
@@ -197,7 +202,7 @@ fn daemon_command(commands: &[Vec<String>]) -> Option<&Vec<String>> {
 }
 
 /// Returns the kind of Ceilometer daemon that a word names, if any.
-fn daemon(word: &str) -> Option<Scope> {
+fn daemon_named_by(word: &str) -> Option<Scope> {
     let name = word
         .rsplit(['/', '='])
         .next()?
@@ -209,7 +214,7 @@ fn daemon(word: &str) -> Option<Scope> {
     }
 }
 
-fn is_source(word: &str) -> bool {
+fn is_source_command(word: &str) -> bool {
     matches!(word, "." | "source")
 }
 
@@ -217,12 +222,12 @@ fn is_name_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-fn is_name(text: &str) -> bool {
+fn is_variable_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(is_name_character)
 }
 
 /// Splits a line into words. Quoting is ignored, so that a command nested in `su -c "…"` is split as well.
-fn split(line: &str) -> Vec<String> {
+fn split_words(line: &str) -> Vec<String> {
     let line = line.replace(['"', '\''], "");
     let words = line
         .split_whitespace()
@@ -231,7 +236,7 @@ fn split(line: &str) -> Vec<String> {
 }
 
 /// Replaces `$NAME` and `${NAME}`, and keeps the references that it cannot resolve.
-fn expand(line: &str, variables: &BTreeMap<String, String>) -> String {
+fn expand_variables(line: &str, variables: &BTreeMap<String, String>) -> String {
     let mut parts = line.split('$');
     let mut expanded = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -20,7 +20,7 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; c
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// The header in which a trusted proxy passes the authenticated user.
-const USER: &str = "x-forwarded-user";
+const USER_HEADER: &str = "x-forwarded-user";
 
 /// The access policy: the required token and the trusted proxies.
 #[derive(Debug, Clone)]
@@ -44,7 +44,7 @@ impl Access {
     /// Returns the error response for an unauthorized request, or `None` if access is allowed.
     fn refusal(&self, headers: &HeaderMap, peer: Option<IpAddr>) -> Option<Response> {
         // Any client can set the user header, so it counts only on a connection from a trusted proxy.
-        let has_user = headers.get(USER).is_some_and(|user| !user.is_empty());
+        let has_user = headers.get(USER_HEADER).is_some_and(|user| !user.is_empty());
         let is_from_proxy = peer.is_some_and(|peer| self.proxies.contains(&peer));
         if has_user && is_from_proxy {
             return None;
@@ -98,24 +98,24 @@ pub(super) async fn guard(
 
 /// Whether the request carries the token, as a Basic password (browsers) or a Bearer token (API clients).
 fn has_token(token: &Secret, headers: &HeaderMap) -> bool {
-    let given = headers
+    let header = headers
         .get(AUTHORIZATION)
         .and_then(|value| value.to_str().ok());
-    let Some((scheme, given)) = given.and_then(|given| given.split_once(' ')) else {
+    let Some((scheme, credentials)) = header.and_then(|header| header.split_once(' ')) else {
         return false;
     };
-    let given = match scheme.to_ascii_lowercase().as_str() {
-        "bearer" => given.as_bytes().to_vec(),
+    let given_token = match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => credentials.as_bytes().to_vec(),
         "basic" => {
             // The login has the form `user:password`, and the user is ignored.
-            let mut login = BASE64_STANDARD.decode(given).unwrap_or_default();
+            let mut login = BASE64_STANDARD.decode(credentials).unwrap_or_default();
             let colon = login.iter().position(|byte| *byte == b':');
             login.split_off(colon.map_or(login.len(), |colon| colon + 1))
         }
         _ => return false,
     };
     // Compare digests, so that the comparison time reveals nothing about the token.
-    Sha256::digest(given) == Sha256::digest(token.expose())
+    Sha256::digest(given_token) == Sha256::digest(token.expose())
 }
 
 /// Whether the `Host` header is an IP address or `localhost`. Any other name could be used for DNS rebinding.
@@ -191,7 +191,7 @@ mod tests {
             proxies: vec![[192, 0, 2, 5].into()],
         };
         let is_allowed = |peer: [u8; 4], user: &'static str| {
-            let name = HeaderName::from_static(USER);
+            let name = HeaderName::from_static(USER_HEADER);
             let headers = HeaderMap::from_iter([(name, HeaderValue::from_static(user))]);
             access.refusal(&headers, Some(peer.into())).is_none()
         };

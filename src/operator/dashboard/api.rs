@@ -95,7 +95,7 @@ struct DetailedHost<'a> {
 }
 
 impl<'a> DetailedHost<'a> {
-    fn of(status: &'a FleetStatus, host: &'a HostView) -> Self {
+    fn new(status: &'a FleetStatus, host: &'a HostView) -> Self {
         let details = status.host_details.get(&host.host);
         DetailedHost { host, details }
     }
@@ -128,12 +128,12 @@ pub(super) async fn hosts(
         let matching = filter.hosts(&snapshot.view, &snapshot.index);
         let mut names: Vec<_> = matching.iter().map(|host| host.host.as_str()).collect();
         names.sort_unstable();
-        let names = page.of(&names, |name| name).iter().copied().collect();
+        let names = page.select(&names, |name| name).iter().copied().collect();
         let status = cache.hosts(&snapshot, &names).await?;
         let mut hosts: Vec<_> = status
             .hosts
             .iter()
-            .map(|host| DetailedHost::of(&status, host))
+            .map(|host| DetailedHost::new(&status, host))
             .collect();
         hosts.sort_unstable_by_key(|detailed| &detailed.host.host);
         block_in_place(|| json(&hosts))
@@ -164,7 +164,7 @@ pub(super) async fn host(
     let name = snapshot.host(name).ok_or_else(unknown)?.host.as_str();
     let status = cache.hosts(&snapshot, &[name].into()).await?;
     let host = status.hosts.first().ok_or_else(unknown)?;
-    json(&DetailedHost::of(&status, host))
+    json(&DetailedHost::new(&status, host))
 }
 
 /// Instance filters.
@@ -182,7 +182,7 @@ pub(super) struct InstanceFilter {
 
 impl InstanceFilter {
     /// Returns the hosts that must be read to list this page of instances.
-    fn hosts<'a>(
+    fn hosts_to_read<'a>(
         &'a self,
         snapshot: &'a FleetSnapshot,
         page: &Pagination,
@@ -202,7 +202,8 @@ impl InstanceFilter {
             .host_details
             .iter()
             .map(|(host, details)| (host.as_str(), details.impact.affected_instances.len()));
-        // The page needs further candidates to replace the instances that the filter drops.
+        // With `affected=true`, the hosts that have an affected instance are all that is needed. With `affected=false`,
+        // the filter drops the affected instances, so that many more candidates are needed to fill the page.
         let skipped = match self.affected {
             Some(true) => {
                 let with_affected = affected_counts.filter(|(_, count)| *count > 0);
@@ -250,7 +251,7 @@ pub(super) async fn instances(
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
     let response = async {
-        let hosts = filter.hosts(&snapshot, &page)?;
+        let hosts = filter.hosts_to_read(&snapshot, &page)?;
         let status = cache.hosts(&snapshot, &hosts).await?;
         let matching: Vec<_> = status
             .instances
@@ -272,7 +273,7 @@ pub(super) async fn instances(
                     .is_none_or(|wanted| detailed.affected == wanted)
             })
             .collect();
-        block_in_place(|| json(&page.of(&matching, |detailed| &detailed.instance.uuid)))
+        block_in_place(|| json(&page.select(&matching, |detailed| &detailed.instance.uuid)))
     };
     with_etag(snapshot.full_fingerprint, &headers, response).await
 }
@@ -333,12 +334,12 @@ pub(super) async fn follow_events(
         )
     };
     // An event's ID is the time at which it was sent, in Unix microseconds.
-    let last = headers
+    let last_event_at = headers
         .get("last-event-id")
         .and_then(|id| id.to_str().ok())
         .and_then(|id| id.parse().ok())
         .map(UtcTime::from_unix_micros);
-    live::events(cache, last).await.map_err(busy)
+    live::events(cache, last_event_at).await.map_err(busy)
 }
 
 /// An agent's metrics endpoint, in the format of Prometheus' `http_sd_configs`.
@@ -413,10 +414,10 @@ async fn with_etag(
     response: impl Future<Output = Result<Response, ApiError>>,
 ) -> Result<Response, ApiError> {
     let etag = format!("W/\"{hash:016x}\"");
-    let known = headers
+    let client_etags = headers
         .get(IF_NONE_MATCH)
         .and_then(|header| header.to_str().ok());
-    let is_unchanged = known.is_some_and(|known| known.split(',').any(|tag| tag.trim() == etag));
+    let is_unchanged = client_etags.is_some_and(|client_etags| client_etags.split(',').any(|tag| tag.trim() == etag));
     let response = if is_unchanged {
         StatusCode::NOT_MODIFIED.into_response()
     } else {

@@ -58,7 +58,7 @@ pub(super) struct Pagination {
 
 impl Pagination {
     /// Returns the requested page of a list sorted by name. Entries with the same name stay on one page.
-    pub(super) fn of<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
+    pub(super) fn select<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
         let begin = if self.after.is_empty() {
             0
         } else {

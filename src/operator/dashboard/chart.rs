@@ -23,7 +23,9 @@ pub(super) struct GatewayCharts<'a> {
 
 /// A value axis that starts at zero.
 struct Scale {
+    /// The value at the top of the chart.
     top: f64,
+    /// Formats a value with its unit.
     label: fn(f64) -> String,
 }
 
@@ -51,13 +53,13 @@ impl Scale {
     fn ticks(&self) -> Markup {
         html! {
             @for value in [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| share * self.top) {
-                (self.rule("grid", value))
+                (self.horizontal_line("grid", value))
                 text .y x="-8" y=(percent(self.y(value))) dy="4" { ((self.label)(value)) }
             }
         }
     }
 
-    fn rule(&self, class: &str, value: f64) -> Markup {
+    fn horizontal_line(&self, class: &str, value: f64) -> Markup {
         let y = percent(self.y(value));
         html! { line .(class) x2="100%" y1=(y) y2=(y) {} }
     }
@@ -82,16 +84,17 @@ impl GatewayCharts<'_> {
         html! {
             div .charts {
                 @if is_ping(self.name) {
-                    (self.chart("chart-loss", &loss, &Scale::LOSS, Some(threshold)))
-                    (self.chart("chart-rtt", &rtt, &Scale::rtt(highest), None))
+                    (self.render_chart("chart-loss", &loss, &Scale::LOSS, Some(threshold)))
+                    (self.render_chart("chart-rtt", &rtt, &Scale::rtt(highest), None))
                 } @else {
-                    (self.chart("chart-response-time", &rtt, &Scale::rtt(highest), None))
+                    (self.render_chart("chart-response-time", &rtt, &Scale::rtt(highest), None))
                 }
             }
         }
     }
 
-    fn chart(
+    /// Renders one chart with its legend. `threshold` is the legend's message key and the value of a horizontal line.
+    fn render_chart(
         &self,
         title_key: &str,
         line: &[Segment],
@@ -110,12 +113,12 @@ impl GatewayCharts<'_> {
             figure {
                 figcaption { (title) }
                 svg .plot role="img" aria-label=(title) {
-                    (self.backgrounds())
+                    (self.render_backgrounds())
                     (scale.ticks())
                     (self.axis.ticks())
-                    @if let Some((_, value)) = threshold { (scale.rule("threshold", value)) }
-                    @for adjacent in connected_runs { (self.line(adjacent, scale)) }
-                    @for segment in line { (self.markers(segment, scale)) }
+                    @if let Some((_, value)) = threshold { (scale.horizontal_line("threshold", value)) }
+                    @for adjacent in connected_runs { (self.render_line(adjacent, scale)) }
+                    @for segment in line { (self.render_markers(segment, scale)) }
                     @if line.is_empty() { text .empty x="50%" y="40%" { (language.text("chart-empty")) } }
                 }
                 ul .legend {
@@ -130,7 +133,8 @@ impl GatewayCharts<'_> {
         }
     }
 
-    fn backgrounds(&self) -> Markup {
+    /// Shades the periods without data and the outages.
+    fn render_backgrounds(&self) -> Markup {
         let language = self.language;
         html! {
             @for period in self.no_data { (self.axis.period("nodata", *period, &language.text("legend-no-data"))) }
@@ -144,7 +148,7 @@ impl GatewayCharts<'_> {
     }
 
     /// Draws one line through adjacent segments, with a vertical step between consecutive segments.
-    fn line(&self, adjacent: &[Segment], scale: &Scale) -> Markup {
+    fn render_line(&self, adjacent: &[Segment], scale: &Scale) -> Markup {
         let corner = |at, value| format!("{:.2},{:.2}", self.axis.x(at), scale.y(value));
         let mut corners = Vec::new();
         for segment in adjacent {
@@ -167,7 +171,7 @@ impl GatewayCharts<'_> {
     }
 
     /// A dot for each sample, with a hover area that reaches halfway to its neighbours.
-    fn markers(&self, segment: &Segment, scale: &Scale) -> Markup {
+    fn render_markers(&self, segment: &Segment, scale: &Scale) -> Markup {
         let Segment { period, points } = segment;
         let x = |at| self.axis.x(at);
         let mut borders = vec![x(period.0)];

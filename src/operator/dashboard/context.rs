@@ -25,7 +25,7 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn new(path: &str, accept_language: &str) -> Self {
         Context {
-            language: negotiate(accept_language),
+            language: negotiate_language(accept_language),
             depth: path.matches('/').count().saturating_sub(1),
             banner: None,
         }
@@ -67,7 +67,7 @@ impl<S: Sync> FromRequestParts<S> for Context {
 }
 
 /// The supported language with the highest weight in an `Accept-Language` header; English by default.
-fn negotiate(header: &str) -> Language {
+fn negotiate_language(header: &str) -> Language {
     let mut best = Language::English;
     // A weight of zero means that the client does not accept the language.
     let mut best_weight = 0.0;
@@ -99,10 +99,10 @@ mod tests {
     #[test]
     fn the_preferred_supported_language_is_chosen() {
         for header in ["zh-CN,zh;q=0.9,en;q=0.8", "fr, zh-TW;q=0.5", "en;q=0.1, ZH"] {
-            assert_eq!(negotiate(header), Language::Chinese, "{header}");
+            assert_eq!(negotiate_language(header), Language::Chinese, "{header}");
         }
         for header in ["en-GB, zh", "fr", "", "zh;q=0", "zh;q=x", "zha"] {
-            assert_eq!(negotiate(header), Language::English, "{header}");
+            assert_eq!(negotiate_language(header), Language::English, "{header}");
         }
     }
 }

@@ -24,7 +24,7 @@ pub(super) struct Report {
     /// Sorted by name.
     pub(super) hosts: Vec<HostRow>,
     /// The cache key: the published attempt, and the IDs and states of the open incidents.
-    basis: (Option<Latest>, Vec<(u64, &'static str)>),
+    cache_key: (Option<Latest>, Vec<(u64, &'static str)>),
 }
 
 /// The latest report, and when to check for a newer one.
@@ -32,10 +32,12 @@ pub(super) struct Report {
 pub(super) struct CoverageCache(Mutex<(Arc<Report>, Option<Instant>)>);
 
 impl CoverageCache {
+    /// Returns the cached report. At most once per `CHECK_PERIOD`, checks whether it has changed, and then reads it
+    /// again.
     pub(super) async fn latest(&self, journal: &Journal) -> Result<Arc<Report>, Arc<str>> {
         let mut cached = self.0.lock().await;
-        let (report, due) = &mut *cached;
-        if due.is_some_and(|due| clock::now() < due) {
+        let (report, next_check_at) = &mut *cached;
+        if next_check_at.is_some_and(|next_check_at| clock::now() < next_check_at) {
             return Ok(Arc::clone(report));
         }
         let latest = or_empty(journal.published_one(LATEST_KIND, LATEST_NAME).await)?;
@@ -46,8 +48,8 @@ impl CoverageCache {
             .map(|incident| (incident.id, incident.state()))
             .collect();
         // The key holds the attempt as published, because `add_incidents` changes its summary.
-        let basis = (latest.clone(), states);
-        if basis != report.basis {
+        let cache_key = (latest.clone(), states);
+        if cache_key != report.cache_key {
             let rows = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;
             let mut hosts: Vec<_> = rows.into_iter().map(|(_, _, row)| row).collect();
             hosts.sort_by(|a, b| a.host.cmp(&b.host));
@@ -59,10 +61,10 @@ impl CoverageCache {
             *report = Arc::new(Report {
                 latest,
                 hosts,
-                basis,
+                cache_key,
             });
         }
-        *due = Some(clock::now() + CHECK_PERIOD);
+        *next_check_at = Some(clock::now() + CHECK_PERIOD);
         Ok(Arc::clone(report))
     }
 }

@@ -64,7 +64,7 @@ pub(super) fn page(
                 tr {
                     th scope="row" { (timestamp(event.at)) }
                     td .wide { (event.words) }
-                    td .wide { (hosts(cx, event)) }
+                    td .wide { (render_host_links(cx, event)) }
                 }
             }
         }
@@ -94,7 +94,7 @@ pub(super) fn page(
     layout::page(cx, snapshot, Some("events"), &cx.text("page-events"), &main)
 }
 
-fn hosts(cx: Context, event: &Event) -> Markup {
+fn render_host_links(cx: Context, event: &Event) -> Markup {
     let more = event.hosts.len().saturating_sub(LINKS_MAX);
     html! {
         @for host in event.hosts.iter().take(LINKS_MAX) { (host_link(cx, host)) " " }

@@ -43,7 +43,8 @@ pub(super) struct Failover {
     /// The leader's current assessments of incidents that await a fence. Previews that the leader has stopped updating
     /// are excluded.
     previews: Vec<LivePreview>,
-    last_entry: u64,
+    /// The ID of the journal's newest entry. It is part of the fingerprint, so that a new entry refreshes open pages.
+    last_entry_id: u64,
 }
 
 /// The decider's state, or why it could not be read.
@@ -63,8 +64,10 @@ pub(super) struct Poll {
 pub(super) struct FailoverCache {
     /// The journal, or an error if the database URL is invalid.
     journal: Result<Journal, Arc<str>>,
+    /// The result of the latest poll, or `None` before the first one.
     newest: watch::Sender<Option<Poll>>,
-    wanted: Notify,
+    /// Wakes the polling task, which sleeps while there are no clients.
+    poll_requested: Notify,
 }
 
 impl FailoverCache {
@@ -72,7 +75,7 @@ impl FailoverCache {
         FailoverCache {
             journal: Journal::new(connection).map_err(|error| Chain(&error).to_string().into()),
             newest: watch::Sender::new(None),
-            wanted: Notify::new(),
+            poll_requested: Notify::new(),
         }
     }
 
@@ -81,7 +84,7 @@ impl FailoverCache {
         loop {
             // Each client holds a receiver while it waits for or follows the state.
             if self.newest.receiver_count() == 0 {
-                self.wanted.notified().await;
+                self.poll_requested.notified().await;
             }
             let began = clock::now();
             let result = self.load().await;
@@ -102,13 +105,13 @@ impl FailoverCache {
     /// Returns the latest state if it is recent, or else waits for the next poll.
     pub(super) async fn latest(&self) -> FailoverResult {
         let mut newest = self.newest.subscribe();
-        let known = newest.borrow_and_update().clone();
-        if let Some(poll) = known
+        let cached = newest.borrow_and_update().clone();
+        if let Some(poll) = cached
             && clock::now() < poll.next_at
         {
             return poll.result;
         }
-        self.wanted.notify_one();
+        self.poll_requested.notify_one();
         // `changed` cannot fail, because the sender outlives this call.
         let _ = newest.changed().await;
         let poll = newest.borrow().clone();
@@ -124,8 +127,8 @@ impl FailoverCache {
         if let Ok(latest) = tokio::time::timeout(WAIT_MAX, self.latest()).await {
             return latest;
         }
-        let known = self.newest.borrow().clone();
-        match known {
+        let cached = self.newest.borrow().clone();
+        match cached {
             Some(poll) if clock::now() < poll.next_at + OVERDUE_MAX => poll.result,
             _ => Err("the database has not answered yet".into()),
         }
@@ -133,7 +136,7 @@ impl FailoverCache {
 
     /// Subscribes to the results of all future polls. Polling continues as long as the receiver exists.
     pub(super) fn follow(&self) -> watch::Receiver<Option<Poll>> {
-        self.wanted.notify_one();
+        self.poll_requested.notify_one();
         self.newest.subscribe()
     }
 
@@ -144,12 +147,12 @@ impl FailoverCache {
     async fn load(&self) -> FailoverResult {
         let journal = self.journal()?;
         let mut failover = Failover {
-            now: journal.now().await.map_err(|error| describe(&error))?,
+            now: journal.now().await.map_err(|error| describe_error(&error))?,
             has_run: false,
             deciders: Vec::new(),
             open: Vec::new(),
             previews: Vec::new(),
-            last_entry: 0,
+            last_entry_id: 0,
         };
         or_empty(failover.fill(journal).await)?;
         Ok(Arc::new(failover))
@@ -157,13 +160,14 @@ impl FailoverCache {
 }
 
 impl Failover {
+    /// Reads the deciders, the open incidents and the leader's previews from the journal.
     async fn fill(&mut self, journal: &Journal) -> Result<(), JournalError> {
         self.deciders = journal.deciders().await?;
         self.has_run = !self.deciders.is_empty() || journal.has_had_leader().await?;
         if !self.has_run {
             return Ok(());
         }
-        self.last_entry = journal.last_entry_id().await?;
+        self.last_entry_id = journal.last_entry_id().await?;
         self.open = journal.open_incidents().await?;
         self.open.sort_by_key(|incident| incident.needs.is_empty());
         let awaits_fence = self
@@ -197,10 +201,11 @@ impl Failover {
             .find(|live| live.preview.incident == incident.id)
     }
 
+    /// Hashes the parts of the state whose change should refresh an open page.
     fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         let previews = live::outline(self.previews.iter().map(|live| &live.preview));
-        (self.has_run, self.last_entry, &self.open, previews).hash(&mut hasher);
+        (self.has_run, self.last_entry_id, &self.open, previews).hash(&mut hasher);
         for decider in &self.deciders {
             let status = decider.status.as_ref();
             let outage = status.map(|status| status.hosts_in_shared_outage);
@@ -222,10 +227,10 @@ impl Failover {
 pub(super) fn or_empty<T: Default>(result: Result<T, JournalError>) -> Result<T, Arc<str>> {
     match result {
         Err(JournalError::NotMigrated) => Ok(T::default()),
-        result => result.map_err(|error| describe(&error)),
+        result => result.map_err(|error| describe_error(&error)),
     }
 }
 
-fn describe(error: &JournalError) -> Arc<str> {
+fn describe_error(error: &JournalError) -> Arc<str> {
     Chain(error).to_string().into()
 }

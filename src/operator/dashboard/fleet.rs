@@ -57,61 +57,61 @@ pub(super) fn page(
     failover: &FailoverResult,
     filter: &Filter,
 ) -> Markup {
-    let open = open_incidents(failover).len();
+    let open_count = open_incidents(failover).len();
     let view = &snapshot.view;
     let problems = snapshot.problems(cx.language);
-    let grouped = if open == 0 {
+    let grouped = if open_count == 0 {
         Cow::from(snapshot.problem_groups(cx.language))
     } else {
         // An incident's card shows its own symptoms, so group only the other problems.
         let others = unexplained(problems, hosts_with_cards(failover));
         problem_groups_in(cx.language, view, &others, &view.host_details).into()
     };
-    let urgent = grouped.iter().filter(|group| group.is_urgent).count();
+    let urgent_count = grouped.iter().filter(|group| group.is_urgent).count();
     let shown = filter.hosts(view, &snapshot.index);
     let main = html! {
-        h1 { (heading(cx, snapshot, failover, urgent)) }
+        h1 { (heading_text(cx, snapshot, failover, urgent_count)) }
         @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
         (overview(cx, failover, problems, None))
-        (problem_groups(cx, &grouped))
+        (render_problem_groups(cx, &grouped))
         @if view.hosts.is_empty() {
             p { (cx.text("fleet-empty-advice")) }
         } @else {
-            (counts(cx, &view.hosts))
-            @if view.hosts.len() >= MAP_HOSTS_MIN { (cluster_map(cx, &shown)) }
-            (form(cx, view, filter))
-            (hosts(cx, snapshot, failover, &shown))
+            (render_state_counts(cx, &view.hosts))
+            @if view.hosts.len() >= MAP_HOSTS_MIN { (render_cluster_map(cx, &shown)) }
+            (render_filter_form(cx, view, filter))
+            (render_host_table(cx, snapshot, failover, &shown))
         }
     };
     // Put the count in the title, because a background browser tab shows nothing else.
-    let title = if urgent > 0 {
-        tr!(cx.language, "fleet-urgent-title", count = urgent)
-    } else if open > 0 {
-        tr!(cx.language, "incident-count", count = open)
+    let title = if urgent_count > 0 {
+        tr!(cx.language, "fleet-urgent-title", count = urgent_count)
+    } else if open_count > 0 {
+        tr!(cx.language, "incident-count", count = open_count)
     } else {
         cx.text("page-fleet")
     };
     layout::page(cx, snapshot, Some(""), &title, &main)
 }
 
-/// Returns the page heading, which summarizes the fleet's health. `urgent` is the number of urgent problem groups.
-fn heading(
+/// Returns the page heading, which summarizes the fleet's health. `urgent_count` counts the urgent problem groups.
+fn heading_text(
     cx: Context,
     snapshot: &FleetSnapshot,
     failover: &FailoverResult,
-    urgent: usize,
+    urgent_count: usize,
 ) -> String {
     let hosts = tr!(
         cx.language,
         "fleet-hosts",
         count = snapshot.view.hosts.len()
     );
-    let open = open_incidents(failover).len();
+    let open_count = open_incidents(failover).len();
     let has_problems = !snapshot.view.problems.is_empty();
-    let key = if urgent > 0 {
+    let key = if urgent_count > 0 {
         "fleet-urgent"
-    } else if open > 0 {
-        return tr!(cx.language, "fleet-incidents", hosts = hosts, count = open);
+    } else if open_count > 0 {
+        return tr!(cx.language, "fleet-incidents", hosts = hosts, count = open_count);
     } else if is_blocked(failover) {
         "fleet-blocked"
     } else if !has_problems && snapshot.view.hosts.is_empty() {
@@ -123,10 +123,10 @@ fn heading(
     } else {
         "fleet-healthy"
     };
-    tr!(cx.language, key, hosts = hosts, count = urgent)
+    tr!(cx.language, key, hosts = hosts, count = urgent_count)
 }
 
-fn problem_groups(cx: Context, groups: &[CodedGroup]) -> Markup {
+fn render_problem_groups(cx: Context, groups: &[CodedGroup]) -> Markup {
     html! {
         @if !groups.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
@@ -153,8 +153,8 @@ fn group_link(cx: Context, group: &CodedGroup) -> Markup {
     html! { a href=(cx.url(&path)) { (group.words) } }
 }
 
-fn counts(cx: Context, hosts: &[HostView]) -> Markup {
-    let counts = tally(hosts.iter());
+fn render_state_counts(cx: Context, hosts: &[HostView]) -> Markup {
+    let counts = count_by_state(hosts.iter());
     html! {
         ul .counts aria-label=(cx.text("fleet-by-state")) {
             @for state in HostState::ALL {
@@ -169,7 +169,7 @@ fn counts(cx: Context, hosts: &[HostView]) -> Markup {
     }
 }
 
-fn tally<'v>(hosts: impl Iterator<Item = &'v HostView>) -> BTreeMap<Option<HostState>, usize> {
+fn count_by_state<'v>(hosts: impl Iterator<Item = &'v HostView>) -> BTreeMap<Option<HostState>, usize> {
     let mut counts = BTreeMap::new();
     for host in hosts {
         *counts.entry(host.state()).or_default() += 1;
@@ -179,7 +179,7 @@ fn tally<'v>(hosts: impl Iterator<Item = &'v HostView>) -> BTreeMap<Option<HostS
 
 /// Renders one cell per host, sorted by cluster and name so that a cell keeps its position when the host's state
 /// changes.
-fn cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
+fn render_cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
     let has_names = hosts.len() <= NAMED_MAX;
     let mut clusters: BTreeMap<(NaturalKey<'_>, &str), Vec<&HostView>> = BTreeMap::new();
     for host in hosts {
@@ -202,7 +202,7 @@ fn cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
                             None => (cx.text("fleet-no-cluster")),
                         }
                     }
-                    p { (states(cx, hosts)) }
+                    p { (describe_states(cx, hosts)) }
                     p .cells aria-hidden="true" {
                         @for host in hosts {
                             @let class = class_of(host);
@@ -216,8 +216,8 @@ fn cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
 }
 
 /// Describes how many hosts are in each state.
-fn states(cx: Context, hosts: &[&HostView]) -> String {
-    let counts = tally(hosts.iter().copied());
+fn describe_states(cx: Context, hosts: &[&HostView]) -> String {
+    let counts = count_by_state(hosts.iter().copied());
     let counts = counts.iter().map(|(state, count)| {
         tr!(
             cx.language,
@@ -229,7 +229,7 @@ fn states(cx: Context, hosts: &[&HostView]) -> String {
     cx.language.list(counts)
 }
 
-fn form(cx: Context, view: &FleetView, filter: &Filter) -> Markup {
+fn render_filter_form(cx: Context, view: &FleetView, filter: &Filter) -> Markup {
     let clusters = view.hosts.iter().filter_map(|host| host.cluster.as_deref());
     let clusters: BTreeSet<&str> = clusters.collect();
     let states = HostState::ALL.map(|state| (state.as_str(), state_label(cx, Some(state))));
@@ -264,7 +264,7 @@ pub(super) fn choice<'o>(
     }
 }
 
-fn hosts(
+fn render_host_table(
     cx: Context,
     snapshot: &FleetSnapshot,
     failover: &FailoverResult,
@@ -287,7 +287,7 @@ fn hosts(
                 td { (host_badges(cx, failover, host)) (maintenance_badge(cx, snapshot.details(host))) }
                 td { (live_duration(view.now, host.storage.verdict_seconds)) }
                 td { (live_duration(view.now, host.heard_seconds)) }
-                td { (gateways(cx, host)) }
+                td { (describe_gateways(cx, host)) }
                 td { (instance_count(failover, host)) }
                 td translate="no" { (host.cluster.as_deref().unwrap_or("–")) }
             }
@@ -317,7 +317,7 @@ fn instance_count(failover: &FailoverResult, host: &HostView) -> String {
 }
 
 /// Describes how many of a host's gateways respond.
-fn gateways(cx: Context, host: &HostView) -> String {
+fn describe_gateways(cx: Context, host: &HostView) -> String {
     let current = host.gateways.iter().filter(|gateway| !gateway.stale);
     let answering = current.clone().filter(|gateway| gateway.answers).count();
     match current.count() {

@@ -34,7 +34,7 @@ pub(super) fn page(
     host: &HostView,
     history: &History,
 ) -> Markup {
-    let own: Vec<CodedProblem> = snapshot
+    let host_problems: Vec<CodedProblem> = snapshot
         .problems(cx.language)
         .iter()
         .filter(|problem| problem.host.as_ref() == Some(&host.host))
@@ -44,19 +44,19 @@ pub(super) fn page(
     let hosts_with_incident = open_incidents(failover)
         .iter()
         .map(|incident| incident.host.as_str());
-    let problems = unexplained(&own, hosts_with_incident);
+    let problems = unexplained(&host_problems, hosts_with_incident);
     let details = current.host_details.get(&host.host);
     let main = html! {
         h1 {
             span translate="no" { (host.host) } " " (host_badges(cx, failover, host)) (maintenance_badge(cx, details))
         }
         ul .facts {
-            (storage(cx, current, host))
+            (render_storage_state(cx, current, host))
             @if let Some(cluster) = &host.cluster { li { (tr!(cx.language, "host-cluster", cluster = cluster)) } }
             @if host.quality.as_deref() == Some("legacy") { li .silent { (cx.text("host-legacy-agent")) } }
-            @if let Some(details) = details { (facts(cx, details)) }
+            @if let Some(details) = details { (render_facts(cx, details)) }
         }
-        (overview(cx, failover, &own, Some(&host.host)))
+        (overview(cx, failover, &host_problems, Some(&host.host)))
         @if !problems.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
                 @for problem in &problems {
@@ -68,10 +68,10 @@ pub(super) fn page(
             }
         }
         (history.render(cx, host))
-        (gateways(cx, current, host))
-        (sources(cx, current, host))
-        (instances(cx, current, host, incident_of(failover, &host.host)))
-        (readings(cx, current, &history.data.states))
+        (render_gateway_table(cx, current, host))
+        (render_source_table(cx, current, host))
+        (render_instance_table(cx, current, host, incident_of(failover, &host.host)))
+        (render_readings(cx, current, &history.data.states))
     };
     layout::page_at(cx, current.now, None, &host.host, &main)
 }
@@ -86,7 +86,7 @@ pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Mark
     layout::page(cx, snapshot, None, &title, &main)
 }
 
-fn storage(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+fn render_storage_state(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     let storage = &host.storage;
     let words = match (host.why_unknown(cx.language), storage.value) {
         (Some(reason), _) => tr!(cx.language, "host-storage-unknown", reason = reason),
@@ -102,7 +102,7 @@ fn storage(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
 }
 
 /// Renders list items for the host's maintenance, announced shutdown and identity.
-fn facts(cx: Context, details: &HostDetails) -> Markup {
+fn render_facts(cx: Context, details: &HostDetails) -> Markup {
     html! {
         @for notice in details.notices(cx.language) { li .silent { (notice) } }
         @if !details.addresses.is_empty() {
@@ -113,7 +113,7 @@ fn facts(cx: Context, details: &HostDetails) -> Markup {
     }
 }
 
-fn gateways(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+fn render_gateway_table(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     let now = current.now;
     let rows = html! {
         @for gateway in &host.gateways {
@@ -128,8 +128,8 @@ fn gateways(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
                     @if let Some(probed) = &gateway.probed { " (" (probed) ")" }
                 }
                 td { (live_duration(now, held_seconds)) }
-                td { (figure(gateway, gateway.loss_ratio.map(|ratio| ratio * 100.0), 1, "%")) }
-                td { (figure(gateway, gateway.rtt_us.map(|rtt| rtt / 1000.0), 2, "ms")) }
+                td { (format_measurement(gateway, gateway.loss_ratio.map(|ratio| ratio * 100.0), 1, "%")) }
+                td { (format_measurement(gateway, gateway.rtt_us.map(|rtt| rtt / 1000.0), 2, "ms")) }
                 td { (live_duration(now, Some(gateway.age_seconds))) }
             }
         }
@@ -146,7 +146,7 @@ fn gateways(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
 }
 
 /// Formats a gateway's measurement, or a dash if it is missing or stale.
-fn figure(gateway: &GatewayView, value: Option<f64>, digits: usize, unit: &str) -> String {
+fn format_measurement(gateway: &GatewayView, value: Option<f64>, digits: usize, unit: &str) -> String {
     match value {
         Some(value) if !gateway.stale => format!("{value:.digits$} {unit}"),
         _ => "–".to_owned(),
@@ -164,7 +164,7 @@ fn gateway_class(gateway: &GatewayView) -> &'static str {
 }
 
 /// Renders the host's delivery paths and the results of external probes.
-fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+fn render_source_table(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     let now = current.now;
     let rows = html! {
         @for path in &host.paths {
@@ -202,7 +202,7 @@ fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     )
 }
 
-fn instances(
+fn render_instance_table(
     cx: Context,
     current: &FleetStatus,
     host: &HostView,
@@ -212,7 +212,7 @@ fn instances(
         .instances
         .as_ref()
         .is_some_and(|instances| instances.stale);
-    let mut here: Vec<&PlacedInstanceView> = current
+    let mut on_host: Vec<&PlacedInstanceView> = current
         .instances
         .iter()
         .filter(|instance| instance.host == host.host && instance.place != Place::Gone)
@@ -226,7 +226,7 @@ fn instances(
         details.is_some_and(|details| details.impact.possibly_affected.contains(&instance.uuid))
     };
     // Sort affected instances first. Within each group, unnamed instances come last, in UUID order.
-    here.sort_by_cached_key(|&instance| {
+    on_host.sort_by_cached_key(|&instance| {
         (
             !is_affected(instance),
             instance.name.is_none(),
@@ -234,7 +234,7 @@ fn instances(
         )
     });
     let rows = html! {
-        @for instance in here.iter().take(LISTED_MAX) {
+        @for instance in on_host.iter().take(LISTED_MAX) {
             tr {
                 th scope="row" translate="no" { (instance.name.as_deref().unwrap_or("–")) }
                 td {
@@ -260,7 +260,7 @@ fn instances(
     ];
     table(
         cx,
-        &tr!(cx.language, "host-instances", count = here.len()),
+        &tr!(cx.language, "host-instances", count = on_host.len()),
         &columns,
         &rows,
     )
@@ -291,7 +291,7 @@ fn instance_state(
 }
 
 /// Renders the host's raw readings.
-fn readings(cx: Context, current: &FleetStatus, states: &[StateRow]) -> Markup {
+fn render_readings(cx: Context, current: &FleetStatus, states: &[StateRow]) -> Markup {
     let now = current.now;
     let rows = html! {
         @for row in states.iter().take(LISTED_MAX) {

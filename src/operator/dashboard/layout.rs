@@ -53,8 +53,8 @@ pub(super) fn page_at(
     main: &Markup,
 ) -> Markup {
     let clock =
-        html! { (cx.text("page-as-of")) " " time datetime=(iso(now)) data-clock { (clock(now)) } };
-    frame(cx, path, title, &clock, main)
+        html! { (cx.text("page-as-of")) " " time datetime=(iso(now)) data-clock { (format_utc(now)) } };
+    render_document(cx, path, title, &clock, main)
 }
 
 /// Renders the error page that is shown instead of any other page while the database cannot be read.
@@ -64,10 +64,11 @@ pub(super) fn no_database(cx: Context, why: &str) -> Markup {
         p .lost { (why) }
         p { (with_code(&cx.text("page-no-database-advice"))) }
     };
-    frame(cx, None, &cx.text("page-no-database"), &html! {}, &main)
+    render_document(cx, None, &cx.text("page-no-database"), &html! {}, &main)
 }
 
-fn frame(cx: Context, path: Option<&str>, title: &str, clock: &Markup, main: &Markup) -> Markup {
+/// Wraps `main` in the HTML document that all pages share. `clock` shows when the page's data was read.
+fn render_document(cx: Context, path: Option<&str>, title: &str, clock: &Markup, main: &Markup) -> Markup {
     let asset = |name| cx.url(&format!("{name}?v={:x}", *ASSET_VERSION));
     html! {
         (DOCTYPE)
@@ -108,20 +109,20 @@ pub(super) fn iso(at: UtcTime) -> String {
 }
 
 /// Formats a time for display, to the second.
-fn clock(at: UtcTime) -> String {
+fn format_utc(at: UtcTime) -> String {
     format!("{} UTC", at.to_second_text())
 }
 
 /// Renders a date and time as a `time` element.
 pub(super) fn timestamp(at: UtcTime) -> Markup {
-    html! { time datetime=(iso(at)) data-moment { (clock(at)) } }
+    html! { time datetime=(iso(at)) data-moment { (format_utc(at)) } }
 }
 
 /// Renders a time of day, without the date.
 pub(super) fn time_of_day(at: UtcTime) -> Markup {
     let text = at.to_second_text();
     let time = text.split_once(' ').map_or(&*text, |(_, time)| time);
-    html! { time datetime=(iso(at)) title=(clock(at)) data-time { (time) } }
+    html! { time datetime=(iso(at)) title=(format_utc(at)) data-time { (time) } }
 }
 
 /// Renders the whole seconds until `end`. The page's JavaScript keeps the countdown running.
@@ -137,7 +138,7 @@ pub(super) fn live_duration(now: UtcTime, seconds: Option<f64>) -> Markup {
     };
     let seconds = seconds.max(0.0);
     let since = now.before(seconds);
-    html! { time datetime=(iso(since)) title=(clock(since)) data-age { (age(seconds)) } }
+    html! { time datetime=(iso(since)) title=(format_utc(since)) data-age { (age(seconds)) } }
 }
 
 /// The display name of a host state.

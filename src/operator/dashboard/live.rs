@@ -20,16 +20,16 @@ use super::snapshot::{SnapshotCache, SnapshotResult};
 /// no stream polls every few seconds instead.
 const FOLLOWERS_MAX: usize = 512;
 
-static FOLLOWERS: Semaphore = Semaphore::const_new(FOLLOWERS_MAX);
+static STREAM_PERMITS: Semaphore = Semaphore::const_new(FOLLOWERS_MAX);
 
 /// Streams a `change` event whenever the visible state changes. The first event carries the initial state's hash.
 pub(super) async fn changes(
     State(cache): State<Arc<SnapshotCache>>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, StatusCode> {
-    let permit = FOLLOWERS.try_acquire();
+    let permit = STREAM_PERMITS.try_acquire();
     let permit = permit.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
     let state = (cache.follow(), cache.failover.follow(), None, permit);
-    let changes = unfold(state, async |(mut fleet, mut failover, known, permit)| {
+    let changes = unfold(state, async |(mut fleet, mut failover, sent_fingerprint, permit)| {
         loop {
             tokio::select! {
                 changed = fleet.changed() => changed.ok()?,
@@ -45,7 +45,7 @@ pub(super) async fn changes(
                 .as_ref()
                 .map(|poll| poll.fingerprint);
             let fingerprint = fleet_fingerprint ^ failover_fingerprint.unwrap_or(0);
-            if known != Some(fingerprint) {
+            if sent_fingerprint != Some(fingerprint) {
                 let event = Event::default()
                     .event("change")
                     .data(format!("{fingerprint:016x}"));
@@ -57,7 +57,7 @@ pub(super) async fn changes(
 }
 
 /// Maximum delay, in seconds, between an event and the first snapshot that shows it.
-const LATE_SECONDS: f64 = 10.0;
+const EVENT_DELAY_MAX_SECONDS: f64 = 10.0;
 
 /// Streams every event that starts or ends from now on, or since `last` when a client reconnects. After a reconnect,
 /// some events may be repeated.
@@ -65,7 +65,7 @@ pub(super) async fn events(
     cache: Arc<SnapshotCache>,
     last: Option<UtcTime>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, TryAcquireError> {
-    let permit = FOLLOWERS.try_acquire()?;
+    let permit = STREAM_PERMITS.try_acquire()?;
     let mut cursor = EventCursor {
         since: last,
         ..EventCursor::default()
@@ -75,8 +75,8 @@ pub(super) async fn events(
     let state = (cache.follow(), cache, cursor, permit);
     let batches = unfold(state, async |(mut newest, cache, mut cursor, permit)| {
         newest.changed().await.ok()?;
-        let found = newest.borrow_and_update().clone();
-        let new = cursor.next(&cache, found).await;
+        let latest = newest.borrow_and_update().clone();
+        let new = cursor.next(&cache, latest).await;
         Some((
             stream::iter(new.into_iter().map(Ok)),
             (newest, cache, cursor, permit),
@@ -91,24 +91,27 @@ pub(super) async fn events(
 /// Tracks which events a client has already received.
 #[derive(Default)]
 struct EventCursor {
+    /// The `full_fingerprint` of the snapshot at the last read. While it stays the same, no events are read.
     fingerprint: u64,
+    /// The time of the last read or, before that, of the client's last event. `None` for a new client.
     since: Option<UtcTime>,
+    /// The events that the last read returned.
     events: Vec<DetailedEvent>,
 }
 
 impl EventCursor {
-    /// Returns the events that the client has not received yet, according to the snapshot in `found`.
-    async fn next(&mut self, cache: &SnapshotCache, found: Option<SnapshotResult>) -> Vec<Event> {
-        let Some(Ok(snapshot)) = found else {
+    /// Returns the events that the client has not received yet, according to the snapshot in `latest`.
+    async fn next(&mut self, cache: &SnapshotCache, latest: Option<SnapshotResult>) -> Vec<Event> {
+        let Some(Ok(snapshot)) = latest else {
             return Vec::new();
         };
         let now = snapshot.view.now;
-        let is_first = self.since.is_none();
-        if !is_first && snapshot.full_fingerprint == self.fingerprint {
+        let is_first_read = self.since.is_none();
+        if !is_first_read && snapshot.full_fingerprint == self.fingerprint {
             return Vec::new();
         }
         let since = *self.since.get_or_insert(now);
-        let range = (since.before(LATE_SECONDS), now);
+        let range = (since.before(EVENT_DELAY_MAX_SECONDS), now);
         let Ok(events) = cache
             .events(Language::English, &snapshot, range, None)
             .await
@@ -118,14 +121,14 @@ impl EventCursor {
         // Advance only after a successful read, so that a failed one is retried at the next snapshot.
         self.fingerprint = snapshot.full_fingerprint;
         self.since = Some(now);
-        let known = std::mem::replace(&mut self.events, events);
-        if is_first {
+        let previous_events = std::mem::replace(&mut self.events, events);
+        if is_first_read {
             return Vec::new();
         }
         let id = now.unix_micros().to_string();
         self.events
             .iter()
-            .filter(|event| !known.iter().any(|old| is_same_event(old, event)))
+            .filter(|event| !previous_events.iter().any(|old| is_same_event(old, event)))
             .filter_map(|event| serde_json::to_string(event).ok())
             .map(|data| Event::default().id(&id).data(data))
             .collect()

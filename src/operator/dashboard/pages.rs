@@ -57,12 +57,12 @@ pub(super) async fn host(
 ) -> Response {
     let page = async {
         let snapshot = cache.latest().await?;
-        let known = snapshot.host(&name).map(|host| host.host.as_str());
-        let current = cache.hosts(&snapshot, &known.into_iter().collect()).await?;
+        let resolved_name = snapshot.host(&name).map(|host| host.host.as_str());
+        let current = cache.hosts(&snapshot, &resolved_name.into_iter().collect()).await?;
         let Some(view) = current.hosts.first() else {
             return Ok((StatusCode::NOT_FOUND, host::unknown(cx, &snapshot, &name)));
         };
-        let history = history(cx, &cache, &snapshot, view, current.now, query.span).await?;
+        let history = read_history(cx, &cache, &snapshot, view, current.now, query.span).await?;
         let failover = cache.failover.latest_or_fallback().await;
         let page = host::page(cx, &snapshot, &failover, &current, view, &history);
         Ok((StatusCode::OK, page))
@@ -77,7 +77,7 @@ pub(super) async fn events(
 ) -> Response {
     let page = async {
         let snapshot = cache.latest().await?;
-        let found = match query.times(cx.language, snapshot.view.now) {
+        let result = match query.times(cx.language, snapshot.view.now) {
             Ok(range) => {
                 let events = cache
                     .events(cx.language, &snapshot, range, query.host())
@@ -86,7 +86,7 @@ pub(super) async fn events(
             }
             Err(error) => Err(error),
         };
-        Ok(events::page(cx, &snapshot, &query, &found))
+        Ok(events::page(cx, &snapshot, &query, &result))
     };
     respond(cx, page.await)
 }
@@ -99,7 +99,8 @@ pub(super) async fn pipeline(cx: Context, State(cache): State<Arc<SnapshotCache>
     respond(cx, page.await)
 }
 
-async fn history(
+/// Reads the events, state changes and samples that the host page shows for the last `span`.
+async fn read_history(
     cx: Context,
     cache: &SnapshotCache,
     snapshot: &FleetSnapshot,
@@ -121,7 +122,7 @@ async fn history(
     let events = cache
         .events_of(cx.language, snapshot, range, Some(name), &changes)
         .await?;
-    let clock_behind = clock_behind(host, &states, now).unwrap_or(0.0);
+    let clock_behind = estimate_clock_behind(host, &states, now).unwrap_or(0.0);
     // Samples are stored with the times of the host's own clock.
     let by_host_clock = (
         shifted(range.0, -clock_behind),
@@ -140,8 +141,9 @@ async fn history(
     })
 }
 
-/// The host's clock skew in seconds, if it exceeds the measurement error.
-fn clock_behind(host: &HostView, states: &[StateRow], now: UtcTime) -> Option<f64> {
+/// Returns by how many seconds the host's clock is behind the database's, which is negative if it is ahead. Returns
+/// `None` if the difference is unknown or within the measurement error.
+fn estimate_clock_behind(host: &HostView, states: &[StateRow], now: UtcTime) -> Option<f64> {
     if let Some(behind) = host.clock_behind_seconds {
         return (behind.abs() > CLOCK_OFF_SECONDS).then_some(behind);
     }

@@ -47,9 +47,9 @@ pub(super) fn page(
                 @for problem in problems { li .urgent[problem.urgent] { span { (problem.words) } } }
             }
         }
-        (collectors(cx, snapshot))
-        (clocks(cx, snapshot))
-        (old_keys(cx, keys))
+        (render_collector_table(cx, snapshot))
+        (render_clock_table(cx, snapshot))
+        (render_old_keys(cx, keys))
         p .faint { (with_code(&cx.text("pipeline-hint"))) }
     };
     layout::page(
@@ -61,7 +61,7 @@ pub(super) fn page(
     )
 }
 
-fn collectors(cx: Context, snapshot: &FleetSnapshot) -> Markup {
+fn render_collector_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
     let now = snapshot.view.now;
     let state = |collector: &CollectorView| match collector.trouble {
         Some(_) => {
@@ -95,7 +95,7 @@ fn collectors(cx: Context, snapshot: &FleetSnapshot) -> Markup {
 }
 
 /// Renders the hosts with clock skew, largest first.
-fn clocks(cx: Context, snapshot: &FleetSnapshot) -> Markup {
+fn render_clock_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
     let skew = |host: &HostView| host.clock_behind_seconds.map_or(0.0, f64::abs);
     let mut hosts: Vec<&HostView> = snapshot
         .view
@@ -118,7 +118,7 @@ fn clocks(cx: Context, snapshot: &FleetSnapshot) -> Markup {
 }
 
 /// Renders the superseded keys that are still in use. They can be retired once no host uses them.
-fn old_keys(cx: Context, users: &BTreeMap<u32, Vec<String>>) -> Markup {
+fn render_old_keys(cx: Context, users: &BTreeMap<u32, Vec<String>>) -> Markup {
     let newest = users.last_key_value().map(|(number, _)| *number);
     let old: Vec<_> = users
         .iter()

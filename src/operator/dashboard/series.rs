@@ -26,7 +26,7 @@ const GAP_FACTOR: f64 = 5.0;
 
 /// A gap of up to this many seconds between samples is never long enough to interrupt a chart line. The value equals
 /// three default history intervals.
-const JOINED_SECONDS: f64 = 90.0;
+const ALWAYS_JOINED_GAP_SECONDS: f64 = 90.0;
 
 /// A time by the database clock, and a value.
 pub(super) type Point = (UtcTime, f64);
@@ -71,12 +71,12 @@ pub(super) fn shifted(at: UtcTime, seconds: f64) -> UtcTime {
 impl HostData {
     /// Returns the series of each gateway that has data in the range, keyed by the gateway's configured name.
     pub(super) fn gateways(&self, axis: TimeAxis) -> BTreeMap<&str, GatewaySeries> {
-        let mut all: BTreeMap<&str, GatewaySeries> = BTreeMap::new();
+        let mut by_resource: BTreeMap<&str, GatewaySeries> = BTreeMap::new();
         for row in &self.samples {
             if let Some(at) = row.at
                 && let Some(value) = row.volume
             {
-                let series = all.entry(&row.resource_id).or_default();
+                let series = by_resource.entry(&row.resource_id).or_default();
                 series.add(&row.meter, (shifted(at, self.clock_behind), value));
             }
         }
@@ -84,19 +84,19 @@ impl HostData {
         let status = self.states.iter().find(|row| is_status(&row.meter));
         let interval = status.and_then(|row| declared_interval(row.metadata.get(INTERVAL)?));
         for row in self.changes.iter().filter(|row| is_status(&row.meter)) {
-            let series = all.entry(&row.resource_id).or_default();
+            let series = by_resource.entry(&row.resource_id).or_default();
             series.add_change(row, axis.start(), believed_for(interval).as_secs_f64());
         }
         for row in &self.states {
             let seen = shifted(row.observed_at, self.clock_behind)
                 .min(axis.end)
                 .max(row.since);
-            all.entry(&row.resource_id)
+            by_resource.entry(&row.resource_id)
                 .or_default()
                 .add_current(row, seen, axis);
         }
         let mut by_gateway = BTreeMap::new();
-        for (resource, mut series) in all {
+        for (resource, mut series) in by_resource {
             series.finish(axis);
             let is_empty =
                 series.loss.is_empty() && series.rtt.is_empty() && series.outages.is_empty();
@@ -110,6 +110,7 @@ impl HostData {
 }
 
 impl GatewaySeries {
+    /// Adds a point to the loss or round-trip time series. Other meters and impossible values are ignored.
     fn add(&mut self, meter: &str, point: Point) {
         let (_, value) = point;
         if meter == meters::GATEWAY_LOSS_RATIO.name && (0.0..=1.0).contains(&value) {
@@ -119,8 +120,9 @@ impl GatewaySeries {
         }
     }
 
-    /// Applies a status change; status 0 is `answered`. A new outage has zero length until the next change or the
-    /// current state ends it.
+    /// Applies a change of the gateway's status, where 0 means `answered` and any other code is an outage. A new outage
+    /// has zero length until the next change or the current state ends it. `start` is the start of the chart, and
+    /// `valid_seconds` is how long a reading stays valid without a newer one.
     fn add_change(&mut self, row: &ChangeRow, start: UtcTime, valid_seconds: f64) {
         if let Some((status, last_seen)) = row.before
             && status != 0.0
@@ -152,6 +154,8 @@ impl GatewaySeries {
             self.threshold = reported.filter(|ratio| (0.0..=1.0).contains(ratio));
         }
         if row.meter == meters::GATEWAY_STATUS.name && row.volume != 0.0 {
+            // While the reading is valid, the outage lasts to the end of the chart. Otherwise, it is known only up to
+            // the last reading.
             let end = if row.verdict.reason().is_none() {
                 axis.end
             } else {
@@ -185,7 +189,7 @@ impl GatewaySeries {
         for (points, limit) in [(&mut self.loss, threshold), (&mut self.rtt, f64::INFINITY)] {
             points.retain(|(at, _)| *at >= axis.start());
             for (at, value) in points.iter_mut() {
-                *at = aligned(*at, *value > limit, &down);
+                *at = align_with_outages(*at, *value > limit, &down);
             }
             points.sort_by_key(|(at, _)| *at);
             points.dedup();
@@ -200,8 +204,9 @@ impl GatewaySeries {
 /// Returns a sample's time, adjusted to agree with the outages. Samples and outages are timed by different clocks, so a
 /// sample can fall just on the wrong side of an outage's start or end. Such a sample is moved to the side that matches
 /// its value.
-fn aligned(at: UtcTime, is_down: bool, outages: &[Period]) -> UtcTime {
+fn align_with_outages(at: UtcTime, is_down: bool, outages: &[Period]) -> UtcTime {
     let is_near = |edge: UtcTime| edge.seconds_since(at).abs() <= CLOCK_OFF_SECONDS;
+    // Find the first outage that has not ended clearly before the sample.
     let next = outages.partition_point(|(_, until)| *until < at && !is_near(*until));
     let Some(&(from, until)) = outages.get(next) else {
         return at;
@@ -228,7 +233,7 @@ pub(super) fn segments(
     axis: TimeAxis,
 ) -> Vec<Segment> {
     let bucket_seconds = axis.span.seconds() / BUCKETS;
-    let gap_max = (GAP_FACTOR * median_spacing(points).max(bucket_seconds)).max(JOINED_SECONDS);
+    let gap_max = (GAP_FACTOR * median_spacing(points).max(bucket_seconds)).max(ALWAYS_JOINED_GAP_SECONDS);
     let edges: Vec<UtcTime> = outages
         .iter()
         .flat_map(|(from, until)| [*from, *until])
@@ -265,14 +270,14 @@ pub(super) fn segments(
         };
         segments.push(Segment {
             period: (from, until),
-            points: peaks(run, bucket_seconds),
+            points: peak_per_bucket(run, bucket_seconds),
         });
     }
     segments
 }
 
 /// Returns the highest point in each time bucket.
-fn peaks(points: &[Point], bucket_seconds: f64) -> Vec<Point> {
+fn peak_per_bucket(points: &[Point], bucket_seconds: f64) -> Vec<Point> {
     let bucket_of =
         |at: UtcTime| (at.seconds_since(UtcTime::from_unix_micros(0)) / bucket_seconds).floor();
     points

@@ -83,15 +83,16 @@ impl Dashboard {
     /// Serves until the runtime ends.
     pub async fn serve(self) -> Infallible {
         let cache = Arc::new(SnapshotCache::new(&self.connection));
-        let routes = routes(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
+        let routes = build_router(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
         tokio::select! {
             never = cache.read() => never,
-            never = accept(&self.listener, self.tls.as_ref(), &routes) => never,
+            never = accept_connections(&self.listener, self.tls.as_ref(), &routes) => never,
         }
     }
 }
 
-async fn accept(listener: &TcpListener, tls: Option<&TlsAcceptor>, routes: &Router) -> Infallible {
+/// Accepts up to `CONNECTIONS_MAX` connections at a time, and serves each in a task of its own.
+async fn accept_connections(listener: &TcpListener, tls: Option<&TlsAcceptor>, routes: &Router) -> Infallible {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;
@@ -137,7 +138,7 @@ async fn handle_connection(
     let _ = timeout(CONNECTION_LIMIT, serving).await;
 }
 
-fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) -> Router {
+fn build_router(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) -> Router {
     Router::new()
         .route("/", get(pages::fleet))
         .route("/hosts/{host}", get(pages::host))
@@ -159,16 +160,16 @@ fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) -> Rou
         .route("/v1/incidents/{id}", get(failover::api::incident))
         .route("/v1/coverage", get(coverage::api::coverage))
         .route("/v1/openapi.json", get(api::description))
-        .route("/readyz", get(ready))
+        .route("/readyz", get(serve_readiness))
         .with_state(Arc::clone(cache))
         .merge(extra)
         .route(
             "/dashboard.css",
-            get(async || asset("text/css", layout::STYLE)),
+            get(async || serve_asset("text/css", layout::STYLE)),
         )
         .route(
             "/live.js",
-            get(async || asset("text/javascript", layout::SCRIPT)),
+            get(async || serve_asset("text/javascript", layout::SCRIPT)),
         )
         .layer(middleware::from_fn_with_state(access, access::guard))
         // A layer covers only the routes above it, so the liveness probe needs no credentials.
@@ -177,7 +178,7 @@ fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) -> Rou
 }
 
 /// Serves a static asset. Assets change only with the binary, so browsers may cache them for an hour.
-fn asset(kind: &'static str, text: &'static str) -> Response {
+fn serve_asset(kind: &'static str, text: &'static str) -> Response {
     let kind = format!("{kind}; charset=utf-8");
     let headers = [
         (CONTENT_TYPE, kind),
@@ -187,7 +188,7 @@ fn asset(kind: &'static str, text: &'static str) -> Response {
 }
 
 /// Serves `/readyz`, which succeeds if the database can be read.
-async fn ready(State(cache): State<Arc<SnapshotCache>>) -> Response {
+async fn serve_readiness(State(cache): State<Arc<SnapshotCache>>) -> Response {
     match cache.latest().await {
         Ok(_) => "ok\n".into_response(),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),

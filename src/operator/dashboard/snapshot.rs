@@ -77,9 +77,12 @@ pub(super) struct SnapshotCache {
     /// The database connection used by HTTP requests.
     database: OnceCell<Database>,
     /// A separate database connection for polling, so that polling never waits for a request's query.
-    polled: OnceCell<Database>,
+    polling_database: OnceCell<Database>,
+    /// The result of the latest poll, or `None` before the first one. A client holds a receiver while it waits for or
+    /// follows the snapshots, so the number of receivers shows whether polling is needed.
     newest: watch::Sender<Option<SnapshotResult>>,
-    wanted: Notify,
+    /// Wakes the polling task, which sleeps while there are no clients.
+    poll_requested: Notify,
     /// A lock that is held while the instances of many hosts are read. It limits the memory that concurrent requests
     /// use.
     bulk_read: Mutex<()>,
@@ -95,9 +98,9 @@ impl SnapshotCache {
             coverage: CoverageCache::default(),
             connection: connection.clone(),
             database: OnceCell::new(),
-            polled: OnceCell::new(),
+            polling_database: OnceCell::new(),
             newest: watch::Sender::new(None),
-            wanted: Notify::new(),
+            poll_requested: Notify::new(),
             bulk_read: Mutex::new(()),
             partial_snapshot: Mutex::new(None),
         }
@@ -111,32 +114,33 @@ impl SnapshotCache {
         }
     }
 
+    /// Polls the fleet while there are clients, and publishes each result in `newest`.
     async fn poll(&self) -> Infallible {
         let mut tracker = Tracker::default();
         loop {
             if self.newest.receiver_count() == 0 {
-                self.wanted.notified().await;
+                self.poll_requested.notified().await;
             }
             let began = clock::now();
-            let step = async { tracker.step(self.open(&self.polled).await?, began).await };
+            let step = async { tracker.step(self.open(&self.polling_database).await?, began).await };
             let mut pause = POLL_PAUSE;
-            let found = match step.await {
+            let result = match step.await {
                 Ok(Some(overview)) => {
                     let snapshot = block_in_place(|| FleetSnapshot::new(overview));
                     Some(Ok(Arc::new(snapshot)))
                 }
                 // Nothing has changed, so the previous snapshot is still current.
-                Ok(None) => match self.known() {
-                    Some(Ok(snapshot)) => Some(Ok(snapshot.confirmed())),
+                Ok(None) => match self.last_result() {
+                    Some(Ok(snapshot)) => Some(Ok(snapshot.with_renewed_check_time())),
                     other => other,
                 },
                 Err(error) => {
                     tracker = Tracker::default();
                     pause = RETRY_PAUSE.max((clock::now() - began) * RETRY_PAUSE_FACTOR);
-                    Some(Err(describe(&error)))
+                    Some(Err(describe_error(&error)))
                 }
             };
-            self.newest.send_replace(found);
+            self.newest.send_replace(result);
             // Free the partial snapshot, but never let a request that holds its lock delay polling.
             if let Ok(mut partial) = self.partial_snapshot.try_lock() {
                 *partial = None;
@@ -150,19 +154,19 @@ impl SnapshotCache {
     pub(super) async fn latest_or_fallback(&self) -> SnapshotResult {
         let mut partial = self.partial_snapshot.lock().await;
         let began = clock::now();
-        let known = partial.clone();
-        let known = known.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
+        let recent_partial = partial.clone();
+        let recent_partial = recent_partial.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
         // If a recent partial snapshot exists, another request has just timed out waiting for the full snapshot. Don't
         // wait again.
-        let wait = if known.is_some() {
+        let wait = if recent_partial.is_some() {
             Duration::ZERO
         } else {
             FULL_SNAPSHOT_TIMEOUT
         };
-        if let Ok(found) = timeout(wait, self.latest()).await {
-            return found;
+        if let Ok(result) = timeout(wait, self.latest()).await {
+            return result;
         }
-        if let Some(snapshot) = known {
+        if let Some(snapshot) = recent_partial {
             return Ok(snapshot);
         }
         *partial = None;
@@ -170,7 +174,7 @@ impl SnapshotCache {
             let database = self.database().await?;
             Ok((database.fleet_in_brief().await?, database.liveness().await?))
         };
-        let (fleet, liveness) = read.await.map_err(|error| describe(&error))?;
+        let (fleet, liveness) = read.await.map_err(|error| describe_error(&error))?;
         let make = move || {
             FleetSnapshot::new(Overview {
                 status: FleetStatus::new(&fleet, liveness),
@@ -178,33 +182,34 @@ impl SnapshotCache {
                 contested: Contested::default(),
             })
         };
-        let made = tokio::task::spawn_blocking(make).await;
+        let built = tokio::task::spawn_blocking(make).await;
         let snapshot = Arc::new(FleetSnapshot {
             is_partial: true,
-            ..made.map_err(|error| error.to_string())?
+            ..built.map_err(|error| error.to_string())?
         });
         *partial = Some(Arc::clone(&snapshot));
         Ok(snapshot)
     }
 
-    fn known(&self) -> Option<SnapshotResult> {
+    /// Returns the result of the latest poll, however old it is.
+    fn last_result(&self) -> Option<SnapshotResult> {
         self.newest.borrow().clone()
     }
 
     /// Returns the newest snapshot if it is recent enough, or else waits for the next one.
     pub(super) async fn latest(&self) -> SnapshotResult {
         let mut newest = self.newest.subscribe();
-        let known = newest.borrow_and_update().clone();
-        if let Some(Ok(snapshot)) = known
+        let cached = newest.borrow_and_update().clone();
+        if let Some(Ok(snapshot)) = cached
             && clock::now() < snapshot.checked_at + SNAPSHOT_AGE_MAX
         {
             return Ok(snapshot);
         }
-        self.wanted.notify_one();
+        self.poll_requested.notify_one();
         // `changed` cannot fail, because the sender outlives this call.
         let _ = newest.changed().await;
-        let found = newest.borrow().clone();
-        found.unwrap_or_else(|| Err("the server is shutting down".into()))
+        let result = newest.borrow().clone();
+        result.unwrap_or_else(|| Err("the server is shutting down".into()))
     }
 
     /// Reads the current status of these hosts, with all their instances.
@@ -215,16 +220,17 @@ impl SnapshotCache {
     ) -> Result<FleetStatus, Arc<str>> {
         let agents = snapshot.index.agents(|host| names.contains(host));
         let finish = |read: Selection, liveness| read.into_hosts(names, &snapshot.view, liveness);
-        self.select(snapshot, &agents, finish).await
+        self.read_agents(snapshot, &agents, finish).await
     }
 
     /// Reads the current status of the whole fleet, with all instances.
     pub(super) async fn fleet(&self, snapshot: &FleetSnapshot) -> Result<FleetStatus, Arc<str>> {
         let agents = snapshot.index.agents(|_| true);
-        self.select(snapshot, &agents, Selection::into_fleet).await
+        self.read_agents(snapshot, &agents, Selection::into_fleet).await
     }
 
-    async fn select(
+    /// Reads the rows that these agents report, in chunks. `finish` builds the status from the rows.
+    async fn read_agents(
         &self,
         snapshot: &FleetSnapshot,
         agents: &[String],
@@ -247,7 +253,7 @@ impl SnapshotCache {
             }
             database.liveness().await
         };
-        let liveness = read.await.map_err(|error| describe(&error))?;
+        let liveness = read.await.map_err(|error| describe_error(&error))?;
         Ok(block_in_place(|| finish(selection, liveness)))
     }
 
@@ -275,7 +281,7 @@ impl SnapshotCache {
         changes: &[ChangeRow],
     ) -> Result<Vec<DetailedEvent>, Arc<str>> {
         let notifications = async { self.database().await?.notifications(range).await };
-        let notifications = notifications.await.map_err(|error| describe(&error))?;
+        let notifications = notifications.await.map_err(|error| describe_error(&error))?;
         let events = ha_status::events_in(
             language,
             &snapshot.view,
@@ -295,12 +301,12 @@ impl SnapshotCache {
             .flat_map(|event| &event.hosts)
             .map(String::as_str)
             .collect();
-        let read = if lost.is_empty() {
+        let lost_status = if lost.is_empty() {
             None
         } else {
             Some(self.hosts(snapshot, &lost).await?)
         };
-        let hosts = read.as_ref().unwrap_or(&snapshot.view);
+        let hosts = lost_status.as_ref().unwrap_or(&snapshot.view);
         Ok(ha_status::with_details(
             language, hosts, events, changes, range.1,
         ))
@@ -313,19 +319,19 @@ impl SnapshotCache {
         host: Option<&str>,
     ) -> Result<Vec<ChangeRow>, Arc<str>> {
         let changes = async { self.database().await?.changes(range, host).await };
-        changes.await.map_err(|error| describe(&error))
+        changes.await.map_err(|error| describe_error(&error))
     }
 
     /// Reads all current states that a host reports.
     pub(super) async fn states_of(&self, host: &str) -> Result<Vec<StateRow>, Arc<str>> {
         let states = async { self.database().await?.states_of(host).await };
-        states.await.map_err(|error| describe(&error))
+        states.await.map_err(|error| describe_error(&error))
     }
 
     /// Returns the hosts that authenticate with each key, by key number.
     pub(super) async fn key_users(&self) -> Result<BTreeMap<u32, Vec<String>>, Arc<str>> {
         let uses = async { self.database().await?.host_key_uses().await };
-        let uses = uses.await.map_err(|error| describe(&error))?;
+        let uses = uses.await.map_err(|error| describe_error(&error))?;
         Ok(key_users(uses))
     }
 
@@ -339,6 +345,7 @@ impl SnapshotCache {
             let database = self.database().await?;
             let all = database.gateway_figures(host, range, 1).await?;
             let time = |index: usize| all.get(index).and_then(|row| row.at);
+            // If there is no row at the index `SAMPLES_MAX`, the samples are few enough to return them all.
             let (Some(first), Some(last)) = (time(0), time(SAMPLES_MAX)) else {
                 return Ok(all);
             };
@@ -352,13 +359,14 @@ impl SnapshotCache {
                 .gateway_figures(host, range, stride.unwrap_or(widest).into())
                 .await
         };
-        figures.await.map_err(|error| describe(&error))
+        figures.await.map_err(|error| describe_error(&error))
     }
 
     async fn database(&self) -> Result<&Database, StoreError> {
         self.open(&self.database).await
     }
 
+    /// Returns the connection in `database`, which is opened on first use.
     async fn open<'d>(&self, database: &'d OnceCell<Database>) -> Result<&'d Database, StoreError> {
         let open = || Database::open_read_only(&self.connection);
         database.get_or_try_init(open).await
@@ -366,12 +374,12 @@ impl SnapshotCache {
 
     /// Subscribes to all future snapshots. Polling continues as long as the receiver exists.
     pub(super) fn follow(&self) -> watch::Receiver<Option<SnapshotResult>> {
-        self.wanted.notify_one();
+        self.poll_requested.notify_one();
         self.newest.subscribe()
     }
 }
 
-fn describe(error: &StoreError) -> Arc<str> {
+fn describe_error(error: &StoreError) -> Arc<str> {
     Chain(error).to_string().into()
 }
 
@@ -407,7 +415,7 @@ impl FleetSnapshot {
     }
 
     /// Returns a copy with `checked_at` set to the current time. Used when a poll found no changes.
-    fn confirmed(&self) -> Arc<Self> {
+    fn with_renewed_check_time(&self) -> Arc<Self> {
         Arc::new(FleetSnapshot {
             checked_at: clock::now(),
             ..self.clone()

@@ -29,7 +29,7 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn render(&self, cx: Context, host: &HostView) -> Markup {
-        let no_data = self.no_data();
+        let no_data = self.periods_without_data();
         html! {
             section .timeline aria-labelledby="history" {
                 div .ranges {
@@ -40,8 +40,8 @@ impl History {
                         }
                     }
                 }
-                (self.bars(cx, host, &no_data))
-                (self.charts(cx, &no_data))
+                (self.render_state_bars(cx, host, &no_data))
+                (self.render_charts(cx, &no_data))
                 h2 { (cx.text("page-events")) }
                 @if self.events.is_empty() {
                     p { (cx.text("history-no-events")) }
@@ -64,7 +64,7 @@ impl History {
     }
 
     /// Returns the periods in which the host was not reporting, including the time before its first heartbeat.
-    fn no_data(&self) -> Vec<Period> {
+    fn periods_without_data(&self) -> Vec<Period> {
         let start = self.axis.start();
         let mut periods: Vec<Period> = self
             .events_of(&NOT_REPORTING)
@@ -84,7 +84,8 @@ impl History {
         periods
     }
 
-    fn bars(&self, cx: Context, host: &HostView, no_data: &[Period]) -> Markup {
+    /// Renders one bar each for storage, reporting and libvirt, with the periods of failure marked on it.
+    fn render_state_bars(&self, cx: Context, host: &HostView, no_data: &[Period]) -> Markup {
         let axis = self.axis;
         // Returns the period of the last `seconds`, or the whole range for `None`.
         let last = |seconds: Option<f64>| match seconds {
@@ -126,7 +127,7 @@ impl History {
         }
     }
 
-    fn charts(&self, cx: Context, no_data: &[Period]) -> Markup {
+    fn render_charts(&self, cx: Context, no_data: &[Period]) -> Markup {
         let language = cx.language;
         let axis = self.axis;
         let mut gateways: Vec<_> = self.data.gateways(axis).into_iter().collect();

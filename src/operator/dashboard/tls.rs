@@ -19,11 +19,11 @@ pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAccepto
         return Ok(None);
     };
     let chain: Vec<CertificateDer<'static>> =
-        CertificateDer::pem_slice_iter(&read("certificate", file)?)
+        CertificateDer::pem_slice_iter(&read_pem("certificate", file)?)
             .collect::<Result<_, _>>()
-            .map_err(|error| unreadable("certificate", file, &error))?;
+            .map_err(|error| read_error("certificate", file, &error))?;
     if chain.is_empty() {
-        return Err(unreadable(
+        return Err(read_error(
             "certificate",
             file,
             &"the file contains no PEM certificate",
@@ -31,22 +31,22 @@ pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAccepto
     }
     // Without a key file, the key is in the certificate's file.
     let key_file = settings.key_file.as_ref().unwrap_or(file);
-    let key = PrivateKeyDer::from_pem_slice(&read("private key", key_file)?)
-        .map_err(|error| unreadable("private key", key_file, &error))?;
+    let key = PrivateKeyDer::from_pem_slice(&read_pem("private key", key_file)?)
+        .map_err(|error| read_error("private key", key_file, &error))?;
     let config = ServerConfig::builder_with_provider(ring::default_provider().into())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-        .map_err(|error| unreadable("certificate", file, &error))?;
+        .map_err(|error| read_error("certificate", file, &error))?;
     Ok(Some(TlsAcceptor::from(Arc::new(config))))
 }
 
 /// Reads a PEM file without its byte order mark, which would hide the first block.
-fn read(what: &str, file: &Path) -> Result<Vec<u8>, DaemonError> {
-    let bytes = std::fs::read(file).map_err(|error| unreadable(what, file, &error))?;
+fn read_pem(what: &str, file: &Path) -> Result<Vec<u8>, DaemonError> {
+    let bytes = std::fs::read(file).map_err(|error| read_error(what, file, &error))?;
     Ok(files::decode_text(bytes).into_bytes())
 }
 
-fn unreadable(what: &str, file: &Path, why: &dyn Display) -> DaemonError {
+fn read_error(what: &str, file: &Path, why: &dyn Display) -> DaemonError {
     let file = file.display();
     DaemonError::failed(
         format!("reading the dashboard's {what} in {file}"),

@@ -9,14 +9,15 @@ use ha_support::log::Chain;
 
 use super::Controller;
 
-/// An installation whose decider has no credential gets no finding.
+/// Runs the account check, unless the decider neither may act nor has a credential.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
     if controller.has_decider() {
-        findings.add(separation(controller));
+        findings.add(check_separation(controller));
     }
 }
 
-fn separation(controller: &Controller) -> Diagnosis {
+/// Reports the first of the two accounts that can write the journal, or that could not be checked.
+fn check_separation(controller: &Controller) -> Diagnosis {
     for (account, name) in [
         (Account::Shared, "dashboard"),
         (Account::Collector, "collector"),

@@ -1,7 +1,7 @@
 //! Lists what still stands between the cloud and `auto` mode, in the order in which to do it.
 //!
-//! A step that a fault kept from being checked is not listed, because it may well be done. The list then asks for
-//! another run instead.
+//! If a fault, such as an unavailable database, prevented the check of a step, the step is not listed, because it may
+//! already be done. The list then asks the operator to run `doctor` again.
 
 use ha_doctor::{CheckResult, Code, Diagnosis};
 
@@ -25,6 +25,7 @@ enum Progress {
     Unknown,
 }
 
+/// Returns the steps that the operator still has to take.
 pub(super) fn steps(controller: &Controller, diagnoses: &[Diagnosis]) -> Vec<String> {
     let steps = checked_steps(diagnoses, controller.has_decider());
     let mut open: Vec<&str> = steps
@@ -58,13 +59,15 @@ fn checked_steps(diagnoses: &[Diagnosis], has_decider: bool) -> [(Progress, &'st
     let has_failed_read =
         has(&[Code::schema_ok]) && has(&[Code::hosts_unchecked, Code::decider_unchecked]);
     let is_unreadable = is_database_down || has_failed_read;
+    // A step is open if any of the findings `open` was reported, and otherwise done if `done` was. `is_uncertain` is
+    // true if the step's check may not have run, so that the lack of both findings proves nothing.
     let progress = |done: Code, open: &[Code], is_uncertain: bool| {
         if has(open) {
             Progress::Open
         } else if has(&[done]) {
             Progress::Done
         } else if is_uncertain || is_unreadable {
-            // There is no finding about this step, but a fault explains the lack.
+            // The step has no finding, but a fault may have prevented its check.
             Progress::Unknown
         } else {
             Progress::Open

@@ -21,8 +21,8 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     };
     let (clusters, hosts) = controller
         .runtime
-        .block_on(async { tokio::join!(file.ceph_clients(), compute_hosts(controller)) });
-    let unknown = || Code::ceph_locks_unchecked.found("the compute nodes could not be read");
+        .block_on(async { tokio::join!(file.ceph_clients(), read_compute_hosts(controller)) });
+    let hosts_unreadable = || Code::ceph_locks_unchecked.found("the compute nodes could not be read");
     if clusters.is_empty() {
         // Without a login, a failover is only slower.
         let missing = "the decider has no Ceph login, so guests wait up to 30 s for their locks";
@@ -31,15 +31,15 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
                 findings.add(Code::ceph_login_missing.found(missing));
             }
             Some(_) => {}
-            None => findings.add(unknown().tolerated_if(true)),
+            None => findings.add(hosts_unreadable().tolerated_if(true)),
         }
         return;
     }
     let addresses = hosts.as_deref().map(addresses_of);
     for (name, clients) in clusters {
         let diagnosis = match (clients, &addresses) {
-            (Ok(clients), Some(addresses)) => judge(name, &clients, addresses),
-            (Ok(_), None) => unknown(),
+            (Ok(clients), Some(addresses)) => judge_lock_rights(name, &clients, addresses),
+            (Ok(_), None) => hosts_unreadable(),
             (Err(failure), _) => Code::ceph_unavailable
                 .found(format!("cannot list the clients of ceph {name}: {failure}")),
         };
@@ -64,7 +64,8 @@ fn uses_ceph(host: &Host) -> bool {
     host.hosting.ceph_fsid.is_some() || probes_ceph
 }
 
-async fn compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
+/// Reads the compute nodes as the decider sees them. Returns `None` if the database cannot be read.
+async fn read_compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
     let settings = &controller.settings;
     let database = Database::open_read_only(&settings.database.connection)
         .await
@@ -77,8 +78,9 @@ async fn compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
     Some(hosts.into_values().filter(|host| host.is_compute).collect())
 }
 
-/// Judges the users that are connected from the compute nodes. Nova's is among them while any guest runs.
-fn judge(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Diagnosis {
+/// Reports whether the Ceph users that are connected from the compute nodes may break locks. Nova's Ceph user is among
+/// them while any guest runs.
+fn judge_lock_rights(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Diagnosis {
     let users = |may_break_locks: bool| {
         let names: BTreeSet<&str> = clients
             .iter()

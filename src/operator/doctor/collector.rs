@@ -9,7 +9,7 @@ use ha_doctor::{Code, Diagnosis, ready};
 use super::Controller;
 
 /// The metric for the receive buffer size that the kernel granted.
-const BUFFER: &str = "ceilometer_ha_receive_buffer_bytes";
+const BUFFER_METRIC: &str = "ceilometer_ha_receive_buffer_bytes";
 
 /// Runs the collector checks.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
@@ -36,12 +36,12 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         }
     }
     if settings.udp_address.is_some() {
-        let granted = ready::metric(address, BUFFER);
-        findings.add(buffer(granted.ok().flatten()).filling("BYTES", RECEIVE_BUFFER));
+        let granted = ready::metric(address, BUFFER_METRIC);
+        findings.add(judge_receive_buffer(granted.ok().flatten()).filling("BYTES", RECEIVE_BUFFER));
     }
 }
 
-fn buffer(granted: Option<f64>) -> Diagnosis {
+fn judge_receive_buffer(granted: Option<f64>) -> Diagnosis {
     let requested = RECEIVE_BUFFER;
     let Some(granted) = granted else {
         return Code::udp_buffer_unchecked

@@ -17,7 +17,7 @@ pub(super) fn weigh(diagnoses: Vec<Diagnosis>, is_failover_enabled: bool) -> Vec
     let has = |code| diagnoses.iter().any(|diagnosis| diagnosis.is(code));
     let are_rights_confirmed = has(Code::rights_ok) && !has(Code::coverage_slow);
     let was_openstack_asked = has(Code::openstack_ok);
-    let weigh = |diagnosis: Diagnosis| {
+    let weigh_diagnosis = |diagnosis: Diagnosis| {
         // The leader's test of its rights covers these services, provided that its report is new.
         let is_covered_by_rights = diagnosis.is_any(&TESTED_THROUGH_NOVA) && are_rights_confirmed;
         // A slow report is tolerable if this command has asked the OpenStack services itself.
@@ -29,7 +29,7 @@ pub(super) fn weigh(diagnoses: Vec<Diagnosis>, is_failover_enabled: bool) -> Vec
             diagnosis
         }
     };
-    diagnoses.into_iter().map(weigh).collect()
+    diagnoses.into_iter().map(weigh_diagnosis).collect()
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::coverage_text::failure_name;
 const NAMED: usize = 5;
 
 /// Protection gaps that cause no warning here, because an operator chose them or another finding already reports them.
-const EXPECTED: [Reason; 4] = [
+const EXPECTED_GAPS: [Reason; 4] = [
     Reason::OptedOut,
     Reason::ApproveMode,
     Reason::Excused,
@@ -29,16 +29,17 @@ const EXPECTED: [Reason; 4] = [
 
 /// Whether a report still describes the cloud.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Currency {
+pub(super) enum Freshness {
     Current,
     Outdated,
 }
 
-/// Derives findings from the coverage report. An outdated report still shows problems, but passes nothing.
+/// Derives findings from the coverage report. If the report is outdated or the latest attempt failed, its problems are
+/// still reported, but its passed checks are dropped.
 pub(super) fn findings(
     latest: Option<&Latest>,
     hosts: &[HostRow],
-    currency: Currency,
+    freshness: Freshness,
     now: UtcTime,
 ) -> Vec<Diagnosis> {
     let Some(latest) = latest else {
@@ -52,26 +53,26 @@ pub(super) fn findings(
     }
     if let Some(summary) = &latest.summary {
         let age = format!("{:.0} s ago", now.seconds_since(summary.at).max(0.0));
-        findings.extend(rights(summary, &age));
-        findings.push(gaps(summary, hosts, &age));
-        findings.extend(failures(hosts));
-        // Skip the cloud-wide blockers. They are permission problems, which `rights` reports.
+        findings.extend(judge_rights(summary, &age));
+        findings.push(judge_gaps(summary, hosts, &age));
+        findings.extend(judge_failure_kinds(hosts));
+        // Skip the cloud-wide blockers. They are permission problems, which `judge_rights` reports.
         findings.extend(
             blockers(hosts)
                 .into_iter()
                 .filter(|blocker| !blocker.is_of_cloud)
-                .map(blocked),
+                .map(blocker_diagnosis),
         );
-        findings.extend(notes(summary));
+        findings.extend(cloud_warnings(summary));
     }
-    if currency == Currency::Outdated || latest.error.is_some() {
+    if freshness == Freshness::Outdated || latest.error.is_some() {
         findings.retain(|diagnosis| diagnosis.severity != Severity::Pass);
     }
     findings
 }
 
 /// Reports a blocker under its own code.
-pub(super) fn blocked(blocker: Blocker) -> Diagnosis {
+pub(super) fn blocker_diagnosis(blocker: Blocker) -> Diagnosis {
     let Blocker {
         code,
         message,
@@ -84,14 +85,15 @@ pub(super) fn blocked(blocker: Blocker) -> Diagnosis {
 }
 
 /// Returns the number of instances in a report.
-pub(super) fn instances(summary: &Summary) -> usize {
+pub(super) fn instance_count(summary: &Summary) -> usize {
     Protection::ALL
         .map(|level| summary.instances.get(level))
         .iter()
         .sum()
 }
 
-fn rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
+/// Reports whether the leader has its OpenStack rights. `age` is the report's age as text, such as `5 s ago`.
+fn judge_rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
     if summary.rights.is_empty() {
         return vec![Code::rights_unchecked.found("the leader is too old to test them")];
     }
@@ -122,15 +124,16 @@ fn rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
     findings
 }
 
-fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
+/// Reports how many instances are protected, and counts the affected instances for each unexpected gap.
+fn judge_gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
     let mut gaps: BTreeMap<Reason, usize> = BTreeMap::new();
     for (reason, instances) in hosts.iter().flat_map(HostRow::reasons) {
         let is_warning = reason.effect() == Protection::Protected;
-        if instances > 0 && !is_warning && !EXPECTED.contains(&reason) {
+        if instances > 0 && !is_warning && !EXPECTED_GAPS.contains(&reason) {
             *gaps.entry(reason).or_default() += instances;
         }
     }
-    let total = instances(summary);
+    let total = instance_count(summary);
     let protected = summary.instances.protected;
     let mut found = format!("{protected} of {total} instances protected ({age})");
     for (reason, count) in &gaps {
@@ -143,8 +146,8 @@ fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
     }
 }
 
-/// Reports the kinds of failure that end worse than a crash, which [`gaps`] covers.
-fn failures(hosts: &[HostRow]) -> Vec<Diagnosis> {
+/// Reports the kinds of failure that end worse than a crash, which [`judge_gaps`] covers.
+fn judge_failure_kinds(hosts: &[HostRow]) -> Vec<Diagnosis> {
     let all = outcomes(hosts);
     let mut findings = Vec::new();
     for outcome in &all {
@@ -185,7 +188,7 @@ fn failures(hosts: &[HostRow]) -> Vec<Diagnosis> {
 }
 
 /// Returns the cloud-wide warnings that no other finding reports.
-fn notes(summary: &Summary) -> impl Iterator<Item = Diagnosis> {
+fn cloud_warnings(summary: &Summary) -> impl Iterator<Item = Diagnosis> {
     summary
         .findings
         .iter()

@@ -19,7 +19,7 @@ use crate::fleet_status;
 
 /// Warning threshold for the total duration of the five short status queries. A slower database delays every batch that
 /// the collector writes.
-const SLOW: Duration = Duration::from_millis(250);
+const SLOW_QUERIES_THRESHOLD: Duration = Duration::from_millis(250);
 /// The check warns if the fraction of free sample IDs falls below the first value, and fails below the second. The
 /// warning threshold matches the alert in docs/alerts.yml.
 const FREE_IDS_WARN: f64 = 0.2;
@@ -49,7 +49,7 @@ async fn run_checks(controller: &Controller, findings: &Findings) -> Result<(), 
             "{} answered the status queries in {took_ms:.0} ms",
             info.engine
         );
-        let code = if took >= SLOW {
+        let code = if took >= SLOW_QUERIES_THRESHOLD {
             Code::database_slow
         } else {
             Code::database_ok
@@ -58,12 +58,12 @@ async fn run_checks(controller: &Controller, findings: &Findings) -> Result<(), 
         let version = info.schema;
         let found = format!("the schema is up to date (version {version})");
         findings.add(Code::schema_ok.found(found));
-        findings.add(ids(info.sample_ids_free, info.has_wide_sample_ids));
+        findings.add(judge_sample_ids(info.sample_ids_free, info.has_wide_sample_ids));
         let history = settings.database.history();
-        findings.add(retention(history, info.is_taken_over));
+        findings.add(judge_retention(history, info.is_taken_over));
         // With an interval of zero, every reading is written regardless of the layout.
         if !history.interval(info.is_taken_over).is_zero() {
-            findings.extend(layout(database.layout_state().await?));
+            findings.extend(judge_layout(database.layout_state().await?));
         }
         let behind = info.now.seconds_since(clock::utc());
         let tolerance = settings.collector.trust.clock_tolerance;
@@ -74,8 +74,8 @@ async fn run_checks(controller: &Controller, findings: &Findings) -> Result<(), 
             "an SQL query",
             tolerance,
         ));
-        findings.extend(fleet(controller, &database).await);
-        findings.add(quarantine(&database).await);
+        findings.extend(check_fleet(controller, &database).await);
+        findings.add(check_quarantine(&database).await);
     }
     database.close().await;
     info.map(drop)
@@ -93,7 +93,8 @@ fn error_finding(name: &str, error: &StoreError) -> Diagnosis {
     }
 }
 
-fn layout(state: SwitchState) -> Option<Diagnosis> {
+/// Warns if the database has not been switched to the layout that avoids writing every unchanged reading.
+fn judge_layout(state: SwitchState) -> Option<Diagnosis> {
     let why = match state {
         SwitchState::Done => return None,
         SwitchState::Due | SwitchState::Outdated => "the database has not been switched".to_owned(),
@@ -104,7 +105,8 @@ fn layout(state: SwitchState) -> Option<Diagnosis> {
     Some(Code::layout_outdated.found(format!("every unchanged reading is written, because {why}")))
 }
 
-fn ids(free: f64, are_wide: bool) -> Diagnosis {
+/// Reports whether the sample IDs are running out. `free` is the unused fraction, and `are_wide` means 64-bit IDs.
+fn judge_sample_ids(free: f64, are_wide: bool) -> Diagnosis {
     if are_wide {
         return Code::ids_ok.found("sample.id has 64 bits");
     }
@@ -119,7 +121,8 @@ fn ids(free: f64, are_wide: bool) -> Diagnosis {
     }
 }
 
-fn retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
+/// Reports how much history is kept. `is_taken_over` means that the database was inherited from Ceilometer.
+fn judge_retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
     if is_taken_over && (history.interval.is_none() || history.keep.is_none()) {
         return Code::retention_unset.found(HistorySettings::OF_TAKEN_OVER);
     }
@@ -143,7 +146,7 @@ fn retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
 }
 
 /// Runs the fleet checks on the status in the database.
-async fn fleet(controller: &Controller, database: &Database) -> Vec<Diagnosis> {
+async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Diagnosis> {
     let trust = &controller.settings.collector.trust;
     let read = async {
         let status = fleet_status::read(database).await?;
@@ -167,12 +170,12 @@ async fn fleet(controller: &Controller, database: &Database) -> Vec<Diagnosis> {
         },
         controller.settings.decider.has_auto(),
     );
-    findings.extend(maintenance(&status));
+    findings.extend(judge_maintenance(&status));
     findings
 }
 
 /// Warns about hosts in maintenance, whose alerts are muted.
-fn maintenance(status: &FleetStatus) -> Option<Diagnosis> {
+fn judge_maintenance(status: &FleetStatus) -> Option<Diagnosis> {
     let hosts: Vec<String> = status
         .host_details
         .iter()
@@ -186,7 +189,7 @@ fn maintenance(status: &FleetStatus) -> Option<Diagnosis> {
     Some(Code::hosts_in_maintenance.found(found).of_hosts(&hosts))
 }
 
-async fn quarantine(database: &Database) -> Diagnosis {
+async fn check_quarantine(database: &Database) -> Diagnosis {
     let quarantined = match database.quarantined().await {
         Ok(quarantined) => quarantined,
         Err(error) => return Code::quarantine_unchecked.found(Chain(&error).to_string()),

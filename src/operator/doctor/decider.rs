@@ -28,13 +28,14 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         .is_some_and(Path::exists);
     let result = controller.runtime.block_on(async {
         let journal = controller.decider_journal()?;
-        let result = examine(controller, &journal, has_devices, findings).await;
+        let result = check_stored_state(controller, &journal, has_devices, findings).await;
         journal.close().await;
         result
     });
     match result {
         Ok(()) => {}
-        // The database and schema checks report the cause, and nothing suggests that there is a decider.
+        // The database and schema checks already report this error. The configuration does not suggest that a decider
+        // is installed, so no finding about it is needed.
         Err(JournalError::NotMigrated | JournalError::Store(_))
             if !settings.may_act() && !has_devices => {}
         Err(error) => findings.add(unchecked(Code::decider_unchecked, &error)),
@@ -42,7 +43,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 }
 
 /// Reads and reports each part of the stored state separately. It fails only if the deciders cannot be listed.
-async fn examine(
+async fn check_stored_state(
     controller: &Controller,
     journal: &Journal,
     has_devices: bool,
@@ -50,24 +51,24 @@ async fn examine(
 ) -> Result<(), JournalError> {
     let settings = &controller.settings.decider;
     let deciders = journal.deciders().await?;
-    let is_enabled = settings.may_act() || deciders.iter().any(may_act);
+    let is_failover_enabled = settings.may_act() || deciders.iter().any(may_act);
     controller
         .is_failover_enabled
-        .store(is_enabled, Ordering::Relaxed);
+        .store(is_failover_enabled, Ordering::Relaxed);
     let is_running = !deciders.is_empty();
     let open = journal.open_incidents().await;
-    let is_configured = is_enabled || has_devices;
+    let is_configured = is_failover_enabled || has_devices;
     let may_have_incidents = !open.as_ref().is_ok_and(Vec::is_empty);
     if !is_running && !is_configured && !may_have_incidents {
         return Ok(());
     }
-    findings.add(lease(&deciders));
-    findings.extend(stop_file(&deciders, &settings.stop_file));
+    findings.add(judge_lease(&deciders));
+    findings.extend(judge_stop_files(&deciders, &settings.stop_file));
     findings.add(match open {
-        Ok(open) => incidents(&open, is_running),
+        Ok(open) => judge_incidents(&open, is_running),
         Err(error) => unchecked(Code::incidents_unchecked, &error),
     });
-    let of_leader = async {
+    let leader_checks = async {
         if !is_running {
             return;
         }
@@ -77,20 +78,20 @@ async fn examine(
             }
             Err(error) => findings.add(unchecked(Code::device_checks_unchecked, &error)),
         }
-        let must_confirm = is_enabled && deciders.iter().any(|decider| decider.is_leader);
+        let needs_new_report = is_failover_enabled && deciders.iter().any(|decider| decider.is_leader);
         if let Err(error) =
-            refresh::check(journal, must_confirm, controller.started, findings).await
+            refresh::check(journal, needs_new_report, controller.started, findings).await
         {
             findings.add(unchecked(Code::coverage_unchecked, &error));
         }
     };
-    let of_guests = async {
-        match guests(controller).await {
-            Ok(guests) => findings.extend(autostart(&guests)),
+    let guest_checks = async {
+        match read_guests(controller).await {
+            Ok(guests) => findings.extend(judge_autostart(&guests)),
             Err(error) => findings.add(unchecked(Code::autostart_unchecked, &error)),
         }
     };
-    tokio::join!(of_leader, of_guests);
+    tokio::join!(leader_checks, guest_checks);
     Ok(())
 }
 
@@ -98,6 +99,7 @@ fn unchecked(code: Code, error: &JournalError) -> Diagnosis {
     code.found(Chain(error).to_string())
 }
 
+/// Whether a running decider has a mode other than `observe`, in general or for any cluster.
 fn may_act(decider: &RunningDecider) -> bool {
     let Some(status) = &decider.status else {
         return false;
@@ -109,14 +111,14 @@ fn may_act(decider: &RunningDecider) -> bool {
             .any(|mode| *mode != Mode::Observe)
 }
 
-async fn guests(controller: &Controller) -> Result<Vec<Guest>, JournalError> {
+async fn read_guests(controller: &Controller) -> Result<Vec<Guest>, JournalError> {
     let database = Database::new(&controller.settings.database.connection, false)?;
     let guests = evidence::all_guests(&database).await;
     database.close().await;
     Ok(guests?)
 }
 
-fn lease(deciders: &[RunningDecider]) -> Diagnosis {
+fn judge_lease(deciders: &[RunningDecider]) -> Diagnosis {
     match deciders.iter().find(|decider| decider.is_leader) {
         Some(leader) => {
             let standbys = counted(deciders.len() - 1, "standby");
@@ -140,7 +142,7 @@ fn lease(deciders: &[RunningDecider]) -> Diagnosis {
 }
 
 /// Reports stop files. Each decider has its own stop file and publishes whether that file exists.
-fn stop_file(deciders: &[RunningDecider], local: &Path) -> Option<Diagnosis> {
+fn judge_stop_files(deciders: &[RunningDecider], local: &Path) -> Option<Diagnosis> {
     let stopped: Vec<_> = deciders
         .iter()
         .filter(|decider| {
@@ -169,7 +171,8 @@ fn stop_file(deciders: &[RunningDecider], local: &Path) -> Option<Diagnosis> {
     Some(code.found(found))
 }
 
-fn autostart(guests: &[Guest]) -> Option<Diagnosis> {
+/// Reports the guests that libvirt starts when their host boots.
+fn judge_autostart(guests: &[Guest]) -> Option<Diagnosis> {
     let named: Vec<_> = guests
         .iter()
         .filter(|guest| guest.starts_on_boot)
@@ -182,16 +185,17 @@ fn autostart(guests: &[Guest]) -> Option<Diagnosis> {
     Some(Code::autostart_on.found(found))
 }
 
-fn incidents(open: &[Incident], is_running: bool) -> Diagnosis {
+/// Reports the open incidents that need an operator. `is_running` is whether any decider is running.
+fn judge_incidents(open: &[Incident], is_running: bool) -> Diagnosis {
     let mut hosts = Vec::new();
-    let mut described = Vec::new();
+    let mut descriptions = Vec::new();
     for incident in open.iter().filter(|incident| !incident.needs.is_empty()) {
         let needs: Vec<_> = incident
             .needs
             .iter()
             .map(|need| need.code.as_str())
             .collect();
-        described.push(format!(
+        descriptions.push(format!(
             "{} on {} ({})",
             incident.id,
             incident.host,
@@ -207,7 +211,7 @@ fn incidents(open: &[Incident], is_running: bool) -> Diagnosis {
     }
     let found = format!(
         "an operator is needed for incident {}",
-        some_of(&described, NAMED)
+        some_of(&descriptions, NAMED)
     );
     // Without a decider, the incidents may be left over from one that has been removed.
     let diagnosis = Code::incident_waiting.found(found).of_hosts(&hosts);

@@ -28,7 +28,7 @@ pub(super) fn findings(
         .collect();
     let mut findings: Vec<_> = current
         .iter()
-        .flat_map(|(host, record)| problems(host, record))
+        .flat_map(|(host, record)| judge_device_problems(host, record))
         .collect();
     if findings.is_empty() && !current.is_empty() {
         let found = format!(
@@ -40,13 +40,13 @@ pub(super) fn findings(
     if current.is_empty() && has_devices {
         findings.push(Code::device_checks_stale.found("none was checked in the last 3 hours"));
     }
-    findings.extend(verification(&current));
+    findings.extend(judge_verification(&current));
     findings
 }
 
 /// Reports the problems of a host's fence devices. A problem is a failure if the host cannot be fenced or if a device
 /// controls another machine. Any other problem is a warning.
-fn problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
+fn judge_device_problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
     let has_fallback = record
         .verified
         .keys()
@@ -65,7 +65,8 @@ fn problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
     findings.collect()
 }
 
-fn verification(checked: &[(&String, &HostRecord)]) -> Option<Diagnosis> {
+/// Reports whether every fence level of these hosts is verified. Returns `None` if there are no hosts.
+fn judge_verification(checked: &[(&String, &HostRecord)]) -> Option<Diagnosis> {
     if checked.is_empty() {
         return None;
     }

@@ -32,10 +32,12 @@ struct Answer<'a> {
     /// The host, as the devices file spells it.
     host: &'a str,
     level: &'a str,
+    /// Why the level did not report a power state, or `None` if it did.
     error: Option<String>,
 }
 
-/// No device is contacted in `observe` mode. Another check reports a devices file that cannot be loaded.
+/// Asks every fence level for its power state, except in `observe` mode, where no device is contacted. If the devices
+/// file cannot be loaded, `fence_file` reports that.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
     let settings = &controller.settings.decider;
     if !settings.may_act() {
@@ -58,7 +60,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         }
     }
     let deadline = (controller.started + ASKING_TIME).into();
-    let (answers, known) = controller.runtime.block_on(async {
+    let (answers, stored_state) = controller.runtime.block_on(async {
         let ask = async |&(host, level)| {
             let error = fencer.power_status(host, level).await.err();
             Answer {
@@ -72,16 +74,16 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
             .map(ask)
             .buffer_unordered(PARALLEL_MAX)
             .take_until(tokio::time::sleep_until(deadline));
-        let known = async { tokio::join!(controller.fleet(), records(controller)) };
+        let read_stored_state = async { tokio::join!(controller.fleet(), read_host_records(controller)) };
         tokio::join!(
             answers.collect::<Vec<_>>(),
-            tokio::time::timeout_at(deadline, known)
+            tokio::time::timeout_at(deadline, read_stored_state)
         )
     });
-    let (fleet, records) = known.unwrap_or_default();
+    let (fleet, records) = stored_state.unwrap_or_default();
     let records = records.unwrap_or_default();
     let outdated = outdated_hosts(&answers, fleet, &records);
-    findings.extend(judge(answers, levels.len(), fleet, &records));
+    findings.extend(judge_answers(answers, levels.len(), fleet, &records));
     if !outdated.is_empty() {
         controller
             .runtime
@@ -97,7 +99,7 @@ fn outdated_hosts(
 ) -> Vec<String> {
     let mut outdated = Vec::new();
     for answer in answers {
-        let (host, _) = identify(answer.host, fleet);
+        let (host, _) = identify_host(answer.host, fleet);
         let Some(record) = records.get(host) else {
             continue;
         };
@@ -128,34 +130,37 @@ async fn request_check(controller: &Controller, hosts: Vec<String>) {
     let _ = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
 }
 
-/// The database check reports a failure. Without records, no level counts as a fallback.
-async fn records(controller: &Controller) -> Option<BTreeMap<String, HostRecord>> {
+/// Reads the results of the leader's own device checks. Returns `None` on an error, which the database check reports.
+/// No level is then known to be verified, so none counts as a fallback.
+async fn read_host_records(controller: &Controller) -> Option<BTreeMap<String, HostRecord>> {
     let journal = Journal::new(&controller.settings.database.connection).ok()?;
     let records = journal.host_records().await;
     journal.close().await;
     records.ok()
 }
 
-fn judge(
+/// Reports each level that failed, and counts those that answered or ran out of time. A failure is tolerated if the
+/// host has another verified level that answered, or if the decider would not fence the host anyway.
+fn judge_answers(
     mut answers: Vec<Answer<'_>>,
-    levels: usize,
+    level_count: usize,
     fleet: Option<&FleetStatus>,
     records: &BTreeMap<String, HostRecord>,
 ) -> Vec<Diagnosis> {
     answers.sort_by_key(|answer| (answer.host, answer.level));
     let mut diagnoses = Vec::new();
-    for of_host in answers.chunk_by(|a, b| a.host == b.host) {
-        let [first, ..] = of_host else { continue };
-        let (host, is_exempt) = identify(first.host, fleet);
+    for host_answers in answers.chunk_by(|a, b| a.host == b.host) {
+        let [first, ..] = host_answers else { continue };
+        let (host, is_exempt) = identify_host(first.host, fleet);
         let is_verified = |level| {
             records
                 .get(host)
                 .is_some_and(|record| record.verified.contains_key(level))
         };
-        let has_fallback = of_host
+        let has_fallback = host_answers
             .iter()
             .any(|answer| answer.error.is_none() && is_verified(answer.level));
-        for answer in of_host {
+        for answer in host_answers {
             let Some(error) = &answer.error else { continue };
             let found = format!(
                 "{host}: {} does not report its power state: {error}",
@@ -174,23 +179,24 @@ fn judge(
     if working > 0 {
         let found = format!(
             "{working} of {} reported the power state just now",
-            counted(levels, "level")
+            counted(level_count, "level")
         );
         diagnoses.push(Code::devices_answer.found(found));
     }
-    let left = levels - answers.len();
-    if left > 0 {
+    let unanswered = level_count - answers.len();
+    if unanswered > 0 {
         let why = format!(
-            "no time was left for {left} of {}",
-            counted(levels, "level")
+            "no time was left for {unanswered} of {}",
+            counted(level_count, "level")
         );
         diagnoses.push(Code::devices_unchecked.found(why));
     }
     diagnoses
 }
 
-/// Returns the name that the host's agent reports, and whether the decider would leave the host alone anyway.
-fn identify<'a>(name: &'a str, fleet: Option<&'a FleetStatus>) -> (&'a str, bool) {
+/// Resolves a name from the devices file. Returns the name that the host's agent reports, and whether the host is
+/// exempt from fencing, because it is in maintenance or matches no single agent.
+fn identify_host<'a>(name: &'a str, fleet: Option<&'a FleetStatus>) -> (&'a str, bool) {
     let Some(fleet) = fleet else {
         return (name, false);
     };
@@ -223,7 +229,7 @@ mod tests {
                 level,
                 error,
             });
-            let diagnoses: Vec<_> = judge(answers.into(), 3, None, &records)
+            let diagnoses: Vec<_> = judge_answers(answers.into(), 3, None, &records)
                 .into_iter()
                 .map(Diagnosis::with_failover_enabled)
                 .collect();

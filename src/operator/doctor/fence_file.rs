@@ -58,7 +58,7 @@ fn check_loaded(controller: &Controller, path: &Path, file: &DevicesFile, findin
         Code::devices_file_ok.found(format!("{shown} is valid and private, and lists {hosts}")),
     );
     if let Some(directory) = path.parent() {
-        findings.extend(access(directory, &settings.stop_file));
+        findings.extend(check_file_access(directory, &settings.stop_file));
     }
     for defect in file.defects(settings.fence_timeout) {
         findings.add(Code::level_defective.found(format!("{shown}: {defect}")));
@@ -66,42 +66,42 @@ fn check_loaded(controller: &Controller, path: &Path, file: &DevicesFile, findin
     for agent in file.unknown_agents() {
         findings.add(Code::fence_agent_unknown.found(agent));
     }
-    findings.extend(controller.runtime.block_on(agents(file)));
+    findings.extend(controller.runtime.block_on(check_agents(file)));
     match controller.runtime.block_on(controller.fleet()) {
-        Some(fleet) => findings.extend(coverage(file, fleet)),
+        Some(fleet) => findings.extend(check_host_entries(file, fleet)),
         None => findings.add(Code::devices_hosts_unchecked.found("the hosts could not be read")),
     }
 }
 
 /// Finds files that root can read but the decider's user cannot. Applies only to a directory that belongs to the
 /// decider's group, as in a package installation.
-fn access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
+fn check_file_access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
     let user = User::from_name(DECIDER).ok()??;
     let uid = user.uid.as_raw();
     let gid = user.gid.as_raw();
     if directory.metadata().ok()?.gid() != gid {
         return None;
     }
-    let is_hidden = |path: &Path| {
+    let is_unreadable = |path: &Path| {
         path.metadata().is_ok_and(|file| {
             // The read permission of the group, or else that of all other users.
             let readable = if file.gid() == gid { 0o040 } else { 0o004 };
             file.uid() != uid && file.mode() & readable == 0
         })
     };
-    let mut hidden: Vec<_> = directory
+    let mut unreadable_files: Vec<_> = directory
         .read_dir()
         .ok()?
         .flatten()
         .map(|entry| entry.path())
-        .filter(|path| path != stop_file && is_hidden(path))
+        .filter(|path| path != stop_file && is_unreadable(path))
         .map(|path| path.display().to_string())
         .collect();
-    if hidden.is_empty() {
+    if unreadable_files.is_empty() {
         return None;
     }
-    hidden.sort();
-    let found = format!("the user {DECIDER} cannot read {}", some_of(&hidden, NAMED));
+    unreadable_files.sort();
+    let found = format!("the user {DECIDER} cannot read {}", some_of(&unreadable_files, NAMED));
     Some(
         Code::decider_file_unreadable
             .found(found)
@@ -109,7 +109,8 @@ fn access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
     )
 }
 
-async fn agents(file: &DevicesFile) -> Vec<Diagnosis> {
+/// Checks that the fence agents that the file names are installed and accept their options.
+async fn check_agents(file: &DevicesFile) -> Vec<Diagnosis> {
     let problems = file.installation_problems().await;
     if problems.is_empty() {
         return vec![Code::fence_agents_ok.found("all are installed and know their options")];
@@ -122,7 +123,7 @@ async fn agents(file: &DevicesFile) -> Vec<Diagnosis> {
 }
 
 /// Finds compute nodes that have no entry in the fence devices file, and entries that match no known host.
-fn coverage(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Diagnosis> {
+fn check_host_entries(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Diagnosis> {
     let nodes = fleet.hosts.iter().filter(|host| host.heartbeat.is_some());
     let nodes: Vec<_> = nodes.map(|host| host.host.as_str()).collect();
     let observers = fleet.observers.iter().filter(|observer| !observer.is_host);

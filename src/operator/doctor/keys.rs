@@ -16,10 +16,10 @@ const NAMED: usize = 5;
 
 /// Runs the secret and host key checks.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
-    findings.add(secret(controller));
+    findings.add(judge_secret(controller));
     findings.extend(secrets::check_files(&controller.options));
     let Some(path) = &controller.settings.collector.trust.host_keys_file else {
-        findings.add(without_keys(controller));
+        findings.add(judge_missing_keys(controller));
         return;
     };
     let name = path.display().to_string();
@@ -41,12 +41,12 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     if let Some((newest, older)) = masters.split_last()
         && !older.is_empty()
     {
-        let users = controller.runtime.block_on(users(controller));
+        let users = controller.runtime.block_on(read_key_users(controller));
         for number in older {
             let diagnosis = match &users {
                 Some(users) => {
                     let hosts = users.get(number).map(Vec::as_slice).unwrap_or_default();
-                    old_key(*number, *newest, hosts)
+                    judge_old_key(*number, *newest, hosts)
                 }
                 None => Code::old_key_unchecked.found("the keys in use could not be read"),
             };
@@ -55,7 +55,8 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     }
 }
 
-async fn users(controller: &Controller) -> Option<BTreeMap<u32, Vec<String>>> {
+/// Reads which hosts use each key number. Returns `None` if the database cannot be read.
+async fn read_key_users(controller: &Controller) -> Option<BTreeMap<u32, Vec<String>>> {
     let connection = &controller.settings.database.connection;
     let database = Database::open_read_only(connection).await.ok()?;
     let uses = database.host_key_uses().await;
@@ -63,7 +64,7 @@ async fn users(controller: &Controller) -> Option<BTreeMap<u32, Vec<String>>> {
     uses.ok().map(key_users)
 }
 
-fn secret(controller: &Controller) -> Diagnosis {
+fn judge_secret(controller: &Controller) -> Diagnosis {
     match controller.settings.publisher.telemetry_secret {
         Some(_) => Code::secret_set.found("[publisher] telemetry_secret is set"),
         None => Code::secret_unset.found(
@@ -72,7 +73,7 @@ fn secret(controller: &Controller) -> Diagnosis {
     }
 }
 
-fn without_keys(controller: &Controller) -> Diagnosis {
+fn judge_missing_keys(controller: &Controller) -> Diagnosis {
     if controller.settings.collector.trust.require_proof {
         let found = "require_proof is set without host keys, so all agent readings are rejected";
         Code::proof_without_keys.found(found)
@@ -87,7 +88,7 @@ fn without_keys(controller: &Controller) -> Diagnosis {
 }
 
 /// Reports a superseded key and the hosts that still use it.
-fn old_key(number: u32, newest: u32, users: &[String]) -> Diagnosis {
+fn judge_old_key(number: u32, newest: u32, users: &[String]) -> Diagnosis {
     if users.is_empty() {
         let found = format!("unused, but still accepted alongside key {newest}");
         return Code::old_key_unused.found(found).filling("NUMBER", number);

@@ -39,8 +39,8 @@ use tokio::sync::OnceCell;
 
 use crate::fleet_status;
 
-/// The groups of checks, which run in parallel. Findings with the same verdict are shown in this order, so the parts
-/// that others depend on come first.
+/// The groups of checks, which run in parallel, each with the code that is reported if it does not finish. Findings
+/// with the same verdict are shown in this order, so the parts that others depend on come first.
 const GROUPS: &[Group<Controller>] = &[
     (Code::database_unchecked, database::check),
     (Code::openstack_unchecked, openstack::check),
@@ -73,8 +73,8 @@ impl Controller {
     /// Opens the journal with the decider's account, if its file is readable. No other account may give the leader an
     /// order, such as to check devices or coverage again.
     fn decider_journal(&self) -> Result<Journal, StoreError> {
-        let own = files::connection_of(&self.args, Account::Decider);
-        Journal::new(own.as_ref().unwrap_or(&self.settings.database.connection))
+        let decider_url = files::connection_of(&self.args, Account::Decider);
+        Journal::new(decider_url.as_ref().unwrap_or(&self.settings.database.connection))
     }
 
     /// Whether the decider may act or has a credential.

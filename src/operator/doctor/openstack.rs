@@ -34,7 +34,7 @@ const BEHIND_NOVA: [Service; 4] = [
     Service { name: "Glance", types: &["image"], version: "v2", unavailable: Code::glance_unavailable },
 ];
 
-/// An installation whose decider has no credential gets no finding.
+/// Runs the OpenStack checks, unless the decider neither may act nor has a credential.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
     if !controller.has_decider() {
         return;
@@ -46,20 +46,22 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     match clouds::load(path, settings.cloud.as_deref()) {
         Ok((cloud, _)) => {
             let nova = Client::new(cloud, REQUEST_TIMEOUT.min(settings.api_timeout));
-            findings.extend(controller.runtime.block_on(services(&nova)));
+            findings.extend(controller.runtime.block_on(check_services(&nova)));
         }
         Err(error) => findings.add(Code::clouds_file_unchecked.found(Chain(&error).to_string())),
     }
 }
 
-async fn services(nova: &Client) -> Vec<Diagnosis> {
+/// Probes Nova and the services behind it in parallel. Returns a finding for each failure, and one that lists the
+/// services that answered.
+async fn check_services(nova: &Client) -> Vec<Diagnosis> {
     let catalog = match nova.service_types(nova.deadline()).await {
         Ok(catalog) => catalog,
         Err(error) => {
             let why =
                 "without a token and a catalog, Nova and the services behind it cannot be asked";
             return vec![
-                failure("Nova", Code::nova_unavailable, &error),
+                diagnose_failure("Nova", Code::nova_unavailable, &error),
                 Code::openstack_unchecked.found(why),
             ];
         }
@@ -68,15 +70,15 @@ async fn services(nova: &Client) -> Vec<Diagnosis> {
     let listing = Call::get(&["os-services"], &[("binary", "nova-compute")]);
     let others = BEHIND_NOVA
         .iter()
-        .map(|service| ask_root(nova, &catalog, service));
-    let (of_nova, others) = tokio::join!(
-        ask(nova, &listing, "Nova", Code::nova_unavailable),
+        .map(|service| probe_service_root(nova, &catalog, service));
+    let (nova_answer, others) = tokio::join!(
+        probe_service(nova, &listing, "Nova", Code::nova_unavailable),
         join_all(others)
     );
     let mut answering = vec!["Keystone"];
     let mut diagnoses = Vec::new();
     let others = others.into_iter().flatten();
-    for result in std::iter::once(of_nova).chain(others) {
+    for result in std::iter::once(nova_answer).chain(others) {
         match result {
             Ok(name) => answering.push(name),
             Err(diagnosis) => diagnoses.push(*diagnosis),
@@ -99,26 +101,27 @@ async fn services(nova: &Client) -> Vec<Diagnosis> {
 /// The name of a service that answers, or the finding that it does not.
 type Answer = Result<&'static str, Box<Diagnosis>>;
 
-/// Returns None if the cloud does not have the service.
-async fn ask_root(nova: &Client, catalog: &BTreeSet<String>, service: &Service) -> Option<Answer> {
+/// Requests the root of a service's API. Returns `None` if the cloud does not have the service.
+async fn probe_service_root(nova: &Client, catalog: &BTreeSet<String>, service: &Service) -> Option<Answer> {
     let kind = service.types.iter().find(|kind| catalog.contains(**kind))?;
     let client = nova.for_service(kind, service.version);
     let root = Call::get(&[], &[]);
-    Some(ask(&client, &root, service.name, service.unavailable).await)
+    Some(probe_service(&client, &root, service.name, service.unavailable).await)
 }
 
-/// A refusal counts as an answer. The credential may be restricted to other requests, and the leader tests its rights.
-async fn ask(client: &Client, call: &Call<'_>, name: &'static str, unavailable: Code) -> Answer {
+/// Sends one request to see whether a service is up. A client error such as 403 counts as an answer, because the
+/// credential may be restricted to other requests. The leader tests the credential's rights separately.
+async fn probe_service(client: &Client, call: &Call<'_>, name: &'static str, unavailable: Code) -> Answer {
     match client.call_raw(call, client.deadline()).await {
         Err(error) if error.status().is_none_or(|status| status.is_server_error()) => {
-            Err(Box::new(failure(name, unavailable, &error)))
+            Err(Box::new(diagnose_failure(name, unavailable, &error)))
         }
         _ => Ok(name),
     }
 }
 
-/// Attributes a failed request to its service, unless it failed at the login.
-fn failure(name: &str, unavailable: Code, error: &Error) -> Diagnosis {
+/// Turns a failed request into a finding about its service, or about Keystone if the login failed.
+fn diagnose_failure(name: &str, unavailable: Code, error: &Error) -> Diagnosis {
     let why = Chain(error).to_string();
     match error {
         Error::Login(_) | Error::Tls { .. } | Error::Url(_) => {

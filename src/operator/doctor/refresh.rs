@@ -11,7 +11,7 @@ use ha_model::UtcTime;
 use ha_support::clock;
 use ha_support::log::Chain;
 
-use super::coverage::{self, Currency};
+use super::coverage::{self, Freshness};
 
 /// Timeout and polling interval for a new coverage report. The timeout counts from the start of the command, and leaves
 /// time to read the stored state.
@@ -23,15 +23,16 @@ const LARGE_INSTANCES: usize = 500;
 /// A report younger than this is recent. The leader makes one at least every five minutes.
 const RECENT_SECONDS: f64 = 600.0;
 
-/// Reports the coverage. The leader is asked for a new report if `must_confirm`, and otherwise the stored one suffices.
+/// Reports the coverage. If `needs_new_report`, first asks the leader for a new report. Otherwise, uses the stored one.
 pub(super) async fn check(
     journal: &Journal,
-    must_confirm: bool,
+    needs_new_report: bool,
     started: Instant,
     findings: &Findings,
 ) -> Result<(), JournalError> {
-    let refreshed = if must_confirm {
-        refresh(journal, started + REFRESH_WAIT).await
+    // `Ok(true)` means that a new report arrived, and `Ok(false)` that none was requested or none arrived in time.
+    let refreshed = if needs_new_report {
+        request_new_report(journal, started + REFRESH_WAIT).await
     } else {
         Ok(false)
     };
@@ -40,30 +41,30 @@ pub(super) async fn check(
     let may_be_slow = latest
         .as_ref()
         .is_some_and(|latest| is_large_and_recent(latest, now));
-    let late = format!(
+    let late_message = format!(
         "the leader made no new report within {} s",
         REFRESH_WAIT.as_secs()
     );
-    let currency = match refreshed {
-        Ok(is_new) if is_new || !must_confirm => Currency::Current,
+    let freshness = match refreshed {
+        Ok(is_new) if is_new || !needs_new_report => Freshness::Current,
         Ok(_) if may_be_slow => {
-            findings.add(Code::coverage_slow.found(late));
-            Currency::Current
+            findings.add(Code::coverage_slow.found(late_message));
+            Freshness::Current
         }
         Ok(_) => {
-            findings.add(Code::coverage_late.found(late));
-            Currency::Outdated
+            findings.add(Code::coverage_late.found(late_message));
+            Freshness::Outdated
         }
         Err(error) => {
             let why = format!("no new report could be requested: {}", Chain(&error));
             findings.add(Code::coverage_not_requested.found(why));
-            Currency::Outdated
+            Freshness::Outdated
         }
     };
     let published = journal.published(HOST_KIND).await?;
     let rows: Vec<_> = published.into_iter().map(|(_, _, row)| row).collect();
-    findings.extend(coverage::findings(latest.as_ref(), &rows, currency, now));
-    findings.extend(unusable_cloud(journal).await?);
+    findings.extend(coverage::findings(latest.as_ref(), &rows, freshness, now));
+    findings.extend(check_openstack_blocker(journal).await?);
     Ok(())
 }
 
@@ -77,14 +78,14 @@ fn is_large_and_recent(latest: &Latest, now: UtcTime) -> bool {
     let Some(summary) = &latest.summary else {
         return false;
     };
-    let is_large = coverage::instances(summary) > LARGE_INSTANCES;
+    let is_large = coverage::instance_count(summary) > LARGE_INSTANCES;
     let is_recent = now.seconds_since(summary.at) < RECENT_SECONDS;
     latest.error.is_none() && is_large && is_recent
 }
 
 /// Asks the leader to check the cloud and its own permissions now. Returns whether the leader produced a new report.
 /// The request fails on a read-only database.
-async fn refresh(journal: &Journal, deadline: Instant) -> Result<bool, JournalError> {
+async fn request_new_report(journal: &Journal, deadline: Instant) -> Result<bool, JournalError> {
     let asked_at = journal.now().await?;
     journal
         .submit(Ticket::random(), "doctor", "", Order::RefreshCoverage)
@@ -101,7 +102,7 @@ async fn refresh(journal: &Journal, deadline: Instant) -> Result<bool, JournalEr
 }
 
 /// Reports that the leader's own requests to OpenStack fail. Its other blockers come from the coverage report.
-async fn unusable_cloud(journal: &Journal) -> Result<Option<Diagnosis>, JournalError> {
+async fn check_openstack_blocker(journal: &Journal) -> Result<Option<Diagnosis>, JournalError> {
     let deciders = journal.deciders().await?;
     let blocker = deciders
         .into_iter()
@@ -109,5 +110,5 @@ async fn unusable_cloud(journal: &Journal) -> Result<Option<Diagnosis>, JournalE
         .filter_map(|leader| leader.status)
         .flat_map(|status| status.blockers)
         .find(|blocker| blocker.code == Cause::OpenStackUnavailable.as_str());
-    Ok(blocker.map(coverage::blocked))
+    Ok(blocker.map(coverage::blocker_diagnosis))
 }

@@ -31,7 +31,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     for (server, result) in login.endpoints.iter().map(ToString::to_string).zip(results) {
         match result {
             Ok(logs) => {
-                findings.add(binary_log(&server, logs.binary.as_ref()));
+                findings.add(judge_binary_log(&server, logs.binary.as_ref()));
                 if !logs.syncs_commits {
                     unsynced.push(server);
                 }
@@ -51,7 +51,9 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     }
 }
 
-fn binary_log(server: &str, log: Option<&BinaryLog>) -> Diagnosis {
+/// Projects the size that a server's binary log will reach, and warns if that is large. `log` is `None` if the server
+/// keeps no binary log.
+fn judge_binary_log(server: &str, log: Option<&BinaryLog>) -> Diagnosis {
     let Some(log) = log else {
         return Code::binary_log_ok.found(format!("{server} keeps none"));
     };

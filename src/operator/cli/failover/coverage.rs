@@ -55,6 +55,7 @@ pub struct CoverageArgs {
     format: Format,
 }
 
+/// The command's output.
 #[derive(Serialize)]
 struct Report {
     age_seconds: f64,
@@ -73,16 +74,16 @@ struct Report {
 
 /// Runs `compute-ha coverage`.
 pub fn coverage(config: &ConfigArgs, args: &CoverageArgs) -> Result<(), DaemonError> {
-    let read = async |settings: &Settings, journal: &Journal| {
+    let command = async |settings: &Settings, journal: &Journal| {
         let warning = if args.cached {
             None
         } else {
-            refresh(settings, journal).await?
+            request_new_report(settings, journal).await?
         };
-        read(journal, args.host.as_deref(), warning).await
+        read_report(journal, args.host.as_deref(), warning).await
     };
     let is_full = args.all || args.host.is_some();
-    run(config, "reporting coverage", read, |_, report| {
+    run(config, "reporting coverage", command, |_, report| {
         format::print_result(args.format, &report, |options| {
             report.render(is_full, options.width)
         })
@@ -90,7 +91,7 @@ pub fn coverage(config: &ConfigArgs, args: &CoverageArgs) -> Result<(), DaemonEr
 }
 
 /// Asks the leader for a new report and waits for it. Returns a warning if none was produced.
-async fn refresh(settings: &Settings, journal: &Journal) -> Result<Option<String>, Failure> {
+async fn request_new_report(settings: &Settings, journal: &Journal) -> Result<Option<String>, Failure> {
     let asked_at = journal.now().await?;
     let shutdown = ShutdownSignals::here()?;
     match leader::send(journal, &operator(settings), "", Order::RefreshCoverage).await? {
@@ -109,7 +110,7 @@ async fn refresh(settings: &Settings, journal: &Journal) -> Result<Option<String
 async fn await_attempt(journal: &Journal, asked_at: UtcTime) -> Result<Option<String>, Failure> {
     let deadline = clock::now() + REFRESH_TIMEOUT;
     while clock::now() < deadline {
-        if let Some(latest) = latest(journal).await?
+        if let Some(latest) = read_latest_attempt(journal).await?
             && latest.attempted_at >= asked_at
         {
             return Ok(None);
@@ -123,17 +124,19 @@ async fn await_attempt(journal: &Journal, asked_at: UtcTime) -> Result<Option<St
     Ok(Some(format!("no new report arrived within {seconds} s")))
 }
 
-async fn latest(journal: &Journal) -> Result<Option<Latest>, Failure> {
-    let found = journal.published_one(LATEST_KIND, LATEST_NAME).await?;
-    Ok(found.map(|(_, latest)| latest))
+/// Reads the leader's latest attempt to make a report. Returns `None` if there has been none.
+async fn read_latest_attempt(journal: &Journal) -> Result<Option<Latest>, Failure> {
+    let published = journal.published_one(LATEST_KIND, LATEST_NAME).await?;
+    Ok(published.map(|(_, latest)| latest))
 }
 
-async fn read(
+/// Reads the stored report, for all hosts or only for `host`. `warning` explains why no new report was made.
+async fn read_report(
     journal: &Journal,
     host: Option<&str>,
     warning: Option<String>,
 ) -> Result<Report, Failure> {
-    let (error, summary) = match latest(journal).await? {
+    let (error, summary) = match read_latest_attempt(journal).await? {
         Some(latest) => (latest.error, latest.summary),
         None => (None, None),
     };
@@ -146,7 +149,7 @@ async fn read(
     let mut hosts: Vec<HostRow> = rows.map(|(_, _, row)| row).collect();
     add_incidents(&mut summary, &mut hosts, &journal.open_incidents().await?);
     if let Some(name) = host {
-        let name = resolve(&hosts, name)?;
+        let name = resolve_in_report(&hosts, name)?;
         hosts.retain(|row| row.host == name);
     }
     hosts.sort_by_cached_key(|row| (Reverse(row.worst()), row.reasons().is_empty()));
@@ -163,12 +166,13 @@ async fn read(
 }
 
 /// Resolves a host name against the report, which also includes hosts without an agent.
-fn resolve(hosts: &[HostRow], name: &str) -> Result<String, Failure> {
+fn resolve_in_report(hosts: &[HostRow], name: &str) -> Result<String, Failure> {
     let names = hosts.iter().map(|row| row.host.as_str());
     resolve_among(names, name, "the report has no compute host")
 }
 
 impl Report {
+    /// Renders the report as text. Unless `is_full`, lists only the hosts with findings, and shortens long lists.
     fn render(&self, is_full: bool, width: usize) -> String {
         let mut page = Page::new(width);
         let shown: Vec<_> = self
@@ -176,11 +180,11 @@ impl Report {
             .iter()
             .filter(|row| is_full || !row.reasons().is_empty())
             .collect();
-        host_table(&mut page, &shown);
+        render_host_table(&mut page, &shown);
         let limit = if is_full { usize::MAX } else { SHOWN_MAX };
-        gaps(&mut page, &shown, limit);
+        render_gaps(&mut page, &shown, limit);
         if is_full {
-            instance_lists(&mut page, &shown);
+            render_instance_lists(&mut page, &shown);
         }
         self.render_summary(&mut page, limit);
         page.finish()
@@ -227,15 +231,15 @@ impl Report {
                 &describe_outcome(outcome.recovered, &outcome.reasons),
             );
         }
-        domains(page, &self.summary.domains, limit);
+        render_domains(page, &self.summary.domains, limit);
         let instances = self.hosts.iter().flat_map(|row| &row.instances);
         let counts: Counts = instances.map(|instance| instance.protection).collect();
-        page.field("Summary", &totals(counts, self.hosts.len()));
+        page.field("Summary", &describe_totals(counts, self.hosts.len()));
     }
 }
 
 /// Lists each host's instances with their protection.
-fn instance_lists(page: &mut Page, rows: &[&HostRow]) {
+fn render_instance_lists(page: &mut Page, rows: &[&HostRow]) {
     for row in rows.iter().filter(|row| !row.instances.is_empty()) {
         page.heading(&format!("Instances on {}", printable(&row.host)));
         for instance in &row.instances {
@@ -246,7 +250,7 @@ fn instance_lists(page: &mut Page, rows: &[&HostRow]) {
 }
 
 /// Describes the loss of each failure domain, the worst first.
-fn domains(page: &mut Page, domains: &[DomainOutcome], limit: usize) {
+fn render_domains(page: &mut Page, domains: &[DomainOutcome], limit: usize) {
     let mut domains: Vec<_> = domains.iter().collect();
     domains.sort_by_key(|outcome| Reverse(outcome.waiting));
     for outcome in domains.iter().take(limit) {
@@ -266,7 +270,7 @@ fn domains(page: &mut Page, domains: &[DomainOutcome], limit: usize) {
     }
 }
 
-fn host_table(page: &mut Page, rows: &[&HostRow]) {
+fn render_host_table(page: &mut Page, rows: &[&HostRow]) {
     let names = rows.iter().map(|row| columns(&printable(&row.host)));
     let Some(width) = names.max().map(|width| width.max("HOST".len())) else {
         return;
@@ -284,20 +288,20 @@ fn host_table(page: &mut Page, rows: &[&HostRow]) {
 }
 
 /// Describes each reason once, with the hosts and instances that it affects.
-fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
+fn render_gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
     // For each message, the hosts and instances that it applies to.
     type Subjects<'a> = BTreeMap<&'a str, BTreeSet<String>>;
     let mut gaps: BTreeMap<Reason, (&Finding, Subjects<'_>)> = BTreeMap::new();
     for row in rows {
-        let of_host = row
+        let host_findings = row
             .findings
             .iter()
             .map(|finding| (finding, printable(&row.host)));
-        let of_instances = row.instances.iter().flat_map(|instance| {
+        let instance_findings = row.instances.iter().flat_map(|instance| {
             let findings = instance.findings.iter();
-            findings.map(move |finding| (finding, label(instance, row)))
+            findings.map(move |finding| (finding, instance_label(instance, row)))
         });
-        for (finding, subject) in of_host.chain(of_instances) {
+        for (finding, subject) in host_findings.chain(instance_findings) {
             let gap = gaps.entry(finding.reason);
             let (_, subjects) = gap.or_insert((finding, BTreeMap::new()));
             subjects
@@ -330,13 +334,13 @@ fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
 }
 
 /// Labels an instance with its name and, since names are not unique, a prefix of its ID.
-fn label(instance: &InstanceRow, row: &HostRow) -> String {
+fn instance_label(instance: &InstanceRow, row: &HostRow) -> String {
     let name = printable(&instance.name);
     let host = printable(&row.host);
     format!("{name} ({:.8} on {host})", instance.id)
 }
 
-fn totals(counts: Counts, hosts: usize) -> String {
+fn describe_totals(counts: Counts, hosts: usize) -> String {
     let Counts {
         protected,
         unverified,

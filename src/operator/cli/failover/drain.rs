@@ -55,7 +55,7 @@ pub fn drain(config: &ConfigArgs, args: &DrainArgs) -> Result<(), DaemonError> {
     let what = format!("drain of {}", printable(&args.host));
     let command = async |settings: &Settings, journal: &Journal| {
         let by = operator(settings);
-        conduct(journal, &Sender { by, reason }, args).await
+        run_drain(journal, &Sender { by, reason }, args).await
     };
     run(config, &what, command, |_, outcome| {
         let problem = outcome.problem();
@@ -70,7 +70,8 @@ pub fn drain(config: &ConfigArgs, args: &DrainArgs) -> Result<(), DaemonError> {
     })
 }
 
-async fn conduct(
+/// Sends the drain order and prints the plan. If the drain starts, follows it until it ends or needs an operator.
+async fn run_drain(
     journal: &Journal,
     sender: &Sender<'_>,
     args: &DrainArgs,
@@ -83,15 +84,15 @@ async fn conduct(
     let Response::Drain(plan) = progress::await_checks(journal, sender, order).await? else {
         return Err("the decider sent an unexpected answer".into());
     };
-    let is_shown = args.format == Format::Table;
-    if is_shown {
+    let shows_progress = args.format == Format::Table;
+    if shows_progress {
         output::write(&render_plan(&plan))?;
     }
     // A drained host's incident stays open until the drain is ended, so do not wait for it to close.
     let is_over =
         |incident: &Incident| incident.phase != Phase::Draining || !incident.needs.is_empty();
     let run = match plan.incident {
-        Some(id) => Some(progress::follow(journal, id, "drain", is_shown, is_over).await?),
+        Some(id) => Some(progress::follow(journal, id, "drain", shows_progress, is_over).await?),
         None => None,
     };
     Ok(Outcome { plan: *plan, run })

@@ -58,7 +58,7 @@ struct Outcome {
 pub fn drill(config: &ConfigArgs, args: &DrillArgs) -> Result<(), DaemonError> {
     let what = format!("drill of {}", printable(&args.host));
     let command =
-        async |settings: &Settings, journal: &Journal| conduct(settings, journal, args).await;
+        async |settings: &Settings, journal: &Journal| run_drill(settings, journal, args).await;
     run(config, &what, command, |_, outcome| {
         let problem = outcome.problem();
         format::print_result(args.format, &outcome.to_json(), |_| {
@@ -72,14 +72,15 @@ pub fn drill(config: &ConfigArgs, args: &DrillArgs) -> Result<(), DaemonError> {
     })
 }
 
-async fn conduct(
+/// Runs the checks, asks for confirmation, starts the drill, and follows it until its incident is closed.
+async fn run_drill(
     settings: &Settings,
     journal: &Journal,
     args: &DrillArgs,
 ) -> Result<Outcome, Failure> {
-    let is_shown = args.format == Format::Table;
+    let shows_progress = args.format == Format::Table;
     let needs_confirmation = !args.dry_run && !args.yes;
-    let can_ask = is_shown && io::stdin().is_terminal();
+    let can_ask = shows_progress && io::stdin().is_terminal();
     if needs_confirmation && !can_ask {
         return Err("cannot ask for confirmation here; give --yes or --dry-run".into());
     }
@@ -95,19 +96,19 @@ async fn conduct(
         reason: args.reason.as_deref().unwrap_or_default(),
     };
     let show = |report: &DrillReport| {
-        if is_shown {
+        if shows_progress {
             output::write(&render_checks(report))
         } else {
             Ok(())
         }
     };
-    let report = send(journal, &sender, &order).await?;
+    let report = send_drill_order(journal, &sender, &order).await?;
     show(&report)?;
     if args.dry_run || !report.has_passed() {
         return Ok(Outcome { report, run: None });
     }
     if !args.yes {
-        confirm(&report).await?;
+        ask_for_confirmation(&report).await?;
     }
     // The leader repeats all checks, this time for exactly the instances that were shown to the operator.
     order.instances = report
@@ -116,19 +117,20 @@ async fn conduct(
         .map(|instance| instance.id.clone())
         .collect();
     order.is_dry_run = false;
-    let report = send(journal, &sender, &order).await?;
+    let report = send_drill_order(journal, &sender, &order).await?;
     let Some(id) = report.incident else {
         show(&report)?;
         return Ok(Outcome { report, run: None });
     };
-    let run = progress::follow(journal, id, "drill", is_shown, |_| false).await?;
+    let run = progress::follow(journal, id, "drill", shows_progress, |_| false).await?;
     Ok(Outcome {
         report,
         run: Some(run),
     })
 }
 
-async fn send(
+/// Sends the order, and waits for the results of the leader's checks.
+async fn send_drill_order(
     journal: &Journal,
     sender: &Sender<'_>,
     order: &DrillOrder,
@@ -152,7 +154,8 @@ fn render_checks(report: &DrillReport) -> String {
     page.finish()
 }
 
-async fn confirm(report: &DrillReport) -> Result<(), Failure> {
+/// Describes what the drill will interrupt. Fails unless the operator then types the host's name.
+async fn ask_for_confirmation(report: &DrillReport) -> Result<(), Failure> {
     let mut page = Page::new(format::table_options().width);
     let host = printable(&report.host);
     let level = report.level.as_deref().unwrap_or_default();

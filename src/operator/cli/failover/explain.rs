@@ -50,8 +50,8 @@ pub fn explain(config: &ConfigArgs, args: &ExplainArgs) -> Result<(), DaemonErro
     let read = async |settings: &Settings, journal: &Journal| {
         let host = resolve(journal, &args.host).await?;
         let (report, source) = match &args.at {
-            Some(at) => past(journal, host, at).await?,
-            None => current(settings, journal, host).await?,
+            Some(at) => past_assessment(journal, host, at).await?,
+            None => current_assessment(settings, journal, host).await?,
         };
         let now = journal.now().await?;
         Ok(Explanation {
@@ -69,12 +69,14 @@ pub fn explain(config: &ConfigArgs, args: &ExplainArgs) -> Result<(), DaemonErro
 }
 
 /// Asks the leader for its assessment, and falls back to the journal if it does not answer.
-async fn current(
+async fn current_assessment(
     settings: &Settings,
     journal: &Journal,
     host: String,
 ) -> Result<(HostReport, Source), Failure> {
     let order = Order::Explain { host: host.clone() };
+    // If the leader answers, or the operator interrupts, the function returns here. Otherwise, `why` explains the
+    // missing answer, and the journal is used instead.
     let why = match leader::send(journal, &operator(settings), "", order).await? {
         Ok(Response::Explanation(report)) => return Ok((*report, Source::Leader)),
         Ok(Response::Refused(why)) => return Err(sanitize(&why).into()),
@@ -83,7 +85,7 @@ async fn current(
         Err(why) => why.to_string(),
     };
     let now = journal.now().await?;
-    let report = journalled(journal, host, now).await?;
+    let report = read_journalled_assessment(journal, host, now).await?;
     let mut report =
         report.ok_or_else(|| format!("{why}, and the journal has no assessment of this host"))?;
     if let Some(id) = journal.incident_at(&report.host, now).await? {
@@ -92,7 +94,8 @@ async fn current(
     Ok((report, Source::Fallback(why)))
 }
 
-async fn past(journal: &Journal, host: String, at: &str) -> Result<(HostReport, Source), Failure> {
+/// Reads the assessment that applied at the time given with `--at`.
+async fn past_assessment(journal: &Journal, host: String, at: &str) -> Result<(HostReport, Source), Failure> {
     let now = journal.now().await?;
     let at = parse_time(at, now, Direction::Past)?;
     if at > now {
@@ -100,7 +103,7 @@ async fn past(journal: &Journal, host: String, at: &str) -> Result<(HostReport, 
     }
     let end = end_of_second(at);
     let incident = journal.incident_at(&host, end).await?;
-    let report = journalled(journal, host, end).await?.ok_or_else(|| {
+    let report = read_journalled_assessment(journal, host, end).await?.ok_or_else(|| {
         format!(
             "the journal has no assessment of this host at or before {}; it records only changes",
             utc(at)
@@ -120,7 +123,8 @@ fn end_of_second(time: UtcTime) -> UtcTime {
     }
 }
 
-async fn journalled(
+/// Reads the host's latest assessment that the journal recorded at or before `at`.
+async fn read_journalled_assessment(
     journal: &Journal,
     host: String,
     at: UtcTime,
@@ -137,10 +141,10 @@ async fn journalled(
 impl Explanation {
     fn to_json(&self) -> Value {
         let report = &self.report;
-        let open = report.incident.as_ref().map(|incident| incident.id);
+        let open_incident_id = report.incident.as_ref().map(|incident| incident.id);
         let (source, warning, incident_id) = match &self.source {
-            Source::Leader => ("leader", None, open),
-            Source::Fallback(why) => ("journal", Some(why), open),
+            Source::Leader => ("leader", None, open_incident_id),
+            Source::Fallback(why) => ("journal", Some(why), open_incident_id),
             Source::Past(incident) => ("journal", None, *incident),
         };
         json!({

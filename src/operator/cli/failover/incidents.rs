@@ -35,14 +35,17 @@ pub struct IncidentsArgs {
     format: Format,
 }
 
+/// The output of `compute-ha incidents` without an ID.
 struct List {
     now: UtcTime,
     since: UtcTime,
     deciders: Vec<RunningDecider>,
     incidents: Vec<Incident>,
+    /// Whether older closed incidents were left out because of `CLOSED_MAX`.
     is_truncated: bool,
 }
 
+/// The output of `compute-ha incidents ID`.
 struct Details {
     now: UtcTime,
     incident: Incident,

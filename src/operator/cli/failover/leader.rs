@@ -32,7 +32,9 @@ pub(super) enum NoAnswer {
     OutcomeUnknown(JournalError),
 }
 
-/// Sends an order to the leader. If no answer arrives, the order is withdrawn so that it cannot take effect later.
+/// Sends an order to the leader. If no answer arrives, the order is withdrawn so that it cannot take effect later. The
+/// outer error means that the command failed before it tried to queue the order. The inner error explains why there is
+/// no answer, so that the caller can fall back to stored data.
 pub(super) async fn send(
     journal: &Journal,
     by: &str,
@@ -44,9 +46,10 @@ pub(super) async fn send(
     }
     let ticket = Ticket::random();
     let shutdown = ShutdownSignals::here()?;
+    // An answer returns from the function at once. `why` is set only if the order has to be withdrawn.
     let why = match journal.submit(ticket, by, reason, order).await {
         Ok(()) => tokio::select! {
-            response = poll(journal, ticket) => return Ok(Ok(response)),
+            response = await_response(journal, ticket) => return Ok(Ok(response)),
             () = tokio::time::sleep(COMMAND_TIMEOUT) => NoAnswer::Timeout,
             () = shutdown.wait() => NoAnswer::Interrupted,
         },
@@ -63,7 +66,7 @@ pub(super) async fn send(
 
 /// Polls until a response arrives. Database errors are ignored here. If an error persists, `withdraw` reports it after
 /// the timeout.
-async fn poll(journal: &Journal, ticket: Ticket) -> Response {
+async fn await_response(journal: &Journal, ticket: Ticket) -> Response {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         if let Ok(Some(response)) = journal.response(ticket).await {
@@ -72,6 +75,7 @@ async fn poll(journal: &Journal, ticket: Ticket) -> Response {
     }
 }
 
+/// Withdraws an order, and retries transient errors. Returns the leader's response if it has answered after all.
 async fn withdraw(journal: &Journal, ticket: Ticket) -> Result<Option<Response>, JournalError> {
     let deadline = ha_support::clock::now() + WITHDRAW_TIMEOUT;
     loop {

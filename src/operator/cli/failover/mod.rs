@@ -88,6 +88,7 @@ fn time(text: &str) -> Result<String, String> {
     }
 }
 
+/// Parses an incident ID argument, which must be a positive number.
 fn incident_id(text: &str) -> Result<u64, &'static str> {
     match text.parse() {
         Ok(id) if id > 0 => Ok(id),

@@ -108,9 +108,9 @@ struct Outcome {
 /// Runs `compute-ha approve`.
 pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonError> {
     let command = async |settings: &Settings, journal: &Journal| {
-        let until = expiry(&args.until, journal.now().await?)?;
+        let until = parse_expiry(&args.until, journal.now().await?)?;
         let mut incidents = if args.all {
-            awaiting_approval(journal).await?
+            incidents_awaiting_approval(journal).await?
         } else {
             args.incidents.clone()
         };
@@ -124,9 +124,9 @@ pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonErro
             });
         }
         let order = Order::Approve { incidents, until };
-        execute(settings, journal, args.options.reason(), order).await
+        execute_order(settings, journal, args.options.reason(), order).await
     };
-    run(config, "approval", command, printer(args.options.format))
+    run(config, "approval", command, outcome_printer(args.options.format))
 }
 
 /// Runs `compute-ha confirm-off`.
@@ -167,9 +167,9 @@ pub fn confirm_identity(
     let command = async |settings: &Settings, journal: &Journal| {
         let host = resolve(journal, &args.host).await?;
         let order = Order::ConfirmIdentity { host };
-        execute(settings, journal, args.options.reason(), order).await
+        execute_order(settings, journal, args.options.reason(), order).await
     };
-    run(config, &what, command, printer(args.options.format))
+    run(config, &what, command, outcome_printer(args.options.format))
 }
 
 /// Runs `compute-ha drain HOST --end`.
@@ -182,9 +182,9 @@ pub(super) fn end_drain(
     let what = format!("ending the drain of {}", printable(host));
     let command = async |settings: &Settings, journal: &Journal| {
         let host = resolve(journal, host).await?;
-        execute(settings, journal, reason, Order::EndDrain { host }).await
+        execute_order(settings, journal, reason, Order::EndDrain { host }).await
     };
-    run(config, &what, command, printer(format))
+    run(config, &what, command, outcome_printer(format))
 }
 
 impl Options {
@@ -193,6 +193,7 @@ impl Options {
     }
 }
 
+/// Runs a command that consists of sending one order and printing the answer.
 fn run_order(
     config: &ConfigArgs,
     what: &str,
@@ -201,12 +202,13 @@ fn run_order(
     format: Format,
 ) -> Result<(), DaemonError> {
     let command = async |settings: &Settings, journal: &Journal| {
-        execute(settings, journal, reason, order).await
+        execute_order(settings, journal, reason, order).await
     };
-    run(config, what, command, printer(format))
+    run(config, what, command, outcome_printer(format))
 }
 
-async fn execute(
+/// Sends an order to the leader. Any answer other than `Done` is an error.
+async fn execute_order(
     settings: &Settings,
     journal: &Journal,
     reason: &str,
@@ -229,7 +231,8 @@ async fn execute(
     Err(why.into())
 }
 
-fn expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
+/// Parses `--until`, which must be in the future and at most `APPROVAL_HOURS_MAX` away.
+fn parse_expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
     let until = parse_time(text, now, Direction::Future)?;
     let hours = until.seconds_since(now) / 3600.0;
     let shown = utc(until);
@@ -242,7 +245,7 @@ fn expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
     Ok(until)
 }
 
-async fn awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
+async fn incidents_awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
     // This filter matches no closed incident.
     let open = IncidentFilter {
         host: None,
@@ -260,7 +263,7 @@ async fn awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
 }
 
 /// Returns a function that logs and prints an outcome.
-fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), DaemonError> {
+fn outcome_printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), DaemonError> {
     move |settings, outcome| {
         if outcome.order.is_some() {
             // Ignore logging errors, because the journal already records the command. A command that took effect must

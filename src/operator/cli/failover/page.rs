@@ -78,7 +78,8 @@ pub(super) fn with_detail(text: &str, detail: &str) -> String {
     }
 }
 
-/// Keeps each command on one line, so that it can be copied. Without backticks, a command has one argument.
+/// Replaces the spaces inside commands with no-break spaces, so that each command stays on one line and can be copied.
+/// A command without backticks is assumed to have one argument, as in `compute-ha approve 7`.
 fn make_commands_unbreakable(text: &str) -> String {
     let text = tie_code(text);
     let mut parts = text.split("compute-ha ");

@@ -17,6 +17,7 @@ use super::page::Page;
 /// Interval for polling the result of the checks and the journal.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long to wait for the leader to finish its checks.
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(110);
 
 /// The operator who sends an order, and the reason that they give.
@@ -35,6 +36,8 @@ pub(super) async fn await_checks(
     let shutdown = ShutdownSignals::here()?.wait();
     tokio::pin!(shutdown);
     loop {
+        // A final response returns from the function, and `Pending` repeats the loop. All other cases are failures,
+        // which `why` describes.
         let why = match leader::send(journal, &sender.by, sender.reason, order.clone()).await? {
             Ok(Response::Pending) if clock::now() < deadline => tokio::select! {
                 biased;
@@ -58,32 +61,33 @@ pub(super) async fn follow(
     journal: &Journal,
     id: u64,
     kind: &str,
-    is_shown: bool,
+    shows_progress: bool,
     is_over: impl Fn(&Incident) -> bool,
 ) -> Result<(Incident, Vec<Entry>), Failure> {
     let shutdown = ShutdownSignals::here()?;
-    if is_shown {
+    if shows_progress {
         output::write(&format!(
             "\nIncident {id}. The {kind} continues if you interrupt this command.\n"
         ))?;
     }
     tokio::select! {
-        run = poll(journal, id, is_shown, is_over) => run,
+        run = poll_timeline(journal, id, shows_progress, is_over) => run,
         () = shutdown.wait() => {
             Err(format!("interrupted; the decider continues the {kind}, see compute-ha incidents {id}").into())
         }
     }
 }
 
-/// Retries during a database outage.
-async fn poll(
+/// Polls the incident and prints its new timeline entries, until it is closed or `is_over` returns true. Transient
+/// database errors are retried.
+async fn poll_timeline(
     journal: &Journal,
     id: u64,
-    is_shown: bool,
+    shows_progress: bool,
     is_over: impl Fn(&Incident) -> bool,
 ) -> Result<(Incident, Vec<Entry>), Failure> {
     let mut last_shown_id = 0;
-    let mut is_failing = false;
+    let mut is_outage_reported = false;
     loop {
         // Read the incident first, so that the timeline of a closed incident is complete.
         let read = async {
@@ -94,22 +98,22 @@ async fn poll(
         match read.await {
             Ok((incident, timeline)) => {
                 let incident = incident.ok_or("its incident has disappeared")?;
-                if is_shown {
+                if shows_progress {
                     let new_entries = timeline.iter().filter(|entry| entry.id > last_shown_id);
                     output::write(&render_entries(&incident, new_entries))?;
                 }
                 if let Some(entry) = timeline.last() {
                     last_shown_id = entry.id;
                 }
-                is_failing = false;
+                is_outage_reported = false;
                 if incident.closed.is_some() || is_over(&incident) {
                     return Ok((incident, timeline));
                 }
             }
             Err(error) if error.is_transient() => {
                 // Report each outage only once.
-                if !is_failing {
-                    is_failing = true;
+                if !is_outage_reported {
+                    is_outage_reported = true;
                     output::print_to_stderr(format_args!("{}; retrying", Chain(&error)));
                 }
             }

@@ -37,7 +37,7 @@ pub(super) async fn listen(
     };
     let consuming = link.consume(&name, 0, options).await;
     let (_channel, mut consumer) = consuming.map_err(failed)?;
-    listener.ready(&format!("{topic}.sample at {}", link.member()));
+    listener.report_ready(&format!("{topic}.sample at {}", link.member()));
     while !listener.is_done() {
         // The timeout lets the loop notice a stop request while no message arrives.
         let Ok(next) = tokio::time::timeout(STOP_CHECK_INTERVAL, consumer.next()).await else {
@@ -70,14 +70,14 @@ pub(super) async fn listen(
 /// Connects to the first cluster member that accepts the connection. If none does, returns the last error.
 async fn connect(broker: &Broker, settings: &Settings) -> Result<Link, BrokerError> {
     // After a failure, the broker client tries the next member.
-    let mut last = broker.connect().await;
+    let mut last_attempt = broker.connect().await;
     for _ in settings.broker.members.iter().skip(1) {
-        if last.is_ok() {
+        if last_attempt.is_ok() {
             break;
         }
-        last = broker.connect().await;
+        last_attempt = broker.connect().await;
     }
-    last
+    last_attempt
 }
 
 /// Defines an exclusive, auto-deleted queue with a unique name.

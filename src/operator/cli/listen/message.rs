@@ -64,13 +64,13 @@ impl InspectedMessage {
         from: &str,
         now: UtcTime,
     ) -> Self {
-        let says = message.as_ref().ok().map(|fields| Claims::of(fields, now));
+        let says = message.as_ref().ok().map(|fields| Claims::from_fields(fields, now));
         let outcome = message.and_then(|message| accept(message, verifier, via));
         Self::new(says, outcome.map(|received| received.evidence), from, now)
     }
 
     /// Verifies a compact frame as the collector would. The frame's readings are listed even if authentication fails.
-    pub(super) fn of_frame(
+    pub(super) fn verify_frame(
         datagram: &[u8],
         verifier: &Verifier,
         via: Via<'_>,
@@ -90,7 +90,7 @@ impl InspectedMessage {
         };
         let inspect = |reading: &Received| {
             let outcome = proof.and_then(|_| verifier.check_origin(reading, via));
-            let says = Claims::of_reading(reading, now);
+            let says = Claims::from_reading(reading, now);
             Self::new(Some(says), outcome.map(|()| reading.evidence), from, now)
         };
         readings.iter().map(inspect).collect()
@@ -115,7 +115,7 @@ impl InspectedMessage {
 }
 
 impl Claims {
-    fn of_reading(reading: &Received, now: UtcTime) -> Self {
+    fn from_reading(reading: &Received, now: UtcTime) -> Self {
         let identity = reading.identity.as_ref();
         Claims {
             observer: identity.map(|identity| identity.observer.clone()),
@@ -132,7 +132,7 @@ impl Claims {
         }
     }
 
-    fn of<K: AsRef<str>>(message: &[(K, Value)], now: UtcTime) -> Self {
+    fn from_fields<K: AsRef<str>>(message: &[(K, Value)], now: UtcTime) -> Self {
         let value = |name| entry(message, name);
         let text = |name| value(name).and_then(Value::as_str).map(str::to_owned);
         let number = |name| value(name).and_then(Value::as_u64);
@@ -172,20 +172,20 @@ impl fmt::Display for InspectedMessage {
         write!(
             f,
             " {} {}/{} {}={}",
-            shown(says.observer.as_ref()),
-            shown(says.epoch),
-            shown(says.seq),
-            shown(says.meter.as_ref()),
-            shown(says.volume)
+            printable_or_dash(says.observer.as_ref()),
+            printable_or_dash(says.epoch),
+            printable_or_dash(says.seq),
+            printable_or_dash(says.meter.as_ref()),
+            printable_or_dash(says.volume)
         )?;
         if let Some(unit) = says.unit.as_ref().filter(|unit| !unit.is_empty()) {
             write!(f, " {}", printable(unit))?;
         }
-        write!(f, " of {}", shown(says.resource_id.as_ref()))?;
+        write!(f, " of {}", printable_or_dash(says.resource_id.as_ref()))?;
         if let Some(age) = says.age_seconds {
             write!(f, ", {age:.3} s old")?;
         }
-        write!(f, ", via {} from {}", shown(says.path.as_ref()), self.from)?;
+        write!(f, ", via {} from {}", printable_or_dash(says.path.as_ref()), self.from)?;
         match self.evidence.map(|evidence| evidence.proof) {
             Some(Proof::SharedSecret) => f.write_str(", shared_secret"),
             Some(Proof::HostKey(number)) => write!(f, ", host_key {number}"),
@@ -194,7 +194,7 @@ impl fmt::Display for InspectedMessage {
     }
 }
 
-fn shown(value: Option<impl ToString>) -> String {
+fn printable_or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| printable(&value.to_string()))
 }
 

@@ -87,7 +87,7 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
     let secondary = settings.secondary_secret.clone();
     let mut listener = Listener {
         args: listen,
-        verifier: verifier(&settings)?.with_secondary(secondary, |_| {}),
+        verifier: build_verifier(&settings)?.with_secondary(secondary, |_| {}),
         tally: Tally::default(),
         stop,
     };
@@ -98,12 +98,12 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
         (None, None) => {}
     }
     runtime.shutdown_background();
-    listener.conclude()
+    listener.print_summary()
 }
 
 /// Builds a verifier that accepts the same messages as a collector with these settings. The collector's host keys are
 /// loaded, because they are needed to verify a MAC made with a host key.
-fn verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
+fn build_verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
     let mut policy = VerifierRules::default();
     if let Some(path) = &settings.collector.trust.host_keys_file {
         policy.keys = keys::ring(path)?;
@@ -119,7 +119,7 @@ fn verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
 
 impl Listener<'_> {
     /// Reports on stderr that the listener is ready to receive.
-    fn ready(&self, place: &str) {
+    fn report_ready(&self, place: &str) {
         output::print_to_stderr(format_args!("listening on {place}"));
     }
 
@@ -142,7 +142,7 @@ impl Listener<'_> {
         from: &str,
     ) -> Result<(), DaemonError> {
         let readings =
-            InspectedMessage::of_frame(datagram, &self.verifier, via, from, clock::utc());
+            InspectedMessage::verify_frame(datagram, &self.verifier, via, from, clock::utc());
         for inspected in &readings {
             self.print(inspected)?;
         }
@@ -167,7 +167,8 @@ impl Listener<'_> {
         self.stop.is_set() || self.args.count.is_some_and(is_reached)
     }
 
-    fn conclude(self) -> Result<(), DaemonError> {
+    /// Prints the message counts. Fails if no message arrived, or if a collector would reject any of them.
+    fn print_summary(self) -> Result<(), DaemonError> {
         output::print_to_stderr(format_args!("{}", self.tally));
         let why = match (self.tally.all(), self.tally.refused()) {
             (0, _) => "no messages received".to_owned(),

@@ -27,7 +27,7 @@ pub(super) fn listen(address: SocketAddr, listener: &mut Listener<'_>) -> Result
         .set_read_timeout(Some(STOP_CHECK_INTERVAL))
         .map_err(failed)?;
     let local = socket.local_addr().map_err(failed)?;
-    listener.ready(&format!("udp {local}"));
+    listener.report_ready(&format!("udp {local}"));
     // On a wildcard address, the datagram's destination address is unknown, so the path is not checked.
     let via = if local.ip().is_unspecified() {
         Via::Anywhere

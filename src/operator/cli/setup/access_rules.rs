@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 const SHIPPED: &str = include_str!("access-rules.json");
 
-/// The service types under which clouds register Cinder. A rule applies only under the type that Cinder's own
-/// configuration names, which may be any of those in the catalog.
+/// The service types under which clouds register Cinder. Cinder honours a rule only if the rule has the service type
+/// from Cinder's own configuration. That type is unknown here, so each rule is repeated for every one of these types
+/// that the catalog has.
 const CINDER_TYPES: [&str; 3] = ["block-storage", "volumev3", "volume"];
 
 /// A route that an application credential may call.
@@ -35,7 +36,7 @@ pub(super) fn for_catalog(
             if !is_same_service(service, &rule.service) {
                 continue;
             }
-            let prefixes = urls.iter().filter_map(|url| prefix(url));
+            let prefixes = urls.iter().filter_map(|url| path_prefix(url));
             // The empty prefix adds the plain rule under Cinder's other service types.
             for prefix in prefixes.chain([String::new()]) {
                 rules.insert(Rule {
@@ -54,7 +55,7 @@ fn is_same_service(left: &str, right: &str) -> bool {
 }
 
 /// The part of an endpoint's path before the API version.
-fn prefix(url: &str) -> Option<String> {
+fn path_prefix(url: &str) -> Option<String> {
     let root = with_version(Url::parse(url).ok()?, "");
     Some(root.path().trim_end_matches('/').to_owned())
 }

@@ -16,8 +16,9 @@ use super::access_rules::Rules;
 /// The value of the attribute `managed_by` on a user that setup created. Setup resets only such a user's password.
 const MANAGER: &str = "compute-ha";
 
-/// A new password revokes the user's tokens, including those issued later in the same second. The second half allows
-/// for the clocks of several Keystone servers.
+/// How long to wait between changing the user's password and logging in. A new password revokes the user's tokens,
+/// including those issued later in the same second. One more second allows for differences between the clocks of
+/// several Keystone servers.
 const REVOCATION_PRECISION: Duration = Duration::from_secs(2);
 
 /// A failed step.
@@ -35,7 +36,7 @@ pub(super) enum Error {
     Random(#[from] std::io::Error),
 }
 
-/// What exists of the decider's account.
+/// The parts of the decider's account that already exist. `project` and `user` are IDs, or `None` if missing.
 pub(super) struct Account {
     pub(super) project: Option<String>,
     pub(super) user: Option<String>,
@@ -119,14 +120,14 @@ impl<'a> Keystone<'a> {
         // The result is not needed. The request fails if the domain does not exist.
         self.get::<Record>(&["domains", self.domain], &[], "domain")
             .await?;
-        let named = [("name", self.name), ("domain_id", self.domain)];
+        let name_query = [("name", self.name), ("domain_id", self.domain)];
         let mut missing_roles = BTreeMap::new();
         for name in roles {
             let role = self.find("roles", &[("name", name)]).await?;
             missing_roles.insert(*name, role.ok_or(Error::NoRole(name))?.id);
         }
-        let project = self.find("projects", &named).await?;
-        let user = self.find("users", &named).await?;
+        let project = self.find("projects", &name_query).await?;
+        let user = self.find("users", &name_query).await?;
         if let Some(user) = &user
             && user.managed_by.as_deref() != Some(MANAGER)
         {
@@ -211,6 +212,7 @@ impl<'a> Keystone<'a> {
         delete_credential(&self.client, &credential.user_id, &credential.id).await
     }
 
+    /// Sends a GET request, and returns the field `key` of the response.
     async fn get<T: DeserializeOwned>(
         &self,
         path: &[&str],
@@ -218,20 +220,21 @@ impl<'a> Keystone<'a> {
         key: &str,
     ) -> Result<T, Error> {
         let call = Call::get(path, query);
-        field(self.client.call(&call, self.client.deadline()).await?, key)
+        parse_field(self.client.call(&call, self.client.deadline()).await?, key)
     }
 
+    /// Returns the first record that matches `query` in the collection `kind`, such as `users`.
     async fn find(&self, kind: &str, query: &[(&str, &str)]) -> Result<Option<Record>, Error> {
-        let found: Vec<Record> = self.get(&[kind], query, kind).await?;
-        Ok(found.into_iter().next())
+        let records: Vec<Record> = self.get(&[kind], query, kind).await?;
+        Ok(records.into_iter().next())
     }
 
-    /// Returns the ID of the new project or user.
+    /// Creates a project or a user, as `kind` selects, and returns its ID.
     async fn create(&self, kind: &str, fields: Value) -> Result<String, Error> {
         let collection = format!("{kind}s");
         let body = json!({kind: fields});
         let created = send(&self.client, Method::POST, &[&collection], Some(&body)).await?;
-        Ok(field::<Record>(created, kind)?.id)
+        Ok(parse_field::<Record>(created, kind)?.id)
     }
 }
 
@@ -253,7 +256,7 @@ impl Owner {
         });
         let path = ["users", &self.user, "application_credentials"];
         let response = send(&self.client, Method::POST, &path, Some(&body)).await?;
-        let Created { id, secret } = field(response, "application_credential")?;
+        let Created { id, secret } = parse_field(response, "application_credential")?;
         Ok((id, Secret::new(secret)))
     }
 
@@ -262,7 +265,7 @@ impl Owner {
     }
 }
 
-/// A client for Keystone itself, at the address of the login.
+/// Builds a client for Keystone's own API. It uses `auth_url` instead of an endpoint from the catalog.
 fn identity_client(mut settings: Settings, timeout: Duration) -> Client {
     settings.endpoint = Endpoint {
         service: "identity",
@@ -293,8 +296,8 @@ async fn send(
     Ok(client.call(&call, client.deadline()).await?)
 }
 
-/// The error does not quote the response, which may hold a secret.
-fn field<T: DeserializeOwned>(mut response: Value, key: &str) -> Result<T, Error> {
+/// Deserializes the field `key` of a response. The error does not quote the response, which may hold a secret.
+fn parse_field<T: DeserializeOwned>(mut response: Value, key: &str) -> Result<T, Error> {
     let value = response.get_mut(key).map(Value::take).unwrap_or_default();
     serde_json::from_value(value).map_err(|_| Error::Response(key.to_owned()))
 }

@@ -88,7 +88,7 @@ pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
     if config.check_config {
         return check_config::load(config, Scope::Operator).map(drop);
     }
-    let (output, name) = match &args.output {
+    let (output, cloud_name) = match &args.output {
         Some(path) => (path.clone(), None),
         None => {
             let decider = super::all_settings(config)?.decider;
@@ -97,7 +97,7 @@ pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
         }
     };
     let (admin, _) = clouds::load(&args.admin_file, args.cloud.as_deref()).map_err(failed)?;
-    let name = name.as_deref().unwrap_or(CLOUD);
+    let cloud_name = cloud_name.as_deref().unwrap_or(CLOUD);
     signals::runtime()?.block_on(async {
         let ceph = match &args.ceph_conf {
             Some(path) => Some(ceph::Step::check(config, path, args.output.as_deref()).await?),
@@ -109,7 +109,7 @@ pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
                 None => Ok(()),
             }
         };
-        set_up(args, &admin, &output, name, set_up_ceph).await
+        set_up(args, &admin, &output, cloud_name, set_up_ceph).await
     })
 }
 
@@ -117,12 +117,13 @@ fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonE
     DaemonError::failed("setup", cause)
 }
 
-/// Writing the credential is the last step, after `set_up_ceph`, so that a failed run leaves the installed one in place.
+/// Checks the installed credential, and creates a new one if it is missing or outdated, or with `--rotate`.
+/// `set_up_ceph` runs before the new credential is written, so that a failed run leaves the installed one in place.
 async fn set_up(
     args: &SetupArgs,
     admin: &Settings,
     output: &Path,
-    name: &str,
+    cloud_name: &str,
     set_up_ceph: impl Future<Output = Result<(), DaemonError>>,
 ) -> Result<(), DaemonError> {
     let services = Nova::new(admin.clone(), TIMEOUT).services().await;
@@ -142,7 +143,7 @@ async fn set_up(
         &["admin"]
     };
     let account = keystone.account(roles).await.map_err(failed)?;
-    let installed = installed(output, name, &account)?;
+    let installed = read_installed_credential(output, cloud_name, &account)?;
     if catalog.contains_key("instance-ha") {
         print_line!("warning: this cloud runs Masakari; disable it before leaving observe mode")?;
     }
@@ -158,10 +159,11 @@ async fn set_up(
                 "note: it has no access rules; --rotate replaces it with a restricted one"
             )?;
         }
-        verify::credential(settings, !credential.rules.is_empty(), admin).await?;
+        let has_rules = !credential.rules.is_empty();
+        verify::credential(settings, has_rules, admin).await?;
         set_up_ceph.await?;
         if args.prune {
-            prune(&keystone, &account, credential, args.dry_run).await?;
+            prune_credentials(&keystone, &account, credential, args.dry_run).await?;
         }
         return Ok(());
     }
@@ -178,15 +180,16 @@ async fn set_up(
         return set_up_ceph.await;
     }
     let owner = keystone.prepare(&account).await.map_err(failed)?;
-    install_credential(&owner, &rules, admin, output, name, set_up_ceph).await
+    install_credential(&owner, &rules, admin, output, cloud_name, set_up_ceph).await
 }
 
 /// Whether an installed credential has the wanted rules and roles.
 fn is_current(credential: &Credential, account: &Account, rules: &Rules, roles: &[&str]) -> bool {
-    // A credential without rules was asked for, probably because the cloud rejects them.
-    let has_rules = credential.rules == *rules || credential.rules.is_empty();
+    // A credential without rules is kept. The operator created it with `--no-access-rules`, probably because the cloud
+    // rejects access rules.
+    let are_rules_acceptable = credential.rules == *rules || credential.rules.is_empty();
     let has_roles = roles.iter().all(|role| credential.has_role(role));
-    has_rules && has_roles && account.missing_roles.is_empty()
+    are_rules_acceptable && has_roles && account.missing_roles.is_empty()
 }
 
 /// Prints the changes that lead to a new credential in the file `shown`.
@@ -223,13 +226,13 @@ async fn install_credential(
     rules: &Rules,
     admin: &Settings,
     output: &Path,
-    name: &str,
+    cloud_name: &str,
     set_up_ceph: impl Future<Output = Result<(), DaemonError>>,
 ) -> Result<(), DaemonError> {
     let shown = printable(&output.to_string_lossy());
     let created = owner.create_credential(&files::host_name(), rules).await;
     let (id, secret) = created.map_err(failed)?;
-    let text = clouds_yaml(name, admin, &id, secret.expose());
+    let text = render_clouds_yaml(cloud_name, admin, &id, secret.expose());
     // Test with what the file will hold, which includes the administrator's CA but not their client certificate.
     let settings = Settings {
         credentials: Credentials::Application {
@@ -243,13 +246,14 @@ async fn install_credential(
         ..admin.clone()
     };
     let install = async {
-        verify::credential(settings, !rules.is_empty(), admin).await?;
+        let has_rules = !rules.is_empty();
+        verify::credential(settings, has_rules, admin).await?;
         set_up_ceph.await?;
         secret_file::write(output, &text)
             .map_err(|error| failed(format!("cannot write {shown}: {error}")))
     };
     if let Err(error) = install.await {
-        // The first error matters more than one from printing.
+        // Ignore a failure to print, so that the caller gets the error of the installation.
         let _ = match owner.delete_credential(&id).await {
             Ok(()) => print_line!("deleted the new credential, and did not write {shown}"),
             Err(why) => print_line!(
@@ -269,10 +273,11 @@ async fn install_credential(
     print_line!("changed: copy {shown} to each decider's host, and reload the deciders")
 }
 
-/// The credential in the output file. A file with any other login is an error, so that it is never overwritten.
-fn installed<'a>(
+/// Returns the login in the output file with its credential in Keystone, or `None` if the file does not exist. A file
+/// with any other login is an error, so that it is never overwritten.
+fn read_installed_credential<'a>(
     output: &Path,
-    name: &str,
+    cloud_name: &str,
     account: &'a Account,
 ) -> Result<Option<(Settings, &'a Credential)>, DaemonError> {
     if output.symlink_metadata().is_err() {
@@ -280,7 +285,7 @@ fn installed<'a>(
     }
     let foreign = |why: String| failed(format!("{why}; move the file away or use --output"));
     let (settings, _) =
-        clouds::load(output, Some(name)).map_err(|error| foreign(error.to_string()))?;
+        clouds::load(output, Some(cloud_name)).map_err(|error| foreign(error.to_string()))?;
     let credential = match &settings.credentials {
         Credentials::Application { id, .. } => account
             .credentials
@@ -298,7 +303,7 @@ fn installed<'a>(
 }
 
 /// Deletes this host's other credentials. Those that were created on other hosts may be in use there.
-async fn prune(
+async fn prune_credentials(
     keystone: &Keystone<'_>,
     account: &Account,
     current: &Credential,
@@ -326,8 +331,8 @@ async fn prune(
     Ok(())
 }
 
-/// The decider's file. It takes only the addresses and the CA from the administrator's settings.
-fn clouds_yaml(name: &str, admin: &Settings, id: &str, secret: &str) -> String {
+/// Renders the decider's clouds.yaml. Only the addresses and the CA are copied from the administrator's settings.
+fn render_clouds_yaml(cloud_name: &str, admin: &Settings, id: &str, secret: &str) -> String {
     let ca = admin
         .tls
         .ca
@@ -344,7 +349,7 @@ fn clouds_yaml(name: &str, admin: &Settings, id: &str, secret: &str) -> String {
     // A JSON string is also a YAML string.
     let mut text = format!(
         "# Written by `compute-ha setup`.\nclouds:\n  {}:\n",
-        json!(name)
+        json!(cloud_name)
     );
     for (key, value) in values {
         if let Some(value) = value {

@@ -13,7 +13,7 @@ use ha_support::log::Chain;
 const PROXY_MICROVERSION: &str = "compute 2.35";
 
 /// A well-formed UUID that matches nothing.
-const ABSENT: &str = "00000000-0000-4000-8000-000000000000";
+const ABSENT_UUID: &str = "00000000-0000-4000-8000-000000000000";
 
 /// A service, and the read requests that test it.
 struct Service {
@@ -27,12 +27,12 @@ struct Service {
 }
 
 /// The services besides Nova.
-const OTHERS: [Service; 5] = [
+const OTHER_SERVICES: [Service; 5] = [
     Service {
         name: "Cinder",
         types: &["block-storage", "volumev3"],
-        direct: Some(("v3", &["volumes", ABSENT, "encryption"])),
-        proxied: Some(&["os-volumes", ABSENT]),
+        direct: Some(("v3", &["volumes", ABSENT_UUID, "encryption"])),
+        proxied: Some(&["os-volumes", ABSENT_UUID]),
     },
     Service {
         name: "Neutron",
@@ -44,7 +44,7 @@ const OTHERS: [Service; 5] = [
         name: "Glance",
         types: &["image"],
         direct: Some(("v2", &["images"])),
-        proxied: Some(&["images", ABSENT]),
+        proxied: Some(&["images", ABSENT_UUID]),
     },
     Service {
         name: "Placement",
@@ -55,7 +55,7 @@ const OTHERS: [Service; 5] = [
     Service {
         name: "Barbican",
         types: &["key-manager"],
-        direct: Some(("v1", &["secrets", ABSENT])),
+        direct: Some(("v1", &["secrets", ABSENT_UUID])),
         proxied: None,
     },
 ];
@@ -75,7 +75,7 @@ pub(super) enum Outcome {
 /// Two clients for the same service.
 struct Clients {
     /// Uses the credential under test.
-    own: Client,
+    tested: Client,
     admin: Client,
 }
 
@@ -89,43 +89,45 @@ pub(super) async fn test(
         Client::new(settings.clone(), timeout).with_microversion(PROXY_MICROVERSION)
     };
     let nova = Clients {
-        own: nova_client(credential),
+        tested: nova_client(credential),
         admin: nova_client(admin),
     };
-    let catalog = nova.own.service_types(nova.own.deadline()).await?;
-    let remedy = set_service_type("Nova", "compute");
-    let of_nova = compare(
+    let catalog = nova.tested.service_types(nova.tested.deadline()).await?;
+    let remedy = service_type_remedy("Nova", "compute");
+    let nova_outcome = test_request(
         &nova,
-        &["flavors", ABSENT],
+        &["flavors", ABSENT_UUID],
         StatusCode::UNAUTHORIZED,
         remedy,
     )
     .await;
     // A request through Nova tests another service only if Nova itself accepts the credential.
-    let has_proxy = matches!(of_nova, Outcome::Accepted);
-    let mut outcomes = vec![("Nova", of_nova)];
-    for service in &OTHERS {
+    let can_test_through_nova = matches!(nova_outcome, Outcome::Accepted);
+    let mut outcomes = vec![("Nova", nova_outcome)];
+    for service in &OTHER_SERVICES {
         if let Some(kind) = service.types.iter().find(|kind| catalog.contains(**kind)) {
-            outcomes.push((service.name, service.test(kind, &nova, has_proxy).await));
+            outcomes.push((service.name, service.test(kind, &nova, can_test_through_nova).await));
         }
     }
     Ok(outcomes)
 }
 
 impl Service {
-    async fn test(&self, kind: &'static str, nova: &Clients, has_proxy: bool) -> Outcome {
-        let set_type = set_service_type(self.name, kind);
+    /// Tests the service directly and then, where possible, through Nova's proxy API. `kind` is the service's type in
+    /// the catalog.
+    async fn test(&self, kind: &'static str, nova: &Clients, can_test_through_nova: bool) -> Outcome {
+        let set_type = service_type_remedy(self.name, kind);
         let direct = match self.direct {
             Some((version, path)) => {
                 let clients = Clients {
-                    own: nova.own.for_service(kind, version),
+                    tested: nova.tested.for_service(kind, version),
                     admin: nova.admin.for_service(kind, version),
                 };
-                compare(&clients, path, StatusCode::UNAUTHORIZED, set_type.clone()).await
+                test_request(&clients, path, StatusCode::UNAUTHORIZED, set_type.clone()).await
             }
             None => Outcome::Unknown("it can be tested only through Nova".to_owned()),
         };
-        if !has_proxy {
+        if !can_test_through_nova {
             return direct;
         }
         let Some(path) = self.proxied else {
@@ -137,11 +139,12 @@ impl Service {
             Outcome::Accepted => send_tokens.to_owned(),
             Outcome::Unknown(_) => format!("{set_type}, and {send_tokens}"),
         };
-        compare(nova, path, StatusCode::INTERNAL_SERVER_ERROR, remedy).await
+        test_request(nova, path, StatusCode::INTERNAL_SERVER_ERROR, remedy).await
     }
 }
 
-fn set_service_type(name: &str, kind: &str) -> String {
+/// Returns the advice to configure `kind` as the type of the service `name`.
+fn service_type_remedy(name: &str, kind: &str) -> String {
     let file = name.to_ascii_lowercase();
     format!(
         "set `[keystone_authtoken] service_type = {kind}` for {name} (kolla-ansible: in /etc/kolla/config/{file}.conf)"
@@ -150,28 +153,29 @@ fn set_service_type(name: &str, kind: &str) -> String {
 
 /// Sends a request with the credential. The status 401 or `rejection` counts as a rejection, unless the same request
 /// fails for the administrator too.
-async fn compare(
+async fn test_request(
     clients: &Clients,
     path: &[&str],
     rejection: StatusCode,
     remedy: String,
 ) -> Outcome {
-    let Err(error) = read(&clients.own, path).await else {
+    let Err(error) = send_get(&clients.tested, path).await else {
         return Outcome::Accepted;
     };
     let cause = Chain(&error).to_string();
     let is_suspect = error
         .status()
         .is_some_and(|status| status == rejection || status == StatusCode::UNAUTHORIZED);
-    if is_suspect && read(&clients.admin, path).await.is_ok() {
+    if is_suspect && send_get(&clients.admin, path).await.is_ok() {
         Outcome::Rejected { cause, remedy }
     } else {
         Outcome::Unknown(cause)
     }
 }
 
-/// "Not found" is a success, because a service authenticates a request first.
-async fn read(client: &Client, path: &[&str]) -> Result<(), Error> {
+/// Sends a GET request to see whether the token is accepted. The status 404 counts as a success, because a service
+/// authenticates a request before it looks for the resource.
+async fn send_get(client: &Client, path: &[&str]) -> Result<(), Error> {
     match client
         .call_raw(&Call::get(path, &[]), client.deadline())
         .await

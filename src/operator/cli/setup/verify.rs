@@ -15,15 +15,16 @@ pub(super) async fn credential(
     has_rules: bool,
     admin: &Settings,
 ) -> Result<(), DaemonError> {
-    acceptance(&settings, has_rules, admin).await?;
-    rights(settings).await
+    check_acceptance(&settings, has_rules, admin).await?;
+    check_rights(settings).await
 }
 
 fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {
     DaemonError::failed("testing the credential", cause)
 }
 
-async fn acceptance(
+/// Prints which services accept the credential. Fails with the possible remedies if any service rejects it.
+async fn check_acceptance(
     settings: &Settings,
     has_rules: bool,
     admin: &Settings,
@@ -61,7 +62,8 @@ async fn acceptance(
     Err(failed(lines.join("\n")))
 }
 
-async fn rights(settings: Settings) -> Result<(), DaemonError> {
+/// Prints which of the decider's rights the credential has. Fails if a missing right would prevent an evacuation.
+async fn check_rights(settings: Settings) -> Result<(), DaemonError> {
     let nova = Nova::new(settings, TIMEOUT);
     let cloud = nova.cloud().await.map_err(|error| failed(error.message))?;
     let samples = all_samples(cloud.workloads.iter().map(|workload| &workload.server));

@@ -17,33 +17,33 @@ pub(super) type Samples = HashMap<String, Vec<(i64, Option<f64>)>>;
 /// Reads the samples that the manifest's hosts produced during the simulation run.
 pub(super) async fn read(database: &Database, manifest: &Manifest) -> Result<Samples, StoreError> {
     let (first, last) = database.sample_range().await?;
-    let mut after = first - 1;
-    let mut all = Samples::new();
+    let mut after_id = first - 1;
+    let mut samples_by_host = Samples::new();
     loop {
-        let page = database.samples_between((after, last), PAGE).await?;
+        let page = database.samples_between((after_id, last), PAGE).await?;
         let Some(end) = page.last().map(|sample| sample.id) else {
-            return Ok(all);
+            return Ok(samples_by_host);
         };
-        after = end;
+        after_id = end;
         for sample in page {
             if sample.meter == meters::STORAGE_CONNECTIVITY.name
                 && let Some(sent) = manifest.get(&sample.resource).and_then(|host| host.sent)
                 && let Some(at) = sample.taken_at.map(|at| at.unix_micros())
                 && (sent.first_at..=sent.last_at).contains(&at)
             {
-                let samples = all.entry(sample.resource).or_default();
+                let samples = samples_by_host.entry(sample.resource).or_default();
                 samples.push((at, sample.volume));
             }
         }
     }
 }
 
-/// Returns the first discrepancy in one host's history, given the fleet size `hosts` and `[database] history_interval`.
+/// Returns the first discrepancy in one host's history, given the fleet's size and `[database] history_interval`.
 pub(super) fn difference(
     reported: &HostState,
     samples: &mut [(i64, Option<f64>)],
     interval: Duration,
-    hosts: usize,
+    fleet_size: usize,
 ) -> Option<String> {
     let sent = reported.sent?;
     samples.sort_by_key(|(at, _)| *at);
@@ -67,7 +67,7 @@ pub(super) fn difference(
         return Some("history has a sample twice".to_owned());
     }
     // In a large fleet, the collector staggers the hosts' first samples.
-    let may_begin_late = hosts > SMALL_FLEET && !interval.is_zero();
+    let may_begin_late = fleet_size > SMALL_FLEET && !interval.is_zero();
     if samples.is_empty() && !may_begin_late {
         return Some("history has no sample".to_owned());
     }

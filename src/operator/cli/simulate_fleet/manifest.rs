@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 const LOSS_TIME_TOLERANCE_SECONDS: f64 = 1.0;
 /// The check for duplicate agents is skipped if a host's last reading is older than this many seconds. The database
 /// stops reporting an identity conflict after a minute.
-const DOUBLE_SECONDS: f64 = 50.0;
+const DUPLICATE_CHECK_AGE_MAX_SECONDS: f64 = 50.0;
 
 /// The expected database state, by host name.
 pub(super) type Manifest = BTreeMap<String, HostState>;
@@ -48,7 +48,7 @@ pub(super) struct SentTimes {
 
 impl SentTimes {
     /// Returns `before` updated with a reading taken at `at`.
-    pub(super) fn with(before: Option<Self>, at: i64) -> Self {
+    pub(super) fn including(before: Option<Self>, at: i64) -> Self {
         match before {
             Some(before) => SentTimes {
                 first_at: before.first_at,
@@ -72,7 +72,7 @@ pub(super) fn write(file: &Path, manifest: &Manifest) -> Result<(), DaemonError>
 }
 
 /// Derives a host's state from its database rows. Returns `None` without a storage reading.
-pub(super) fn stored(states: &[StateRow]) -> Option<HostState> {
+pub(super) fn state_from_rows(states: &[StateRow]) -> Option<HostState> {
     let is_of_storage = |state: &&StateRow| state.meter == meters::STORAGE_CONNECTIVITY.name;
     let storage = states.iter().find(is_of_storage)?;
     let present = states
@@ -85,8 +85,8 @@ pub(super) fn stored(states: &[StateRow]) -> Option<HostState> {
         storage: i64::from(storage.volume > 0.0),
         since: storage.since.unix_micros(),
         instances: present.count().try_into().ok(),
-        is_double: (storage.age_seconds < DOUBLE_SECONDS).then_some(is_double),
-        sent: Some(SentTimes::with(None, storage.observed_at.unix_micros())),
+        is_double: (storage.age_seconds < DUPLICATE_CHECK_AGE_MAX_SECONDS).then_some(is_double),
+        sent: Some(SentTimes::including(None, storage.observed_at.unix_micros())),
     })
 }
 
@@ -107,12 +107,14 @@ pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Opt
             stored.epoch, reported.epoch
         ));
     }
-    // Unchanged readings advance only the timestamp, which may lag by a poll and a quarter.
-    let is_repeated = match (stored.sent, reported.sent) {
+    // For an unchanged reading, the collector advances only the stored timestamp and not the sequence number. A lower
+    // sequence number is therefore accepted if the stored timestamp lags behind the last reading by at most 1.5 times
+    // the longest gap between readings.
+    let is_timestamp_current = match (stored.sent, reported.sent) {
         (Some(stored), Some(sent)) => stored.last_at >= sent.last_at - sent.gap_max * 3 / 2,
         _ => false,
     };
-    if stored.seq > reported.seq || (stored.seq < reported.seq && !is_repeated) {
+    if stored.seq > reported.seq || (stored.seq < reported.seq && !is_timestamp_current) {
         return Some(format!(
             "last sequence number is {}, expected {}",
             stored.seq, reported.seq
@@ -134,14 +136,14 @@ pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Opt
     if reported.storage != 0 {
         return None;
     }
-    let late = UtcTime::from_unix_micros(stored.since)
+    let seconds_late = UtcTime::from_unix_micros(stored.since)
         .seconds_since(UtcTime::from_unix_micros(reported.since));
     // If a storage loss were recorded as earlier than it happened, a client would end its grace period too soon.
-    if -late > LOSS_TIME_TOLERANCE_SECONDS {
-        return Some(format!("storage loss recorded {:.1} s too early", -late));
+    if -seconds_late > LOSS_TIME_TOLERANCE_SECONDS {
+        return Some(format!("storage loss recorded {:.1} s too early", -seconds_late));
     }
-    if late > LOSS_TIME_TOLERANCE_SECONDS {
-        return Some(format!("storage loss recorded {late:.1} s late"));
+    if seconds_late > LOSS_TIME_TOLERANCE_SECONDS {
+        return Some(format!("storage loss recorded {seconds_late:.1} s late"));
     }
     None
 }

@@ -31,7 +31,7 @@ use self::template::FrameTemplate;
 const HOSTS_MAX: u32 = 100_000;
 /// Instance polling interval, as in the shipped pipeline. A longer `--interval` takes precedence.
 const INSTANCES_EVERY: Duration = Duration::from_secs(30);
-/// An agent repeats Ceilometer's meters in every this many instance polls.
+/// An agent sends Ceilometer's meters `instance` and `power.state` once in this many instance polls.
 const METERS_EVERY: u32 = 19;
 /// Minimum sleep duration. If a host's poll is due sooner than this, the poll is sent immediately.
 const SLEEP_MIN: Duration = Duration::from_millis(2);
@@ -64,16 +64,16 @@ pub struct FleetArgs {
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=16))]
     observers: u32,
     /// Polling interval of each host
-    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = parse_seconds)]
     interval: Duration,
     /// Duration of the simulation
-    #[arg(long = "for", value_name = "SECONDS", default_value = "60", value_parser = seconds)]
+    #[arg(long = "for", value_name = "SECONDS", default_value = "60", value_parser = parse_seconds)]
     length: Duration,
     /// Start the hosts one after another over this time instead of all at once; it is part of --for
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     ramp: Option<Duration>,
     /// Begin the faults after this time instead of halfway through
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     faults_after: Option<Duration>,
     /// Number of hosts that lose their storage halfway through; each host gets at most one fault
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -123,11 +123,17 @@ impl FleetArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     None,
+    /// The host loses its storage.
     Cut,
+    /// The host stops reporting.
     Silent,
+    /// The agent restarts with a new epoch.
     Restart,
+    /// A second agent starts with the same host name.
     Double,
+    /// One in `LOSS_EVERY` polling rounds is lost in transit.
     Lossy,
+    /// The host's clock is off by `SKEW_MICROS`.
     Skewed,
 }
 
@@ -145,6 +151,7 @@ struct SimulatedHost {
     /// A second agent that uses the same host name.
     second_agent: Option<Emitter>,
     signing: Signing,
+    /// The state that the database should hold for the readings sent so far. It goes into the manifest.
     reported: HostState,
     /// Template for the frames that carry the host's health readings. Used only while the host has no fault.
     template: Option<FrameTemplate>,
@@ -179,11 +186,11 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
         &fleet.publisher,
         options,
         |_, signing, sending, stop| {
-            let mut hosts = hosts(fleet, signing);
+            let mut hosts = create_hosts(fleet, signing);
             let mut observers: Vec<_> = (1..=fleet.observers)
                 .map(|number| SimulatedObserver::new(number, signing))
                 .collect();
-            let (sent, late) = send_all(fleet, &mut hosts, &mut observers, sending, stop);
+            let (sent, delay_max) = send_all(fleet, &mut hosts, &mut observers, sending, stop);
             if let Some(file) = &fleet.manifest {
                 let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
                 let reported = reporting.map(|host| (host.name.clone(), host.reported));
@@ -195,7 +202,7 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
                 hosts.len(),
                 sent.messages,
                 sent.bytes,
-                late.as_secs_f64()
+                delay_max.as_secs_f64()
             );
             Ok((summary, sent))
         },
@@ -204,7 +211,7 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
 
 /// Creates the hosts in sending order. As in a real fleet, this order differs from the order of their names. In name
 /// order, the rows of a batch would share a few database pages, and the database would appear faster than it is.
-fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
+fn create_hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
     let epoch = clock::utc().unix_millis();
     let faults = fleet.faults().into_iter();
     let mut faults = faults.flat_map(|(count, fault)| (0..count).map(move |_| fault));
@@ -257,7 +264,7 @@ fn send_all(
     let faults_at = started + fleet.faults_after.unwrap_or(fleet.length / 2);
     // The hosts' polls are spread evenly over the interval.
     let spacing = fleet.interval / fleet.hosts;
-    let mut late = Duration::ZERO;
+    let mut delay_max = Duration::ZERO;
     let mut last_progress = started;
     'all: for round in 0_u32.. {
         let round_at = started + fleet.interval * round;
@@ -267,7 +274,7 @@ fn send_all(
         let probed = if observers.is_empty() {
             Vec::new()
         } else {
-            probed(
+            probe_results(
                 hosts,
                 round_at - started,
                 round_at.checked_duration_since(faults_at),
@@ -280,25 +287,25 @@ fn send_all(
             if (is_early && stop.wait_until(due)) || stop.is_set() {
                 break 'all;
             }
-            late = late.max(now.saturating_duration_since(due));
+            delay_max = delay_max.max(now.saturating_duration_since(due));
             // The observers' rounds are spread evenly among the hosts' polls.
             for (index, observer) in (0..).zip(&mut *observers) {
                 if position == index * fleet.hosts / fleet.observers {
                     observer.send(fleet, round, &probed, &mut sending, stop);
                 }
             }
-            let has_failed = due >= faults_at;
+            let have_faults_begun = due >= faults_at;
             let begins_at = started + host.start_delay;
-            if due < begins_at || (has_failed && host.fault == Fault::Silent) {
+            if due < begins_at || (have_faults_begun && host.fault == Fault::Silent) {
                 continue;
             }
             // Stagger the slower polls across rounds, like agents that started at different times.
-            let own_round = round + position;
-            let is_lost = has_failed && host.fault == Fault::Lossy && round % LOSS_EVERY == 0;
+            let staggered_round = round + position;
+            let is_lost = have_faults_begun && host.fault == Fault::Lossy && round % LOSS_EVERY == 0;
             if is_lost {
-                host.lose_round(fleet, own_round);
+                host.lose_round(fleet, staggered_round);
             } else {
-                host.send_round(fleet, own_round, has_failed, &mut sending, stop);
+                host.send_round(fleet, staggered_round, have_faults_begun, &mut sending, stop);
             }
         }
         let now = clock::now();
@@ -309,11 +316,12 @@ fn send_all(
         }
     }
     output::progress("");
-    (sending.finish(), late)
+    (sending.finish(), delay_max)
 }
 
-/// The hosts that the observers probe, in name order, at this time since the start and since the faults began.
-fn probed(
+/// Returns what the observers find for each host that has started, in name order. `since_faults` is `None` until the
+/// faults begin.
+fn probe_results(
     hosts: &[SimulatedHost],
     since_start: Duration,
     since_faults: Option<Duration>,
@@ -347,16 +355,17 @@ impl SimulatedHost {
         &mut self,
         fleet: &FleetArgs,
         round: u32,
-        has_failed: bool,
+        have_faults_begun: bool,
         sending: &mut CommandPublishers,
         stop: &Stop,
     ) {
         sending.pretend(&self.signing, self.address);
-        self.send_health(fleet, has_failed, sending, stop);
+        self.send_health(fleet, have_faults_begun, sending, stop);
         if fleet.complete
             && round.is_multiple_of(rounds_between(shipped::MTU_EVERY, fleet.interval))
         {
-            let samples = shipped::mtu_checks(&self.storage(fleet, true, self.now()));
+            let is_up = true;
+            let samples = shipped::mtu_checks(&self.storage_samples(fleet, is_up, self.now()));
             sending.send(&self.emit(shipped::MTU_EVERY, samples), stop);
         }
         let instances_every = rounds_between(INSTANCES_EVERY, fleet.interval);
@@ -375,9 +384,11 @@ impl SimulatedHost {
 
     /// Emits a round's polls without sending them. Like a loss in transit, this leaves a gap in the sequence numbers.
     fn lose_round(&mut self, fleet: &FleetArgs, round: u32) {
-        self.health(fleet, true, drop);
+        let have_faults_begun = true;
+        self.emit_health_polls(fleet, have_faults_begun, drop);
         if round.is_multiple_of(rounds_between(INSTANCES_EVERY, fleet.interval)) {
-            self.instance_poll(fleet, false);
+            let has_meters = false;
+            self.instance_poll(fleet, has_meters);
         }
     }
 
@@ -385,7 +396,7 @@ impl SimulatedHost {
     fn send_health(
         &mut self,
         fleet: &FleetArgs,
-        has_failed: bool,
+        have_faults_begun: bool,
         sending: &mut CommandPublishers,
         stop: &Stop,
     ) {
@@ -394,11 +405,11 @@ impl SimulatedHost {
             && let Some((frames, seq)) = template.next(&self.emitter, &self.signing, now)
         {
             self.reported.seq = seq;
-            self.reported.sent = Some(SentTimes::with(self.reported.sent, now.unix_micros()));
+            self.reported.sent = Some(SentTimes::including(self.reported.sent, now.unix_micros()));
             return sending.send_frames(frames);
         }
         let mut polls = Vec::new();
-        self.reported = self.health(fleet, has_failed, |poll| polls.push(poll));
+        self.reported = self.emit_health_polls(fleet, have_faults_begun, |poll| polls.push(poll));
         sending.send_together(&polls, stop);
         if self.fault == Fault::None {
             let frames = sending.frames(&polls);
@@ -411,6 +422,7 @@ impl SimulatedHost {
         UtcTime::from_unix_micros(clock::utc().unix_micros() + self.skew)
     }
 
+    /// Turns samples into readings with the host's identity and its next sequence numbers.
     fn emit(&self, interval: Duration, samples: Vec<Sample>) -> Batch {
         let mut batch = Batch::from([]);
         self.emitter
@@ -418,10 +430,11 @@ impl SimulatedHost {
         batch
     }
 
-    /// `has_meters` adds Ceilometer's meters to a complete poll.
+    /// Emits one poll of the host's instances. With `--complete`, `has_meters` adds Ceilometer's meters for each
+    /// instance.
     fn instance_poll(&self, fleet: &FleetArgs, has_meters: bool) -> Batch {
         let interval = fleet.interval * rounds_between(INSTANCES_EVERY, fleet.interval);
-        let mut samples = self.instances(fleet, self.now());
+        let mut samples = self.instance_samples(fleet, self.now());
         if fleet.complete {
             // The last sample is the one that counts the instances.
             let round = samples.pop();
@@ -439,19 +452,19 @@ impl SimulatedHost {
 
     /// Emits the polls of one interval, with one batch per pollster, as an agent does. Returns the state that the
     /// database should hold if all these readings arrive.
-    fn health(
+    fn emit_health_polls(
         &mut self,
         fleet: &FleetArgs,
-        has_failed: bool,
+        have_faults_begun: bool,
         mut send: impl FnMut(Batch),
     ) -> HostState {
         let mut reported = self.reported;
-        if has_failed && self.fault == Fault::Restart {
+        if have_faults_begun && self.fault == Fault::Restart {
             // The agent restarts only once.
             self.fault = Fault::None;
             self.emitter.begin(clock::utc().unix_millis());
         }
-        if has_failed && self.fault == Fault::Double {
+        if have_faults_begun && self.fault == Fault::Double {
             let begin = || Emitter::new(&self.name, clock::utc().unix_millis(), Metadata::new());
             let second_agent = self.second_agent.get_or_insert_with(begin);
             let now = clock::utc();
@@ -467,11 +480,11 @@ impl SimulatedHost {
                 None
             };
         }
-        let is_up = !(has_failed && self.fault == Fault::Cut);
+        let is_up = !(have_faults_begun && self.fault == Fault::Cut);
         let host = self.name.as_str();
         // Each pollster gets its own timestamp.
         let now = self.now();
-        let batch = self.emit(fleet.interval, self.storage(fleet, is_up, now));
+        let batch = self.emit(fleet.interval, self.storage_samples(fleet, is_up, now));
         if let Some(first) = batch.first() {
             let storage = i64::from(is_up);
             if reported.storage != storage || reported.since == 0 {
@@ -480,12 +493,13 @@ impl SimulatedHost {
             }
             reported.epoch = first.identity.epoch;
             reported.seq = first.identity.seq;
-            reported.sent = Some(SentTimes::with(reported.sent, now.unix_micros()));
+            reported.sent = Some(SentTimes::including(reported.sent, now.unix_micros()));
         }
         send(batch);
 
         let heartbeat = if fleet.complete {
-            shipped::heartbeat(host, false, self.now())
+            let is_observer = false;
+            shipped::heartbeat(host, is_observer, self.now())
         } else {
             Sample::of_host(meters::HEARTBEAT, 0, host, self.now())
         };
@@ -496,7 +510,8 @@ impl SimulatedHost {
         reported
     }
 
-    fn storage(&self, fleet: &FleetArgs, is_up: bool, now: UtcTime) -> Vec<Sample> {
+    /// Builds one storage poll: the host's connectivity, followed by the measurements of each gateway.
+    fn storage_samples(&self, fleet: &FleetArgs, is_up: bool, now: UtcTime) -> Vec<Sample> {
         let host = self.name.as_str();
         let mut samples = vec![Sample::of_host(
             meters::STORAGE_CONNECTIVITY,
@@ -527,7 +542,8 @@ impl SimulatedHost {
         samples
     }
 
-    fn instances(&self, fleet: &FleetArgs, now: UtcTime) -> Vec<Sample> {
+    /// Builds a state sample for each instance, followed by a sample with the number of instances.
+    fn instance_samples(&self, fleet: &FleetArgs, now: UtcTime) -> Vec<Sample> {
         let host = self.name.as_str();
         let instance = |instance: u32| {
             let id = uuid(stable_hash(host, instance), 8);
@@ -554,7 +570,7 @@ fn rtt_at(now: UtcTime) -> i64 {
     150 + now.unix_micros() % 97
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+fn parse_seconds(text: &str) -> Result<Duration, String> {
     match text.parse::<f64>() {
         Ok(seconds) if (0.05..=86_400.0).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
         _ => Err("expected seconds from 0.05 to 86400".to_owned()),

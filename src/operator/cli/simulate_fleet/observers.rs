@@ -15,7 +15,7 @@ use super::shipped::Probed;
 use super::template::FrameTemplate;
 use super::{FIRST_ADDRESS, FleetArgs, INSTANCES_EVERY, rounds_between, shipped};
 
-/// How long an observer leaves a host that has stopped answering undecided.
+/// How long after a host stops answering the observers report no result for it, before they report it as unreachable.
 pub(super) const UNDECIDED: Duration = Duration::from_secs(3);
 
 pub(super) struct SimulatedObserver {
@@ -39,7 +39,7 @@ impl SimulatedObserver {
         }
     }
 
-    /// Sends one round.
+    /// Sends one round: a heartbeat, the results of probing `hosts` and, in some rounds, the observer's host details.
     pub(super) fn send(
         &mut self,
         fleet: &FleetArgs,
@@ -52,7 +52,8 @@ impl SimulatedObserver {
             &self.signing,
             Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() - self.number),
         );
-        let heartbeat = shipped::heartbeat(&self.name, true, clock::utc());
+        let is_observer = true;
+        let heartbeat = shipped::heartbeat(&self.name, is_observer, clock::utc());
         sending.send(&self.emit(fleet.interval, vec![heartbeat]), stop);
         // While the results stay the same, the frames are derived from the previous ones, which is cheaper.
         if let Some((results, template)) = &self.latest

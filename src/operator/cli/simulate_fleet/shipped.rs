@@ -12,15 +12,16 @@ use super::stable_hash;
 /// The networks on which observers probe the hosts. The range is reserved for benchmarks.
 const NETWORKS: [Ipv4Addr; 2] = [Ipv4Addr::new(198, 18, 0, 0), Ipv4Addr::new(198, 19, 0, 0)];
 
-fn address(network: Ipv4Addr, number: u32) -> Ipv4Addr {
+fn host_address(network: Ipv4Addr, number: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(network.to_bits() + number % (1 << 16))
 }
 
-fn id(name: &str, number: u32) -> String {
+/// Returns a UUID that depends only on `name` and `number`.
+fn stable_uuid(name: &str, number: u32) -> String {
     uuid(stable_hash(name, number), 8)
 }
 
-fn list<const N: usize>(items: [String; N]) -> Value {
+fn string_list<const N: usize>(items: [String; N]) -> Value {
     Value::List(items.into_iter().map(Value::from).collect())
 }
 
@@ -28,7 +29,7 @@ pub(super) fn heartbeat(host: &str, is_observer: bool, now: UtcTime) -> Sample {
     let mut sample = Sample::of_host(meters::HEARTBEAT, 0, host, now);
     sample.metadata.extend(metadata([
         ("version", env!("CARGO_PKG_VERSION").into()),
-        ("boot_id", id(host, u32::MAX).into()),
+        ("boot_id", stable_uuid(host, u32::MAX).into()),
     ]));
     if is_observer {
         sample.metadata.insert("role".to_owned(), "observer".into());
@@ -40,11 +41,11 @@ pub(super) fn heartbeat(host: &str, is_observer: bool, now: UtcTime) -> Sample {
 pub(super) fn host_info(host: &str, number: u32, now: UtcTime) -> Sample {
     let mut sample = Sample::of_host(meters::HOST, 1, host, now);
     sample.metadata.extend(metadata([
-        ("boot_id", id(host, u32::MAX).into()),
-        ("system_uuid", id(host, u32::MAX - 1).into()),
+        ("boot_id", stable_uuid(host, u32::MAX).into()),
+        ("system_uuid", stable_uuid(host, u32::MAX - 1).into()),
         (
             "addresses",
-            list(NETWORKS.map(|network| format!("{}/16", address(network, number)))),
+            string_list(NETWORKS.map(|network| format!("{}/16", host_address(network, number)))),
         ),
     ]));
     sample
@@ -52,22 +53,22 @@ pub(super) fn host_info(host: &str, number: u32, now: UtcTime) -> Sample {
 
 /// Gives an `instance.state` sample its owner and disks.
 pub(super) fn with_disks(mut state: Sample) -> Sample {
-    let project = id("project", 0).replace('-', "");
+    let project = stable_uuid("project", 0).replace('-', "");
     let disks = [format!(
         "rbd:{}/volumes/volume-{}",
-        id("ceph", 0),
-        id(&state.resource_id, 0)
+        stable_uuid("ceph", 0),
+        stable_uuid(&state.resource_id, 0)
     )];
     let monitors = [1, 2, 3].map(|octet| format!("192.0.2.{octet}:6789"));
     state.metadata.extend(metadata([
         ("project", project.as_str().into()),
-        ("disks", list(disks)),
-        ("nova_storage", list([])),
-        ("rbd_monitors", list(monitors)),
+        ("disks", string_list(disks)),
+        ("nova_storage", string_list([])),
+        ("rbd_monitors", string_list(monitors)),
         ("volumes", Value::Int(1)),
     ]));
     Sample {
-        user_id: Some(id("user", 0).replace('-', "")),
+        user_id: Some(stable_uuid("user", 0).replace('-', "")),
         project_id: Some(project),
         ..state
     }
@@ -142,7 +143,8 @@ pub(super) struct Probed {
     pub(super) answers: Option<bool>,
 }
 
-/// One round of an observer.
+/// Builds the samples of one round of an observer: one for each host, and one for each host and network. Hosts whose
+/// result is undecided are left out.
 pub(super) fn probes(hosts: &[Probed], now: UtcTime) -> Vec<Sample> {
     let decided: Vec<(&Probed, i64)> = hosts
         .iter()
@@ -162,7 +164,7 @@ pub(super) fn probes(hosts: &[Probed], now: UtcTime) -> Vec<Sample> {
             let about = metadata([
                 ("node", host.name.as_str().into()),
                 ("network", format!("{network}/16").into()),
-                ("address", address(network, host.number).to_string().into()),
+                ("address", host_address(network, host.number).to_string().into()),
             ]);
             let resource = format!("{}/{network}/16", host.name);
             samples.push(Sample::new(

@@ -12,7 +12,7 @@ use ha_wire::{Datagram, Frame, Signing};
 use super::rtt_at;
 
 /// The source of a reading's value in each poll.
-enum Reported {
+enum ValueSource {
     Constant(Volume),
     RoundTripTime,
     SequenceNumber,
@@ -22,7 +22,7 @@ pub(super) struct FrameTemplate {
     /// The frames of each publisher.
     frames: Vec<Vec<Datagram>>,
     /// Each reading's value source, and its time offset from the first reading in microseconds.
-    readings: Box<[(Reported, i64)]>,
+    readings: Box<[(ValueSource, i64)]>,
 }
 
 impl FrameTemplate {
@@ -33,15 +33,15 @@ impl FrameTemplate {
             .flat_map(|poll| poll.iter().map(|reading| &reading.sample));
         let mut first_at = None;
         let readings = samples.map(|sample| {
-            let reported = if sample.meter == meters::GATEWAY_RTT {
-                Reported::RoundTripTime
+            let source = if sample.meter == meters::GATEWAY_RTT {
+                ValueSource::RoundTripTime
             } else if sample.meter == meters::HEARTBEAT {
-                Reported::SequenceNumber
+                ValueSource::SequenceNumber
             } else {
-                Reported::Constant(sample.volume)
+                ValueSource::Constant(sample.volume)
             };
             let at = sample.timestamp.unix_micros();
-            (reported, at - *first_at.get_or_insert(at))
+            (source, at - *first_at.get_or_insert(at))
         });
         FrameTemplate {
             frames,
@@ -56,13 +56,13 @@ impl FrameTemplate {
         signing: &Signing,
         now: UtcTime,
     ) -> Option<(Vec<Vec<Datagram>>, u64)> {
-        let first = emitter.take_numbers(self.readings.len() as u64);
-        let measurements = (first..).zip(&self.readings);
-        let measurements = measurements.map(|(seq, (reported, offset))| {
-            let volume = match reported {
-                Reported::Constant(volume) => *volume,
-                Reported::RoundTripTime => Volume::Int(rtt_at(now)),
-                Reported::SequenceNumber => Volume::Int(seq.cast_signed()),
+        let first_seq = emitter.take_numbers(self.readings.len() as u64);
+        let measurements = (first_seq..).zip(&self.readings);
+        let measurements = measurements.map(|(seq, (source, offset))| {
+            let volume = match source {
+                ValueSource::Constant(volume) => *volume,
+                ValueSource::RoundTripTime => Volume::Int(rtt_at(now)),
+                ValueSource::SequenceNumber => Volume::Int(seq.cast_signed()),
             };
             let at = UtcTime::from_unix_micros(now.unix_micros() + offset);
             ((seq, at), volume)
@@ -74,12 +74,12 @@ impl FrameTemplate {
             let mut frames = Vec::with_capacity(earlier_frames.len());
             for earlier in earlier_frames {
                 let frame = Frame::open(&earlier.bytes).ok()?;
-                let own = remaining.by_ref().take(earlier.messages);
-                frames.push(ha_wire::with_measurements(&frame, own, signing));
+                let frame_measurements = remaining.by_ref().take(earlier.messages);
+                frames.push(ha_wire::with_measurements(&frame, frame_measurements, signing));
             }
             all_frames.push(frames);
         }
-        Some((all_frames, first))
+        Some((all_frames, first_seq))
     }
 }
 

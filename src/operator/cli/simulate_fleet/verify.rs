@@ -9,7 +9,7 @@ use ha_config::Settings;
 use ha_db::Database;
 
 use super::history;
-use super::manifest::{Manifest, difference, stored};
+use super::manifest::{Manifest, difference, state_from_rows};
 use crate::cli::with_database;
 
 /// Number of retries, one second apart, while the database differs from the manifest.
@@ -20,19 +20,19 @@ pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), Daemo
     let failed = |error| DaemonError::failed(format!("reading {}", file.display()), error);
     let text = fs::read_to_string(file).map_err(failed)?;
     let manifest: Manifest = serde_json::from_str(&text).map_err(|error| failed(error.into()))?;
-    let mut wrong = differences(settings, &manifest).await?;
+    let mut mismatches = find_differences(settings, &manifest).await?;
     // The last readings may still be in transit.
     for _ in 0..RETRIES {
-        if wrong.is_empty() {
+        if mismatches.is_empty() {
             break;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        wrong = differences(settings, &manifest).await?;
+        mismatches = find_differences(settings, &manifest).await?;
     }
-    for line in wrong.iter().take(20) {
+    for line in mismatches.iter().take(20) {
         output::print_line!("{line}")?;
     }
-    match wrong.len() {
+    match mismatches.len() {
         0 => output::print_line!(
             "the database matches the manifest for all {} hosts",
             manifest.len()
@@ -47,24 +47,24 @@ pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), Daemo
 
 /// Lists the hosts whose stored state differs from the manifest, sorted by name. Hosts are queried one at a time,
 /// because a large fleet's state takes gigabytes.
-async fn differences(settings: &Settings, manifest: &Manifest) -> Result<Vec<String>, DaemonError> {
+async fn find_differences(settings: &Settings, manifest: &Manifest) -> Result<Vec<String>, DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
     with_database("reading the database", database, async |database| {
-        let mut wrong = Vec::new();
+        let mut mismatches = Vec::new();
         let mut samples = history::read(database, manifest).await?;
         let is_taken_over = database.is_taken_over().await?;
         let interval = settings.database.history().interval(is_taken_over);
         for (host, reported) in manifest {
-            let stored = stored(&database.states_of(host).await?);
+            let stored = state_from_rows(&database.states_of(host).await?);
             let difference = difference(*reported, stored.as_ref()).or_else(|| {
                 let mut samples = samples.remove(host).unwrap_or_default();
                 history::difference(reported, &mut samples, interval, manifest.len())
             });
             if let Some(difference) = difference {
-                wrong.push(format!("{host}: {difference}"));
+                mismatches.push(format!("{host}: {difference}"));
             }
         }
-        Ok(wrong)
+        Ok(mismatches)
     })
     .await
 }

@@ -155,19 +155,19 @@ pub(in crate::dashboard) async fn coverage(
                 .as_ref()
                 .map(|latest| latest.attempted_at.into()),
             error: report.error(),
-            summary: report.summary().map(summary),
-            failures: outcomes(&report.hosts).map(failure).into(),
+            summary: report.summary().map(summary_view),
+            failures: outcomes(&report.hosts).map(failure_view).into(),
             unchecked: UNCHECKED.map(str::to_owned).into(),
             hosts: page
-                .of(&matches, |found| &found.host.host)
+                .select(&matches, |matched| &matched.host.host)
                 .iter()
-                .map(|found| host(found.host, &found.instances))
+                .map(|matched| host_view(matched.host, &matched.instances))
                 .collect(),
         })
     })
 }
 
-fn summary(summary: &Summary) -> CoverageSummary<'_> {
+fn summary_view(summary: &Summary) -> CoverageSummary<'_> {
     let counts = |counts: Counts| ProtectionCounts {
         protected: counts.protected,
         unverified: counts.unverified,
@@ -180,12 +180,12 @@ fn summary(summary: &Summary) -> CoverageSummary<'_> {
         instances: counts(summary.instances),
         instances_without_host: summary.instances_without_host,
         absorbable_failures: summary.absorbable_failures.clone(),
-        domains: summary.domains.iter().map(domain).collect(),
-        findings: summary.findings.iter().map(finding).collect(),
+        domains: summary.domains.iter().map(domain_view).collect(),
+        findings: summary.findings.iter().map(finding_view).collect(),
     }
 }
 
-fn domain(outcome: &DomainOutcome) -> DomainCoverage<'_> {
+fn domain_view(outcome: &DomainOutcome) -> DomainCoverage<'_> {
     let reasons = outcome.reasons.iter();
     DomainCoverage {
         domain: &outcome.domain,
@@ -198,7 +198,7 @@ fn domain(outcome: &DomainOutcome) -> DomainCoverage<'_> {
     }
 }
 
-fn failure(outcome: FailureOutcome) -> FailureCoverage {
+fn failure_view(outcome: FailureOutcome) -> FailureCoverage {
     let reasons = outcome.reasons.into_iter();
     FailureCoverage {
         failure: outcome.failure.to_string(),
@@ -210,27 +210,27 @@ fn failure(outcome: FailureOutcome) -> FailureCoverage {
     }
 }
 
-fn host<'r>(row: &'r HostRow, instances: &[&'r InstanceRow]) -> HostCoverage<'r> {
+fn host_view<'r>(row: &'r HostRow, instances: &[&'r InstanceRow]) -> HostCoverage<'r> {
     HostCoverage {
         host: &row.host,
         cluster: &row.cluster,
         mode: row.mode.as_str(),
         protection: row.protection.as_str(),
-        findings: row.findings.iter().map(finding).collect(),
-        instances: instances.iter().copied().map(instance).collect(),
+        findings: row.findings.iter().map(finding_view).collect(),
+        instances: instances.iter().copied().map(instance_view).collect(),
     }
 }
 
-fn instance(row: &InstanceRow) -> InstanceCoverage<'_> {
+fn instance_view(row: &InstanceRow) -> InstanceCoverage<'_> {
     InstanceCoverage {
         id: &row.id,
         name: &row.name,
         protection: row.protection.as_str(),
-        findings: row.findings.iter().map(finding).collect(),
+        findings: row.findings.iter().map(finding_view).collect(),
     }
 }
 
-fn finding(finding: &Finding) -> CoverageFinding<'_> {
+fn finding_view(finding: &Finding) -> CoverageFinding<'_> {
     CoverageFinding {
         reason: finding.reason.as_str(),
         effect: finding.effect.as_str(),

@@ -30,9 +30,9 @@ impl CoverageFilter {
     pub(super) fn apply<'r>(&self, hosts: &'r [HostRow]) -> Result<Vec<Match<'r>>, String> {
         let expected = "protected, unverified, needs_approval or unprotected";
         let protections = Protection::ALL.map(|level| (level.as_str(), level));
-        let protection = parse("protection", &self.protection, &protections, expected)?;
+        let protection = parse_code("protection", &self.protection, &protections, expected)?;
         let reasons = Reason::ALL.map(|reason| (reason.as_str(), reason));
-        let reason = parse(
+        let reason = parse_code(
             "reason",
             &self.reason,
             &reasons,
@@ -66,7 +66,7 @@ impl CoverageFilter {
 }
 
 /// Looks up a parameter's value among `codes`. An empty value gives `None`.
-fn parse<T: Copy>(
+fn parse_code<T: Copy>(
     parameter: &str,
     text: &str,
     codes: &[(&str, T)],

@@ -29,27 +29,27 @@ pub(super) fn page(
     filter: &CoverageFilter,
 ) -> Markup {
     let headline = match report.summary() {
-        Some(summary) => heading(cx, summary),
+        Some(summary) => heading_text(cx, summary),
         None => cx.text("coverage-none"),
     };
     let main = html! {
         h1 { (headline) }
         (decider_status(cx, failover))
-        (notices(cx, report))
+        (render_notices(cx, report))
         @if let Some(summary) = report.summary() {
             p {
                 (cx.text("coverage-age")) " "
                 (live_duration(failover.now, Some(failover.now.seconds_since(summary.at))))
             }
-            (counts(cx, summary.instances))
+            (render_counts(cx, summary.instances))
             @if !summary.absorbable_failures.is_empty() {
                 p { (tr!(cx.language, "coverage-headroom", counts = describe_headroom(summary))) }
             }
-            (failures(cx, summary, &report.hosts))
-            (gaps(cx, &report.hosts))
-            (form(cx, filter))
+            (render_failures(cx, summary, &report.hosts))
+            (render_gaps(cx, &report.hosts))
+            (render_filter_form(cx, filter))
             @match filter.apply(&report.hosts) {
-                Ok(matches) => { (instances(cx, filter, &matches)) (hosts(cx, &matches)) },
+                Ok(matches) => { (render_instance_table(cx, filter, &matches)) (render_host_table(cx, &matches)) },
                 Err(error) => p .lost { (sanitize(&error)) },
             }
             p .faint { (tr!(cx.language, "coverage-unchecked", items = UNCHECKED.join("; "))) }
@@ -61,24 +61,24 @@ pub(super) fn page(
     layout::page_at(cx, failover.now, Some("coverage"), &title, &main)
 }
 
-fn heading(cx: Context, summary: &Summary) -> String {
+fn heading_text(cx: Context, summary: &Summary) -> String {
     let mut reasons = summary.findings.iter().map(|finding| finding.reason);
     let key = if reasons.any(|reason| reason == Reason::ObserveMode) {
         "coverage-heading-observing"
     } else {
         "coverage-heading"
     };
-    share(cx, key, summary.instances)
+    protected_share_text(cx, key, summary.instances)
 }
 
 /// Formats a message with the number of protected instances and the total number of instances.
-fn share(cx: Context, key: &str, counts: Counts) -> String {
+fn protected_share_text(cx: Context, key: &str, counts: Counts) -> String {
     let total: usize = Protection::ALL.map(|level| counts.get(level)).iter().sum();
     tr!(cx.language, key, count = counts.protected, total = total)
 }
 
 /// Renders the errors and findings that apply to the whole report.
-fn notices(cx: Context, report: &Report) -> Markup {
+fn render_notices(cx: Context, report: &Report) -> Markup {
     let findings: &[Finding] = match report.summary() {
         Some(summary) => &summary.findings,
         None => &[],
@@ -97,13 +97,13 @@ fn notices(cx: Context, report: &Report) -> Markup {
     }
 }
 
-fn counts(cx: Context, counts: Counts) -> Markup {
+fn render_counts(cx: Context, counts: Counts) -> Markup {
     html! {
         ul .counts aria-label=(cx.text("coverage-by-protection")) {
             @for protection in Protection::ALL {
                 li {
-                    a href=(format!("?protection={protection}")) .(class(protection)) {
-                        strong { (counts.get(protection)) } " " (label(cx, protection))
+                    a href=(format!("?protection={protection}")) .(protection_class(protection)) {
+                        strong { (counts.get(protection)) } " " (protection_label(cx, protection))
                     }
                 }
             }
@@ -112,7 +112,7 @@ fn counts(cx: Context, counts: Counts) -> Markup {
 }
 
 /// Renders what each kind of failure would lead to.
-fn failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Markup {
+fn render_failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Markup {
     let rows = html! {
         @for outcome in outcomes(hosts) {
             tr {
@@ -154,7 +154,7 @@ struct GapTotals {
 }
 
 /// Renders one row per reason, so that the table's size does not grow with the cloud.
-fn gaps(cx: Context, hosts: &[HostRow]) -> Markup {
+fn render_gaps(cx: Context, hosts: &[HostRow]) -> Markup {
     let mut totals: BTreeMap<Reason, GapTotals> = BTreeMap::new();
     let mut examples: BTreeMap<Reason, &Finding> = BTreeMap::new();
     for host in hosts {
@@ -163,11 +163,11 @@ fn gaps(cx: Context, hosts: &[HostRow]) -> Markup {
             total.hosts += 1;
             total.instances += instances;
         }
-        let of_instances = host
+        let instance_findings = host
             .instances
             .iter()
             .flat_map(|instance| &instance.findings);
-        for finding in host.findings.iter().chain(of_instances) {
+        for finding in host.findings.iter().chain(instance_findings) {
             examples.insert(finding.reason, finding);
         }
     }
@@ -179,7 +179,7 @@ fn gaps(cx: Context, hosts: &[HostRow]) -> Markup {
                     @if example.effect == Protection::Protected {
                         span .badge.unknown { (cx.text("coverage-warning")) }
                     }
-                    @else { (badge(cx, example.effect)) }
+                    @else { (protection_badge(cx, example.effect)) }
                 }
                 td { (total.hosts) }
                 td { (total.instances) }
@@ -197,8 +197,8 @@ fn gaps(cx: Context, hosts: &[HostRow]) -> Markup {
     html! { @if !totals.is_empty() { div #gaps { (table(cx, &cx.text("coverage-gaps"), &columns, &rows)) } } }
 }
 
-fn form(cx: Context, filter: &CoverageFilter) -> Markup {
-    let protections = Protection::ALL.map(|level| (level.as_str(), label(cx, level)));
+fn render_filter_form(cx: Context, filter: &CoverageFilter) -> Markup {
+    let protections = Protection::ALL.map(|level| (level.as_str(), protection_label(cx, level)));
     let reasons = Reason::ALL.map(|reason| (reason.as_str(), reason.to_string()));
     html! {
         form role="search" {
@@ -211,8 +211,8 @@ fn form(cx: Context, filter: &CoverageFilter) -> Markup {
     }
 }
 
-fn hosts(cx: Context, matches: &[Match<'_>]) -> Markup {
-    let mut hosts: Vec<_> = matches.iter().map(|found| found.host).collect();
+fn render_host_table(cx: Context, matches: &[Match<'_>]) -> Markup {
+    let mut hosts: Vec<_> = matches.iter().map(|matched| matched.host).collect();
     hosts.sort_by_cached_key(|&host| {
         (
             Reverse((host.protection, host.worst())),
@@ -222,10 +222,10 @@ fn hosts(cx: Context, matches: &[Match<'_>]) -> Markup {
     let rows = html! {
         @for host in hosts.iter().take(LISTED_MAX) {
             tr {
-                th scope="row" { (host_filter(&host.host)) }
-                td { (badge(cx, host.protection)) }
-                td { (share(cx, "coverage-share", host.counts())) }
-                td .text { (findings(&host.findings)) }
+                th scope="row" { (host_filter_link(&host.host)) }
+                td { (protection_badge(cx, host.protection)) }
+                td { (protected_share_text(cx, "coverage-share", host.counts())) }
+                td .text { (render_findings(&host.findings)) }
             }
         }
     };
@@ -249,13 +249,13 @@ fn hosts(cx: Context, matches: &[Match<'_>]) -> Markup {
 }
 
 /// Renders the matching instances. Without a filter, lists only instances that have findings of their own.
-fn instances(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Markup {
+fn render_instance_table(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Markup {
     let is_filtered = *filter != CoverageFilter::default();
     let mut instances = Vec::new();
-    for found in matches {
-        for &instance in &found.instances {
+    for matched in matches {
+        for &instance in &matched.instances {
             if is_filtered || !instance.findings.is_empty() {
-                instances.push((found.host, instance));
+                instances.push((matched.host, instance));
             }
         }
     }
@@ -264,10 +264,10 @@ fn instances(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Mar
         @for (host, instance) in instances.iter().take(LISTED_MAX) {
             tr {
                 th scope="row" translate="no" { (printable(&instance.name)) }
-                td { (badge(cx, instance.protection)) }
-                td { (host_filter(&host.host)) }
+                td { (protection_badge(cx, instance.protection)) }
+                td { (host_filter_link(&host.host)) }
                 td .text {
-                    (findings(&instance.findings))
+                    (render_findings(&instance.findings))
                     @if instance.findings.is_empty() && !host.findings.is_empty() {
                         span .faint { (cx.text("coverage-as-host")) }
                     }
@@ -302,23 +302,23 @@ fn instances(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Mar
 
 /// Renders a link to the coverage page filtered by one host. It does not link to the host page, because a host without
 /// an agent has no such page.
-fn host_filter(host: &str) -> Markup {
+fn host_filter_link(host: &str) -> Markup {
     html! { a href=(format!("?name={}", url_encode(host))) translate="no" { (printable(host)) } }
 }
 
-fn findings(findings: &[Finding]) -> Markup {
+fn render_findings(findings: &[Finding]) -> Markup {
     html! { @for finding in findings { p title=(finding.reason) { (sanitize(&finding.message)) } } }
 }
 
-fn badge(cx: Context, protection: Protection) -> Markup {
-    html! { span .badge.(class(protection)) { (label(cx, protection)) } }
+fn protection_badge(cx: Context, protection: Protection) -> Markup {
+    html! { span .badge.(protection_class(protection)) { (protection_label(cx, protection)) } }
 }
 
-fn label(cx: Context, protection: Protection) -> String {
+fn protection_label(cx: Context, protection: Protection) -> String {
     cx.text(&format!("protection-{protection}"))
 }
 
-fn class(protection: Protection) -> &'static str {
+fn protection_class(protection: Protection) -> &'static str {
     match protection {
         Protection::Protected => "reachable",
         Protection::Unverified => "unknown",

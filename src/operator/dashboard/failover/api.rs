@@ -219,7 +219,7 @@ pub(in crate::dashboard) async fn deciders(
     json(&DeciderList {
         now: failover.now.into(),
         has_run: failover.has_run,
-        deciders: failover.deciders.iter().map(decider).collect(),
+        deciders: failover.deciders.iter().map(decider_view).collect(),
     })
 }
 
@@ -247,7 +247,7 @@ pub(in crate::dashboard) async fn incidents(
         incidents: listing
             .incidents
             .iter()
-            .map(|incident| summary(&failover, incident))
+            .map(|incident| summarize_incident(&failover, incident))
             .collect(),
         is_truncated: listing.is_truncated,
     })
@@ -281,15 +281,15 @@ pub(in crate::dashboard) async fn incident(
     let assessed = details.assessment.as_ref();
     json(&IncidentDetails {
         now: details.failover.now.into(),
-        incident: summary(&details.failover, &details.incident),
-        assessment: assessed.map(|(at, found)| assessment(*at, is_live, found)),
+        incident: summarize_incident(&details.failover, &details.incident),
+        assessment: assessed.map(|(at, assessment)| assessment_view(*at, is_live, assessment)),
         instances: &details.instances,
         instances_omitted: details.instances_omitted,
-        timeline: details.timeline.iter().map(entry).collect(),
+        timeline: details.timeline.iter().map(entry_view).collect(),
     })
 }
 
-fn decider(decider: &RunningDecider) -> DeciderView<'_> {
+fn decider_view(decider: &RunningDecider) -> DeciderView<'_> {
     let status = decider.status.as_ref().map(|status| {
         let modes = status.cluster_modes.iter();
         DeciderStatusView {
@@ -316,7 +316,7 @@ fn decider(decider: &RunningDecider) -> DeciderView<'_> {
     }
 }
 
-fn summary<'a>(failover: &Failover, incident: &'a Incident) -> IncidentSummary<'a> {
+fn summarize_incident<'a>(failover: &Failover, incident: &'a Incident) -> IncidentSummary<'a> {
     let mut instance_counts = BTreeMap::new();
     for instance in incident.instances.values() {
         *instance_counts.entry(instance.state.as_str()).or_default() += 1;
@@ -325,7 +325,7 @@ fn summary<'a>(failover: &Failover, incident: &'a Incident) -> IncidentSummary<'
     let needs = if closed.is_some() {
         Vec::new()
     } else {
-        incident.needs.iter().map(need).collect()
+        incident.needs.iter().map(need_view).collect()
     };
     IncidentSummary {
         id: incident.id,
@@ -357,14 +357,14 @@ fn summary<'a>(failover: &Failover, incident: &'a Incident) -> IncidentSummary<'
     }
 }
 
-fn need(need: &Need) -> NeedView<'_> {
+fn need_view(need: &Need) -> NeedView<'_> {
     NeedView {
         code: need.code.as_str(),
         message: &need.message,
     }
 }
 
-fn assessment(at: UtcTime, is_live: bool, assessment: &Assessment) -> AssessmentView<'_> {
+fn assessment_view(at: UtcTime, is_live: bool, assessment: &Assessment) -> AssessmentView<'_> {
     AssessmentView {
         at: at.into(),
         is_live,
@@ -376,12 +376,12 @@ fn assessment(at: UtcTime, is_live: bool, assessment: &Assessment) -> Assessment
             remaining_seconds: grace.remaining_seconds,
             detail: &grace.detail,
         }),
-        gates: assessment.gates.iter().map(gate).collect(),
+        gates: assessment.gates.iter().map(gate_view).collect(),
         missing: assessment.missing.clone(),
     }
 }
 
-fn gate(gate: &GateReport) -> GateView<'_> {
+fn gate_view(gate: &GateReport) -> GateView<'_> {
     GateView {
         gate: gate.gate.as_str(),
         is_open: gate.is_open,
@@ -391,7 +391,7 @@ fn gate(gate: &GateReport) -> GateView<'_> {
     }
 }
 
-fn entry(entry: &Entry) -> TimelineEntry<'_> {
+fn entry_view(entry: &Entry) -> TimelineEntry<'_> {
     TimelineEntry {
         at: entry.at.into(),
         kind: &entry.kind,

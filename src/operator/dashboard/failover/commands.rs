@@ -24,24 +24,24 @@ pub(super) struct OperatorCommand {
 
 /// Returns the commands that currently apply to an incident. They are alternatives, not a sequence of steps.
 pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
-    let host = operand(&incident.host);
+    let host = quote_operand(&incident.host);
     let mut commands = Vec::new();
     for command in incident.next_commands() {
-        let (purpose, key) = labels(command);
+        let (purpose, key) = purpose_and_key(command);
         commands.push(OperatorCommand {
             purpose,
             command: command.line(incident.id, &host),
             key,
         });
         if command == NextCommand::RetryEvacuations {
-            commands.extend(inspections(incident));
+            commands.extend(inspection_commands(incident));
         }
     }
     commands
 }
 
 /// Returns a command's purpose and the translation key of its explanation.
-fn labels(command: NextCommand) -> (&'static str, &'static str) {
+fn purpose_and_key(command: NextCommand) -> (&'static str, &'static str) {
     match command {
         NextCommand::ApproveFence => ("approve", "command-approve"),
         NextCommand::ApproveDrain => ("approve", "command-approve-drain"),
@@ -64,7 +64,7 @@ fn labels(command: NextCommand) -> (&'static str, &'static str) {
 }
 
 /// Returns the commands that show what Nova did with the instances whose evacuation is in doubt.
-fn inspections(incident: &Incident) -> impl Iterator<Item = OperatorCommand> {
+fn inspection_commands(incident: &Incident) -> impl Iterator<Item = OperatorCommand> {
     let in_doubt = incident.instances.iter().filter(|(_, instance)| {
         matches!(
             instance.state,
@@ -79,7 +79,7 @@ fn inspections(incident: &Incident) -> impl Iterator<Item = OperatorCommand> {
 }
 
 /// Quotes a final positional argument, with `--` before it if it looks like an option.
-fn operand(text: &str) -> String {
+fn quote_operand(text: &str) -> String {
     let separator = if text.starts_with('-') { "-- " } else { "" };
     format!("{separator}{}", quote(text))
 }

@@ -101,7 +101,7 @@ impl IncidentQuery {
             None
         } else {
             let hosts = or_empty(journal.hosts().await)?;
-            match resolve(&hosts, name) {
+            match resolve_host(&hosts, name) {
                 Ok(host) => Some(host.to_owned()),
                 Err(error) => return Ok(Err(error)),
             }
@@ -128,7 +128,7 @@ impl IncidentQuery {
 }
 
 /// Resolves any spelling of a host name to the name that its agent reports.
-fn resolve<'h>(hosts: &'h [String], name: &'h str) -> Result<&'h str, String> {
+fn resolve_host<'h>(hosts: &'h [String], name: &'h str) -> Result<&'h str, String> {
     let names: HostNames<'_> = hosts.iter().map(String::as_str).collect();
     match names.resolve(name) {
         Resolved::Host(host) => Ok(host),
@@ -151,13 +151,13 @@ impl Details {
         let timeline = or_empty(journal.timeline(id).await)?;
         let live = failover.preview(&incident);
         let preview = live.map(|live| &live.preview);
-        let assessment = match (preview, decided_at(&timeline)) {
+        let assessment = match (preview, last_decision_at(&timeline)) {
             (Some(preview), _) => Some((preview.at, preview.assessment.clone())),
             (None, Some(at)) => or_empty(journal.basis_at(&incident.host, at).await)?
                 .map(|basis| (basis.case.at, basis.assessment)),
             (None, None) => None,
         };
-        let mut instances = instances(cache, &incident, preview).await;
+        let mut instances = read_affected_instances(cache, &incident, preview).await;
         instances.sort_by(|a, b| natural_key(&a.name).cmp(&natural_key(&b.name)));
         let instances_omitted = live.map_or(0, |live| live.omitted);
         Ok(Some(Details {
@@ -172,31 +172,31 @@ impl Details {
 }
 
 /// Returns the time of the latest timeline entry that records a decision to fence or not to fence the host.
-fn decided_at(timeline: &[Entry]) -> Option<UtcTime> {
+fn last_decision_at(timeline: &[Entry]) -> Option<UtcTime> {
     let has_kind = |entry: &Entry, kind: EventKind| entry.kind == kind.as_str();
     let enters = |entry: &Entry, phase: Phase| {
         let entered = entry.message.split_once(':').map(|(phase, _)| phase);
         has_kind(entry, EventKind::Phase) && entered == Some(phase.as_str())
     };
-    let mut at = None;
+    let mut decided_at = None;
     // Once fencing has begun, only a new failure leads to another decision.
-    let mut is_pending = true;
+    let mut awaits_decision = true;
     for entry in timeline {
-        let starts = has_kind(entry, EventKind::Opened) || enters(entry, Phase::Failed);
-        let fences = enters(entry, Phase::Fencing) || enters(entry, Phase::Fenced);
-        let holds = has_kind(entry, EventKind::Held) || has_kind(entry, EventKind::WouldFence);
-        let decides = is_pending && (fences || holds);
-        if starts || decides {
-            at = Some(entry.at);
-            is_pending = !fences;
+        let is_new_failure = has_kind(entry, EventKind::Opened) || enters(entry, Phase::Failed);
+        let begins_fencing = enters(entry, Phase::Fencing) || enters(entry, Phase::Fenced);
+        let withholds_fence = has_kind(entry, EventKind::Held) || has_kind(entry, EventKind::WouldFence);
+        let is_decision = awaits_decision && (begins_fencing || withholds_fence);
+        if is_new_failure || is_decision {
+            decided_at = Some(entry.at);
+            awaits_decision = !begins_fencing;
         }
     }
-    at
+    decided_at
 }
 
 /// Returns the instances in the evacuation plan. If there is no plan yet, returns the instances in the leader's
 /// preview. If the preview has none either, returns the instances that the host's agent last reported.
-async fn instances(
+async fn read_affected_instances(
     cache: &SnapshotCache,
     incident: &Incident,
     preview: Option<&Preview>,
@@ -211,13 +211,13 @@ async fn instances(
         return incident
             .instances
             .iter()
-            .map(|(id, instance)| planned(incident, id, instance))
+            .map(|(id, instance)| planned_instance(incident, id, instance))
             .collect();
     }
     if let Some(preview) = preview
         && !preview.instances.is_empty()
     {
-        return preview.instances.iter().map(prospective).collect();
+        return preview.instances.iter().map(previewed_instance).collect();
     }
     let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_WAIT_MAX, cache.latest()).await else {
         return Vec::new();
@@ -229,7 +229,7 @@ async fn instances(
         .iter()
         .filter(|instance| instance.place != Place::Gone)
         .map(|instance| {
-            unplanned(
+            unplanned_instance(
                 &instance.uuid,
                 instance.name.as_deref().unwrap_or_default(),
                 REPORTED,
@@ -238,7 +238,7 @@ async fn instances(
         .collect()
 }
 
-fn planned(incident: &Incident, id: &str, instance: &Instance) -> AffectedInstance {
+fn planned_instance(incident: &Incident, id: &str, instance: &Instance) -> AffectedInstance {
     AffectedInstance {
         id: id.to_owned(),
         name: instance.name.clone(),
@@ -252,7 +252,7 @@ fn planned(incident: &Incident, id: &str, instance: &Instance) -> AffectedInstan
     }
 }
 
-fn prospective(prospect: &Prospect) -> AffectedInstance {
+fn previewed_instance(prospect: &Prospect) -> AffectedInstance {
     let state = if prospect.exclusion.is_some() {
         EXCLUDED
     } else {
@@ -260,11 +260,11 @@ fn prospective(prospect: &Prospect) -> AffectedInstance {
     };
     AffectedInstance {
         detail: prospect.exclusion.clone().unwrap_or_default(),
-        ..unplanned(&prospect.id, &prospect.name, state)
+        ..unplanned_instance(&prospect.id, &prospect.name, state)
     }
 }
 
-fn unplanned(id: &str, name: &str, state: &'static str) -> AffectedInstance {
+fn unplanned_instance(id: &str, name: &str, state: &'static str) -> AffectedInstance {
     AffectedInstance {
         id: id.to_owned(),
         name: name.to_owned(),
@@ -302,7 +302,7 @@ mod tests {
                 kind: kind.to_owned(),
                 message: message.to_owned(),
             });
-            let at = decided_at(&timeline).map(UtcTime::unix_micros);
+            let at = last_decision_at(&timeline).map(UtcTime::unix_micros);
             assert_eq!(at, Some(expected), "after {message}");
         }
     }

@@ -39,20 +39,20 @@ pub(super) fn page(cx: Context, details: &Details) -> Markup {
         @if incident.closed.is_none() { (decider_status(cx, failover)) }
         section .card.situation.(tone(incident)) {
             p .headline { (situation(cx, failover, incident)) }
-            (facts(cx, details))
+            (render_facts(cx, details))
         }
-        (milestones(cx, incident))
-        (decisions(cx, incident))
+        (render_milestones(cx, incident))
+        (render_decisions(cx, incident))
         div .columns {
             div {
-                (instances(cx, details))
+                (render_instance_table(cx, details))
                 @if !incident.is_drain() {
                     @if let Some((at, assessment)) = &details.assessment {
-                        (gates(cx, details, *at, assessment))
+                        (render_gates(cx, details, *at, assessment))
                     }
                 }
             }
-            (timeline(cx, details))
+            (render_timeline(cx, details))
         }
     };
     layout::page_at(cx, failover.now, None, &title, &main)
@@ -68,14 +68,14 @@ pub(super) fn unknown(cx: Context, failover: &Failover, id: &str) -> Markup {
     layout::page_at(cx, failover.now, None, &title, &main)
 }
 
-fn facts(cx: Context, details: &Details) -> Markup {
+fn render_facts(cx: Context, details: &Details) -> Markup {
     let incident = &details.incident;
     let assessment = details
         .assessment
         .as_ref()
         .map(|(_, assessment)| assessment);
     let grace = assessment.and_then(|assessment| assessment.grace.as_ref());
-    let start_key = match origin(incident) {
+    let start_key = match origin_of(incident) {
         Origin::Failure => "incident-failed-at",
         Origin::Drill | Origin::Drain => "incident-started-at",
     };
@@ -111,7 +111,7 @@ enum Origin {
     Drain,
 }
 
-fn origin(incident: &Incident) -> Origin {
+fn origin_of(incident: &Incident) -> Origin {
     if incident.drill.is_some() {
         Origin::Drill
     } else if incident.is_drain() {
@@ -122,8 +122,8 @@ fn origin(incident: &Incident) -> Origin {
 }
 
 /// Renders the steps from the failure to the closure, with the time of each completed step.
-fn milestones(cx: Context, incident: &Incident) -> Markup {
-    let start_key = match origin(incident) {
+fn render_milestones(cx: Context, incident: &Incident) -> Markup {
+    let start_key = match origin_of(incident) {
         Origin::Failure => "step-failed",
         Origin::Drill => "step-drill",
         Origin::Drain => "step-opened",
@@ -156,7 +156,7 @@ fn steps(incident: &Incident) -> Vec<(&'static str, Option<UtcTime>)> {
         if incident.drill.is_none() {
             steps.push(("step-detected", Some(incident.opened_at)));
         }
-        if is_spared(incident) {
+        if is_left_unfenced(incident) {
             if incident.would_fence_at.is_some() {
                 steps.push(("step-would-fence", incident.would_fence_at));
             }
@@ -175,8 +175,8 @@ fn steps(incident: &Incident) -> Vec<(&'static str, Option<UtcTime>)> {
     steps
 }
 
-/// Whether the host escapes a fence, because it returned by itself or the decider only observes.
-fn is_spared(incident: &Incident) -> bool {
+/// Whether the host is not going to be fenced, because it returned by itself or the decider only observes.
+fn is_left_unfenced(incident: &Incident) -> bool {
     let has_reason = incident.returned_at.is_some() || incident.would_fence_at.is_some();
     let is_outside_failover = matches!(incident.phase, Phase::Failed | Phase::Releasing);
     has_reason && is_outside_failover && incident.fenced_at.is_none()
@@ -197,7 +197,7 @@ fn recovered_at(incident: &Incident) -> Option<UtcTime> {
 }
 
 /// Renders the pending operator decisions and their commands.
-fn decisions(cx: Context, incident: &Incident) -> Markup {
+fn render_decisions(cx: Context, incident: &Incident) -> Markup {
     let commands = commands::pending(incident);
     html! {
         @if !commands.is_empty() {
@@ -217,7 +217,7 @@ fn decisions(cx: Context, incident: &Incident) -> Markup {
     }
 }
 
-fn instances(cx: Context, details: &Details) -> Markup {
+fn render_instance_table(cx: Context, details: &Details) -> Markup {
     let mut instances: Vec<_> = details.instances.iter().collect();
     // Instances with a problem come first, so that the truncation drops them last.
     instances.sort_by_key(|instance| instance_class(instance) != "lost");
@@ -227,7 +227,7 @@ fn instances(cx: Context, details: &Details) -> Markup {
         @for instance in &instances {
             tr {
                 th scope="row" translate="no" title=(printable(&instance.id)) {
-                    (printable(&instance.name)) " " code .faint { (printable(short(&instance.id))) }
+                    (printable(&instance.name)) " " code .faint { (printable(abbreviate_uuid(&instance.id))) }
                 }
                 td { span .badge.(instance_class(instance)) { (label(cx, "evacuation", instance.state)) } }
                 td .text {
@@ -259,6 +259,8 @@ fn instances(cx: Context, details: &Details) -> Markup {
     html! { @if count > 0 { div #instances { (table(cx, &caption, &columns, &rows)) } } }
 }
 
+/// Returns the CSS class that colours an instance's state. The classes are named after the host states of the same
+/// colour: `reachable` for success, `silent` for work in progress, `unknown` for neutral, and `lost` for a problem.
 fn instance_class(instance: &AffectedInstance) -> &'static str {
     use InstanceState::{
         Deleted, Migrated, Moved, Moving, OptedOut, Planned, Recovered, Requested,
@@ -276,7 +278,8 @@ fn instance_class(instance: &AffectedInstance) -> &'static str {
     }
 }
 
-fn gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assessment) -> Markup {
+/// Renders the conditions for fencing, as the decider assessed them at the time `at`.
+fn render_gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assessment) -> Markup {
     let rows = html! {
         @for gate in &assessment.gates {
             tr {
@@ -312,7 +315,8 @@ fn gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assessment) -
     }
 }
 
-fn timeline(cx: Context, details: &Details) -> Markup {
+/// Renders the journal's entries. A very long timeline is shown without its middle.
+fn render_timeline(cx: Context, details: &Details) -> Markup {
     let incident = &details.incident;
     let entries = &details.timeline;
     let (first, rest) = entries.split_at(entries.len().min(ENTRIES_MAX));
@@ -326,8 +330,8 @@ fn timeline(cx: Context, details: &Details) -> Markup {
             }
         }
     };
-    let entry_row = |entry: &Entry| row(entry.at, entry_class(entry), &message(incident, entry));
-    let start_key = match origin(incident) {
+    let entry_row = |entry: &Entry| row(entry.at, entry_class(entry), &entry_message(incident, entry));
+    let start_key = match origin_of(incident) {
         Origin::Failure => "incident-first-evidence",
         Origin::Drill => "incident-drill-ordered",
         Origin::Drain => "incident-opened",
@@ -344,6 +348,7 @@ fn timeline(cx: Context, details: &Details) -> Markup {
     html! { div #journal { (table(cx, &cx.text("incident-timeline"), &columns, &rows)) } }
 }
 
+/// Returns the CSS class of a timeline entry: `lost` for a problem, `major` for a milestone, and otherwise `minor`.
 fn entry_class(entry: &Entry) -> &'static str {
     use EventKind::{
         ActionFailed, Closed, Duplicate, NeedsOperator, Opened, Phase, WouldDrain, WouldFence,
@@ -359,17 +364,17 @@ fn entry_class(entry: &Entry) -> &'static str {
 }
 
 /// An entry's message, with the UUIDs of the incident's instances abbreviated as in the table.
-fn message(incident: &Incident, entry: &Entry) -> String {
+fn entry_message(incident: &Incident, entry: &Entry) -> String {
     let mut message = sanitize(&entry.message);
     let words = entry.message.split(['(', ')']);
     for id in words.filter(|word| incident.instances.contains_key(*word)) {
-        message = message.replace(id, short(id));
+        message = message.replace(id, abbreviate_uuid(id));
     }
     message
 }
 
 /// Abbreviates a UUID. Any other ID is returned unchanged.
-fn short(id: &str) -> &str {
+fn abbreviate_uuid(id: &str) -> &str {
     if id.len() != UUID_LENGTH {
         return id;
     }

@@ -40,7 +40,7 @@ pub(super) fn page(
             button { (cx.text("page-apply")) }
         }
         @match listing {
-            Ok(listing) => (tables(cx, failover, listing)),
+            Ok(listing) => (render_tables(cx, failover, listing)),
             Err(error) => p .lost { (sanitize(error)) },
         }
     };
@@ -48,7 +48,7 @@ pub(super) fn page(
     layout::page_at(cx, failover.now, Some("incidents"), &title, &main)
 }
 
-fn tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup {
+fn render_tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup {
     let incidents = listing.incidents.iter();
     let (mut open, closed): (Vec<_>, Vec<_>) =
         incidents.partition(|incident| incident.closed.is_none());
@@ -56,11 +56,13 @@ fn tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup {
     open.sort_by_key(|incident| incident.needs.is_empty());
     let open_rows = html! {
         @for incident in open.iter().take(OPEN_MAX) {
-            tr { (cells(cx, incident)) td .wide { (situation(cx, failover, incident)) } }
+            tr { (render_common_cells(cx, incident)) td .wide { (situation(cx, failover, incident)) } }
         }
     };
     let closed_rows = html! {
-        @for incident in &closed { tr { (cells(cx, incident)) td .wide { (outcome(cx, incident)) } } }
+        @for incident in &closed {
+            tr { (render_common_cells(cx, incident)) td .wide { (describe_outcome(cx, incident)) } }
+        }
     };
     let open_caption = if open.len() <= OPEN_MAX {
         cx.text("incident-open")
@@ -101,7 +103,8 @@ fn tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup {
     }
 }
 
-fn cells(cx: Context, incident: &Incident) -> Markup {
+/// Renders the cells that the tables of open and of closed incidents have in common.
+fn render_common_cells(cx: Context, incident: &Incident) -> Markup {
     html! {
         th scope="row" {
             a href=(link(cx, incident)) { (tr!(cx.language, "incident-number", id = incident.id.to_string())) }
@@ -114,7 +117,7 @@ fn cells(cx: Context, incident: &Incident) -> Markup {
 }
 
 /// Describes when the host was fenced or would have been, when it returned by itself, and when the incident was closed.
-fn outcome(cx: Context, incident: &Incident) -> String {
+fn describe_outcome(cx: Context, incident: &Incident) -> String {
     let facts = [
         ("outcome-would-fence", incident.would_fence_at),
         ("outcome-fenced", incident.fenced_at),

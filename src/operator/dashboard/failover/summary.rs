@@ -42,7 +42,7 @@ pub(in crate::dashboard) fn overview(
         @if host.is_none() || !open.is_empty() { (decider_status(cx, failover)) }
         @if !open.is_empty() {
             ul .failovers aria-label=(cx.text("incident-open")) {
-                @for incident in open.iter().take(CARDS_MAX) { (card(cx, failover, incident, problems)) }
+                @for incident in open.iter().take(CARDS_MAX) { (render_card(cx, failover, incident, problems)) }
                 @if open.len() > CARDS_MAX {
                     li { a href=(cx.url("incidents")) { (tr!(cx.language, "incident-all-open", count = open.len())) } }
                 }
@@ -121,12 +121,12 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
         .list(standbys.map(|decider| printable(&decider.host)));
     html! {
         ul .decider.facts {
-            @if let Some(status) = failover.leader_status() { (modes(cx, status)) }
+            @if let Some(status) = failover.leader_status() { (render_modes(cx, status)) }
             li { (tr!(cx.language, "decider-leader", host = printable(&leader.host))) }
             @if !standbys.is_empty() { li { (tr!(cx.language, "decider-standbys", hosts = standbys)) } }
         }
         @if let Some(status) = failover.leader_status() {
-            (blockers(cx, status))
+            (render_blockers(cx, status))
             @let count = status.hosts_in_shared_outage;
             @if count > 0 {
                 ul .failovers { li .card.busy { (tr!(cx.language, "decider-shared-outage", count = count)) } }
@@ -136,7 +136,7 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
 }
 
 /// Renders the conditions that block a failover, except the stop file, which is shown with the modes.
-fn blockers(cx: Context, status: &DeciderStatus) -> Markup {
+fn render_blockers(cx: Context, status: &DeciderStatus) -> Markup {
     let blockers = status
         .blockers
         .iter()
@@ -152,7 +152,7 @@ fn blockers(cx: Context, status: &DeciderStatus) -> Markup {
     }
 }
 
-fn modes(cx: Context, status: &DeciderStatus) -> Markup {
+fn render_modes(cx: Context, status: &DeciderStatus) -> Markup {
     let meaning = |mode: Mode| label(cx, "mode", mode.as_str());
     html! {
         li { (cx.text("decider-mode")) " " strong { (status.mode) } " " span .faint { (meaning(status.mode)) } }
@@ -167,7 +167,8 @@ fn modes(cx: Context, status: &DeciderStatus) -> Markup {
     }
 }
 
-fn card(
+/// Renders an open incident in brief, with those of `problems` that are its symptoms.
+fn render_card(
     cx: Context,
     failover: &Failover,
     incident: &Incident,
@@ -259,13 +260,14 @@ pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
 /// Renders one sentence on the incident's progress, with a progress bar during the grace period.
 pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
     if incident.phase == Phase::Failed && incident.closed.is_none() && incident.drill.is_none() {
-        before_fence(cx, failover, incident)
+        situation_before_fence(cx, failover, incident)
     } else {
         html! { (incident_summary::situation(cx.language, incident)) }
     }
 }
 
-fn before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
+/// Describes a failed host that is not fenced yet: the countdown of the grace period, or why no fence has begun.
+fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
     let after = |key, at| html! { (tr!(cx.language, key, age = elapsed(incident, at))) };
     if let Some(at) = incident.returned_at {
         return after("situation-returned", at);

@@ -56,7 +56,9 @@ pub(super) struct Tracker {
     feed: ChangeFeed,
     schedule: Schedule,
     summary: FleetSummary,
+    /// The collectors whose heartbeat was overdue at the last roster read.
     silent_collectors: BTreeSet<String>,
+    /// Whether a collector's writes lagged at the last overview; see `OVERLOAD_LAG_SECONDS`.
     is_overloaded: bool,
     /// Whether changed hosts were read since the last overview.
     has_changes: bool,
@@ -67,7 +69,7 @@ pub(super) struct Tracker {
 #[derive(Debug, Clone, Copy)]
 struct Times {
     stepped_at: Instant,
-    listed_at: Instant,
+    roster_read_at: Instant,
     rebuilt_at: Instant,
 }
 
@@ -99,7 +101,7 @@ impl Tracker {
         };
         let mut overview = None;
         if must_rebuild {
-            overview = Some(self.overview(database).await?);
+            overview = Some(self.build_overview(database).await?);
             times.rebuilt_at = now;
         }
         // The budgets accrue only during the pause between steps, so record when this step ended.
@@ -111,14 +113,14 @@ impl Tracker {
     /// Reads every host.
     async fn load(&mut self, database: &Database, now: Instant) -> Result<Times, StoreError> {
         let roster = self.feed.roster(database).await?;
-        self.silent_collectors = silent_among(&roster.collectors);
-        let known = self.schedule.hosts().map(str::to_owned);
+        self.silent_collectors = silent_collector_names(&roster.collectors);
+        let scheduled_hosts = self.schedule.hosts().map(str::to_owned);
         let agents = roster.agents.into_iter().map(|agent| agent.observer);
-        let all: BTreeSet<String> = agents.chain(known).collect();
-        self.read(database, all).await?;
+        let all: BTreeSet<String> = agents.chain(scheduled_hosts).collect();
+        self.read_hosts(database, all).await?;
         Ok(Times {
             stepped_at: now,
-            listed_at: now,
+            roster_read_at: now,
             rebuilt_at: now,
         })
     }
@@ -130,18 +132,18 @@ impl Tracker {
         now: Instant,
         times: &mut Times,
     ) -> Result<bool, StoreError> {
-        let hosts = u32::try_from(self.schedule.hosts().len()).unwrap_or(u32::MAX);
+        let host_count = u32::try_from(self.schedule.hosts().len()).unwrap_or(u32::MAX);
         let roster_pause =
-            (ROSTER_PAUSE_PER_HOST * hosts).clamp(ROSTER_PAUSE_MIN, ROSTER_PAUSE_MAX);
+            (ROSTER_PAUSE_PER_HOST * host_count).clamp(ROSTER_PAUSE_MIN, ROSTER_PAUSE_MAX);
         let divisor = if self.is_overloaded {
             OVERLOAD_DIVISOR
         } else {
             1
         };
         let pause = (now - times.stepped_at) / divisor;
-        let since_roster = now - times.listed_at;
-        let mut wanted = self.schedule.waiting(Priority::Urgent, pause);
-        let is_urgent = !wanted.is_empty();
+        let since_roster = now - times.roster_read_at;
+        let mut hosts_to_read = self.schedule.waiting(Priority::Urgent, pause);
+        let is_urgent = !hosts_to_read.is_empty();
         // If a change is urgent, skip the roster read so that it does not delay the change, unless the roster read is
         // long overdue.
         let roster_wait = if is_urgent {
@@ -151,37 +153,37 @@ impl Tracker {
         };
         let is_roster_due = since_roster >= roster_wait;
         if is_roster_due {
-            times.listed_at = now;
+            times.roster_read_at = now;
             let roster = self.feed.roster(database).await?;
-            self.apply(roster);
+            self.apply_roster(roster);
             let due = self
                 .schedule
                 .due(self.summary.unsettled(), since_roster / divisor);
             self.schedule.request(due, Priority::Refresh);
         }
-        wanted.extend(self.schedule.waiting(Priority::Changed, pause));
-        self.has_changes |= !wanted.is_empty();
-        wanted.extend(self.schedule.waiting(Priority::Refresh, pause));
-        self.read(database, wanted).await?;
-        let has_waited = now - times.rebuilt_at >= REBUILD_PAUSE_PER_HOST * hosts;
-        let are_changes_due = self.has_changes && has_waited;
+        hosts_to_read.extend(self.schedule.waiting(Priority::Changed, pause));
+        self.has_changes |= !hosts_to_read.is_empty();
+        hosts_to_read.extend(self.schedule.waiting(Priority::Refresh, pause));
+        self.read_hosts(database, hosts_to_read).await?;
+        let is_rebuild_pause_over = now - times.rebuilt_at >= REBUILD_PAUSE_PER_HOST * host_count;
+        let are_changes_due = self.has_changes && is_rebuild_pause_over;
         Ok(is_urgent || is_roster_due || are_changes_due)
     }
 
     /// Schedules a read of each host that has changed according to the roster.
-    fn apply(&mut self, roster: Roster) {
+    fn apply_roster(&mut self, roster: Roster) {
         let mut changed = roster.expired;
         let mut unlisted: BTreeSet<&str> = self.schedule.hosts().collect();
         // When a collector falls silent, the states of its hosts become unknown. Read those hosts again whenever their
         // collector falls silent or recovers.
-        let silent = silent_among(&roster.collectors);
-        let toggled = &silent ^ &self.silent_collectors;
+        let silent = silent_collector_names(&roster.collectors);
+        let changed_collectors = &silent ^ &self.silent_collectors;
         self.silent_collectors = silent;
         for agent in roster.agents {
             let name = agent.observer.clone();
             let is_new = !unlisted.remove(&*name);
-            let has_toggled = toggled.contains(&agent.collector);
-            if self.summary.update_contact(roster.now, agent) || is_new || has_toggled {
+            let has_collector_changed = changed_collectors.contains(&agent.collector);
+            if self.summary.update_contact(roster.now, agent) || is_new || has_collector_changed {
                 changed.push(name);
             }
         }
@@ -190,7 +192,8 @@ impl Tracker {
         self.schedule.request(changed, Priority::Changed);
     }
 
-    async fn read(
+    /// Reads the hosts into the summary, and records in the schedule how many rows each of them has.
+    async fn read_hosts(
         &mut self,
         database: &Database,
         hosts: impl IntoIterator<Item = String>,
@@ -212,9 +215,10 @@ impl Tracker {
         Ok(())
     }
 
-    async fn overview(&mut self, database: &Database) -> Result<Overview, StoreError> {
+    /// Builds the fleet's status from the summary, and notes whether the database is overloaded.
+    async fn build_overview(&mut self, database: &Database) -> Result<Overview, StoreError> {
         let affected = self.summary.compare_instances();
-        self.read(database, affected).await?;
+        self.read_hosts(database, affected).await?;
         self.has_changes = false;
         let liveness = database.liveness().await?;
         let current = database.fleet_of(&[]).await?;
@@ -234,7 +238,8 @@ impl Tracker {
     }
 }
 
-fn silent_among(collectors: &[CollectorRow]) -> BTreeSet<String> {
+/// Returns the names of the collectors whose heartbeat is overdue.
+fn silent_collector_names(collectors: &[CollectorRow]) -> BTreeSet<String> {
     collectors
         .iter()
         .filter(|row| row.age_seconds * 1e6 > HEARTBEAT_AGE_MICROS_MAX as f64)

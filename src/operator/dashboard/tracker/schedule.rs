@@ -41,6 +41,7 @@ pub(super) enum Priority {
 pub(super) struct Schedule {
     hosts: BTreeMap<String, LastRead>,
     waiting: BTreeMap<String, Priority>,
+    /// The number of reads so far, from which each read gets its sequence number.
     reads: u64,
     urgent: Budget,
     changed: Budget,
@@ -58,10 +59,11 @@ struct LastRead {
 }
 
 impl Schedule {
+    /// Queues the hosts for a read. A host that is already waiting keeps the higher of its two priorities.
     pub(super) fn request(&mut self, hosts: impl IntoIterator<Item = String>, priority: Priority) {
         for host in hosts {
-            let known = self.waiting.entry(host).or_insert(priority);
-            *known = priority.max(*known);
+            let queued_priority = self.waiting.entry(host).or_insert(priority);
+            *queued_priority = priority.max(*queued_priority);
         }
     }
 
@@ -120,10 +122,12 @@ impl Schedule {
 /// A row budget. An overrun is charged to the next call; unused allowance is not carried over.
 #[derive(Debug, Default)]
 struct Budget {
+    /// The number of rows by which earlier calls exceeded their allowance.
     debt: f64,
 }
 
 impl Budget {
+    /// Chooses candidates until their rows use up `allowance`. The last host chosen may exceed it.
     fn spend<'a>(
         &mut self,
         allowance: f64,

@@ -106,7 +106,7 @@ impl Fixture {
         let now = clock::now();
         if let Some(times) = &mut self.tracker.times {
             times.stepped_at = now;
-            times.listed_at = now + STEP;
+            times.roster_read_at = now + STEP;
             times.rebuilt_at = now;
         }
         let overview = self.tracker.step(&self.database, now + STEP).await.unwrap();
@@ -127,7 +127,7 @@ impl Fixture {
 
     async fn step_with_roster(&mut self) -> Vec<(ProblemKind, String)> {
         let roster = self.tracker.feed.roster(&self.database).await.unwrap();
-        self.tracker.apply(roster);
+        self.tracker.apply_roster(roster);
         self.step().await
     }
 }
@@ -153,7 +153,7 @@ async fn only_changed_hosts_are_read_and_the_status_equals_a_full_read() {
     fixture.run(damage).await;
     fixture.report("b", "storage_connectivity", "b", 1.0).await;
     let later = fixture.tracker.times.unwrap().stepped_at + STEP;
-    fixture.tracker.times.as_mut().unwrap().listed_at = later;
+    fixture.tracker.times.as_mut().unwrap().roster_read_at = later;
     let overview = fixture
         .tracker
         .step(&fixture.database, later)
@@ -223,10 +223,10 @@ async fn roster_updates_last_seen_times() {
         .roster(&fixture.database)
         .await
         .unwrap();
-    fixture.tracker.apply(roster);
+    fixture.tracker.apply_roster(roster);
     let status = fixture
         .tracker
-        .overview(&fixture.database)
+        .build_overview(&fixture.database)
         .await
         .unwrap()
         .status;
@@ -245,7 +245,7 @@ async fn fewer_hosts_are_read_while_a_collector_lags() {
         );
         fixture.run(&heartbeat).await;
         let tracker = &mut fixture.tracker;
-        tracker.overview(&fixture.database).await.unwrap();
+        tracker.build_overview(&fixture.database).await.unwrap();
         let hosts = (0..20).map(|number| format!("new-{number}"));
         tracker.schedule.request(hosts, Priority::Changed);
         let mut times = tracker.times.unwrap();
