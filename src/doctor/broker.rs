@@ -36,11 +36,11 @@ pub async fn check_members(
     // An unavailable member causes only a warning as long as at least one member works.
     let is_any_available = answers.iter().any(|(_, answer)| answer.is_ok());
     let mut findings = Vec::new();
-    let mut kept = None;
+    let mut open_link = None;
     for ((_, answer), member) in answers.into_iter().zip(&settings.members) {
         let diagnosis = match answer {
             Ok((link, took_ms)) => {
-                if let Some(surplus) = kept.replace(link) {
+                if let Some(surplus) = open_link.replace(link) {
                     surplus.close().await;
                 }
                 let user = &member.user;
@@ -52,14 +52,14 @@ pub async fn check_members(
         };
         findings.push(diagnosis.about(&member.to_string()));
     }
-    (findings, kept)
+    (findings, open_link)
 }
 
 /// Connects and checks that publishing is not blocked. Returns the connection and the connect time in milliseconds, or
 /// the code and description of the problem.
 async fn check_member(broker: &Broker) -> Result<(Link, f64), (Code, String)> {
     let started = clock::now();
-    let describe = |error: BrokerError| (code_of(&error), Chain(&error).to_string());
+    let describe = |error: BrokerError| (code_for_error(&error), Chain(&error).to_string());
     let link = broker.connect().await.map_err(describe)?;
     let took_ms = (clock::now() - started).as_secs_f64() * 1000.0;
     let Some(why) = link.why_blocked().await.map_err(describe)? else {
@@ -72,7 +72,7 @@ async fn check_member(broker: &Broker) -> Result<(Link, f64), (Code, String)> {
     ))
 }
 
-fn code_of(error: &BrokerError) -> Code {
+fn code_for_error(error: &BrokerError) -> Code {
     match error {
         BrokerError::Unreachable { .. } => Code::broker_unreachable,
         BrokerError::TooLate { .. } => Code::broker_hung,
@@ -118,7 +118,7 @@ pub async fn check_state(
         Ok(queue) => judge(queue),
         Err(error) => Code::queue_unchecked
             .found(Chain(&error).to_string())
-            .advising(code_of(&error).remedy),
+            .advising(code_for_error(&error).remedy),
     };
     diagnosis.about(name)
 }

@@ -17,6 +17,8 @@ pub enum Subject {
 }
 
 /// Generates the `Check` enum from a list of variants and the subjects that each applies to.
+///
+/// Example: `checks! { Icmp: [Node]; Clock: [Node, Controller]; }`.
 macro_rules! checks {
     ($($(#[$doc:meta])* $variant:ident: [$($of:ident),+];)+) => {
         /// One diagnostic check.

@@ -36,8 +36,11 @@ pub struct Code {
     pub remedy: &'static str,
 }
 
-/// Declares codes as constants of [`Code`], grouped by their released check and subject. The doc comment of each is its
-/// meaning in the manual. They are constants so that a program contains only the texts that it uses.
+/// Declares codes as constants of [`Code`], so that a program contains only the texts that it uses.
+///
+/// An invocation starts with the name of a list that only tests use. Then come groups of the form `Check "subject" in
+/// "area" { ... }`, where `in "area"` is optional. Each entry of a group has the form `name: Severity, "remedy";`,
+/// where the remedy is optional. An entry needs a one-line doc comment, which is its meaning in the manual.
 macro_rules! catalogue {
     ($list:ident: $($check:ident $subject:literal $(in $area:literal)? {
         $(#[doc = $meaning:literal] $name:ident: $severity:ident $(, $remedy:literal)?;)+
@@ -46,6 +49,7 @@ macro_rules! catalogue {
             $($meaning $name $severity concat!("" $(, $remedy)?);)+
         })+);
     };
+    // The internal rule. The first rule has replaced each omitted area and remedy with an empty string.
     (@codes $list:ident: $($check:ident $subject:literal, $area:expr, {
         $($meaning:literal $name:ident $severity:ident $remedy:expr;)+
     })+) => {

@@ -39,17 +39,17 @@ impl Check {
 impl About<'_> {
     /// Returns a passing finding.
     pub fn pass(self, found: impl AsRef<str>) -> Finding {
-        self.found(CheckResult::Pass, found.as_ref(), None)
+        self.build_finding(CheckResult::Pass, found.as_ref(), None)
     }
 
     /// Returns a warning, which means that the checked item works but is at risk of failing.
     pub fn warn(self, found: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
-        self.found(CheckResult::Warn, found.as_ref(), Some(advice.as_ref()))
+        self.build_finding(CheckResult::Warn, found.as_ref(), Some(advice.as_ref()))
     }
 
     /// Returns a failure, which means that the checked item does not work.
     pub fn fail(self, found: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
-        self.found(CheckResult::Fail, found.as_ref(), Some(advice.as_ref()))
+        self.build_finding(CheckResult::Fail, found.as_ref(), Some(advice.as_ref()))
     }
 
     /// Returns a warning if `is_doubtful`, and a passing finding otherwise.
@@ -82,11 +82,11 @@ impl About<'_> {
         tolerance: Option<Duration>,
     ) -> Finding {
         let finding = offset(behind_seconds, reference, method, tolerance).finding;
-        self.found(finding.verdict, &finding.found, finding.advice.as_deref())
+        self.build_finding(finding.verdict, &finding.found, finding.advice.as_deref())
     }
 
     /// Builds the finding, replacing control characters so that its texts are safe to print.
-    fn found(self, verdict: CheckResult, found: &str, advice: Option<&str>) -> Finding {
+    fn build_finding(self, verdict: CheckResult, found: &str, advice: Option<&str>) -> Finding {
         Finding {
             check: self.check,
             subject: sanitize(self.subject),
@@ -134,7 +134,9 @@ impl Report {
 
     /// Returns the names of the checks that have a finding with this verdict, without duplicates.
     pub fn names(&self, verdict: CheckResult) -> Vec<String> {
-        let names = self.with(verdict).map(|finding| finding.check.to_string());
+        let names = self
+            .findings_with_verdict(verdict)
+            .map(|finding| finding.check.to_string());
         let mut names: Vec<String> = names.collect();
         names.dedup();
         names
@@ -156,7 +158,7 @@ impl Report {
     }
 
     /// Returns the findings with this verdict.
-    fn with(&self, verdict: CheckResult) -> impl Iterator<Item = &Finding> {
+    fn findings_with_verdict(&self, verdict: CheckResult) -> impl Iterator<Item = &Finding> {
         let findings = self.findings.iter();
         findings.filter(move |finding| finding.verdict == verdict)
     }
@@ -167,7 +169,8 @@ pub fn check_fleet(
     view: &ha_status::FleetView,
     context: &super::fleet::FleetContext,
 ) -> Vec<Finding> {
-    let diagnoses = super::fleet::diagnose(view, &view.coded_problems(), context, false);
+    let has_auto = false;
+    let diagnoses = super::fleet::diagnose(view, &view.coded_problems(), context, has_auto);
     diagnoses
         .into_iter()
         .map(|diagnosis| diagnosis.finding)
@@ -225,7 +228,7 @@ mod tests {
         });
         assert_eq!(json, expected);
         assert_eq!(report.names(CheckResult::Warn), ["state"]);
-        assert_eq!(report.with(CheckResult::Fail).count(), 0);
+        assert_eq!(report.findings_with_verdict(CheckResult::Fail).count(), 0);
     }
 
     #[test]

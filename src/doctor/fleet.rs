@@ -14,7 +14,7 @@ use super::code::Severity;
 use super::{Check, Code, Diagnosis, some_of};
 
 /// Maximum number of hosts named in a finding's text. The rest are counted, and the JSON output names more.
-const NAMED: usize = 5;
+const HOSTS_IN_TEXT_MAX: usize = 5;
 /// Maximum number of findings about publishers, and likewise about gateways. A fleet usually has two or three of each,
 /// but every host could configure different names.
 const LINES_MAX: usize = 16;
@@ -53,7 +53,7 @@ pub fn diagnose(
         .filter(|host| host.paths.iter().any(|path| path.fresh))
         .collect();
     let groups = problem_groups_in(Language::English, view, problems, &BTreeMap::new());
-    let mut findings: Vec<Diagnosis> = groups.iter().filter_map(problem).collect();
+    let mut findings: Vec<Diagnosis> = groups.iter().filter_map(diagnose_problem_group).collect();
     // A check passes only if none of the problems belongs to it.
     let is_reported = |check| {
         findings
@@ -71,29 +71,29 @@ pub fn diagnose(
     if !has_conflict_finding {
         findings.push(Code::names_unique.found("no duplicate host names"));
     }
-    findings.extend(refusals(view));
-    findings.extend(publishers(&reporting));
+    findings.extend(check_rejected_messages(view));
+    findings.extend(check_publishers(&reporting));
     findings.extend(rate_limited_gateways(&reporting));
-    findings.extend(clocks(&reporting, context));
+    findings.extend(check_clocks(&reporting, context));
     if let Some(usage) = host_key_usage(&reporting, context) {
         // A host without a key can be impersonated, and so be fenced in `auto` mode while it is healthy.
         findings.push(usage.tolerated_if(!has_auto));
     }
-    findings.extend(legacy_agents(&reporting));
+    findings.extend(check_legacy_agents(&reporting));
     findings
 }
 
 /// Warns about hosts whose readings are accepted only under `accept_legacy_agents`.
-fn legacy_agents(hosts: &[&HostView]) -> Option<Diagnosis> {
-    let legacy = hosts
+fn check_legacy_agents(hosts: &[&HostView]) -> Option<Diagnosis> {
+    let legacy_hosts = hosts
         .iter()
         .filter(|host| host.quality.as_deref() == Some("legacy"));
-    let legacy: Vec<String> = legacy.map(|host| host.host.clone()).collect();
+    let legacy: Vec<String> = legacy_hosts.map(|host| host.host.clone()).collect();
     if legacy.is_empty() {
         return None;
     }
     let count = counted(legacy.len(), "host");
-    let names = some_of(&legacy, NAMED);
+    let names = some_of(&legacy, HOSTS_IN_TEXT_MAX);
     let found = format!(
         "readings from {count} with an outdated agent are weakly authenticated and unfit for fencing: {names}"
     );
@@ -101,7 +101,7 @@ fn legacy_agents(hosts: &[&HostView]) -> Option<Diagnosis> {
 }
 
 /// Warns about rejected messages, which may come from hosts that are not known yet.
-fn refusals(view: &FleetView) -> impl Iterator<Item = Diagnosis> {
+fn check_rejected_messages(view: &FleetView) -> impl Iterator<Item = Diagnosis> {
     let refusing = view
         .collectors
         .iter()
@@ -116,8 +116,8 @@ fn refusals(view: &FleetView) -> impl Iterator<Item = Diagnosis> {
 }
 
 /// Converts a problem group, as shown by `compute-ha status`, into a finding with advice. Skips publishers that deliver
-/// no readings, because [`publishers`] reports them for the whole fleet.
-fn problem(group: &CodedGroup) -> Option<Diagnosis> {
+/// no readings, because [`check_publishers`] reports them for the whole fleet.
+fn diagnose_problem_group(group: &CodedGroup) -> Option<Diagnosis> {
     let check = match group.kind {
         ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
             Check::Collector
@@ -141,7 +141,7 @@ fn problem(group: &CodedGroup) -> Option<Diagnosis> {
 #[derive(Default)]
 struct Users {
     count: usize,
-    /// The names of those that have a problem with it.
+    /// The names of the hosts that have a problem with the publisher or gateway.
     affected: Vec<String>,
 }
 
@@ -155,7 +155,7 @@ impl Users {
 }
 
 /// Returns one finding per publisher, the most widely used first.
-fn publishers(reporting: &[&HostView]) -> Vec<Diagnosis> {
+fn check_publishers(reporting: &[&HostView]) -> Vec<Diagnosis> {
     let mut by_path: BTreeMap<&str, Users> = BTreeMap::new();
     for host in reporting {
         for path in &host.paths {
@@ -185,7 +185,7 @@ fn delivery_finding(users: &Users) -> Diagnosis {
     } else {
         format!("{} of its {all}", quiet.len())
     };
-    let names = some_of(quiet, NAMED);
+    let names = some_of(quiet, HOSTS_IN_TEXT_MAX);
     let found =
         format!("delivers no readings from {affected}, although another path does: {names}");
     Code::delivery_incomplete.found(found).of_hosts(quiet)
@@ -226,15 +226,18 @@ fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Diagnosis> {
 /// A host name and the seconds by which its clock is behind.
 type HostSkew = (String, f64);
 
-fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosis> {
-    let shown = reporting.iter();
-    let shown = shown.filter_map(|host| Some((host.host.clone(), host.clock_behind_seconds?)));
+/// Reports the hosts whose clocks are off. If all hosts are off by about the same amount, it reports the database's
+/// clock instead.
+fn check_clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosis> {
+    let from_view = reporting
+        .iter()
+        .filter_map(|host| Some((host.host.clone(), host.clock_behind_seconds?)));
     // A host whose clock is off by minutes keeps sending readings, but it appears silent or unknown. Take the skew of
     // such a host from the sample history.
-    let known: BTreeSet<&String> = reporting.iter().map(|host| &host.host).collect();
-    let of_history = context.clocks.clone().into_iter();
-    let mut skewed: Vec<HostSkew> = shown
-        .chain(of_history.filter(|(host, _)| !known.contains(host)))
+    let reporting_names: BTreeSet<&String> = reporting.iter().map(|host| &host.host).collect();
+    let from_history = context.clocks.clone().into_iter();
+    let mut skewed: Vec<HostSkew> = from_view
+        .chain(from_history.filter(|(host, _)| !reporting_names.contains(host)))
         .filter(|(_, behind)| behind.abs() > CLOCK_OFF_SECONDS)
         .collect();
     skewed.sort_by(|(_, a), (_, b)| b.abs().total_cmp(&a.abs()));
@@ -246,7 +249,7 @@ fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosis> {
         }
         return vec![Code::host_clocks_ok.found("no clock is off by more than a second")];
     }
-    if let Some(finding) = local_clock_finding(&known, &skewed) {
+    if let Some(finding) = local_clock_finding(&reporting_names, &skewed) {
         return vec![finding];
     }
     let limit = context.tolerance.unwrap_or(Duration::MAX).as_secs_f64();
@@ -277,7 +280,7 @@ fn skew_finding(code: Code, extent: &str, skewed: &[HostSkew]) -> Diagnosis {
         descriptions.push(format!("{host} {} {direction}", age(behind.abs())));
         hosts.push(host.clone());
     }
-    let listed = some_of(&descriptions, NAMED);
+    let listed = some_of(&descriptions, HOSTS_IN_TEXT_MAX);
     code.found(format!("clock skew {extent}: {listed}"))
         .of_hosts(&hosts)
 }
@@ -327,7 +330,7 @@ fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Dia
         "{} of {all} hosts use no host key, so anyone with the shared secret can impersonate \
          them: {}",
         without_key.len(),
-        some_of(&without_key, NAMED)
+        some_of(&without_key, HOSTS_IN_TEXT_MAX)
     );
     Some(Code::host_keys_missing.found(found).of_hosts(&without_key))
 }

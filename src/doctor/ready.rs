@@ -11,7 +11,7 @@ const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 /// Queries `/readyz` and returns one line per problem, or none if the daemon is ready.
 pub fn readiness_problems(address: SocketAddr) -> io::Result<Vec<String>> {
-    read(&get(address, "/readyz")?).ok_or_else(|| {
+    parse_readiness(&http_get(address, "/readyz")?).ok_or_else(|| {
         let message = "unexpected /readyz response; another service may be using the port";
         io::Error::new(io::ErrorKind::InvalidData, message)
     })
@@ -19,12 +19,13 @@ pub fn readiness_problems(address: SocketAddr) -> io::Result<Vec<String>> {
 
 /// Returns the value of a metric without labels, or `None` if it is absent.
 pub fn metric(address: SocketAddr, name: &str) -> io::Result<Option<f64>> {
-    let response = get(address, "/metrics")?;
+    let response = http_get(address, "/metrics")?;
     let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
     Ok(response.lines().find_map(value))
 }
 
-fn get(address: SocketAddr, path: &str) -> io::Result<String> {
+/// Sends a GET request, and returns the whole response, including the status line and headers.
+fn http_get(address: SocketAddr, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
@@ -35,7 +36,8 @@ fn get(address: SocketAddr, path: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
-fn read(response: &str) -> Option<Vec<String>> {
+/// Returns the problems that a `/readyz` response lists, or None if the response is not from one of our daemons.
+fn parse_readiness(response: &str) -> Option<Vec<String>> {
     let (head, body) = response.split_once("\r\n\r\n")?;
     match head.split(' ').nth(1)? {
         "200" if body == "ok\n" => Some(Vec::new()),
@@ -51,10 +53,10 @@ mod tests {
     #[test]
     fn readyz_response_is_parsed_into_problem_lines() {
         let ok = "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nok\n";
-        assert_eq!(read(ok), Some(vec![]));
+        assert_eq!(parse_readiness(ok), Some(vec![]));
         let not_ready = "HTTP/1.1 503 Service Unavailable\r\n\r\na: b\nc\n";
         assert_eq!(
-            read(not_ready),
+            parse_readiness(not_ready),
             Some(vec!["a: b".to_owned(), "c".to_owned()])
         );
         for other in [
@@ -63,7 +65,7 @@ mod tests {
             "HTTP/1.1 200 OK\r\n\r\n<html>",
             "HTTP/1.1 404 X\r\n\r\n",
         ] {
-            assert_eq!(read(other), None, "{other:?}");
+            assert_eq!(parse_readiness(other), None, "{other:?}");
         }
     }
 }

@@ -45,26 +45,27 @@ pub fn examine<C: Send + Sync + 'static>(
     started: Instant,
 ) -> Result<Vec<Diagnosis>, DaemonError> {
     let mut pending = Vec::new();
-    for (unfinished, run_group) in groups.iter().copied() {
-        let check = unfinished.check;
+    for (timeout_code, run_group) in groups.iter().copied() {
+        let check = timeout_code.check;
         let context = Arc::clone(context);
-        let (sender, found) = channel();
-        let end = begin(&format!("check {check}"), move || {
+        let (sender, findings) = channel();
+        let finished = begin(&format!("check {check}"), move || {
             run_group(&context, &Findings(sender));
         });
         let failed = |error| DaemonError::failed(format!("starting the {check} check"), error);
-        pending.push((unfinished, end.map_err(failed)?, found));
+        pending.push((timeout_code, finished.map_err(failed)?, findings));
     }
     let mut diagnoses = Vec::new();
-    for (unfinished, end, found) in pending {
-        output::progress(&format!("waiting for the {} check", unfinished.check));
+    for (timeout_code, finished, findings) in pending {
+        output::progress(&format!("waiting for the {} check", timeout_code.check));
         let left = (started + OVERALL_TIMEOUT).saturating_duration_since(clock::now());
-        let is_late = end.recv_timeout(left).is_err();
+        // `finished` receives a message when the group's thread has run all its checks.
+        let is_late = finished.recv_timeout(left).is_err();
         // A group that hangs still contributes the findings that it has made so far.
-        diagnoses.extend(found.try_iter());
+        diagnoses.extend(findings.try_iter());
         if is_late {
             let why = format!("timed out after {} s", OVERALL_TIMEOUT.as_secs());
-            diagnoses.push(unfinished.found(why));
+            diagnoses.push(timeout_code.found(why));
         }
     }
     output::progress("");

@@ -25,12 +25,13 @@ pub fn check_files(options: &[SetOption]) -> Vec<Diagnosis> {
     }
     files
         .into_iter()
-        .map(|(path, options)| finding(&path, &options.join(", ")))
-        .chain(publicly_known(options))
+        .map(|(path, options)| check_file_mode(&path, &options.join(", ")))
+        .chain(check_signing_secret(options))
         .collect()
 }
 
-fn publicly_known(options: &[SetOption]) -> Option<Diagnosis> {
+/// Returns a finding if the signing secret is weak. An empty secret is not reported here.
+fn check_signing_secret(options: &[SetOption]) -> Option<Diagnosis> {
     let value = |spec: &OptionSpec| {
         let option = options
             .iter()
@@ -53,7 +54,8 @@ fn is_secret(option: &SetOption) -> bool {
     option.spec.form == Form::Secret && (!is_url || option.value.expose().contains('@'))
 }
 
-fn finding(path: &Path, options: &str) -> Diagnosis {
+/// Checks that a file is not world-readable. `options` names the secret options that the file contains.
+fn check_file_mode(path: &Path, options: &str) -> Diagnosis {
     let name = path.display().to_string();
     let mode = fs::metadata(path).map(|metadata| metadata.permissions().mode() & 0o7777);
     let diagnosis = match mode {

@@ -22,7 +22,7 @@ pub(super) struct Line<'a> {
 }
 
 /// The single word under which a finding is shown.
-fn area(line: &Line<'_>) -> String {
+fn area_label(line: &Line<'_>) -> String {
     if line.area.is_empty() {
         line.finding.check.to_string()
     } else {
@@ -39,13 +39,13 @@ pub(super) fn render(
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    let name_columns = lines.iter().map(|line| area(line).len());
+    let name_columns = lines.iter().map(|line| area_label(line).len());
     let name_columns = name_columns.max().unwrap_or(0);
     let kind = |line: &Line<'_>| (line.finding.check, line.finding.verdict);
     for group in lines.chunk_by(|a, b| a.code == b.code && kind(a) == kind(b)) {
         render_group(&mut printer, group, name_columns);
     }
-    let summary = format!("{host}: {}, in {seconds:.1} s", counts(lines));
+    let summary = format!("{host}: {}, in {seconds:.1} s", summarize_verdicts(lines));
     printer.paragraph("", &summary, None);
     printer.text
 }
@@ -53,7 +53,7 @@ pub(super) fn render(
 /// Renders lines that have the same check, code and verdict. `name_columns` is the width of the areas' column.
 fn render_group(printer: &mut Printer, group: &[Line<'_>], name_columns: usize) {
     let Some(first) = group.first() else { return };
-    let area = area(first);
+    let area = area_label(first);
     let code = first
         .code
         .map_or(String::new(), |code| format!(" [{code}]"));
@@ -93,7 +93,7 @@ pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
     let areas: BTreeSet<(Check, String)> = lines
         .iter()
         .filter(|line| line.finding.verdict == verdict)
-        .map(|line| (line.finding.check, area(line)))
+        .map(|line| (line.finding.check, area_label(line)))
         .collect();
     let mut names = Vec::new();
     for (_, name) in areas {
@@ -105,7 +105,7 @@ pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
 }
 
 /// Counts the verdicts, such as `1 failed (gateway), 2 warned (clock, ways), 14 passed`.
-fn counts(lines: &[Line<'_>]) -> String {
+fn summarize_verdicts(lines: &[Line<'_>]) -> String {
     let labels = [
         (CheckResult::Fail, "failed"),
         (CheckResult::Warn, "warned"),

@@ -39,7 +39,7 @@ pub(super) async fn status(
     deadline: Deadline,
 ) -> Result<Vec<(String, Power)>, Failure> {
     let mut outlets = Vec::new();
-    for call in calls(device, "status") {
+    for call in calls_per_outlet(device, "status") {
         let output = run(call, deadline).await?;
         let lines = output.stdout.lines().map(str::trim);
         let states: Vec<_> = lines.filter(|line| line.starts_with("Status:")).collect();
@@ -47,7 +47,7 @@ pub(super) async fn status(
         let power = match (output.code, &states[..]) {
             (Some(0), ["Status: ON"]) => Power::On,
             (Some(2), ["Status: OFF"]) => Power::Off,
-            _ => return Err(unexpected(call, &output)),
+            _ => return Err(unexpected_output(call, &output)),
         };
         outlets.push((device.describe_plug(call.plug), power));
     }
@@ -62,10 +62,10 @@ pub(super) async fn switch(
     deadline: Deadline,
 ) -> Vec<Result<(), Failure>> {
     let mut results = Vec::new();
-    for call in calls(device, power.as_str()) {
+    for call in calls_per_outlet(device, power.as_str()) {
         let result = match run(call, deadline).await {
             Ok(output) if output.code == Some(0) => Ok(()),
-            Ok(output) => Err(unexpected(call, &output)),
+            Ok(output) => Err(unexpected_output(call, &output)),
             Err(failure) => Err(failure),
         };
         results.push(result);
@@ -73,7 +73,7 @@ pub(super) async fn switch(
     results
 }
 
-fn calls<'a>(device: &'a Device, action: &'a str) -> Vec<Call<'a>> {
+fn calls_per_outlet<'a>(device: &'a Device, action: &'a str) -> Vec<Call<'a>> {
     let call = |plug| Call {
         device,
         plug,
@@ -104,11 +104,11 @@ pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> V
         )];
     }
     if output.code != Some(0) {
-        return vec![format!("{agent}: metadata: {}", exit(&output))];
+        return vec![format!("{agent}: metadata: {}", describe_exit(&output))];
     }
 
     let mut problems = Vec::new();
-    let declared = parameters(&output.stdout);
+    let declared = declared_parameters(&output.stdout);
     // Metadata without any parameter does not show which options the agent accepts.
     if !declared.is_empty() {
         let used: BTreeSet<_> = devices
@@ -144,7 +144,8 @@ fn is_fabric(metadata: &str) -> bool {
     actions.any(|tag| tag.contains("automatic=\"1\"") || tag.contains("on_target=\"1\""))
 }
 
-fn parameters(metadata: &str) -> BTreeSet<String> {
+/// Returns the canonical names of the options that an agent's XML metadata declares.
+fn declared_parameters(metadata: &str) -> BTreeSet<String> {
     let tags = metadata.split("<parameter name=\"").skip(1);
     tags.filter_map(|tag| canonical_name(tag.split('"').next()?))
         .collect()
@@ -156,7 +157,7 @@ async fn run(call: Call<'_>, deadline: Deadline) -> Result<Output, Failure> {
         plug,
         action,
     } = call;
-    let output = process::run(&invocation(call), deadline).await;
+    let output = process::run(&build_invocation(call), deadline).await;
     output.map_err(|error| Failure {
         kind: match error {
             RunError::NotInstalled | RunError::NotStarted(_) => FailureKind::NotSent,
@@ -166,7 +167,8 @@ async fn run(call: Call<'_>, deadline: Deadline) -> Result<Output, Failure> {
     })
 }
 
-fn invocation(call: Call<'_>) -> Invocation<'_> {
+/// Builds the agent's input and environment for one call.
+fn build_invocation(call: Call<'_>) -> Invocation<'_> {
     let Call {
         device,
         plug,
@@ -218,7 +220,8 @@ fn invocation(call: Call<'_>) -> Invocation<'_> {
     }
 }
 
-fn unexpected(call: Call<'_>, output: &Output) -> Failure {
+/// Builds the failure for a call whose exit code or output was not the expected one. Secrets are redacted.
+fn unexpected_output(call: Call<'_>, output: &Output) -> Failure {
     let Call {
         device,
         plug,
@@ -231,12 +234,12 @@ fn unexpected(call: Call<'_>, output: &Output) -> Failure {
         message: format!(
             "{}: {action}: {}: {reason}",
             device.describe_plug(plug),
-            exit(output)
+            describe_exit(output)
         ),
     }
 }
 
-fn exit(output: &Output) -> String {
+fn describe_exit(output: &Output) -> String {
     let code = output.code.map(|code| format!("exit code {code}"));
     code.unwrap_or_else(|| "killed by a signal".to_owned())
 }

@@ -18,7 +18,7 @@ const GET_TIME: u8 = 0x48;
 /// Reads the log of a level that consists of one BMC, from the entry with the record ID `from` on.
 pub(super) async fn read(level: &Level, from: u16, deadline: Deadline) -> Result<BmcLog, String> {
     match &level.devices[..] {
-        [device] if device.is_ipmi() => events(device, from, deadline)
+        [device] if device.is_ipmi() => read_ipmi_events(device, from, deadline)
             .await
             .map_err(|error| error.to_string()),
         [device] if device.is_redfish() => {
@@ -33,7 +33,13 @@ pub(super) async fn read(level: &Level, from: u16, deadline: Deadline) -> Result
     }
 }
 
-async fn events(device: &Device, from: u16, deadline: Deadline) -> Result<BmcLog, IpmiError> {
+/// Reads up to [`ENTRIES_MAX`] entries of the System Event Log (SEL), starting at the record ID `from`, and then the
+/// log's clock.
+async fn read_ipmi_events(
+    device: &Device,
+    from: u16,
+    deadline: Deadline,
+) -> Result<BmcLog, IpmiError> {
     let malformed = || IpmiError::Other("the BMC sent a malformed event log".to_owned());
     let mut entries = Vec::new();
     let mut id = from;

@@ -45,6 +45,7 @@ pub(super) struct Cluster {
     /// The Ceph user, such as `client.compute-ha`.
     user: String,
     key: Secret,
+    /// The time and result of the latest [`Cluster::check`], which is reused for [`CHECK_REUSE`].
     last_check: Mutex<Option<(Instant, Result<CephCluster, Failure>)>>,
 }
 
@@ -123,11 +124,13 @@ impl Cluster {
         deadline: Deadline,
     ) -> Result<(), Failure> {
         let expiry = Some(EXPIRY_SECONDS);
-        self.change("add", expiry, addresses, deadline).await?;
+        self.change_blocklist("add", expiry, addresses, deadline)
+            .await?;
         // Ceph keeps the expiry time of an existing entry, so a short-lived entry must be removed and added again.
-        let short = addresses - &self.blocked(deadline).await?;
-        self.unblock(&short, deadline).await?;
-        self.change("add", expiry, &short, deadline).await
+        let short_lived = addresses - &self.blocked(deadline).await?;
+        self.unblock(&short_lived, deadline).await?;
+        self.change_blocklist("add", expiry, &short_lived, deadline)
+            .await
     }
 
     /// Removes the addresses from the blocklist. Safe to repeat.
@@ -136,10 +139,11 @@ impl Cluster {
         addresses: &BTreeSet<IpAddr>,
         deadline: Deadline,
     ) -> Result<(), Failure> {
-        self.change("rm", None, addresses, deadline).await
+        self.change_blocklist("rm", None, addresses, deadline).await
     }
 
-    async fn change(
+    /// Runs `ceph osd blocklist VERB` for all addresses concurrently. `verb` is `add` or `rm`.
+    async fn change_blocklist(
         &self,
         verb: &str,
         expiry: Option<&str>,
@@ -160,6 +164,7 @@ impl Cluster {
         result.map(drop)
     }
 
+    /// Runs a command and parses its output.
     pub(super) async fn query<T>(
         &self,
         command: &[&str],
@@ -168,9 +173,10 @@ impl Cluster {
     ) -> Result<T, Failure> {
         let output = self.run(command, deadline).await?;
         parse(&output)
-            .ok_or_else(|| self.failure(command, FailureKind::Unknown, "unexpected output"))
+            .ok_or_else(|| self.command_failure(command, FailureKind::Unknown, "unexpected output"))
     }
 
+    /// Runs `ceph` with this cluster's login, and returns its standard output.
     pub(super) async fn run(
         &self,
         command: &[&str],
@@ -205,10 +211,11 @@ impl Cluster {
             Err(error @ RunError::NotInstalled) => (FailureKind::NotSent, error.to_string()),
             Err(error) => (FailureKind::Unknown, error.to_string()),
         };
-        Err(self.failure(command, kind, &reason))
+        Err(self.command_failure(command, kind, &reason))
     }
 
-    fn failure(&self, command: &[&str], kind: FailureKind, reason: &str) -> Failure {
+    /// Builds the failure of a command, with the key redacted and the reason truncated.
+    fn command_failure(&self, command: &[&str], kind: FailureKind, reason: &str) -> Failure {
         let reason = reason.replace(self.key.expose(), "***");
         let reason: String = reason.chars().take(MESSAGE_CHARS_MAX).collect();
         let reason = printable(&reason);

@@ -53,14 +53,14 @@ impl CephClient {
         });
         let clients = clients.filter_map(|session| {
             // An entry with the nonce 0 would block the whole address.
-            let own = session
+            let client_address = session
                 .addrs
                 .addrvec
                 .first()
                 .filter(|address| address.nonce != 0)?;
             Some(CephClient {
-                address: own.addr.parse().ok()?,
-                nonce: own.nonce,
+                address: client_address.addr.parse().ok()?,
+                nonce: client_address.nonce,
                 user: session.entity_name,
                 monitor_caps: session.caps.text,
             })
@@ -106,7 +106,7 @@ pub(super) async fn by_monitor(
     let lists = join_all(
         monitors
             .iter()
-            .map(|(name, _)| sessions(cluster, name, deadline)),
+            .map(|(name, _)| list_monitor_sessions(cluster, name, deadline)),
     )
     .await;
     monitors
@@ -123,9 +123,12 @@ pub(super) async fn evict(
     addresses: &BTreeSet<IpAddr>,
     timeout: Duration,
 ) -> Vec<Result<(), Failure>> {
-    let listing = Deadline::after(LISTING_TIMEOUT.min(timeout));
+    let listing_deadline = Deadline::after(LISTING_TIMEOUT.min(timeout));
     let deadline = Deadline::after(timeout);
-    let mut monitors = match cluster.query(&["mon", "dump"], maps::quorum, listing).await {
+    let mut monitors = match cluster
+        .query(&["mon", "dump"], maps::quorum, listing_deadline)
+        .await
+    {
         Ok(monitors) => monitors,
         Err(failure) => return vec![Err(failure)],
     };
@@ -137,7 +140,7 @@ pub(super) async fn evict(
             .map(drop)
     };
     let evict_from_monitor = |name: String| async move {
-        let mut clients = sessions(cluster, &name, listing).await?;
+        let mut clients = list_monitor_sessions(cluster, &name, listing_deadline).await?;
         clients.retain(|client| addresses.contains(&client.address.ip()));
         // Wait for all commands, so that one failure does not cancel the others.
         let results: Vec<_> = stream::iter(clients)
@@ -148,12 +151,13 @@ pub(super) async fn evict(
         results.into_iter().collect()
     };
     // A monitor on the host itself is off too, although it may still be listed in the quorum.
-    monitors.retain(|(_, own)| own.is_disjoint(addresses));
+    monitors.retain(|(_, monitor_addresses)| monitor_addresses.is_disjoint(addresses));
     let names: Vec<String> = monitors.into_iter().map(|(name, _)| name).collect();
     join_all(names.into_iter().map(evict_from_monitor)).await
 }
 
-async fn sessions(
+/// Lists the clients that have a session at one monitor.
+async fn list_monitor_sessions(
     cluster: &Cluster,
     monitor: &str,
     deadline: Deadline,

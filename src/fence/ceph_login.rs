@@ -64,7 +64,7 @@ pub struct CephAdmin {
 impl CephAdmin {
     /// Reads the monitors' addresses, which also tests the login.
     pub async fn connect(config: &Path) -> Result<CephAdmin, LoginError> {
-        let output = run(config, &["mon", "dump", "--format=json"]).await;
+        let output = run_as_admin(config, &["mon", "dump", "--format=json"]).await;
         let output = output.map_err(LoginError::AdminLogin)?;
         let monitors = maps::monitors(&output).ok_or(LoginError::MonitorMap)?;
         let addresses: Vec<String> = monitors.iter().map(ToString::to_string).collect();
@@ -80,8 +80,8 @@ impl CephAdmin {
         let caps = COMMANDS
             .map(|command| format!("allow command \"{command}\""))
             .join(", ");
-        let key = run(&self.config, &["auth", "get-or-create-key", USER]).await?;
-        run(&self.config, &["auth", "caps", USER, "mon", &caps]).await?;
+        let key = run_as_admin(&self.config, &["auth", "get-or-create-key", USER]).await?;
+        run_as_admin(&self.config, &["auth", "caps", USER, "mon", &caps]).await?;
         self.try_login(key.trim()).await?;
         Ok(Secret::new(format!(
             "# Written by `compute-ha setup`.\n[{USER}]\nmon_host = {}\nkey = {}\n",
@@ -109,7 +109,8 @@ impl CephAdmin {
     }
 }
 
-async fn run(config: &Path, command: &[&str]) -> Result<String, CommandError> {
+/// Runs `ceph` with the administrator's `ceph.conf`, and returns its standard output.
+async fn run_as_admin(config: &Path, command: &[&str]) -> Result<String, CommandError> {
     let option = format!("--conf={}", config.display());
     let invocation = Invocation {
         program: PROGRAM,

@@ -37,7 +37,7 @@ pub(super) fn monitors(output: &str) -> Option<BTreeSet<SocketAddr>> {
         mons: Vec<Daemon>,
     }
     let map: MonitorMap = serde_json::from_str(output).ok()?;
-    let monitors: BTreeSet<_> = addresses(&map.mons).collect();
+    let monitors: BTreeSet<_> = daemon_addresses(&map.mons).collect();
     (!monitors.is_empty()).then_some(monitors)
 }
 
@@ -69,7 +69,7 @@ pub(super) fn quorum(output: &str) -> Option<Vec<(String, BTreeSet<IpAddr>)>> {
     let mut members = Vec::new();
     for monitor in map.mons {
         if map.quorum.contains(&monitor.rank) {
-            let ips = addresses(&[monitor.daemon])
+            let ips = daemon_addresses(&[monitor.daemon])
                 .map(|address| address.ip())
                 .collect();
             members.push((monitor.name, ips));
@@ -102,7 +102,7 @@ pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
         .filter(|osd| osd.up != 0)
         .map(|osd| osd.daemon)
         .collect();
-    let osds = addresses(&up).map(|address| address.ip()).collect();
+    let osds = daemon_addresses(&up).map(|address| address.ip()).collect();
     Some((osds, map.blocklist))
 }
 
@@ -122,7 +122,7 @@ pub(super) fn daemons(output: &str) -> Option<Vec<IpAddr>> {
     Some(
         lists
             .flat_map(|list| list.split(','))
-            .filter_map(ip)
+            .filter_map(parse_ip)
             .collect(),
     )
 }
@@ -171,7 +171,7 @@ fn with_finite_numbers(output: &str) -> String {
     text
 }
 
-fn addresses(daemons: &[Daemon]) -> impl Iterator<Item = SocketAddr> {
+fn daemon_addresses(daemons: &[Daemon]) -> impl Iterator<Item = SocketAddr> {
     let vectors = daemons
         .iter()
         .flat_map(|daemon| [&daemon.public_addrs, &daemon.cluster_addrs]);
@@ -180,7 +180,7 @@ fn addresses(daemons: &[Daemon]) -> impl Iterator<Item = SocketAddr> {
 }
 
 /// The IP address in one element of a list such as `[v2:10.0.0.1:6800/7,v1:10.0.0.1:6801/7]`.
-fn ip(text: &str) -> Option<IpAddr> {
+fn parse_ip(text: &str) -> Option<IpAddr> {
     let text = text.split('/').next()?;
     let mut prefixes = ["[v2:", "[v1:", "v2:", "v1:"].into_iter();
     let text = prefixes

@@ -21,6 +21,7 @@ pub(super) fn find(hosts: &[HostEntry]) -> Vec<Problem> {
     problems
 }
 
+/// Finds Ceph client addresses that are listed for two hosts.
 fn repeated_addresses(hosts: &[HostEntry]) -> Vec<Problem> {
     let mut owners = BTreeMap::new();
     let mut problems = Vec::new();
@@ -29,46 +30,49 @@ fn repeated_addresses(hosts: &[HostEntry]) -> Vec<Problem> {
         for address in &entry.level.addresses {
             if let Some((name, line)) = owners.insert(address, (&host.name, entry.line)) {
                 let message = format!("{address} is already used by {name} on line {line}");
-                problems.push(problem(host, entry.line, message));
+                problems.push(host_problem(host, entry.line, message));
             }
         }
     }
     problems
 }
 
+/// Finds hosts that are listed twice, including once with and once without a domain.
 fn repeated_hosts(hosts: &[HostEntry]) -> Vec<Problem> {
-    // The first host with each name, and the first whose name is each name with a domain added.
-    let mut named: BTreeMap<String, &HostEntry> = BTreeMap::new();
-    let mut extending: BTreeMap<String, &HostEntry> = BTreeMap::new();
+    // `by_name` holds the first host with each name. `by_name_prefix` holds the first host whose name starts with the
+    // key and a dot: the host `a.b.c` is stored under `a` and `a.b`.
+    let mut by_name: BTreeMap<String, &HostEntry> = BTreeMap::new();
+    let mut by_name_prefix: BTreeMap<String, &HostEntry> = BTreeMap::new();
     let mut problems = Vec::new();
     for host in hosts {
         let name = host.name.trim_end_matches('.').to_ascii_lowercase();
         // For `a.b.c`, these are `a` and `a.b`.
-        let shorter = || name.match_indices('.').map(|(end, _)| name.split_at(end).0);
-        let mut similar = shorter()
+        let prefixes = || name.match_indices('.').map(|(end, _)| name.split_at(end).0);
+        let mut similar = prefixes()
             .chain([name.as_str()])
-            .filter_map(|candidate| named.get(candidate))
-            .chain(extending.get(&name));
+            .filter_map(|candidate| by_name.get(candidate))
+            .chain(by_name_prefix.get(&name));
         if let Some(other) = similar.find(|other| is_same_host(&other.name, &host.name)) {
             let message = format!("already listed as {} on line {}", other.name, other.line);
-            problems.push(problem(host, host.line, message));
+            problems.push(host_problem(host, host.line, message));
         }
-        for start in shorter() {
-            extending.entry(start.to_owned()).or_insert(host);
+        for start in prefixes() {
+            by_name_prefix.entry(start.to_owned()).or_insert(host);
         }
-        named.entry(name.clone()).or_insert(host);
+        by_name.entry(name.clone()).or_insert(host);
     }
     problems
 }
 
 /// One use of a device in a host's entry.
-struct Use<'a> {
+struct DeviceUse<'a> {
     host: &'a HostEntry,
     device: &'a Device,
     /// The options that select an outlet, blade or system at the device's address.
     selectors: BTreeMap<&'a str, String>,
 }
 
+/// Finds devices that are listed twice. Only devices with the same address and port are compared.
 fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
     let mut endpoints: BTreeMap<_, Endpoint<'_>> = BTreeMap::new();
     let mut problems = Vec::new();
@@ -79,21 +83,21 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
             let ip = selectors.remove("ip").ok_or(device.agent_name());
             let port = selectors.remove("ipport");
             let port = port.filter(|port| !STANDARD_PORTS.contains(&port.as_str()));
-            let this = Use {
+            let device_use = DeviceUse {
                 host,
                 device,
                 selectors,
             };
             let earlier = endpoints.entry((ip, port)).or_default();
-            match earlier.conflict(&this) {
+            match earlier.first_conflict(&device_use) {
                 Some(other) => {
                     let name = &other.host.name;
                     let line = other.device.line;
                     let device_name = device.describe();
                     let message = format!("{device_name} is already used by {name} on line {line}");
-                    problems.push(problem(host, device.line, message));
+                    problems.push(host_problem(host, device.line, message));
                 }
-                None => earlier.push(this),
+                None => earlier.push(device_use),
             }
         }
     }
@@ -103,7 +107,7 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
 /// The uses of one address and port, of which a chassis or an emulator can have thousands.
 #[derive(Default)]
 struct Endpoint<'a> {
-    uses: Vec<Use<'a>>,
+    uses: Vec<DeviceUse<'a>>,
     /// The positions in `uses`, by the names of their selectors.
     indexes: BTreeMap<Vec<&'a str>, Index<'a>>,
 }
@@ -117,12 +121,12 @@ struct Index<'a> {
 }
 
 impl<'a> Endpoint<'a> {
-    fn push(&mut self, this: Use<'a>) {
+    fn push(&mut self, device_use: DeviceUse<'a>) {
         let position = self.uses.len();
-        let names = this.selectors.keys().copied().collect();
+        let names = device_use.selectors.keys().copied().collect();
         let index = self.indexes.entry(names).or_default();
         index.all.push(position);
-        for (name, value) in &this.selectors {
+        for (name, value) in &device_use.selectors {
             for part in value.split(',') {
                 index
                     .by_value
@@ -131,21 +135,22 @@ impl<'a> Endpoint<'a> {
                     .push(position);
             }
         }
-        self.uses.push(this);
+        self.uses.push(device_use);
     }
 
-    /// The first use that conflicts with `this`. Only those that share its rarest selector value are compared.
-    fn conflict(&self, this: &Use<'a>) -> Option<&Use<'a>> {
+    /// Returns the first use that conflicts with `device_use`. Only the uses that share its rarest selector value are
+    /// compared.
+    fn first_conflict(&self, device_use: &DeviceUse<'a>) -> Option<&DeviceUse<'a>> {
         let conflicts = |position: &usize| {
             self.uses
                 .get(*position)
-                .is_some_and(|other| this.conflicts_with(other))
+                .is_some_and(|other| device_use.conflicts_with(other))
         };
         // Each list is in ascending order, so only its first conflict matters.
         let first = self
             .indexes
             .iter()
-            .flat_map(|(names, index)| index.candidates(names, this))
+            .flat_map(|(names, index)| index.candidates(names, device_use))
             .filter_map(|positions| positions.iter().copied().find(conflicts))
             .min()?;
         self.uses.get(first)
@@ -153,12 +158,12 @@ impl<'a> Endpoint<'a> {
 }
 
 impl<'a> Index<'a> {
-    /// Returns lists of positions that include every use that conflicts with `this`. `names` are the selectors of the
-    /// indexed uses.
-    fn candidates(&self, names: &[&'a str], this: &Use<'a>) -> Vec<&Vec<usize>> {
+    /// Returns lists of positions that include every use that conflicts with `device_use`. `names` are the selectors of
+    /// the indexed uses.
+    fn candidates(&self, names: &[&'a str], device_use: &DeviceUse<'a>) -> Vec<&Vec<usize>> {
         let mut by_selector = Vec::new();
         for &name in names {
-            if let Some(value) = this.selectors.get(name) {
+            if let Some(value) = device_use.selectors.get(name) {
                 let lists: Vec<&Vec<usize>> = value
                     .split(',')
                     .filter_map(|part| self.by_value.get(&(name, part.to_owned())))
@@ -175,10 +180,10 @@ impl<'a> Index<'a> {
     }
 }
 
-impl Use<'_> {
+impl DeviceUse<'_> {
     /// Whether both uses may address the same device. A selector that only one use sets is ignored, because the other
     /// use may default to the same value.
-    fn conflicts_with(&self, other: &Use<'_>) -> bool {
+    fn conflicts_with(&self, other: &DeviceUse<'_>) -> bool {
         // A host may reach its own BMC over both Redfish and IPMI.
         if std::ptr::eq(self.host, other.host)
             && self.device.agent_name() != other.device.agent_name()
@@ -202,7 +207,7 @@ fn share_a_plug(plugs: &str, other_plugs: &str) -> bool {
         .any(|plug| other_plugs.split(',').any(|other| other == plug))
 }
 
-fn problem(host: &HostEntry, line: usize, message: String) -> Problem {
+fn host_problem(host: &HostEntry, line: usize, message: String) -> Problem {
     Problem {
         host: Some(host.name.clone()),
         ..Problem::at(line, message)

@@ -186,6 +186,7 @@ impl Device {
         text
     }
 
+    /// Returns the agent's name and the options that identify the device, as the input of a level ID's hash.
     fn fingerprint(&self) -> String {
         let address = self.address().into_iter();
         let lines: String = address

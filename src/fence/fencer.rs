@@ -90,7 +90,7 @@ impl Fencer {
     /// off.
     pub async fn power_status(&self, host: &str, level: &str) -> Result<Power, Failure> {
         let level = self.power_level(host, level)?;
-        let outlets = status(level, Deadline::after(self.timeout)).await?;
+        let outlets = read_outlet_states(level, Deadline::after(self.timeout)).await?;
         let is_off = outlets.iter().all(|(_, state)| *state == Power::Off);
         Ok(if is_off { Power::Off } else { Power::On })
     }
@@ -113,7 +113,7 @@ impl Fencer {
         let entry = self.entry(host)?;
         let power = entry
             .power_levels()
-            .map(|level| check(level, deadline, self.timeout));
+            .map(|level| check_power_level(level, deadline, self.timeout));
         let storage = entry
             .storage
             .iter()
@@ -138,7 +138,7 @@ impl Fencer {
         let evictions =
             clusters.map(|cluster| ceph_clients::evict(cluster, addresses, self.timeout));
         let results = join_all(evictions).await.concat();
-        combine(results).map(drop)
+        combine_results(results).map(drop)
     }
 
     /// Reads the daemons and the blocklist of a Ceph cluster.
@@ -209,9 +209,10 @@ impl Fencer {
         let deadline = Deadline::after(self.timeout);
         let devices = level.devices.iter();
         let results = join_all(devices.map(|device| agent::switch(device, power, deadline))).await;
-        combine(results.into_iter().flatten().collect()).map(drop)
+        combine_results(results.into_iter().flatten().collect()).map(drop)
     }
 
+    /// Checks a Ceph level. The result reports the power as on if the cluster's check succeeds.
     async fn check_storage(&self, level: &StorageLevel, deadline: Deadline) -> LevelCheck {
         let check = async {
             let cluster = self.cluster(&level.cluster)?;
@@ -270,15 +271,20 @@ impl Fencer {
     }
 }
 
-async fn status(level: &Level, deadline: Deadline) -> Result<Vec<(String, Power)>, Failure> {
+/// Returns the description and power state of every outlet of a level. The devices are read concurrently.
+async fn read_outlet_states(
+    level: &Level,
+    deadline: Deadline,
+) -> Result<Vec<(String, Power)>, Failure> {
     let devices = level.devices.iter();
-    let states = combine(join_all(devices.map(|device| agent::status(device, deadline))).await)?;
+    let states =
+        combine_results(join_all(devices.map(|device| agent::status(device, deadline))).await)?;
     Ok(states.concat())
 }
 
 /// Checks one fence level of a running host. The result is off if any outlet is off, because that outlet may belong to
 /// another machine.
-async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelCheck {
+async fn check_power_level(level: &Level, deadline: Deadline, timeout: Duration) -> LevelCheck {
     let mut check = LevelCheck {
         level: level.id.clone(),
         power: Ok(Power::On),
@@ -293,7 +299,7 @@ async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelChe
         .iter()
         .map(|device| check_device(device, deadline, timeout))
         .collect();
-    let outlets = match combine(join_all(device_checks).await) {
+    let outlets = match combine_results(join_all(device_checks).await) {
         Ok(outlets_by_device) => outlets_by_device.concat(),
         Err(failure) => {
             check.power = Err(failure.message);
@@ -342,7 +348,7 @@ async fn check_device(
 }
 
 /// Fails if any device failed. The request counts as not sent only if no device received it.
-fn combine<T>(results: Vec<Result<T, Failure>>) -> Result<Vec<T>, Failure> {
+fn combine_results<T>(results: Vec<Result<T, Failure>>) -> Result<Vec<T>, Failure> {
     let failures: Vec<_> = results
         .iter()
         .filter_map(|result| result.as_ref().err())

@@ -35,6 +35,7 @@ pub(super) async fn wait(
 ) -> Result<bool, String> {
     let deadline = Deadline::after(wait);
     let addresses = timeout_at(deadline.at, resolve(senders)).await;
+    // The first `?` handles the timeout, and the second a failed lookup.
     let addresses = addresses.map_err(|_| "resolving the host's kdump addresses timed out")??;
     if listen.is_ipv4() && addresses.iter().all(IpAddr::is_ipv6) {
         return Err(format!(
@@ -42,8 +43,8 @@ pub(super) async fn wait(
         ));
     }
     let describe = |error| format!("failed to listen for kdump notices on {listen}: {error}");
-    let share = Share::open(listen).map_err(describe)?;
-    match timeout_at(deadline.at, share.receive_from(&addresses)).await {
+    let handle = ListenerHandle::open(listen).map_err(describe)?;
+    match timeout_at(deadline.at, handle.receive_from(&addresses)).await {
         Ok(received) => received.map(|()| true).map_err(describe),
         Err(_) => Ok(false),
     }
@@ -52,9 +53,9 @@ pub(super) async fn wait(
 async fn resolve(names: &[String]) -> Result<Vec<IpAddr>, String> {
     let mut addresses = Vec::new();
     for name in names {
-        let found = lookup_host((name.as_str(), 0)).await;
-        let found = found.map_err(|error| format!("failed to resolve {name}: {error}"))?;
-        addresses.extend(found.map(|address| address.ip().to_canonical()));
+        let lookup = lookup_host((name.as_str(), 0)).await;
+        let resolved = lookup.map_err(|error| format!("failed to resolve {name}: {error}"))?;
+        addresses.extend(resolved.map(|address| address.ip().to_canonical()));
     }
     Ok(addresses)
 }
@@ -66,13 +67,13 @@ struct Listener {
 }
 
 /// One call's handle on a shared listener. Dropping the last handle closes the socket.
-struct Share {
+struct ListenerHandle {
     address: SocketAddr,
     /// None only during `drop`.
     listener: Option<Arc<Listener>>,
 }
 
-impl Share {
+impl ListenerHandle {
     fn open(address: SocketAddr) -> io::Result<Self> {
         let mut listeners = LISTENERS.lock();
         if let Entry::Vacant(entry) = listeners.entry(address) {
@@ -83,9 +84,11 @@ impl Share {
             entry.insert(Arc::new(Listener { socket, sources }));
         }
         let listener = listeners.get(&address).cloned();
-        Ok(Share { address, listener })
+        Ok(ListenerHandle { address, listener })
     }
 
+    /// Waits for a notice from one of `addresses`. Any waiting call may be the one that reads a datagram, so each call
+    /// broadcasts the source of every notice that it reads, and checks only the broadcasts.
     async fn receive_from(&self, addresses: &[IpAddr]) -> io::Result<()> {
         let listener = self.listener.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         let mut sources = listener.sources.subscribe();
@@ -110,7 +113,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for ListenerHandle {
     fn drop(&mut self) {
         // Close the socket while holding the lock, so that the next call cannot try to bind the port while it is still
         // open.

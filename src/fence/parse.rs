@@ -51,16 +51,16 @@ pub(super) fn parse(
         problems: Vec::new(),
     };
     let keys = ["templates", "ceph_clusters", "hosts", "kdump_listen"];
-    let [templates, clusters, hosts, listen] = parser.fields(root, "the file", keys);
+    let [templates, clusters, hosts, listen] = parser.read_fields(root, "the file", keys);
     if let Some(clusters) = clusters {
-        parser.clusters(clusters);
+        parser.parse_clusters(clusters);
     } else if let Some(text) = ceph_login {
-        parser.login(text);
+        parser.add_login_cluster(text);
     }
     if let Some(templates) = templates {
-        parser.templates(templates);
+        parser.parse_templates(templates);
     }
-    let kdump_listen = listen.and_then(|node| parser.socket_address(node));
+    let kdump_listen = listen.and_then(|node| parser.parse_kdump_listen(node));
     // Require the `hosts` key. An empty file is more likely the result of truncation than an attempt to remove all
     // devices.
     if hosts.is_none() {
@@ -68,11 +68,11 @@ pub(super) fn parse(
             .problems
             .push(Problem::of_file("the key hosts is missing"));
     }
-    let entries = hosts.map_or(&[][..], |hosts| parser.mapping(hosts, "hosts"));
+    let entries = hosts.map_or(&[][..], |hosts| parser.expect_mapping(hosts, "hosts"));
     Parsed {
         hosts: entries
             .iter()
-            .filter_map(|entry| parser.host(entry))
+            .filter_map(|entry| parser.parse_host(entry))
             .collect(),
         clusters: parser.clusters.into_values().flatten().collect(),
         kdump_listen: kdump_listen.unwrap_or((Ipv4Addr::UNSPECIFIED, KDUMP_PORT).into()),
@@ -109,7 +109,8 @@ impl Parser<'_> {
         None
     }
 
-    fn mapping<'n>(&mut self, node: &'n Node, what: &str) -> &'n [Entry] {
+    /// Returns the entries of a mapping. Any other non-empty value is reported as a problem, and yields no entries.
+    fn expect_mapping<'n>(&mut self, node: &'n Node, what: &str) -> &'n [Entry] {
         match &node.value {
             Value::Map(entries) => return entries,
             Value::Empty => {}
@@ -119,15 +120,15 @@ impl Parser<'_> {
     }
 
     /// Returns the value of each of `keys` in a mapping, and reports unknown and duplicate keys.
-    fn fields<'n, const N: usize>(
+    fn read_fields<'n, const N: usize>(
         &mut self,
         node: &'n Node,
         what: &str,
         keys: [&str; N],
     ) -> [Option<&'n Node>; N] {
-        let mut found = [None; N];
-        for entry in self.mapping(node, what) {
-            let mut slots = keys.iter().zip(&mut found);
+        let mut values = [None; N];
+        for entry in self.expect_mapping(node, what) {
+            let mut slots = keys.iter().zip(&mut values);
             match slots.find(|(key, _)| **key == &*entry.key) {
                 Some((key, Some(_))) => self.report(entry.line, format!("{key} is given twice")),
                 Some((_, slot)) => *slot = Some(&entry.node),
@@ -137,18 +138,18 @@ impl Parser<'_> {
                 ),
             }
         }
-        found
+        values
     }
 
-    fn socket_address(&mut self, node: &Node) -> Option<SocketAddr> {
+    fn parse_kdump_listen(&mut self, node: &Node) -> Option<SocketAddr> {
         let address = text(node).and_then(|text| text.parse().ok());
         let message = "kdump_listen must be an IP address and a port, such as 0.0.0.0:7410";
         address.or_else(|| self.refuse(node.line, message))
     }
 
-    fn templates(&mut self, node: &Node) {
-        for entry in self.mapping(node, "templates") {
-            let mut options = self.options(&entry.node, "a template");
+    fn parse_templates(&mut self, node: &Node) {
+        for entry in self.expect_mapping(node, "templates") {
+            let mut options = self.parse_options(&entry.node, "a template");
             if options
                 .as_ref()
                 .is_some_and(|options| options.contains_key("template"))
@@ -162,7 +163,8 @@ impl Parser<'_> {
         }
     }
 
-    fn host(&mut self, entry: &Entry) -> Option<HostEntry> {
+    /// Parses one entry of `hosts`. Only the last of its levels may be a Ceph level.
+    fn parse_host(&mut self, entry: &Entry) -> Option<HostEntry> {
         self.host = None;
         let Value::Map(_) = entry.node.value else {
             return self.refuse(entry.line, "a host must be a mapping with the key levels");
@@ -172,7 +174,7 @@ impl Parser<'_> {
         }
         let name = entry.key.to_string();
         self.host = Some(name.clone());
-        let [levels, kdump] = self.fields(&entry.node, "a host", ["levels", "kdump"]);
+        let [levels, kdump] = self.read_fields(&entry.node, "a host", ["levels", "kdump"]);
         let mut storage = None;
         let levels = match levels.map(|node| &node.value) {
             Some(Value::List(levels)) if (1..=LIST_MAX).contains(&levels.len()) => {
@@ -180,10 +182,13 @@ impl Parser<'_> {
                 if let [rest @ .., last] = power
                     && is_storage_level(last)
                 {
-                    storage = self.storage_level(last);
+                    storage = self.parse_storage_level(last);
                     power = rest;
                 }
-                power.iter().filter_map(|level| self.level(level)).collect()
+                power
+                    .iter()
+                    .filter_map(|level| self.parse_level(level))
+                    .collect()
             }
             _ => {
                 self.report(
@@ -195,7 +200,7 @@ impl Parser<'_> {
         };
         Some(HostEntry {
             kdump: kdump
-                .and_then(|node| self.kdump(node, &name))
+                .and_then(|node| self.parse_kdump_senders(node, &name))
                 .unwrap_or_default(),
             name,
             line: entry.line,
@@ -204,7 +209,8 @@ impl Parser<'_> {
         })
     }
 
-    fn kdump(&mut self, node: &Node, host: &str) -> Option<Vec<String>> {
+    /// Parses a host's `kdump` key into the addresses that send its notices. `true` stands for the host's own name.
+    fn parse_kdump_senders(&mut self, node: &Node, host: &str) -> Option<Vec<String>> {
         // A node that is not text becomes None, and is refused below.
         let candidates = match text(node).and_then(boolean) {
             Some(true) => vec![Some(host)],
@@ -225,7 +231,7 @@ impl Parser<'_> {
         Some(addresses)
     }
 
-    fn level(&mut self, node: &Node) -> Option<Level> {
+    fn parse_level(&mut self, node: &Node) -> Option<Level> {
         let nodes = one_or_many(node);
         if !(1..=LIST_MAX).contains(&nodes.len()) {
             return self.refuse(
@@ -234,18 +240,22 @@ impl Parser<'_> {
             );
         }
         Some(Level::new(
-            nodes.iter().filter_map(|node| self.device(node)).collect(),
+            nodes
+                .iter()
+                .filter_map(|node| self.parse_device(node))
+                .collect(),
         ))
     }
 
-    fn device(&mut self, node: &Node) -> Option<Device> {
+    /// Parses one device, and applies its template.
+    fn parse_device(&mut self, node: &Node) -> Option<Device> {
         if is_storage_level(node) {
             let message = "ceph must be a level of its own, and the last one";
             return self.refuse(node.line, message);
         }
-        let mut own = self.options(node, "a device")?;
+        let mut device_options = self.parse_options(node, "a device")?;
         let mut options = Options::new();
-        if let Some(name) = own.remove("template") {
+        if let Some(name) = device_options.remove("template") {
             let Some(template) = self.templates.get(name.expose()) else {
                 return self.refuse(node.line, "the template is not defined under templates");
             };
@@ -253,7 +263,7 @@ impl Parser<'_> {
             options = template.clone()?;
         }
         // The device's own options override those of its template.
-        options.append(&mut own);
+        options.append(&mut device_options);
         let Some(agent) = options.remove("agent") else {
             return self.refuse(node.line, "a device needs agent, such as fence_ipmilan");
         };
@@ -269,11 +279,11 @@ impl Parser<'_> {
     }
 
     /// Parses the options of a device or template. Returns None if any option is invalid.
-    fn options(&mut self, node: &Node, what: &str) -> Option<Options> {
-        let known_problems = self.problems.len();
+    fn parse_options(&mut self, node: &Node, what: &str) -> Option<Options> {
+        let problems_before = self.problems.len();
         let mut options = Options::new();
-        for entry in self.mapping(node, what) {
-            match self.option(entry) {
+        for entry in self.expect_mapping(node, what) {
+            match self.parse_option(entry) {
                 Ok((name, _)) if options.contains_key(&name) => {
                     self.report(entry.line, format!("{name} is given twice"));
                 }
@@ -283,10 +293,12 @@ impl Parser<'_> {
                 Err(message) => self.report(entry.line, message),
             }
         }
-        (self.problems.len() == known_problems).then_some(options)
+        (self.problems.len() == problems_before).then_some(options)
     }
 
-    fn option(&mut self, entry: &Entry) -> Result<(String, Secret), String> {
+    /// Validates one option, and returns its canonical name and value. `password_file` is read and returned as
+    /// `password`.
+    fn parse_option(&mut self, entry: &Entry) -> Result<(String, Secret), String> {
         if matches!(entry.node.value, Value::Empty) {
             return Err(
                 "an option has no value; write name: value, and quote values with punctuation"

@@ -20,7 +20,7 @@ pub enum LoadError {
         source: io::Error,
     },
     /// The file's permissions or contents are invalid.
-    #[error("{}: {}", path.display(), summary(problems))]
+    #[error("{}: {}", path.display(), join_problems(problems))]
     Invalid {
         /// The file.
         path: PathBuf,
@@ -72,7 +72,7 @@ impl fmt::Display for Problem {
 /// Maximum number of problems listed in one error message; the rest are counted.
 const SHOWN_MAX: usize = 50;
 
-fn summary(problems: &[Problem]) -> String {
+fn join_problems(problems: &[Problem]) -> String {
     let shown = problems.iter().take(SHOWN_MAX);
     let mut parts: Vec<String> = shown.map(Problem::to_string).collect();
     if problems.len() > SHOWN_MAX {

@@ -107,7 +107,8 @@ pub(super) async fn run(
     let program = locate(invocation.program).ok_or(RunError::NotInstalled)?;
     let mut child = spawn(&program, invocation, deadline).map_err(RunError::NotStarted)?;
     let group = Group::guard(&child).map_err(RunError::NotStarted)?;
-    match timeout_at(deadline.at, exchange(&mut child, group, invocation)).await {
+    // The outer result is the timeout's, and the inner result is that of the program's I/O.
+    match timeout_at(deadline.at, communicate(&mut child, group, invocation)).await {
         // A program that a signal has killed after the deadline counts as timed out, because `timeout` kills it then.
         Ok(Ok(output)) if output.code.is_some() || !deadline.remaining().is_zero() => Ok(output),
         Ok(Err(error)) => Err(RunError::Failed(error)),
@@ -122,6 +123,7 @@ fn search_path() -> String {
     }
 }
 
+/// Starts the program under `timeout`, in a new process group and with a minimal environment.
 fn spawn(program: &Path, invocation: &Invocation<'_>, deadline: Deadline) -> io::Result<Child> {
     // Round the timeout up, because `timeout` treats 0 as no limit.
     let seconds = deadline.remaining().as_secs_f64() + 0.001;
@@ -148,7 +150,8 @@ fn spawn(program: &Path, invocation: &Invocation<'_>, deadline: Deadline) -> io:
         .spawn()
 }
 
-async fn exchange(
+/// Writes the program's input, and collects its output and exit code.
+async fn communicate(
     child: &mut Child,
     group: Group,
     invocation: &Invocation<'_>,
@@ -166,12 +169,12 @@ async fn exchange(
         drop(group);
         status
     };
-    let stdout = read(
+    let stdout = read_limited(
         stdout,
         invocation.output_bytes_max.unwrap_or(OUTPUT_BYTES_MAX),
     );
     let (status, stdout, stderr) =
-        tokio::try_join!(status, stdout, read(stderr, OUTPUT_BYTES_MAX))?;
+        tokio::try_join!(status, stdout, read_limited(stderr, OUTPUT_BYTES_MAX))?;
     Ok(Output {
         code: status.code(),
         stdout,
@@ -179,7 +182,11 @@ async fn exchange(
     })
 }
 
-async fn read(stream: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> io::Result<String> {
+/// Reads a stream to its end. Fails if the stream has more than `bytes_max` bytes.
+async fn read_limited(
+    stream: Option<impl AsyncRead + Unpin>,
+    bytes_max: u64,
+) -> io::Result<String> {
     let mut bytes = Vec::new();
     if let Some(stream) = stream {
         // Allow one byte more, to tell output that just fits from output that is too long.
@@ -202,6 +209,7 @@ struct Group {
 }
 
 impl Group {
+    /// Adds the watcher shell to the process group of `leader`. If the shell cannot be started, the group is killed.
     fn guard(leader: &Child) -> io::Result<Self> {
         let id = leader.id().and_then(|id| i32::try_from(id).ok());
         let id = id.ok_or_else(|| io::Error::other("the process has no ID"))?;

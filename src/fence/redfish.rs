@@ -57,12 +57,12 @@ pub(super) async fn system(device: &Device, deadline: Deadline) -> Result<Value,
 }
 
 async fn read_system(device: &Device) -> Result<Value, RedfishError> {
-    let client = client(device).map_err(|error| Chain(&*error).to_string())?;
+    let client = build_client(device).map_err(|error| Chain(&*error).to_string())?;
     let system = match device.option("systems_uri") {
         Some(path) => path.to_owned(),
         None => default_system(&client, device).await?,
     };
-    get(&client, device, &system).await
+    get_json(&client, device, &system).await
 }
 
 /// Returns the path of the last system that the service lists. `fence_redfish` controls that system if `systems_uri` is
@@ -74,14 +74,14 @@ async fn default_system(client: &Client, device: &Device) -> Result<String, Redf
             .ok_or_else(|| "the service lists no system".to_owned())
     };
     let root_path = device.option("redfish_uri").unwrap_or("/redfish/v1");
-    let root = get(client, device, root_path).await?;
-    let systems = get(client, device, &link(root.get("Systems"))?).await?;
+    let root = get_json(client, device, root_path).await?;
+    let systems = get_json(client, device, &link(root.get("Systems"))?).await?;
     let members = systems.get("Members").and_then(Value::as_array);
     Ok(link(members.and_then(|members| members.last()))?)
 }
 
 /// Builds an HTTP client that trusts the same certificates as `fence_redfish`.
-fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
+fn build_client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
     // This fails only if a crypto provider is already installed.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let redirects = Policy::custom(|attempt| {
@@ -101,7 +101,8 @@ fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + 
     Ok(builder.build()?)
 }
 
-async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, RedfishError> {
+/// Fetches one Redfish document from the device's BMC, with the device's login.
+async fn get_json(client: &Client, device: &Device, path: &str) -> Result<Value, RedfishError> {
     // Accept only paths. Any other link could change the URL's host, and the password would then be sent to that host.
     if !path.starts_with('/') {
         return Err("the service returned a link that is not a path"

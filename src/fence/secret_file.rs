@@ -31,7 +31,7 @@ pub fn read(path: &Path) -> io::Result<Contents> {
     let text = text.ok_or_else(|| io::Error::other("not UTF-8 text; save it as UTF-8"))?;
     Ok(Contents {
         text: text.trim_start_matches('\u{feff}').to_owned(),
-        exposure: exposure(&metadata),
+        exposure: describe_exposure(&metadata),
     })
 }
 
@@ -74,7 +74,8 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
     }
 }
 
-fn exposure(metadata: &Metadata) -> Option<String> {
+/// Returns the problem and its fix if an untrusted user or group owns the file or has access to it.
+fn describe_exposure(metadata: &Metadata) -> Option<String> {
     let mode = metadata.mode() & 0o777;
     let others_have_access = mode & 0o006 != 0;
     let group_can_write = mode & 0o020 != 0;

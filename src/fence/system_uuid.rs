@@ -17,7 +17,7 @@ pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> 
     if !device.is_ipmi() && !device.is_redfish() {
         return None;
     }
-    match query(device, deadline).await {
+    match query_bmc(device, deadline).await {
         Ok(bits) if is_placeholder(bits) => None,
         Ok(bits) => Some(hyphenated(bits)),
         Err(error) => {
@@ -33,13 +33,14 @@ pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> 
 
 /// Like [`read`] for an IPMI or Redfish device, but returns the reason why there is no UUID.
 pub(super) async fn try_read(device: &Device, deadline: Deadline) -> Result<String, String> {
-    match query(device, deadline).await? {
+    match query_bmc(device, deadline).await? {
         bits if is_placeholder(bits) => Err("its system UUID is a placeholder".to_owned()),
         bits => Ok(hyphenated(bits)),
     }
 }
 
-async fn query(device: &Device, deadline: Deadline) -> Result<u128, String> {
+/// Asks the BMC for the system UUID over IPMI or Redfish.
+async fn query_bmc(device: &Device, deadline: Deadline) -> Result<u128, String> {
     if device.is_ipmi() {
         let bytes = ipmi::raw(device, &GET_SYSTEM_GUID, deadline).await;
         let bytes = bytes.map_err(|error| error.to_string())?.try_into();
@@ -48,12 +49,15 @@ async fn query(device: &Device, deadline: Deadline) -> Result<u128, String> {
             .map_err(|_| "ipmitool returned no GUID".to_owned());
     }
     let system = redfish::system(device, deadline).await?;
-    let bits = system.get("UUID").and_then(Value::as_str).and_then(parse);
+    let bits = system
+        .get("UUID")
+        .and_then(Value::as_str)
+        .and_then(parse_uuid);
     bits.ok_or_else(|| "the system has no UUID".to_owned())
 }
 
 /// Reads 32 hexadecimal digits, ignoring separators.
-fn parse(text: &str) -> Option<u128> {
+fn parse_uuid(text: &str) -> Option<u128> {
     let digits = text.replace(|c: char| c.is_whitespace() || c == '-', "");
     let is_uuid = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     if !is_uuid {
@@ -79,8 +83,12 @@ mod tests {
             ("00000000-0000-0000-0000-ac1f6b8a12c4", false),
             ("4c4c4544-0042-3510-8052-b4c04f564433", false),
         ] {
-            assert_eq!(parse(text).map(is_placeholder), Some(expected), "{text}");
+            assert_eq!(
+                parse_uuid(text).map(is_placeholder),
+                Some(expected),
+                "{text}"
+            );
         }
-        assert_eq!(parse("4c4c4544-0042"), None);
+        assert_eq!(parse_uuid("4c4c4544-0042"), None);
     }
 }

@@ -18,7 +18,8 @@ const DEPTH_MAX: usize = 16;
 /// Maximum document size in bytes after alias expansion; 10,000 hosts need about 10 MB.
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
 
-/// The same for a file that is imported, which may thus have about 800,000 keys and values. A larger one is refused.
+/// Maximum size of an imported file after alias expansion, which allows about 800,000 keys and values. A larger file is
+/// refused.
 const FOREIGN_BYTES_MAX: usize = 32 << 20;
 
 /// Maximum number of items in one list or mapping of an imported file. A file with more is refused.
@@ -57,7 +58,8 @@ pub(super) struct Entry {
 
 /// Reads a single document, expanding aliases and merge keys.
 pub(super) fn read(text: &str) -> Result<Node, Problem> {
-    let mut documents = documents(text, false)?.into_iter();
+    let is_foreign = false;
+    let mut documents = read_documents(text, is_foreign)?.into_iter();
     let root = documents.next();
     if let Some(second) = documents.next() {
         return Err(Problem::at(
@@ -73,11 +75,12 @@ pub(super) fn read(text: &str) -> Result<Node, Problem> {
 
 /// Reads the documents of another program's file. It may have tagged values, as Ansible's files do.
 pub(super) fn read_foreign(text: &str) -> Result<Vec<Node>, Problem> {
-    documents(text, true)
+    let is_foreign = true;
+    read_documents(text, is_foreign)
 }
 
 /// Reads the documents that are not empty.
-fn documents(text: &str, is_foreign: bool) -> Result<Vec<Node>, Problem> {
+fn read_documents(text: &str, is_foreign: bool) -> Result<Vec<Node>, Problem> {
     let mut reader = Reader {
         parser: Parser::new_from_str(text),
         is_foreign,
@@ -85,7 +88,7 @@ fn documents(text: &str, is_foreign: bool) -> Result<Vec<Node>, Problem> {
         bytes: 0,
     };
     let mut documents = Vec::new();
-    while let Some(next) = reader.node(0)? {
+    while let Some(next) = reader.next_node(0)? {
         if !matches!(next.value, Value::Empty) {
             documents.push(next);
         }
@@ -95,28 +98,36 @@ fn documents(text: &str, is_foreign: bool) -> Result<Vec<Node>, Problem> {
 
 struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
+    /// Whether the text is another program's file. Such a file may have tagged values, and has stricter size limits.
     is_foreign: bool,
     /// Each anchored node with its expanded size.
     anchors: BTreeMap<usize, (Node, usize)>,
+    /// The size of the nodes that have been read so far, with aliases expanded.
     bytes: usize,
 }
 
 impl Reader<'_> {
     /// The next node; None at the end of a collection or of the text.
-    fn node(&mut self, depth: usize) -> Result<Option<Node>, Problem> {
+    fn next_node(&mut self, depth: usize) -> Result<Option<Node>, Problem> {
         while let Some(next) = self.parser.next() {
             let (event, span) = next.map_err(|error| syntax_problem(&error))?;
             if matches!(event, Event::SequenceEnd | Event::MappingEnd) {
                 break;
             }
             if event.is_node() || event.is_alias() {
-                return self.build(&event, span.start.line(), depth).map(Some);
+                return self.build_node(&event, span.start.line(), depth).map(Some);
             }
         }
         Ok(None)
     }
 
-    fn build(&mut self, event: &Event<'_>, line: usize, depth: usize) -> Result<Node, Problem> {
+    /// Builds the node that starts with `event`, checks the limits on depth and size, and records the node's anchor.
+    fn build_node(
+        &mut self,
+        event: &Event<'_>,
+        line: usize,
+        depth: usize,
+    ) -> Result<Node, Problem> {
         if depth > DEPTH_MAX {
             return Err(Problem::at(line, "nested too deeply"));
         }
@@ -134,7 +145,7 @@ impl Reader<'_> {
         let value = if is_tagged {
             Value::Tagged
         } else {
-            self.value(event, line, depth)?
+            self.read_value(event, line, depth)?
         };
         self.bytes += NODE_BYTES;
         let bytes_max = if self.is_foreign {
@@ -157,7 +168,12 @@ impl Reader<'_> {
     }
 
     /// Reads the untagged value that starts with `event`.
-    fn value(&mut self, event: &Event<'_>, line: usize, depth: usize) -> Result<Value, Problem> {
+    fn read_value(
+        &mut self,
+        event: &Event<'_>,
+        line: usize,
+        depth: usize,
+    ) -> Result<Value, Problem> {
         Ok(match event {
             Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&**text, "" | "~") => {
                 Value::Empty
@@ -166,16 +182,19 @@ impl Reader<'_> {
                 self.bytes += text.len();
                 Value::Text(Rc::from(&**text))
             }
-            Event::SequenceStart(..) => Value::List(self.children(depth, 1)?.into()),
+            Event::SequenceStart(..) => Value::List(self.read_children(depth, 1)?.into()),
             // Each item of a mapping is two nodes: a key and a value.
-            Event::MappingStart(..) => Value::Map(entries(self.children(depth, 2)?)?.into()),
-            _ => self.alias(event, line)?,
+            Event::MappingStart(..) => {
+                Value::Map(pair_entries(self.read_children(depth, 2)?)?.into())
+            }
+            _ => self.expand_alias(event, line)?,
         })
     }
 
-    fn children(&mut self, depth: usize, nodes_per_item: usize) -> Result<Vec<Node>, Problem> {
+    /// Reads the nodes of a list or mapping up to its end. `nodes_per_item` is 1 for a list and 2 for a mapping.
+    fn read_children(&mut self, depth: usize, nodes_per_item: usize) -> Result<Vec<Node>, Problem> {
         let mut nodes = Vec::new();
-        while let Some(node) = self.node(depth + 1)? {
+        while let Some(node) = self.next_node(depth + 1)? {
             if self.is_foreign && nodes.len() >= FOREIGN_ITEMS_MAX * nodes_per_item {
                 let message = format!(
                     "a list or mapping has more than {FOREIGN_ITEMS_MAX} items; export only the compute hosts"
@@ -187,7 +206,7 @@ impl Reader<'_> {
         Ok(nodes)
     }
 
-    fn alias(&mut self, event: &Event<'_>, line: usize) -> Result<Value, Problem> {
+    fn expand_alias(&mut self, event: &Event<'_>, line: usize) -> Result<Value, Problem> {
         let anchor = event.alias_id().and_then(|id| self.anchors.get(&id));
         let message = "unknown alias; quote a value that starts with *";
         let (node, bytes) = anchor.ok_or_else(|| Problem::at(line, message))?;
@@ -199,8 +218,8 @@ impl Reader<'_> {
 
 /// Groups a mapping's nodes into key-value pairs and applies merge keys. Explicit keys override merged keys, and
 /// earlier merges override later merges.
-fn entries(nodes: Vec<Node>) -> Result<Vec<Entry>, Problem> {
-    let mut own = Vec::new();
+fn pair_entries(nodes: Vec<Node>) -> Result<Vec<Entry>, Problem> {
+    let mut entries = Vec::new();
     let mut merged = Vec::new();
     let mut nodes = nodes.into_iter();
     while let Some(Node { line, value }) = nodes.next()
@@ -208,16 +227,17 @@ fn entries(nodes: Vec<Node>) -> Result<Vec<Entry>, Problem> {
     {
         match value {
             Value::Text(key) if &*key == "<<" => merged.extend(merged_entries(&node)?),
-            Value::Text(key) => own.push(Entry { key, line, node }),
+            Value::Text(key) => entries.push(Entry { key, line, node }),
             _ => return Err(Problem::at(line, "a key must be text")),
         }
     }
-    let mut keys: BTreeSet<_> = own.iter().map(|entry| entry.key.clone()).collect();
+    let mut keys: BTreeSet<_> = entries.iter().map(|entry| entry.key.clone()).collect();
     merged.retain(|entry| keys.insert(entry.key.clone()));
-    own.extend(merged);
-    Ok(own)
+    entries.extend(merged);
+    Ok(entries)
 }
 
+/// Returns the entries that a merge key `<<` adds. Its value is a mapping or a list of mappings.
 fn merged_entries(node: &Node) -> Result<Vec<Entry>, Problem> {
     let maps = match &node.value {
         Value::List(maps) => maps,

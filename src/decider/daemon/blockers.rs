@@ -17,8 +17,8 @@ const CLOUD_UNLISTED: &str = "cloud_unlisted";
 #[derive(Default)]
 pub(super) struct Blockers {
     pub(super) current: Vec<Blocker>,
-    /// When each blocker first appeared, by code; None once the blocker is journalled.
-    known: BTreeMap<String, Option<Instant>>,
+    /// When each current blocker first appeared, by code. The time becomes None once the blocker is journalled.
+    pending_since: BTreeMap<String, Option<Instant>>,
 }
 
 impl Blockers {
@@ -39,7 +39,7 @@ impl Blockers {
         };
         let mut events = Vec::new();
 
-        self.known.retain(|code, since| {
+        self.pending_since.retain(|code, since| {
             let persists = current.iter().any(|blocker| blocker.code == *code);
             let was_journalled = since.is_none();
             if !persists && was_journalled {
@@ -49,7 +49,10 @@ impl Blockers {
         });
 
         for blocker in &current {
-            let since = self.known.entry(blocker.code.clone()).or_insert(Some(now));
+            let since = self
+                .pending_since
+                .entry(blocker.code.clone())
+                .or_insert(Some(now));
             if since.is_some_and(|first_seen| now >= first_seen + ANNOUNCE_AFTER) {
                 *since = None;
                 let message = format!("{}: {}; {}", blocker.code, blocker.message, blocker.remedy);
@@ -63,12 +66,13 @@ impl Blockers {
 
 /// Every code that a blocker can have.
 pub(super) fn codes() -> Vec<&'static str> {
-    let own = [
+    let daemon_codes = [
         Cause::OpenStackUnavailable.as_str(),
         CLOUD_UNLISTED,
         Reason::StopFile.as_str(),
     ];
-    own.into_iter()
+    daemon_codes
+        .into_iter()
         .chain(Blocker::reasons().map(Reason::as_str))
         .collect()
 }

@@ -55,7 +55,9 @@ impl Continuity {
     /// a new period, also returns the interruption that caused it.
     pub(super) fn record(&mut self, read: Read) -> (UtcTime, Option<Interruption>) {
         let now = read.database.end;
-        let interruption = self.latest.and_then(|(last, _)| interruption(last, read));
+        let interruption = self
+            .latest
+            .and_then(|(last, _)| detect_interruption(last, read));
         let since = match (self.latest, interruption) {
             // A small step back is tolerated, but must not leave the start of the period in the future.
             (Some((_, since)), None) => since.min(now),
@@ -70,7 +72,7 @@ impl Continuity {
 ///
 /// The database may have read its clock at any moment during a read, so the uptimes only give a range for the elapsed
 /// time. Only a database time outside that range indicates a jump.
-fn interruption(last: Read, read: Read) -> Option<Interruption> {
+fn detect_interruption(last: Read, read: Read) -> Option<Interruption> {
     let jump_between_reads = clock_jump(
         read.database.start.seconds_since(last.database.end),
         read.uptime.start.saturating_sub(last.uptime.end),

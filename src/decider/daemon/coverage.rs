@@ -31,7 +31,7 @@ use crate::nova::Nova;
 
 /// The pause between scheduled reports, as a multiple of the previous report's duration. It is clamped to between
 /// `PAUSE_MIN` and `PERIOD`.
-const PAUSE_SHARE: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(300);
 
@@ -53,10 +53,10 @@ metrics! {
     METRICS:
     HOSTS = Gauge::new("ceilometer_ha_decider_coverage_hosts", &["mode", "protection"],
         "Compute hosts in the latest coverage report; in observe mode, by what auto would do; leader only")
-        .last_label_is(protections);
+        .last_label_is(protection_labels);
     INSTANCES = Gauge::new("ceilometer_ha_decider_coverage_instances", &["mode", "protection"],
         "Instances in the latest coverage report; in observe mode, by what auto would do; leader only")
-        .last_label_is(protections);
+        .last_label_is(protection_labels);
     GAPS = Gauge::new("ceilometer_ha_decider_coverage_gaps", &["mode", "reason"],
         "Instances that a reason leaves unprotected or in need of approval; only reasons that occur; leader only")
         .last_label_is(|| Reason::ALL.map(Reason::as_str).into());
@@ -74,9 +74,11 @@ pub type Digests = BTreeMap<String, Option<u64>>;
 pub(super) struct Schedule {
     /// When the next report is due; None before the term's first step.
     due: Option<Instant>,
+    /// Whether an operator has asked for a report that has not been started yet.
     is_requested: bool,
     /// Whether a fence device has changed since the running report began.
     is_outdated: bool,
+    /// The report that is being computed, if any.
     running: Option<Running>,
     digests: Option<Digests>,
     /// The blockers that the latest successful report found. If the latest attempt failed, `error` holds the reason.
@@ -175,6 +177,7 @@ impl Schedule {
         self.is_requested = false;
         self.due = Some(clock::now() + PERIOD);
         let mut start = || -> Result<_, Error> {
+            let is_written = false;
             let job = Job {
                 policy: setup.policy.clone(),
                 topology: setup.topology.clone(),
@@ -182,7 +185,7 @@ impl Schedule {
                 facts: facts.clone(),
                 nova: setup.files.nova.clone(),
                 is_watched: !setup.files.channels.is_empty() || is_scraped(),
-                database: Database::new(connection, false)?,
+                database: Database::new(connection, is_written)?,
                 journal: journal.sibling(connection)?,
                 token,
             };
@@ -204,7 +207,7 @@ impl Schedule {
         };
         let finished = running.thread.join().unwrap_or_default();
 
-        let pause = (finished.took * PAUSE_SHARE).clamp(PAUSE_MIN, PERIOD);
+        let pause = (finished.took * PAUSE_FACTOR).clamp(PAUSE_MIN, PERIOD);
         self.digests = finished.digests;
         self.due = Some(clock::now() + pause);
         if self.is_outdated {
@@ -236,7 +239,7 @@ impl Schedule {
 
 impl Drop for Schedule {
     fn drop(&mut self) {
-        clear();
+        clear_metrics();
     }
 }
 
@@ -245,7 +248,7 @@ impl Job {
     /// and then the summary or the error.
     pub async fn run(self, digests: &mut Option<Digests>) -> Result<Coverage, Error> {
         let attempted_at = self.facts.decider.read_at;
-        let result = match tokio::time::timeout(DURATION_MAX, self.input()).await {
+        let result = match tokio::time::timeout(DURATION_MAX, self.read_input()).await {
             Ok(input) => input.map(|input| coverage::assess(&input)),
             Err(_) => Err("timed out reading Nova and the database".into()),
         };
@@ -280,7 +283,7 @@ impl Job {
 
     /// Reads the report's input. Nova is queried before the agents' guest lists. Otherwise, a newly created instance
     /// could appear to be reported by no agent.
-    async fn input(&self) -> Result<Input, Error> {
+    async fn read_input(&self) -> Result<Input, Error> {
         let nova = self.nova.as_ref();
         let nova = nova.ok_or("no OpenStack credentials are configured")?;
         let cloud = nova.cloud().await.map_err(|failure| failure.message)?;
@@ -314,15 +317,18 @@ impl Job {
             None => {
                 // The contents of the published rows are unknown, so every row is written again. Their names are still
                 // needed to delete the rows of hosts that are gone.
-                let found = journal.published::<IgnoredAny>(HOST_KIND).await?;
-                found.into_iter().map(|(name, ..)| (name, None)).collect()
+                let published_rows = journal.published::<IgnoredAny>(HOST_KIND).await?;
+                published_rows
+                    .into_iter()
+                    .map(|(name, ..)| (name, None))
+                    .collect()
             }
         };
         let mut new = Digests::new();
         let mut batch = Vec::new();
         let mut items = 0;
         for row in rows {
-            let digest = Some(digest(row));
+            let digest = Some(hash_row(row));
             new.insert(row.host.clone(), digest);
             if old.remove(&row.host) != Some(digest) {
                 batch.push((row.host.clone(), row));
@@ -344,7 +350,7 @@ impl Job {
 }
 
 impl Figures {
-    fn of(coverage: &Coverage) -> Self {
+    fn from_coverage(coverage: &Coverage) -> Self {
         let mut figures = Figures {
             blockers: coverage::blockers(&coverage.hosts),
             ..Figures::default()
@@ -389,6 +395,7 @@ fn spawn(job: Job, digests: Option<Digests>) -> Result<Running, Error> {
     })
 }
 
+/// The body of the report thread. It runs the job, logs a failure and computes the values of the metrics.
 fn report_thread(
     job: Job,
     mut digests: Option<Digests>,
@@ -406,7 +413,7 @@ fn report_thread(
     if let Some(error) = &error {
         tracing::warn!("the coverage report failed: {error}");
     }
-    let figures = result.ok().flatten().as_ref().map(Figures::of);
+    let figures = result.ok().flatten().as_ref().map(Figures::from_coverage);
     Finished {
         digests,
         figures,
@@ -435,7 +442,7 @@ fn run_until_cancelled(
 /// Updates the coverage metrics. After a failure, they keep the values of the last successful report.
 fn update_metrics(figures: Option<&Figures>, has_nova: bool) {
     if !has_nova {
-        clear();
+        clear_metrics();
         return;
     }
     metrics::change(|| {
@@ -455,7 +462,7 @@ fn update_metrics(figures: Option<&Figures>, has_nova: bool) {
 }
 
 /// Clears the coverage metrics, because a standby does not export them.
-fn clear() {
+fn clear_metrics() {
     metrics::change(|| {
         for gauge in [&HOSTS, &INSTANCES, &GAPS, &FAILING] {
             gauge.clear();
@@ -463,11 +470,12 @@ fn clear() {
     });
 }
 
-fn protections() -> Vec<&'static str> {
+fn protection_labels() -> Vec<&'static str> {
     Protection::ALL.map(Protection::as_str).into()
 }
 
-fn digest(row: &HostRow) -> u64 {
+/// Hashes a host's row, so that the next report can skip the row if it is unchanged.
+fn hash_row(row: &HostRow) -> u64 {
     let mut hasher = DefaultHasher::new();
     row.hash(&mut hasher);
     hasher.finish()

@@ -29,24 +29,28 @@ use crate::journal::{Journal, JournalError};
 /// The interval between the starts of two loop passes. A reply to an action starts the next pass sooner.
 const PASS_PERIOD: Duration = Duration::from_millis(500);
 
-/// The shortest such interval while a failover is about to advance.
+/// The shortest interval between the starts of two passes while a failover is about to advance.
 const CRITICAL_PASS_PERIOD: Duration = Duration::from_millis(50);
 
 /// The minimum pause between passes. It lets several replies accumulate for one pass.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
-/// The pause for each host that is being evacuated. A pass goes through the guests of all these hosts, and together
-/// they get replies all the time.
+/// How much each host that is being evacuated adds to the pause between passes. Every pass examines the guests of all
+/// these hosts, and their replies arrive continuously, so each reply would otherwise start another pass.
 const PAUSE_PER_EVACUATING_HOST: Duration = Duration::from_millis(10);
 
-/// The longest such pause. An evacuation takes several passes, so a longer one would delay the guests noticeably.
+/// The upper limit of the pause that evacuating hosts cause. An evacuation takes several passes, so a longer pause
+/// would delay the guests noticeably.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
+/// The state of the main loop, which lasts across leadership terms.
 pub(super) struct Driver {
     setups: Shared<Setup>,
     health: Arc<DeciderHealth>,
     connection: Secret,
     database: Database,
+    /// The executor's connection. It is separate from `database`, so that an action cannot delay the reading of
+    /// evidence.
     survey_database: Arc<Database>,
     evidence: Evidence,
     continuity: Continuity,
@@ -70,7 +74,10 @@ impl Driver {
     ) -> Result<Self, StoreError> {
         let connection = &settings.database.connection;
         let setup = setups.get();
-        let survey_database = Arc::new(Database::new(connection, true)?);
+        // The executor writes maintenance windows, whereas the evidence is only read.
+        let is_survey_database_written = true;
+        let is_evidence_database_written = false;
+        let survey_database = Arc::new(Database::new(connection, is_survey_database_written)?);
         let never = UtcTime::from_unix_micros(0);
         telemetry::show_modes(&setup.policy);
         let mode = setup.policy.mode.as_str();
@@ -80,7 +87,7 @@ impl Driver {
         tracing::info!(mode, missing, "decider started");
         Ok(Driver {
             connection: connection.clone(),
-            database: Database::new(connection, false)?,
+            database: Database::new(connection, is_evidence_database_written)?,
             evidence: Evidence::new(setup.topology.clone()),
             continuity: Continuity::default(),
             can_read: false,
@@ -115,10 +122,10 @@ impl Driver {
         let mut is_failing = false;
         loop {
             let began = clock::now();
-            let result = self.pass().await;
+            let result = self.run_pass().await;
             telemetry::PASSES.observe(&[], clock::now().saturating_duration_since(began));
-            is_failing = self.report(result, is_failing);
-            let period = self.period(clock::now() - began);
+            is_failing = self.report_pass_result(result, is_failing);
+            let period = self.pass_period(clock::now() - began);
             tokio::select! {
                 biased;
                 _ = &mut stop => break,
@@ -130,8 +137,10 @@ impl Driver {
         }
     }
 
-    /// The interval after a pass that took this long. Hurrying must not keep the database busy.
-    fn period(&self, took: Duration) -> Duration {
+    /// Returns the interval between pass starts, given the duration of the last pass. While a failover is about to
+    /// advance, the interval shrinks to three times that duration, which still leaves the database idle most of the
+    /// time.
+    fn pass_period(&self, took: Duration) -> Duration {
         match &self.leadership.term {
             Some(term) if term.is_time_critical => {
                 (3 * took).clamp(CRITICAL_PASS_PERIOD, PASS_PERIOD)
@@ -140,7 +149,8 @@ impl Driver {
         }
     }
 
-    /// The pause that no reply shortens. A fence is never delayed for the evacuations of other hosts.
+    /// Returns the part of the pause between passes that a reply cannot cut short. It grows with the number of
+    /// evacuating hosts, except in a time-critical step, so that evacuations never delay the fence of another host.
     fn shortest_pause(&self) -> Duration {
         match &self.leadership.term {
             Some(term) if !term.is_time_critical => PAUSE_PER_EVACUATING_HOST
@@ -150,6 +160,7 @@ impl Driver {
         }
     }
 
+    /// Sleeps until `until`. On the leader, a reply to an action ends the sleep early.
     async fn pause(&mut self, until: Instant) {
         tokio::time::sleep(self.shortest_pause()).await;
         match &mut self.leadership.term {
@@ -162,7 +173,7 @@ impl Driver {
     }
 
     /// Logs the result of a pass and updates the health status. Returns whether the pass failed.
-    fn report(&mut self, result: Result<(), JournalError>, was_failing: bool) -> bool {
+    fn report_pass_result(&mut self, result: Result<(), JournalError>, was_failing: bool) -> bool {
         let Err(error) = result else {
             if was_failing {
                 tracing::info!("the decider can use the database again");
@@ -184,14 +195,15 @@ impl Driver {
         true
     }
 
-    async fn pass(&mut self) -> Result<(), JournalError> {
+    /// Runs one pass of the loop: lease, commands, evidence, decision step and pruning.
+    async fn run_pass(&mut self) -> Result<(), JournalError> {
         self.leadership.check_expiry();
         let setup = self.configure();
         self.check_stop_file(&setup).await;
         // A lease or command error must not interrupt the reading of evidence, so it is returned only after the read.
-        let prepared = self.prepare(&setup).await;
+        let prepared = self.maintain_lease_and_collect_input(&setup).await;
         self.notifier.follow(&self.leadership, &setup).await;
-        let now = self.read().await?;
+        let now = self.read_evidence().await?;
         prepared?;
         // The lease may have expired during a slow read.
         self.leadership.check_expiry();
@@ -215,6 +227,8 @@ impl Driver {
         setup
     }
 
+    /// Replaces the executor after the configuration or the list of hosts has changed, and updates the facts about the
+    /// fence devices.
     fn rebuild_executor(&mut self, setup: Arc<Setup>) {
         let agents = self.facts.hosts.keys().cloned().collect();
         let executor = Executor::new(setup, agents, Arc::clone(&self.survey_database));
@@ -235,7 +249,10 @@ impl Driver {
     }
 
     /// Acquires or renews the lease. On the leader, also collects action replies and pending operator commands.
-    async fn prepare(&mut self, setup: &Setup) -> Result<(), JournalError> {
+    async fn maintain_lease_and_collect_input(
+        &mut self,
+        setup: &Setup,
+    ) -> Result<(), JournalError> {
         self.facts.commands.clear();
         let leadership = &mut self.leadership;
         if self.can_read {
@@ -250,10 +267,10 @@ impl Driver {
 
     /// Reads the latest evidence. Returns the current time for the decision step, or None if the step must wait for the
     /// next pass.
-    async fn read(&mut self) -> Result<Option<UtcTime>, StoreError> {
+    async fn read_evidence(&mut self) -> Result<Option<UtcTime>, StoreError> {
         // `can_read` stays false if the read fails.
         let could_read = std::mem::take(&mut self.can_read);
-        let wanted = self.wanted();
+        let wanted = self.hosts_to_reread();
         let began = clock::now();
         let uptime_before = clock::uptime();
         let hosts = &mut self.facts.hosts;
@@ -293,11 +310,12 @@ impl Driver {
     }
 
     /// Returns the hosts whose evidence must be reread for the next step.
-    fn wanted(&self) -> BTreeSet<String> {
+    fn hosts_to_reread(&self) -> BTreeSet<String> {
         let mut wanted = BTreeSet::new();
         if let Some(term) = &self.leadership.term {
             let incidents = term.state.as_ref().map(|state| &state.stored().incidents);
-            // The reader covers these hosts in rotation.
+            // A host that lacks readings and has no incident need not be reread in every pass. The evidence reader's
+            // backlog reads such hosts in rotation.
             let can_wait = |name: &String| {
                 self.facts.hosts.get(name).is_some_and(lacks_readings)
                     && incidents.is_some_and(|incidents| !incidents.contains_key(name))

@@ -24,6 +24,7 @@ const MAINTENANCE_MICROS: i64 = 365 * 86_400 * 1_000_000;
 pub(super) struct Executor {
     pub(super) setup: Arc<Setup>,
     pub(super) fencer: Option<Fencer>,
+    /// The host names that the agents report.
     agents: Vec<String>,
     /// The connection for surveys. It is separate from the evidence reader's connection, so that a survey cannot delay
     /// the reading of evidence.
@@ -107,7 +108,7 @@ impl Executor {
                     fsid: fsid.as_deref(),
                     monitors,
                 };
-                let sessions = self.sessions(cluster, identity, bystanders);
+                let sessions = self.list_sessions(cluster, identity, bystanders);
                 sessions.await.map(Outcome::Sessions)
             }
             Action::ReadBlocklist { cluster } => {
@@ -178,7 +179,8 @@ impl Executor {
         }
     }
 
-    /// Checks a host's fence levels. A Ceph cluster's clients are kept only if the host must be among them.
+    /// Checks a host's fence levels. The result includes a Ceph cluster's list of clients only if the host runs a guest
+    /// that must appear in that list.
     async fn check_devices(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
         let mut checks = self.fencer()?.check(host).await?;
         for cluster in checks.iter_mut().filter_map(|check| check.ceph.as_mut()) {
@@ -189,7 +191,8 @@ impl Executor {
         Ok(checks)
     }
 
-    async fn sessions(
+    /// Lists a Ceph cluster's sessions, and records which of the `bystanders` are expected to have one.
+    async fn list_sessions(
         &self,
         cluster: &str,
         identity: CephIdentity<'_>,
@@ -223,6 +226,7 @@ impl Executor {
         Ok(list.guests.iter().any(is_client))
     }
 
+    /// Reads Nova's inventory of a host, if Nova knows the host, and then the agents' reports about the same guests.
     async fn survey(
         &self,
         host: &str,
@@ -244,14 +248,14 @@ impl Executor {
             .filter(|migration| !migration.has_succeeded() && ids.contains(&migration.instance))
             .flat_map(|migration| &migration.destination)
             .collect();
-        let mut polled_at = self.polled_at(destinations).await?;
+        let mut polled_at = self.read_poll_times(destinations).await?;
         let mut guests = self
             .query(evidence::guests(&self.database, host, &ids))
             .await?;
         let duplicates = find_duplicates(&guests);
         if !duplicates.is_empty() {
             let duplicate_hosts = duplicates.values().flatten().collect();
-            polled_at.extend(self.polled_at(duplicate_hosts).await?);
+            polled_at.extend(self.read_poll_times(duplicate_hosts).await?);
             // Read the guests again, so that they are also at least as recent as these poll times.
             guests = self
                 .query(evidence::guests(&self.database, host, &ids))
@@ -264,6 +268,7 @@ impl Executor {
         })
     }
 
+    /// Starts or ends the maintenance window of a drained host.
     async fn set_maintenance(&self, request: &Request, is_on: bool) -> Result<(), StoreError> {
         let now = self.database.now().await?;
         let window = is_on.then(|| Maintenance {
@@ -281,7 +286,7 @@ impl Executor {
     }
 
     /// Returns, for each of these hosts, the time at which its agent last reported a complete guest list.
-    async fn polled_at(
+    async fn read_poll_times(
         &self,
         hosts: BTreeSet<&String>,
     ) -> Result<BTreeMap<String, UtcTime>, Failure> {
@@ -313,13 +318,13 @@ impl Executor {
         &self,
         query: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, Failure> {
-        let message = match tokio::time::timeout(self.setup.policy.api_timeout, query).await {
-            Ok(Ok(rows)) => return Ok(rows),
-            Ok(Err(error)) => Chain(&error).to_string(),
-            Err(_) => "the database did not answer in time".to_owned(),
+        // The outer result is the timeout's, and the inner result is the query's.
+        let result = match tokio::time::timeout(self.setup.policy.api_timeout, query).await {
+            Ok(result) => result.map_err(|error| Chain(&error).to_string()),
+            Err(_) => Err("the database did not answer in time".to_owned()),
         };
         let kind = FailureKind::Unknown;
-        Err(Failure { kind, message })
+        result.map_err(|message| Failure { kind, message })
     }
 
     fn nova(&self) -> Result<&Nova, Failure> {

@@ -98,7 +98,7 @@ impl DeciderFiles {
             all.notify.smtp_password_file.as_deref(),
             all.notify.webhook_url_file.as_deref(),
         ];
-        files.digests = paths.map(|path| path.and_then(digest));
+        files.digests = paths.map(|path| path.and_then(hash_file));
         Ok(Arc::new(files))
     }
 
@@ -158,7 +158,7 @@ fn path_to_load<'a>(
     warnings: &mut Vec<Problem>,
 ) -> Option<&'a Path> {
     let path = path?;
-    if draft.is_set(option) || exists(option, path, warnings) {
+    if draft.is_set(option) || default_file_exists(option, path, warnings) {
         Some(path)
     } else {
         None
@@ -167,7 +167,7 @@ fn path_to_load<'a>(
 
 /// Whether a file exists at an option's default path. If this user cannot search the directory, the file is skipped
 /// with a warning.
-fn exists(option: &OptionSpec, path: &Path, warnings: &mut Vec<Problem>) -> bool {
+fn default_file_exists(option: &OptionSpec, path: &Path, warnings: &mut Vec<Problem>) -> bool {
     let Err(error) = path.symlink_metadata() else {
         return true;
     };
@@ -186,7 +186,8 @@ fn warning_about(option: &OptionSpec, message: String) -> Problem {
     Problem::new(Severity::Warning, message).about(option.title())
 }
 
-fn digest(path: &Path) -> Option<[u8; 32]> {
+/// Returns the SHA-256 digest of a file, or None if the file cannot be read.
+fn hash_file(path: &Path) -> Option<[u8; 32]> {
     let bytes = read_bounded(path, FILE_BYTES_MAX).ok()?;
     Some(Sha256::digest(bytes).into())
 }

@@ -38,13 +38,15 @@ impl Permit {
 
     /// Fails unless an effect may start now. The lease is checked last, because the file check can be slow.
     pub(super) async fn check(&self, stop_file: &Path) -> Result<(), Failure> {
-        let message = match stop_reason(stop_file.to_owned()).await {
-            Some(reason) => reason,
-            None if self.is_valid() => return Ok(()),
-            None => "the lease has expired".to_owned(),
-        };
         let kind = FailureKind::NotSent;
-        Err(Failure { kind, message })
+        if let Some(message) = stop_reason(stop_file.to_owned()).await {
+            return Err(Failure { kind, message });
+        }
+        if !self.is_valid() {
+            let message = "the lease has expired".to_owned();
+            return Err(Failure { kind, message });
+        }
+        Ok(())
     }
 }
 

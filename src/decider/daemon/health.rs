@@ -54,7 +54,7 @@ impl Health for DeciderHealth {
     fn stuck(&self) -> Vec<String> {
         let idle = self.idle_time();
         if idle > PASS_LIMIT {
-            vec![no_pass(idle)]
+            vec![describe_stall(idle)]
         } else {
             Vec::new()
         }
@@ -68,7 +68,7 @@ impl Health for DeciderHealth {
         }
         // Beyond `PASS_LIMIT`, `stuck` reports the idle time.
         if idle > READY_LIMIT && idle <= PASS_LIMIT {
-            reasons.push(no_pass(idle));
+            reasons.push(describe_stall(idle));
         }
         reasons
     }
@@ -80,7 +80,7 @@ impl Health for DeciderHealth {
     }
 }
 
-fn no_pass(idle: Duration) -> String {
+fn describe_stall(idle: Duration) -> String {
     format!(
         "the decider has not finished a pass for {} s",
         idle.as_secs()

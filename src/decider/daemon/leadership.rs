@@ -139,7 +139,7 @@ impl Leadership {
 
     /// Releases the lease and pauses acquisition, so that a standby can take over.
     pub(super) async fn hand_over(&mut self) -> Result<(), JournalError> {
-        self.drain().await;
+        self.wait_for_effects().await;
         self.end_term("handing the lease over to a standby");
         self.lease_due = clock::now() + HAND_OVER_PAUSE;
         self.release().await
@@ -147,7 +147,7 @@ impl Leadership {
 
     /// Releases the lease and deregisters this decider.
     pub(super) async fn shut_down(&mut self) -> Result<(), JournalError> {
-        self.drain().await;
+        self.wait_for_effects().await;
         self.end_term("shutting down");
         let released = self.release().await;
         self.effects.shutdown().await;
@@ -179,6 +179,7 @@ impl Leadership {
         self.prune_due = clock::now() + PRUNE_PERIOD;
     }
 
+    /// Loads the stored state under a newly acquired lease, and creates the term.
     async fn begin_term(&mut self, token: u64) -> Result<Term, JournalError> {
         // If loading fails, the token must still be released.
         self.unreleased = Some(token);
@@ -190,6 +191,7 @@ impl Leadership {
         Ok(Term::new(token, Permit::default(), stored))
     }
 
+    /// Publishes this decider's status if the status has changed or [`RENEW_PERIOD`] has passed.
     async fn announce(&mut self, setup: &Setup, decider: &Decider) -> Result<(), JournalError> {
         let status = DeciderStatus {
             mode: setup.policy.mode,
@@ -213,6 +215,7 @@ impl Leadership {
         Ok(())
     }
 
+    /// Releases the lease of the term that ended last, unless that has been done already.
     async fn release(&mut self) -> Result<(), JournalError> {
         if let Some(token) = self.unreleased {
             let is_idle = self.effects.is_empty();
@@ -226,7 +229,7 @@ impl Leadership {
     }
 
     /// Waits briefly for the effects in flight.
-    async fn drain(&mut self) {
+    async fn wait_for_effects(&mut self) {
         let all = async { while self.effects.join_next().await.is_some() {} };
         if tokio::time::timeout(EFFECTS_LIMIT, all).await.is_err() {
             let requests = self.effects.len();

@@ -20,8 +20,9 @@ const NAME: &str = "all";
 /// The shortest time between two writes.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// The longest time between two writes. While only their numbers change, the previews are written again after a tenth
-/// of the time that they have lasted, because an incident can await approval for days.
+/// The longest time between two writes. While only the numbers in the previews change, the time between writes is a
+/// tenth of the previews' age, up to this limit. For example, previews that are ten minutes old are written once a
+/// minute. This saves writes, because an incident can await approval for days.
 const PERIOD_MAX: Duration = Duration::from_secs(600);
 
 /// Maximum number of instances listed in the document. Each preview gets an equal share. Instances beyond that share
@@ -60,7 +61,7 @@ impl PreviewPublisher {
         if previews.is_empty() {
             removed.push(NAME.to_owned());
         } else {
-            changed.push((NAME.to_owned(), bounded(previews)));
+            changed.push((NAME.to_owned(), truncate_previews(previews)));
         }
         let result = journal.publish(token, KIND, &changed, &removed).await;
 
@@ -80,6 +81,7 @@ impl PreviewPublisher {
         }
     }
 
+    /// Returns when previews with this `outline` hash were first published, or None if the database may hold others.
     fn unchanged_since(&self, outline: u64) -> Option<Instant> {
         let (published, since) = self.published?;
         (published == outline).then_some(since)
@@ -118,7 +120,8 @@ pub fn outline<'p>(previews: impl IntoIterator<Item = &'p Preview>) -> u64 {
     hasher.finish()
 }
 
-fn bounded(previews: Vec<Preview>) -> Vec<LivePreview> {
+/// Cuts each preview's list of instances down to an equal share of [`INSTANCES_MAX`].
+fn truncate_previews(previews: Vec<Preview>) -> Vec<LivePreview> {
     let share = INSTANCES_MAX / previews.len().max(1);
     let bound = |mut preview: Preview| {
         let omitted = preview.instances.len().saturating_sub(share);
@@ -193,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_mass_outage_lists_excluded_instances_first_and_counts_the_rest() {
-        let published = bounded(vec![preview(0, 100); PREVIEWS_MAX]);
+        let published = truncate_previews(vec![preview(0, 100); PREVIEWS_MAX]);
         let listed = published.iter().map(|live| live.preview.instances.len());
         assert_eq!(listed.sum::<usize>(), INSTANCES_MAX);
         assert_eq!(published[0].preview.instances[0].id, "100");

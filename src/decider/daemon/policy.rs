@@ -6,10 +6,11 @@ use ha_config::{ClusterMode, DeciderMode, DeciderSettings, DrainMode};
 use ha_decider_core::{Mode, Policy};
 
 pub(super) fn policy(settings: &DeciderSettings) -> Policy {
-    let of_cluster = |setting: &ClusterMode| (setting.cluster.clone(), mode(setting.mode));
+    let cluster_entry =
+        |setting: &ClusterMode| (setting.cluster.clone(), convert_mode(setting.mode));
     Policy {
-        mode: mode(settings.mode),
-        cluster_modes: settings.cluster_modes.iter().map(of_cluster).collect(),
+        mode: convert_mode(settings.mode),
+        cluster_modes: settings.cluster_modes.iter().map(cluster_entry).collect(),
         grace: settings.grace_period,
         domain_grace: settings.domain_grace_period,
         startup: settings.startup_period,
@@ -47,7 +48,7 @@ pub(super) fn policy(settings: &DeciderSettings) -> Policy {
     }
 }
 
-fn mode(mode: DeciderMode) -> Mode {
+fn convert_mode(mode: DeciderMode) -> Mode {
     match mode {
         DeciderMode::Observe => Mode::Observe,
         DeciderMode::Approve => Mode::Approve,

@@ -16,7 +16,7 @@ const REORDER_SECONDS: f64 = 5.0;
 const CHANGES_MAX: i64 = 20_000;
 
 /// Selects the changes after a given ID, each with the host that it affects and whether it is urgent. A host's first
-/// readings and those after a gap are not, unless they report a loss or a shutdown.
+/// readings, and its readings after a gap, are urgent only if they report a storage loss or a shutdown.
 const CHANGES: &str = "SELECT changed.id, CASE WHEN changed.meter = 'host.connectivity' \
      THEN coalesce(alias.observer, changed.resource_id) ELSE changed.observer END, \
      CASE WHEN changed.before_volume <> changed.volume OR changed.meter = 'compute.shutdown' \
@@ -78,7 +78,7 @@ impl Cursor {
     }
 }
 
-/// Returns the next cursor and the changed hosts. They are None if every host must be read.
+/// Returns the next cursor and the changed hosts. The list of hosts is None if every host must be read.
 pub(super) async fn read(
     session: &mut DbSession,
     cursor: Option<Cursor>,
@@ -101,8 +101,10 @@ pub(super) async fn read(
 }
 
 /// Lists the hosts whose readings are overdue or dated in the future, and the hosts that have an identity conflict or
-/// are in maintenance. These conditions can begin without adding a row to `ha_change`. A host that is merely overdue
-/// is not urgent until a collector has proven its silence. Finding only the urgent ones is cheap even if all are overdue.
+/// are in maintenance. These conditions can begin without adding a row to `ha_change`.
+///
+/// A host that is merely overdue is not urgent until a collector has confirmed its silence. With `is_urgent_only`, only
+/// the urgent hosts are listed, which is cheap even if every host is overdue.
 pub(super) async fn overdue_or_excused(
     session: &mut DbSession,
     search: &mut OverdueSearch,

@@ -34,13 +34,14 @@ pub async fn storage_observers(
             true
         }))?;
         for (name, rows) in hosts {
-            observers.insert(name, down_on_storage(rows, topology));
+            observers.insert(name, observers_detecting_failure(rows, topology));
         }
     }
     Ok(observers)
 }
 
-fn down_on_storage(mut rows: HostRows, topology: &Topology) -> BTreeSet<String> {
+/// Returns the observers that would report the host as down on its storage network if it stopped answering.
+fn observers_detecting_failure(mut rows: HostRows, topology: &Topology) -> BTreeSet<String> {
     // Simulate the host's failure: no network probe is answered.
     for network in &mut rows.networks {
         network.value = 0.0;

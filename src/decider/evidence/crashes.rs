@@ -17,6 +17,7 @@ use super::guests::CRASH_REASONS;
 const STOPS: &str = "SELECT DISTINCT observer, resource_id FROM ha_change \
      WHERE since >= ? AND meter = 'instance.state' AND volume IN (5, 6) AND before_volume IN (1, 2, 3, 4)";
 
+/// Selects the guests of some hosts that are currently shutoff (5) or crashed (6).
 const GUESTS: &str = "SELECT resource, observer, since, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone' AND reason IS NULL AND value IN (5, 6) AND observer IN (*)";
 
@@ -27,15 +28,16 @@ struct Metadata {
 
 /// The guests that crashed within [`CRASH_AGE_MAX`] and are still down.
 pub async fn crashes(database: &Database) -> Result<Vec<Crash>, StoreError> {
-    with_reader!(database, |session| read(session))
+    with_reader!(database, |session| read_crashes(session))
 }
 
-async fn read(session: &mut DbSession) -> Result<Vec<Crash>, StoreError> {
+async fn read_crashes(session: &mut DbSession) -> Result<Vec<Crash>, StoreError> {
     let operation = "failed to list crashed guests";
     let now = UtcTime::from_unix_micros(session.now().await?);
     let oldest = now.before(CRASH_AGE_MAX.as_secs_f64()).unix_micros();
-    let stops: Vec<(String, String)> = session.fetch_all(operation, STOPS, values![oldest]).await?;
-    let stops: BTreeSet<(String, String)> = stops.into_iter().collect();
+    let stop_rows: Vec<(String, String)> =
+        session.fetch_all(operation, STOPS, values![oldest]).await?;
+    let stops: BTreeSet<(String, String)> = stop_rows.into_iter().collect();
     // The set is ordered by host, so equal names are adjacent.
     let mut hosts: Vec<String> = stops.iter().map(|(host, _)| host.clone()).collect();
     hosts.dedup();

@@ -17,7 +17,8 @@ const STARTED_SECONDS: f64 = 10.0;
 const STARTED: &str = "SELECT DISTINCT resource_id FROM ha_change \
      WHERE since >= ? AND meter = 'instance.state' AND volume IN (1, 2)";
 
-/// Selects the guests that several agents last reported in such a state, however long ago. It reads every guest's row.
+/// Selects the guests that several agents last reported as running or blocked, however long ago. The query reads every
+/// guest's row.
 const REPEATED: &str = "SELECT resource_id FROM ha_state WHERE meter = 'instance.state' AND volume IN (1, 2) \
      GROUP BY resource_id HAVING count(*) > 1";
 
@@ -26,10 +27,13 @@ pub async fn duplicates(
     database: &Database,
     known: Option<&[String]>,
 ) -> Result<Duplicates, StoreError> {
-    with_reader!(database, |session| read(session, known))
+    with_reader!(database, |session| read_duplicates(session, known))
 }
 
-async fn read(session: &mut DbSession, known: Option<&[String]>) -> Result<Duplicates, StoreError> {
+async fn read_duplicates(
+    session: &mut DbSession,
+    known: Option<&[String]>,
+) -> Result<Duplicates, StoreError> {
     let operation = "failed to search for guests that run on two hosts";
     let mut candidates: Vec<String> = match known {
         None => session.fetch_all(operation, REPEATED, vec![]).await?,
@@ -42,7 +46,8 @@ async fn read(session: &mut DbSession, known: Option<&[String]>) -> Result<Dupli
         }
     };
     if known.is_some() && candidates.len() > NAMES_MAX {
-        // Each list of names costs a pass over all guests, so one pass that narrows them down is cheaper.
+        // The query below scans all guests once for every `NAMES_MAX` candidates. With more candidates than that, it is
+        // cheaper to narrow them down with one scan first.
         candidates = session.fetch_all(operation, REPEATED, vec![]).await?;
     }
     candidates.extend_from_slice(known.unwrap_or_default());

@@ -17,6 +17,7 @@ use super::rows::or_default;
 pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone'";
 
+/// Selects the age of each host's latest instance poll, if no reading of that poll is missing.
 const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS poll \
      JOIN ha_instance_round AS instance_round ON instance_round.observer = poll.observer \
      AND instance_round.epoch = poll.epoch AND instance_round.seq = poll.seq \
@@ -92,12 +93,12 @@ pub async fn guests(
     host: &str,
     instances: &[String],
 ) -> Result<Vec<Guest>, StoreError> {
-    with_reader!(database, |session| read(session, host, instances))
+    with_reader!(database, |session| read_guests(session, host, instances))
 }
 
 /// Returns the guest list that the agent of `host` last reported.
 pub async fn guest_list(database: &Database, host: &str) -> Result<GuestList, StoreError> {
-    with_reader!(database, |session| read_list(session, host))
+    with_reader!(database, |session| read_guest_list(session, host))
 }
 
 /// Returns the time at which each host's latest guest list arrived. A host is omitted if its list is incomplete, or
@@ -113,10 +114,11 @@ pub async fn complete_polls(
     ))
 }
 
-async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, StoreError> {
+/// Reads a host's guests, whether that list is complete, and which guests a shutdown or power loss has interrupted.
+async fn read_guest_list(session: &mut DbSession, host: &str) -> Result<GuestList, StoreError> {
     // Read the poll's status first, so that the guest rows are at least as recent as that poll.
     let polls = read_polls(session, &[host.to_owned()], CURRENT).await?;
-    let guests = read(session, host, &[]).await?;
+    let guests = read_guests(session, host, &[]).await?;
     let slack = i64::try_from(SHUTDOWN_SLACK.as_micros()).unwrap_or(0);
     let operation = "failed to read which guests have stopped";
     let mut stopped: Vec<String> = session
@@ -154,7 +156,8 @@ async fn read_polls(
         .collect())
 }
 
-async fn read(
+/// Reads the guests of `host` and all reports about `instances` from one snapshot.
+async fn read_guests(
     session: &mut DbSession,
     host: &str,
     instances: &[String],
@@ -167,7 +170,7 @@ async fn read(
     let text = format!("{GUESTS} AND resource IN (*)");
     let reports = fetch_guests(session, operation, &text, &instances).await?;
     guests.extend(reports);
-    add_runs(session, operation, &mut guests).await?;
+    fill_in_ran_until(session, operation, &mut guests).await?;
     session.commit(operation).await?;
     // Both queries return a listed instance that is on `host`.
     guests.sort_by(|a, b| (&a.instance, &a.host).cmp(&(&b.instance, &b.host)));
@@ -187,7 +190,7 @@ pub(super) async fn fetch_guests(
 }
 
 /// Fills in [`Guest::ran_until`].
-async fn add_runs(
+async fn fill_in_ran_until(
     session: &mut DbSession,
     operation: &'static str,
     guests: &mut [Guest],
@@ -222,7 +225,7 @@ impl FromRow for GuestRow {
         let reason: Option<String> = row.read()?;
         let is_current = reason.is_none();
         let metadata: Metadata = serde_json::from_str(&row.read::<String>()?).unwrap_or_default();
-        let state = state(value, &metadata);
+        let state = guest_state(value, &metadata);
         Ok(GuestRow(Guest {
             has_crashed: state == GuestState::Stopped
                 && CRASH_REASONS.contains(&metadata.reason.as_str()),
@@ -248,7 +251,8 @@ impl FromRow for GuestRow {
     }
 }
 
-fn state(value: f64, metadata: &Metadata) -> GuestState {
+/// Converts the value of an `instance.state` reading to a guest's state. An I/O error overrides every state but a stop.
+fn guest_state(value: f64, metadata: &Metadata) -> GuestState {
     let has_io_error =
         metadata.io_errors || metadata.reason == "ioerror" || metadata.event == "io_error";
     match as_count(value).and_then(|state| instance_state_name(state.into())) {

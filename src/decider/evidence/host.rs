@@ -43,8 +43,9 @@ impl From<&DeciderSettings> for Topology {
     }
 }
 
-/// Returns the keys that a list of tags names. People also separate them with spaces or semicolons, which the option's
-/// syntax takes for one key. That key stays too, since a tag may really have such a name.
+/// Returns the tag keys that an option lists. Operators sometimes separate keys with spaces or semicolons, as in `rack
+/// room`, which the option parser reads as one entry. The result has the single words and also the whole entry, because
+/// a tag may really have such a name.
 fn tag_keys(entries: &[String]) -> Vec<String> {
     let mut keys: Vec<String> = Vec::new();
     for entry in entries {
@@ -58,22 +59,26 @@ fn tag_keys(entries: &[String]) -> Vec<String> {
     keys
 }
 
+/// Builds the evidence about one host from its rows.
 pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
-    let heartbeat_reading = rows.own(&meters::HEARTBEAT);
+    let heartbeat_reading = rows.latest_reading(&meters::HEARTBEAT);
     let tag = |key: &String| heartbeat_reading?.metadata.user_metadata.get(key);
     let domain = |key| Some(format!("{key}={}", tag(key)?));
     let has_role = |key: &&String| tag(key).is_some_and(|value| !is_denial(value));
     let cluster = heartbeat_reading.and_then(|reading| reading.cluster.clone());
     let is_observer = heartbeat_reading
         .is_some_and(|reading| reading.metadata.role.as_deref() == Some("observer"));
-    let machine = rows.machine();
+    let machine = rows.machine_metadata();
     let poll = rows
-        .own(&meters::INSTANCE_ROUND)
+        .latest_reading(&meters::INSTANCE_ROUND)
         .map(|reading| &reading.metadata);
     Host {
         read_at: rows.read_at,
         cluster: cluster.unwrap_or_default(),
-        is_compute: !is_observer || rows.current(&meters::STORAGE_CONNECTIVITY).is_some(),
+        is_compute: !is_observer
+            || rows
+                .current_run_reading(&meters::STORAGE_CONNECTIVITY)
+                .is_some(),
         domains: topology.domain_tags.iter().filter_map(domain).collect(),
         roles: topology
             .role_tags
@@ -84,7 +89,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         heartbeat: rows.heartbeat(),
         late_since: None,
         excuse: rows.excuse(),
-        is_agent_stopped: rows.announced(STOP).is_some(),
+        is_agent_stopped: rows.announced_shutdown(STOP).is_some(),
         boot_id: rows.boot_id().cloned(),
         system_uuid: machine.and_then(|machine| machine.system_uuid.clone()),
         addresses: machine.map_or(Vec::new(), |machine| machine.addresses.clone()),
@@ -92,7 +97,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         ceph_sources: machine.map_or(Vec::new(), |machine| machine.ceph_sources.clone()),
         storage: rows.storage(),
         lost_storage: rows.lost_storage(),
-        gateways: rows.gateways().filter_map(gateway).collect(),
+        gateways: rows.gateways().filter_map(gateway_from_status).collect(),
         probes: rows.probes(topology),
         hosting: Hosting {
             cell: tag(&CELL_TAG.to_owned()).cloned(),
@@ -113,11 +118,12 @@ fn is_denial(tag_value: &str) -> bool {
 
 impl HostRows {
     /// The meter's reading from the host's own agent, in any of its runs.
-    fn own(&self, meter: &Meter) -> Option<&Reading> {
+    fn latest_reading(&self, meter: &Meter) -> Option<&Reading> {
         self.own.iter().find(|reading| reading.meter == meter.name)
     }
 
-    /// If the host's readings are late, the latest arrival of one, or of a report that the host answers pings.
+    /// If the host's readings are late, returns when the host was last seen: the arrival of its latest reading, or of
+    /// the latest report that it answers pings, whichever is newer.
     pub(super) fn late_since(&self) -> Option<UtcTime> {
         let age = self.read_at.unix_micros() - self.agent.received_at.unix_micros();
         let replies = self.probes.iter().filter(|probe| probe.value == 1.0);
@@ -128,22 +134,23 @@ impl HostRows {
     }
 
     /// The meter's reading from the agent's current run, regardless of its age.
-    fn current(&self, meter: &Meter) -> Option<&Reading> {
-        self.own(meter)
+    fn current_run_reading(&self, meter: &Meter) -> Option<&Reading> {
+        self.latest_reading(meter)
             .filter(|reading| reading.epoch == self.agent.epoch)
     }
 
     /// The `compute.shutdown` reading of the agent's current run, if it is of this kind.
-    fn announced(&self, kind: f64) -> Option<&Reading> {
-        self.current(&meters::SHUTDOWN)
+    fn announced_shutdown(&self, kind: f64) -> Option<&Reading> {
+        self.current_run_reading(&meters::SHUTDOWN)
             .filter(|reading| reading.value == kind)
     }
 
+    /// Classifies the host as alive or silent, or returns why its heartbeat cannot be used for a decision.
     fn heartbeat(&self) -> Heartbeat {
         let unusable = |reason: &str| Heartbeat::Unusable {
             reason: reason.to_owned(),
         };
-        let Some(heartbeat_reading) = self.own(&meters::HEARTBEAT) else {
+        let Some(heartbeat_reading) = self.latest_reading(&meters::HEARTBEAT) else {
             return unusable("no_heartbeat");
         };
         if !heartbeat_reading.is_fit_for_fencing {
@@ -182,13 +189,16 @@ impl HostRows {
         Some(since)
     }
 
+    /// If the agent has announced a reboot, returns until when that reboot excuses the host's silence.
     fn reboot_until(&self) -> Option<UtcTime> {
-        self.announced(REBOOT)?;
+        self.announced_shutdown(REBOOT)?;
         let announced_at = self.agent.received_at.unix_micros();
         let until = announced_at.saturating_add(REBOOT_MICROS_MAX);
         Some(UtcTime::from_unix_micros(until))
     }
 
+    /// Returns why the host's silence is expected: maintenance, an announced reboot, or an announced power-off while no
+    /// instance was running.
     fn excuse(&self) -> Option<Excuse> {
         let lasts = |until: Option<UtcTime>| until.is_some_and(|until| until > self.read_at);
         let was_empty = |ending: &Reading| ending.metadata.running_instances == Some(0);
@@ -196,7 +206,7 @@ impl HostRows {
             Some(Excuse::Maintenance)
         } else if lasts(self.reboot_until()) {
             Some(Excuse::Reboot)
-        } else if self.announced(POWEROFF).is_some_and(was_empty) {
+        } else if self.announced_shutdown(POWEROFF).is_some_and(was_empty) {
             Some(Excuse::Poweroff)
         } else {
             None
@@ -204,14 +214,14 @@ impl HostRows {
     }
 
     fn boot_id(&self) -> Option<&String> {
-        let boot_id_in = |meter: &Meter| self.current(meter)?.metadata.boot_id.as_ref();
+        let boot_id_in = |meter: &Meter| self.current_run_reading(meter)?.metadata.boot_id.as_ref();
         boot_id_in(&meters::HEARTBEAT).or_else(|| boot_id_in(&meters::HOST))
     }
 
     /// Returns the metadata of the `compute.host` reading. A reading from an earlier agent run is used only if the boot
     /// ID is the same, because the machine may have been replaced between boots.
-    fn machine(&self) -> Option<&Metadata> {
-        let info = self.own(&meters::HOST)?;
+    fn machine_metadata(&self) -> Option<&Metadata> {
+        let info = self.latest_reading(&meters::HOST)?;
         let boot_id = info.metadata.boot_id.as_ref();
         let is_same_boot = boot_id.is_some() && boot_id == self.boot_id();
         let is_current = info.epoch == self.agent.epoch || is_same_boot;
@@ -221,7 +231,7 @@ impl HostRows {
     /// Returns where Nova keeps disks. If a live agent has not polled its instances since it started, or can no longer
     /// do so, a shared directory may have been unmounted unnoticed.
     fn nova_storage(&self) -> Vec<String> {
-        let Some(poll) = self.own(&meters::INSTANCE_ROUND) else {
+        let Some(poll) = self.latest_reading(&meters::INSTANCE_ROUND) else {
             return Vec::new();
         };
         let is_outdated = matches!(
@@ -238,7 +248,7 @@ impl HostRows {
     }
 
     fn storage(&self) -> Storage {
-        let reading = self.own(&meters::STORAGE_CONNECTIVITY);
+        let reading = self.latest_reading(&meters::STORAGE_CONNECTIVITY);
         match reading.filter(|reading| reading.reason.is_none()) {
             Some(up) if up.value == 1.0 => Storage::Reachable { since: up.since },
             Some(lost) if lost.value == 0.0 => Storage::Lost {
@@ -251,7 +261,7 @@ impl HostRows {
     }
 
     fn lost_storage(&self) -> Vec<String> {
-        let reading = self.own(&meters::STORAGE_CONNECTIVITY);
+        let reading = self.latest_reading(&meters::STORAGE_CONNECTIVITY);
         let lost = reading.filter(|reading| reading.reason.is_none() && reading.value == 0.0);
         lost.map_or_else(Vec::new, |lost| lost.metadata.lost_storage.clone())
     }
@@ -266,13 +276,15 @@ impl HostRows {
         })
     }
 
+    /// Returns one result for each observer that probes this host.
     fn probes(&self, topology: &Topology) -> Vec<Probe> {
         let ignores_pings = self.ignores_pings();
         let mut probes = Vec::with_capacity(self.probes.len());
         for probe in &self.probes {
+            let is_answered = true;
             let answers_on_storage = matches!(self.storage(), Storage::Lost { .. })
-                && self.finds_on_storage(&probe.observer, true, topology);
-            let result = match answers(probe) {
+                && self.has_storage_probe_result(&probe.observer, is_answered, topology);
+            let result = match probe_answered(probe) {
                 Some(true) => ProbeResult::Answers,
                 Some(false) if !ignores_pings => ProbeResult::Down {
                     since: probe.since,
@@ -306,22 +318,34 @@ impl HostRows {
             return true;
         }
 
-        let valid_probes = || self.probes.iter().filter(|probe| answers(probe).is_some());
-        let all_fail = valid_probes().all(|probe| answers(probe) == Some(false));
+        let valid_probes = || {
+            self.probes
+                .iter()
+                .filter(|probe| probe_answered(probe).is_some())
+        };
+        let all_fail = valid_probes().all(|probe| probe_answered(probe) == Some(false));
         let latest_change = valid_probes().map(|probe| probe.since).max();
         all_fail && latest_change.is_some_and(kept_reporting_after)
     }
 
     pub(super) fn is_down_on_storage(&self, observer: &str, topology: &Topology) -> bool {
-        self.finds_on_storage(observer, false, topology)
+        let is_answered = false;
+        self.has_storage_probe_result(observer, is_answered, topology)
     }
 
     /// Whether the observer has probed one of the host's storage network addresses with the result `is_answered`.
-    fn finds_on_storage(&self, observer: &str, is_answered: bool, topology: &Topology) -> bool {
+    fn has_storage_probe_result(
+        &self,
+        observer: &str,
+        is_answered: bool,
+        topology: &Topology,
+    ) -> bool {
         self.networks
             .iter()
-            .filter(|probe| probe.observer == observer && answers(probe) == Some(is_answered))
-            .filter_map(|probe| ip(probe.metadata.address.as_ref()))
+            .filter(|probe| {
+                probe.observer == observer && probe_answered(probe) == Some(is_answered)
+            })
+            .filter_map(|probe| parse_ip(probe.metadata.address.as_ref()))
             .any(|address| self.is_storage_address(address, topology))
     }
 
@@ -332,27 +356,28 @@ impl HostRows {
         if subnets.any(|subnet| subnet.contains(address)) {
             return true;
         }
-        self.machine()
+        self.machine_metadata()
             .is_some_and(|machine| machine.ceph_sources.contains(&address))
     }
 
     /// The host's subnets that contain one of its gateways or storage services.
     fn gateway_subnets(&self) -> impl Iterator<Item = Subnet> {
-        let info = self.own(&meters::HOST).into_iter();
+        let info = self.latest_reading(&meters::HOST).into_iter();
         let addresses = info.flat_map(|info| &info.metadata.addresses);
         let subnets = addresses.filter_map(|text| Subnet::from_cidr(text));
         subnets.filter(|subnet| {
             self.gateways().any(|status| {
                 let metadata = &status.metadata;
                 let named = metadata.gateway.as_deref().and_then(storage_probe::address);
-                let address = named.or(ip(metadata.address.as_ref()));
+                let address = named.or(parse_ip(metadata.address.as_ref()));
                 address.is_some_and(|address| subnet.contains(address))
             })
         })
     }
 }
 
-fn gateway(status: &Reading) -> Option<Gateway> {
+/// Converts a gateway's status reading, in which the value 0 means that the gateway is up.
+fn gateway_from_status(status: &Reading) -> Option<Gateway> {
     let is_up = status.reason.is_none() && status.value == 0.0;
     let address = status.metadata.gateway.clone()?;
     let source = if storage_probe::is_ping(&address) {
@@ -369,7 +394,7 @@ fn gateway(status: &Reading) -> Option<Gateway> {
 }
 
 /// Whether a probe was answered; None if its result cannot be used.
-fn answers(probe: &Reading) -> Option<bool> {
+fn probe_answered(probe: &Reading) -> Option<bool> {
     let is_valid = match probe.reason.as_deref() {
         None => true,
         Some("probe_failed") => probe.age_seconds < FAILED_PROBE_SECONDS as f64,
@@ -386,7 +411,7 @@ fn answers(probe: &Reading) -> Option<bool> {
     }
 }
 
-fn ip(text: Option<&String>) -> Option<IpAddr> {
+fn parse_ip(text: Option<&String>) -> Option<IpAddr> {
     text?.parse().ok()
 }
 

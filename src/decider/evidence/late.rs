@@ -9,13 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_decider_core::{Heartbeat, Host};
 use ha_model::UtcTime;
 
-/// If more hosts are late at once, the cause is shared, and none would be fenced soon.
+/// The maximum number of tracked hosts. If more hosts are late at once, they have a common cause, and none of them
+/// would be fenced soon.
 const LATE_MAX: usize = 4;
 
 /// The shortest time between searches, each of which visits every agent.
 const SEARCH_SECONDS: f64 = 0.25;
 
-/// How long the search pauses after a host has only lost a datagram.
+/// How long the search pauses after a false alarm, in which a late host turned out to be alive.
 const PAUSE_SECONDS: f64 = 10.0;
 
 #[derive(Debug, Default)]
@@ -31,11 +32,11 @@ impl LateHosts {
             .is_none_or(|(since, seconds)| now.seconds_since(since).abs() >= seconds)
     }
 
-    /// Takes the result of a search.
-    pub(super) fn add(&mut self, found: Vec<String>, now: UtcTime) {
+    /// Tracks the hosts that a search has found. If that would exceed [`LATE_MAX`], none of them is added.
+    pub(super) fn add(&mut self, late_hosts: Vec<String>, now: UtcTime) {
         self.pause = Some((now, SEARCH_SECONDS));
         let mut names = self.names.clone();
-        names.extend(found);
+        names.extend(late_hosts);
         if names.len() <= LATE_MAX {
             self.names = names;
         }
@@ -69,12 +70,12 @@ mod tests {
         for second in 0..30 {
             let now = UtcTime::from_unix_micros(second * 1_000_000);
             if late.is_search_due(now) {
-                let found = if is_found(second) {
+                let late_hosts = if is_found(second) {
                     vec![name.clone()]
                 } else {
                     Vec::new()
                 };
-                late.add(found, now);
+                late.add(late_hosts, now);
             }
             let host = Host {
                 heartbeat: Heartbeat::Alive,

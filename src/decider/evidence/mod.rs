@@ -49,7 +49,8 @@ use self::late::LateHosts;
 /// Every host is re-read within this many seconds. This catches changes that leave no row in `ha_change`, such as new
 /// tags or an expired reading.
 const REFRESH_SECONDS: f64 = 50.0;
-/// How many times longer a standby takes for that. As the leader, it rereads each host that a decision relies on.
+/// How many times longer than [`REFRESH_SECONDS`] a standby takes to reread every host. That is safe because, once it
+/// is the leader, it rereads each host that a decision relies on.
 const STANDBY_FACTOR: f64 = 10.0;
 
 /// The rolling refresh waits until this many hosts are due, or for [`REFRESH_PAUSE_SECONDS`]. Planning its queries costs
@@ -57,12 +58,13 @@ const STANDBY_FACTOR: f64 = 10.0;
 const REFRESH_HOSTS: f64 = 32.0;
 const REFRESH_PAUSE_SECONDS: f64 = 5.0;
 
-/// After a pass that took longer than this, the reads that no decision is waiting for pause for [`REST_FACTOR`] times as
-/// long. They would otherwise keep an overloaded database from recovering.
+/// A pass that takes longer than this is slow, and starts a [`Cooldown`]. Reads that no decision is waiting for would
+/// otherwise keep an overloaded database from recovering.
 const SLOW_SECONDS: f64 = 0.1;
-const REST_FACTOR: f64 = 10.0;
-/// The longest such pause.
-const REST_SECONDS_MAX: f64 = 10.0;
+/// The length of a cooldown, as a multiple of the slow pass's duration.
+const COOLDOWN_FACTOR: f64 = 10.0;
+/// The maximum length of a cooldown.
+const COOLDOWN_SECONDS_MAX: f64 = 10.0;
 
 /// Keeps a map of hosts up to date incrementally. A pass reads only the hosts that are unhealthy, requested by the
 /// caller or possibly changed.
@@ -77,7 +79,7 @@ pub struct Evidence {
     /// Whether no decision depends on the hosts yet, so that the rolling refresh may be slow.
     pub(crate) is_standby: bool,
     /// The pause after the latest slow pass.
-    rest: Option<Rest>,
+    cooldown: Option<Cooldown>,
     /// The hosts that the rolling refresh has yet to read.
     unrefreshed: Vec<String>,
     refreshed_at: UtcTime,
@@ -87,12 +89,12 @@ pub struct Evidence {
 
 /// A period in which only urgent hosts are read.
 #[derive(Debug, Clone, Copy)]
-struct Rest {
+struct Cooldown {
     since: UtcTime,
     seconds: f64,
 }
 
-impl Rest {
+impl Cooldown {
     /// Whether the period includes `now`. It does not if the clock has jumped back to before its start.
     fn includes(self, now: UtcTime) -> bool {
         (0.0..self.seconds).contains(&now.seconds_since(self.since))
@@ -122,7 +124,7 @@ impl Evidence {
             backlog: Backlog::default(),
             late: LateHosts::default(),
             is_standby: false,
-            rest: None,
+            cooldown: None,
             unrefreshed: Vec::new(),
             refreshed_at: UtcTime::from_unix_micros(0),
             similar_names: Vec::new(),
@@ -149,10 +151,11 @@ impl Evidence {
         hosts: &mut BTreeMap<String, Host>,
         wanted: BTreeSet<String>,
     ) -> Result<Pass, StoreError> {
-        with_reader!(database, |session| self.pass(session, hosts, wanted))
+        with_reader!(database, |session| self.read_pass(session, hosts, wanted))
     }
 
-    async fn pass(
+    /// Performs [`Evidence::read`] on an open session.
+    async fn read_pass(
         &mut self,
         session: &mut DbSession,
         hosts: &mut BTreeMap<String, Host>,
@@ -163,42 +166,45 @@ impl Evidence {
         let began_at = UtcTime::from_unix_micros(session.now().await?);
         let (cursor, changed) = changes::read(session, cursor, began_at).await?;
         let is_full = changed.is_none();
-        if self.rest.is_some_and(|rest| !rest.includes(began_at)) {
-            self.rest = None;
+        if self
+            .cooldown
+            .is_some_and(|cooldown| !cooldown.includes(began_at))
+        {
+            self.cooldown = None;
         }
-        let is_resting = self.rest.is_some();
+        let is_cooling_down = self.cooldown.is_some();
 
         if let Some(hints) = changed {
             let selected = self.select_hosts(session, hosts, hints, began_at).await?;
             wanted.extend(selected);
         } else {
             self.backlog = Backlog::default();
-            wanted = every_name(session, hosts).await?;
+            wanted = list_host_names(session, hosts).await?;
             self.refreshed_at = began_at;
         }
-        let may_search = !is_full && !is_resting && !self.is_standby;
+        let may_search = !is_full && !is_cooling_down && !self.is_standby;
         if may_search && self.late.is_search_due(began_at) {
-            let found = self.overdue.late(session, began_at.unix_micros()).await?;
-            self.late.add(found, began_at);
+            let late_hosts = self.overdue.late(session, began_at.unix_micros()).await?;
+            self.late.add(late_hosts, began_at);
         }
         wanted.extend(self.late.names.iter().cloned());
 
         let names: Vec<String> = wanted.into_iter().collect();
         // A full read always counts as a change, because the previous pass may have changed the host list and then
         // failed.
-        let is_list_changed = self.update(session, hosts, &names).await? || is_full;
+        let is_list_changed = self.reread_hosts(session, hosts, &names).await? || is_full;
         if is_list_changed {
-            self.similar_names = similar_names(hosts);
+            self.similar_names = find_similar_names(hosts);
         }
         self.mark_conflicts(hosts);
         self.late.review(hosts, began_at);
         let ended_at = UtcTime::from_unix_micros(session.now().await?);
         self.cursor = Some(cursor);
         let took = ended_at.seconds_since(began_at);
-        if took > SLOW_SECONDS && !is_resting && !is_full {
-            self.rest = Some(Rest {
+        if took > SLOW_SECONDS && !is_cooling_down && !is_full {
+            self.cooldown = Some(Cooldown {
                 since: ended_at,
-                seconds: REST_SECONDS_MAX.min(took * REST_FACTOR),
+                seconds: COOLDOWN_SECONDS_MAX.min(took * COOLDOWN_FACTOR),
             });
         }
         Ok(Pass {
@@ -218,9 +224,9 @@ impl Evidence {
         mut hints: Vec<Hint>,
         now: UtcTime,
     ) -> Result<Vec<String>, StoreError> {
-        let is_resting = self.rest.is_some();
+        let is_cooling_down = self.cooldown.is_some();
         hints.extend(
-            changes::overdue_or_excused(session, &mut self.overdue, now, is_resting).await?,
+            changes::overdue_or_excused(session, &mut self.overdue, now, is_cooling_down).await?,
         );
         for (name, host) in hosts {
             if !is_healthy(host) {
@@ -230,7 +236,7 @@ impl Evidence {
                 });
             }
             // A poll that succeeds again leaves no row in `ha_change`.
-            if lacks_its_store(host) {
+            if has_unavailable_store(host) {
                 hints.push(Hint {
                     host: name.clone(),
                     is_urgent: false,
@@ -246,16 +252,16 @@ impl Evidence {
                 self.backlog.add(hint.host);
             }
         }
-        if !is_resting {
+        if !is_cooling_down {
             selected.extend(self.backlog.take());
-            selected.extend(self.due(session, hosts, now).await?);
+            selected.extend(self.hosts_due_for_refresh(session, hosts, now).await?);
         }
         Ok(selected)
     }
 
     /// Returns the next hosts for the rolling refresh. Their number is proportional to the time since the previous
     /// refresh.
-    async fn due(
+    async fn hosts_due_for_refresh(
         &mut self,
         session: &mut DbSession,
         hosts: &BTreeMap<String, Host>,
@@ -270,7 +276,7 @@ impl Evidence {
         }
         self.refreshed_at = now;
         if self.unrefreshed.is_empty() {
-            self.unrefreshed = every_name(session, hosts).await?.into_iter().collect();
+            self.unrefreshed = list_host_names(session, hosts).await?.into_iter().collect();
         }
         let mut due = Vec::new();
         while (due.len() as f64) < share.round()
@@ -283,7 +289,7 @@ impl Evidence {
 
     /// Reads the named hosts into `hosts`, and removes the hosts that have no agent. Returns whether any host was added
     /// or removed.
-    async fn update(
+    async fn reread_hosts(
         &self,
         session: &mut DbSession,
         hosts: &mut BTreeMap<String, Host>,
@@ -291,9 +297,9 @@ impl Evidence {
     ) -> Result<bool, StoreError> {
         let mut is_list_changed = false;
         for chunk in names.chunks(NAMES_MAX) {
-            let mut found = rows::read(session, chunk).await?;
+            let mut rows_by_host = rows::read(session, chunk).await?;
             for name in chunk {
-                is_list_changed |= match found.remove(name) {
+                is_list_changed |= match rows_by_host.remove(name) {
                     Some(rows) => {
                         let mut host = host::build(&rows, &self.topology);
                         if self.late.names.contains(name) {
@@ -332,7 +338,8 @@ fn is_healthy(host: &Host) -> bool {
     is_reporting && has_storage && host.excuse.is_none()
 }
 
-fn lacks_its_store(host: &Host) -> bool {
+/// Whether one of the places where Nova keeps the host's disks is marked as unavailable.
+fn has_unavailable_store(host: &Host) -> bool {
     let stores = &host.hosting.nova_storage;
     stores.iter().any(|store| store == UNAVAILABLE_STORE)
 }
@@ -348,7 +355,7 @@ pub(crate) fn lacks_readings(host: &Host) -> bool {
 
 /// Returns the names of all agents in the database and of all hosts in `hosts`. The latter may have been deleted from
 /// the database.
-async fn every_name(
+async fn list_host_names(
     session: &mut DbSession,
     hosts: &BTreeMap<String, Host>,
 ) -> Result<BTreeSet<String>, StoreError> {
@@ -359,7 +366,8 @@ async fn every_name(
     Ok(agents.into_iter().chain(hosts.keys().cloned()).collect())
 }
 
-fn similar_names(hosts: &BTreeMap<String, Host>) -> Vec<(String, String)> {
+/// Returns the pairs of agent names that may denote the same host.
+fn find_similar_names(hosts: &BTreeMap<String, Host>) -> Vec<(String, String)> {
     let names: HostNames<'_> = hosts.keys().map(String::as_str).collect();
     let mut pairs = Vec::new();
     for name in hosts.keys() {

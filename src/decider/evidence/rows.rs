@@ -148,7 +148,7 @@ pub(super) async fn read_with(
         };
         hosts.insert(rows.agent.name.clone(), rows);
     }
-    for reading in readings(session, OWN, names).await? {
+    for reading in fetch_readings(session, OWN, names).await? {
         if let Some(rows) = hosts.get_mut(&reading.observer) {
             rows.own.push(reading);
         }
@@ -158,6 +158,8 @@ pub(super) async fn read_with(
     Ok(hosts)
 }
 
+/// Adds the external probes of these hosts to their rows. Network probes are added only for a host that has lost its
+/// storage, or that has a probe matching `needs_networks`.
 async fn add_probes(
     session: &mut DbSession,
     names: &[String],
@@ -179,7 +181,7 @@ async fn add_probes(
 
     let spellings: Vec<String> = agent_of.keys().cloned().collect();
     let mut network_hosts = Vec::new();
-    for probe in readings(session, PROBES, &spellings).await? {
+    for probe in fetch_readings(session, PROBES, &spellings).await? {
         if let Some(rows) = probed_agent(&probe).and_then(|name| hosts.get_mut(name)) {
             if needs_networks(&probe) || rows.own.iter().any(is_storage_loss) {
                 network_hosts.push(probe.host.clone());
@@ -190,7 +192,7 @@ async fn add_probes(
 
     network_hosts.sort_unstable();
     network_hosts.dedup();
-    for probe in readings(session, NETWORKS, &network_hosts).await? {
+    for probe in fetch_readings(session, NETWORKS, &network_hosts).await? {
         if let Some(rows) = probed_agent(&probe).and_then(|name| hosts.get_mut(name)) {
             rows.networks.push(probe);
         }
@@ -202,12 +204,13 @@ fn is_storage_loss(reading: &Reading) -> bool {
     reading.meter == meters::STORAGE_CONNECTIVITY.name && reading.value == 0.0
 }
 
-async fn readings(
+/// Fetches the readings for these names. `query_tail` is [`OWN`], [`PROBES`] or [`NETWORKS`].
+async fn fetch_readings(
     session: &mut DbSession,
-    rest: &str,
+    query_tail: &str,
     names: &[String],
 ) -> Result<Vec<Reading>, StoreError> {
-    let text = format!("SELECT {COLUMNS}, {rest}");
+    let text = format!("SELECT {COLUMNS}, {query_tail}");
     fetch_for_names(session, "failed to read current readings", &text, names).await
 }
 

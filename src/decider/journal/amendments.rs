@@ -77,19 +77,24 @@ impl Committed {
         changes
     }
 
+    /// Records the change of one incident: as amendments if only its guests have changed, and otherwise as a whole
+    /// record.
     fn apply_incident<'a>(&mut self, incident: &'a Incident, changes: &mut Changes<'a>) {
-        if let Some(known) = self.incidents.get_mut(&incident.id) {
-            let mut guests = changed_keys(&known.instances, &incident.instances);
-            guests.extend(changed_keys(&known.ledger, &incident.ledger));
-            guests.extend(changed_keys(&known.departures, &incident.departures));
+        if let Some(committed_record) = self.incidents.get_mut(&incident.id) {
+            let mut guests = changed_keys(&committed_record.instances, &incident.instances);
+            guests.extend(changed_keys(&committed_record.ledger, &incident.ledger));
+            guests.extend(changed_keys(
+                &committed_record.departures,
+                &incident.departures,
+            ));
             for guest in guests {
-                let amendment = GuestAmendment::of(incident, &guest);
-                amendment.clone().apply(known, &guest);
+                let amendment = GuestAmendment::from_incident(incident, &guest);
+                amendment.clone().apply(committed_record, &guest);
                 let key = (incident.id, guest);
                 changes.guest_amendments.insert(key, amendment);
             }
             // If nothing but guests has changed, the amendments suffice.
-            if known == incident {
+            if committed_record == incident {
                 return;
             }
         }
@@ -109,16 +114,18 @@ impl Committed {
         }
     }
 
+    /// Records the change of the fleet record: as amendments if an incident is evacuating and only the record's
+    /// `evacuations` have changed, and otherwise as a whole record.
     fn apply_fleet(&mut self, fleet: &FleetRecord, changes: &mut Changes<'_>) {
         if !self.incidents.is_empty()
-            && let Some(known) = &mut self.fleet
+            && let Some(committed_record) = &mut self.fleet
         {
-            for guest in changed_keys(&known.evacuations, &fleet.evacuations) {
+            for guest in changed_keys(&committed_record.evacuations, &fleet.evacuations) {
                 let amendment = FleetAmendment(fleet.evacuations.get(&guest).cloned());
-                amendment.clone().apply(known, &guest);
+                amendment.clone().apply(committed_record, &guest);
                 changes.fleet_amendments.insert(guest, amendment);
             }
-            if known == fleet {
+            if committed_record == fleet {
                 return;
             }
         }
@@ -133,7 +140,7 @@ impl Committed {
 }
 
 impl GuestAmendment {
-    fn of(incident: &Incident, guest: &str) -> Self {
+    fn from_incident(incident: &Incident, guest: &str) -> Self {
         GuestAmendment {
             instance: incident.instances.get(guest).cloned(),
             entry: incident.ledger.get(guest).cloned(),
@@ -142,15 +149,15 @@ impl GuestAmendment {
     }
 
     pub(super) fn apply(self, incident: &mut Incident, guest: &str) {
-        set(&mut incident.instances, guest, self.instance);
-        set(&mut incident.ledger, guest, self.entry);
-        set(&mut incident.departures, guest, self.departure);
+        set_or_remove(&mut incident.instances, guest, self.instance);
+        set_or_remove(&mut incident.ledger, guest, self.entry);
+        set_or_remove(&mut incident.departures, guest, self.departure);
     }
 }
 
 impl FleetAmendment {
     pub(super) fn apply(self, fleet: &mut FleetRecord, guest: &str) {
-        set(&mut fleet.evacuations, guest, self.0);
+        set_or_remove(&mut fleet.evacuations, guest, self.0);
     }
 }
 
@@ -167,7 +174,7 @@ fn changed_keys<V: PartialEq>(
     removed.chain(written).cloned().collect()
 }
 
-fn set<V>(map: &mut BTreeMap<String, V>, key: &str, value: Option<V>) {
+fn set_or_remove<V>(map: &mut BTreeMap<String, V>, key: &str, value: Option<V>) {
     match value {
         Some(value) => map.insert(key.to_owned(), value),
         None => map.remove(key),

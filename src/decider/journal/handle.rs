@@ -18,8 +18,10 @@ use super::takeover::Timers;
 /// The maximum number of attempts at a transaction that the server rolls back because of a conflict.
 pub(super) const ATTEMPTS_MAX: u32 = 4;
 
-/// Runs a block of queries on one of the connections. This is a macro because an async closure that borrows the
-/// session cannot be bounded by `Send`.
+/// Runs a block of queries on one of the connections. This is a macro because an async closure that borrows the session
+/// cannot be bounded by `Send`.
+///
+/// Example: `query!(self.reader, |session| Ok(session.now().await?))`.
 macro_rules! query {
     ($connection:expr, |$session:ident| $body:expr) => {{
         let mut connection = $connection.lock().await;
@@ -31,7 +33,9 @@ macro_rules! query {
 }
 
 /// Runs a block in a write transaction. The transaction is committed if the block succeeds, and retried after a
-/// conflict.
+/// conflict, so the block may run several times.
+///
+/// Example: `transaction!(self, |session| self.hold(session, token).await)`.
 macro_rules! transaction {
     ($journal:ident, |$session:ident| $body:expr) => {{
         let mut attempt = 1;

@@ -38,7 +38,7 @@ impl Journal {
         longest_effect: Duration,
     ) -> Result<Option<Tenure>, JournalError> {
         let started = clock::uptime();
-        let (row, now) = query!(self.writer, |session| Ok(read(session).await?))?;
+        let (row, now) = query!(self.writer, |session| Ok(read_lease_row(session).await?))?;
         let Some(wait) = self.timers.lock().wait_if_free(&row, now) else {
             return Ok(None);
         };
@@ -69,7 +69,11 @@ impl Journal {
         let mut timers = self.timers.lock();
         timers.took_over(now, wait);
         timers.saw(row.revision.saturating_add(1), clock::now());
-        Ok(Some(tenure(token.cast_unsigned(), settled_at, started)))
+        Ok(Some(build_tenure(
+            token.cast_unsigned(),
+            settled_at,
+            started,
+        )))
     }
 
     /// Extends the lease, or fails with [`JournalError::Deposed`]. The stored `longest_effect` can be increased but is
@@ -86,7 +90,7 @@ impl Journal {
             let values = values![micros(longest_effect), micros(longest_effect)];
             let operation = "failed to renew the lease";
             session.run(operation, text, values).await?;
-            Ok(tenure(token, settled_at, started))
+            Ok(build_tenure(token, settled_at, started))
         })
     }
 
@@ -133,7 +137,7 @@ impl Journal {
         if done.changed == 0 {
             return Err(JournalError::Deposed);
         }
-        let (mut row, now) = read(session).await?;
+        let (mut row, now) = read_lease_row(session).await?;
         row.renewed_at = now.database;
         row.expires_at = now.database.saturating_add(micros(LEASE_DURATION));
         row.settled_at = self.timers.lock().settled_at(now);
@@ -148,7 +152,7 @@ impl Journal {
 
 /// Builds a tenure. `started` is taken before the statement that extends the lease. The holder therefore stops acting
 /// before other deciders see the lease expire.
-fn tenure(token: u64, settled_at: i64, started: Duration) -> Tenure {
+fn build_tenure(token: u64, settled_at: i64, started: Duration) -> Tenure {
     let settled_at = UtcTime::from_unix_micros(settled_at);
     Tenure {
         lease: Lease { token, settled_at },
@@ -156,7 +160,8 @@ fn tenure(token: u64, settled_at: i64, started: Duration) -> Tenure {
     }
 }
 
-async fn read(session: &mut DbSession) -> Result<(LeaseRow, Clocks), StoreError> {
+/// Reads the lease row, together with the current time on the database's clock and on the monotonic clock.
+async fn read_lease_row(session: &mut DbSession) -> Result<(LeaseRow, Clocks), StoreError> {
     let text = format!(
         "SELECT token, revision, renewed_at, expires_at, settled_at, longest_effect, {} \
          FROM ha_lease WHERE id = 1",

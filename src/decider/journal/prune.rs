@@ -31,6 +31,8 @@ impl Journal {
     }
 }
 
+/// Deletes one batch each of the entries, assessments and closed incidents that are older than `before`, in
+/// microseconds.
 async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, StoreError> {
     // Never delete the newest entry, so that its ID is not reused.
     let entries = "recorded_at < ? AND id < (SELECT max(id) FROM ha_journal) \
@@ -38,9 +40,9 @@ async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, Sto
          WHERE ha_incident.id = ha_journal.incident AND (closed_at IS NULL OR closed_at >= ?))";
     let assessments = "recorded_at < ? \
          AND NOT EXISTS (SELECT 1 FROM ha_journal WHERE assessment = ha_assessment.id)";
-    let mut deleted = delete(session, "ha_journal", entries, values![before, before]).await?;
-    deleted += delete(session, "ha_assessment", assessments, values![before]).await?;
-    deleted += delete(session, "ha_incident", "closed_at < ?", values![before]).await?;
+    let mut deleted = delete_batch(session, "ha_journal", entries, values![before, before]).await?;
+    deleted += delete_batch(session, "ha_assessment", assessments, values![before]).await?;
+    deleted += delete_batch(session, "ha_incident", "closed_at < ?", values![before]).await?;
     Ok(deleted)
 }
 
@@ -49,13 +51,13 @@ async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, Sto
 async fn delete_leftovers(session: &mut DbSession, now: i64) -> Result<u64, StoreError> {
     let range = || values![now - micros(LEFTOVER_AGE), now + micros(LEFTOVER_AGE)];
     let commands = "expires_at NOT BETWEEN ? AND ?";
-    let deleted = delete(session, "ha_command", commands, range()).await?;
+    let deleted = delete_batch(session, "ha_command", commands, range()).await?;
     let text = "DELETE FROM ha_decider WHERE seen_at NOT BETWEEN ? AND ?";
     Ok(deleted + session.run(OPERATION, text, range()).await?.changed)
 }
 
 /// Deletes one batch of matching rows. Their IDs are selected first, because SQLite's `DELETE` has no `LIMIT`.
-async fn delete(
+async fn delete_batch(
     session: &mut DbSession,
     table: &str,
     condition: &str,

@@ -41,7 +41,7 @@ impl Journal {
             }
             let rows: Vec<_> = bodies
                 .iter()
-                .map(|(name, body)| row(kind, name, now, body))
+                .map(|(name, body)| document_row(kind, name, now, body))
                 .collect();
             Ok(session.put(&DATA, rows).await?)
         })
@@ -60,7 +60,7 @@ impl Journal {
                 .await?)
         })?;
         let read = |(name, at, body): (String, i64, String)| {
-            let (at, value) = document(kind, &name, at, &body)?;
+            let (at, value) = decode_document(kind, &name, at, &body)?;
             Ok((name, at, value))
         };
         rows.into_iter().map(read).collect()
@@ -81,11 +81,11 @@ impl Journal {
         let Some((at, body)) = rows.first() else {
             return Ok(None);
         };
-        document(kind, name, *at, body).map(Some)
+        decode_document(kind, name, *at, body).map(Some)
     }
 }
 
-fn row(kind: &str, name: &str, now: i64, body: &str) -> Vec<SqlColumn> {
+fn document_row(kind: &str, name: &str, now: i64, body: &str) -> Vec<SqlColumn> {
     vec![
         ("kind", kind.into()),
         ("name", name.into()),
@@ -94,7 +94,7 @@ fn row(kind: &str, name: &str, now: i64, body: &str) -> Vec<SqlColumn> {
     ]
 }
 
-fn document<T: DeserializeOwned>(
+fn decode_document<T: DeserializeOwned>(
     kind: &str,
     name: &str,
     at: i64,

@@ -58,7 +58,7 @@ impl Journal {
 
     /// The leader's response, if it has answered.
     pub async fn response(&self, ticket: Ticket) -> Result<Option<Response>, JournalError> {
-        query!(self.reader, |session| response(session, ticket).await)
+        query!(self.reader, |session| fetch_response(session, ticket).await)
     }
 
     /// Withdraws a command, or returns the response if it has already been answered. A result of None guarantees that
@@ -75,7 +75,7 @@ impl Journal {
             let operation = "failed to withdraw the command";
             let values = values![number(ticket.0)];
             session.run(operation, text, values).await?;
-            response(session, ticket).await
+            fetch_response(session, ticket).await
         })
     }
 
@@ -138,14 +138,14 @@ pub(super) async fn store_answer(
     Ok(())
 }
 
-async fn response(
+async fn fetch_response(
     session: &mut DbSession,
     Ticket(id): Ticket,
 ) -> Result<Option<Response>, JournalError> {
     let text = "SELECT response FROM ha_command WHERE id = ? AND response IS NOT NULL";
     let fetch = session.fetch_all("failed to read the answer", text, values![number(id)]);
-    let found: Vec<String> = fetch.await?;
-    let Some(json) = found.first() else {
+    let responses: Vec<String> = fetch.await?;
+    let Some(json) = responses.first() else {
         return Ok(None);
     };
     decode("ha_command", "the leader's answer", json).map(Some)

@@ -63,13 +63,14 @@ pub(super) async fn fetch_incidents(
     for (id, json) in rows {
         let mut incident = decode(INCIDENTS.name, format!("incident {id}"), &json)?;
         if is_amendable(&incident) {
-            amend(session, operation, &mut incident).await?;
+            apply_stored_amendments(session, operation, &mut incident).await?;
         }
         incidents.push(incident);
     }
     Ok(incidents)
 }
 
+/// Writes one commit's whole records and amendments.
 pub(super) async fn store(
     session: &mut DbSession,
     changes: &Changes<'_>,
@@ -103,7 +104,8 @@ pub(super) async fn store(
     Ok(session.put(&INCIDENTS, incidents).await?)
 }
 
-async fn amend(
+/// Reads an incident's amendments from the database, and applies them to its record.
+async fn apply_stored_amendments(
     session: &mut DbSession,
     operation: &'static str,
     incident: &mut Incident,

@@ -34,6 +34,7 @@ pub(super) struct Clocks {
 /// One decider's local time measurements of the lease.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
+    /// The latest revision of the lease row that this decider has seen.
     sighting: Option<Sighting>,
     /// When this decider last took over the lease, and how long it had to wait afterwards.
     takeover: Option<(Clocks, Duration)>,
@@ -44,6 +45,7 @@ pub(super) struct Timers {
 struct Sighting {
     revision: i64,
     at: Instant,
+    /// How old the revision already was at the time `at`.
     age: Duration,
 }
 

@@ -88,7 +88,7 @@ impl Channel {
         let result = tokio::time::timeout(self.timeout, attempt).await;
         result.unwrap_or_else(|_| {
             let message = format!("timed out after {} s", self.timeout.as_secs_f64());
-            Err(SendError::new(&message, false))
+            Err(SendError::transient(&message))
         })
     }
 }

@@ -18,6 +18,12 @@ pub(crate) struct SendError {
 }
 
 impl SendError {
+    /// Creates an error after which the delivery is retried.
+    pub(super) fn transient(message: &str) -> Self {
+        let is_permanent = false;
+        SendError::new(message, is_permanent)
+    }
+
     pub(super) fn new(message: &str, is_permanent: bool) -> Self {
         SendError {
             message: printable(message),

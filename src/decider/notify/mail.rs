@@ -60,7 +60,7 @@ pub(super) fn recipients(settings: &Options) -> Result<BTreeSet<Address>, Proble
     }
     let recipients = settings.mail_to.iter();
     recipients
-        .map(|text| address(&Options::mail_to, text))
+        .map(|text| parse_address(&Options::mail_to, text))
         .collect()
 }
 
@@ -85,10 +85,10 @@ impl Relay {
             host,
             port: settings.smtp_port.unwrap_or(port),
             security,
-            login: login(settings, password)?,
-            hello: client_id(own_host),
+            login: build_credentials(settings, password)?,
+            hello: hello_name(own_host),
             greeting_limit: settings.notification_timeout.mul_f64(0.9),
-            from: address(&Options::mail_from, from)?,
+            from: parse_address(&Options::mail_from, from)?,
         })
     }
 
@@ -98,7 +98,8 @@ impl Relay {
         notification: &Notification,
     ) -> Result<(), SendError> {
         let mail = mime::encode(notification, &self.from, recipient, clock::utc());
-        let mail = mail.map_err(|error| SendError::new(&error.to_string(), true))?;
+        let is_permanent = true;
+        let mail = mail.map_err(|error| SendError::new(&error.to_string(), is_permanent))?;
         let mut connection = self.connect().await?;
         let sent = connection.send(mail.envelope(), &mail.formatted()).await;
         sent.map_err(|error| {
@@ -114,7 +115,7 @@ impl Relay {
     }
 
     /// The name in `EHLO`. RFC 5321 asks for a full host name or an address, and many relays refuse anything else.
-    async fn hello(&self) -> ClientId {
+    async fn choose_hello_name(&self) -> ClientId {
         if let Some(hello) = &self.hello {
             return hello.clone();
         }
@@ -143,7 +144,7 @@ impl Relay {
     async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
         let refused = |why: String| {
             let message = format!("cannot connect to {} port {}: {why}", self.host, self.port);
-            SendError::new(&message, false)
+            SendError::transient(&message)
         };
         let failed = |error: smtp::Error| {
             if mail_tls::is_plain_text(&error) {
@@ -166,7 +167,7 @@ impl Relay {
             }
         };
         let server = (self.host.as_str(), self.port);
-        let hello = self.hello().await;
+        let hello = self.choose_hello_name().await;
         let opening = AsyncSmtpConnection::connect_tokio1(server, None, &hello, implicit, None);
         let opened = tokio::time::timeout(self.greeting_limit, opening).await;
         let mut connection = opened
@@ -199,10 +200,11 @@ fn login_failure(error: &smtp::Error) -> SendError {
         None if error.is_client() => "the server supports neither PLAIN nor LOGIN".to_owned(),
         None => "no valid response".to_owned(),
     };
-    SendError::new(&format!("SMTP login failed: {why}"), false)
+    SendError::transient(&format!("SMTP login failed: {why}"))
 }
 
-fn address(option: &OptionSpec, text: &str) -> Result<Address, Problem> {
+/// Parses a mail address from an option. The address must be printable ASCII without spaces.
+fn parse_address(option: &OptionSpec, text: &str) -> Result<Address, Problem> {
     let is_plain =
         text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
     if is_plain && let Ok(address) = text.parse() {
@@ -212,7 +214,11 @@ fn address(option: &OptionSpec, text: &str) -> Result<Address, Problem> {
     Err(invalid(option, format!("{text:?} is not {expected}")))
 }
 
-fn login(settings: &Options, password: Option<&Secret>) -> Result<Option<Credentials>, Problem> {
+/// Combines the SMTP user and password. They must be set together, and require TLS.
+fn build_credentials(
+    settings: &Options,
+    password: Option<&Secret>,
+) -> Result<Option<Credentials>, Problem> {
     match (&settings.smtp_user, password) {
         (None, None) => Ok(None),
         (None, Some(_)) => Err(invalid(
@@ -235,7 +241,8 @@ fn login(settings: &Options, password: Option<&Secret>) -> Result<Option<Credent
     }
 }
 
-fn client_id(host: &str) -> Option<ClientId> {
+/// Returns the `EHLO` name for this host, or None if `host` is neither an IP address nor a DNS name with a dot.
+fn hello_name(host: &str) -> Option<ClientId> {
     if let Ok(address) = host.parse() {
         return Some(address_literal(address));
     }

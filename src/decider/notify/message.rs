@@ -147,7 +147,7 @@ impl Notification {
 
     pub(super) fn body(&self) -> String {
         let text = self.paragraphs().join("\n\n");
-        let decider = name(&self.decider);
+        let decider = shorten_name(&self.decider);
         format!("{text}\n\nSent by compute-ha on {decider}.\n")
     }
 }
@@ -159,7 +159,7 @@ impl Event {
 
     fn headline(&self) -> String {
         let id = self.incident;
-        let host = name(&self.host);
+        let host = shorten_name(&self.host);
         let mode = self.mode;
         let what = match self.kind {
             Kind::Opened => match self.verdict {
@@ -189,7 +189,7 @@ impl Event {
         if let Some(cluster) = &self.cluster
             && !cluster.is_empty()
         {
-            facts.push(format!("cluster {}", name(cluster)));
+            facts.push(format!("cluster {}", shorten_name(cluster)));
         }
         if let Some(verdict) = self.verdict {
             facts.push(format!("verdict {verdict}"));
@@ -231,7 +231,7 @@ fn count_incidents<'a>(events: impl Iterator<Item = &'a Event>) -> usize {
     ids.len()
 }
 
-fn name(text: &str) -> String {
+fn shorten_name(text: &str) -> String {
     one_line(text, NAME_CHARS_MAX)
 }
 

@@ -25,7 +25,7 @@ pub(super) fn encode(
         .date(SystemTime::from(date))
         .from(from.clone().into())
         .to(to.clone().into())
-        .raw_header(subject(notification.subject()))
+        .raw_header(subject_header(notification.subject()))
         .message_id(Some(format!("<{}@{}>", notification.id, from.domain())))
         .raw_header(HeaderValue::new(automatic, "auto-generated".to_owned()))
         .singlepart(SinglePart::plain(notification.body()))
@@ -33,7 +33,7 @@ pub(super) fn encode(
 
 /// Builds the subject header. Text that looks like an RFC 2047 encoded word must itself be encoded, or the mail client
 /// would decode it. The `lettre` crate does not handle this case.
-fn subject(text: String) -> HeaderValue {
+fn subject_header(text: String) -> HeaderValue {
     let name = HeaderName::new_from_ascii_str("Subject");
     if !text.contains("=?") {
         return HeaderValue::new(name, text);

@@ -18,7 +18,8 @@ use super::webhook_body::body;
 /// Maximum number of bytes read from a response.
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
-/// How long a response's body may take. After that its status decides, so that a delivered notification is not repeated.
+/// How long to wait for a response's body. After this time the response is judged by its status and by the part that
+/// has arrived, so that a slow body does not cause a delivered notification to be sent again.
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of characters quoted from an error response.
@@ -58,7 +59,7 @@ impl Webhook {
         let request = self.client.post(self.url.clone());
         let request = request.header(CONTENT_TYPE, "application/json");
         let response = request.body(body.to_string()).send().await;
-        let response = response.map_err(|error| self.failure(error))?;
+        let response = response.map_err(|error| self.describe_send_error(error))?;
         let status = response.status();
         let bytes = read_body(response).await;
         if status.is_success() && !is_refusal(&bytes) {
@@ -69,7 +70,7 @@ impl Webhook {
         } else {
             format!("the webhook returned {status}")
         };
-        let message = match self.reason(&bytes) {
+        let message = match self.extract_error_message(&bytes) {
             Some(reason) => format!("{summary}: {reason}"),
             None => summary,
         };
@@ -77,7 +78,7 @@ impl Webhook {
     }
 
     /// Extracts the server's error message, with any parts of the URL redacted. An HTML page yields None.
-    fn reason(&self, body: &[u8]) -> Option<String> {
+    fn extract_error_message(&self, body: &[u8]) -> Option<String> {
         let json: Value = serde_json::from_slice(body).unwrap_or_default();
         let places = ["/error/message", "/message", "/error", "/errmsg", "/msg"];
         let message = places
@@ -111,16 +112,18 @@ impl Webhook {
         text
     }
 
-    fn failure(&self, error: reqwest::Error) -> SendError {
+    /// Converts the error of a request that got no response. Such an error is never permanent.
+    fn describe_send_error(&self, error: reqwest::Error) -> SendError {
         let cause = http::innermost(&error.without_url());
         // Redact the host name. A certificate error contains it, and for some services it is the secret part of the
         // URL.
         let host = self.url.host_str().unwrap_or("HOST");
         let cause = cause.replace(host, "HOST");
-        SendError::new(&format!("no response from the webhook: {cause}"), false)
+        SendError::transient(&format!("no response from the webhook: {cause}"))
     }
 }
 
+/// Reads a response's body until it ends, reaches [`RESPONSE_BYTES_MAX`] or has taken [`BODY_TIMEOUT`].
 async fn read_body(mut response: Response) -> Vec<u8> {
     let mut bytes = Vec::new();
     let reading = async {

@@ -15,9 +15,9 @@ pub(super) fn body(url: &Url, notification: &Notification) -> Value {
     let path = url.path();
     // Google Chat refuses fields that it does not know.
     if path.starts_with("/v1/spaces/") && path.ends_with("/messages") {
-        return json!({"text": paragraphs(notification, escape_for_google).join("\n\n")});
+        return json!({"text": fitting_paragraphs(notification, escape_for_google).join("\n\n")});
     }
-    let text = paragraphs(notification, escape).join("\n\n");
+    let text = fitting_paragraphs(notification, escape).join("\n\n");
     let mut body = Map::new();
     body.insert("id".to_owned(), json!(notification.id));
     body.insert("decider".to_owned(), json!(notification.decider));
@@ -26,15 +26,18 @@ pub(super) fn body(url: &Url, notification: &Notification) -> Value {
     // A Teams workflow accepts any JSON, but shows only cards.
     if path.contains("/workflows/") && path.contains("/triggers/") {
         body.insert("type".to_owned(), json!("message"));
-        body.insert("attachments".to_owned(), json!([card(notification)]));
+        body.insert(
+            "attachments".to_owned(),
+            json!([adaptive_card(notification)]),
+        );
     }
     body.into()
 }
 
 /// An Adaptive Card. Unlike a `TextBlock`, a `TextRun` is not read as Markdown.
-fn card(notification: &Notification) -> Value {
+fn adaptive_card(notification: &Notification) -> Value {
     let mut blocks = Vec::new();
-    for paragraph in paragraphs(notification, str::to_owned) {
+    for paragraph in fitting_paragraphs(notification, str::to_owned) {
         for (number, line) in paragraph.lines().enumerate() {
             let (weight, spacing) = if number == 0 {
                 ("Bolder", "Default")
@@ -52,7 +55,7 @@ fn card(notification: &Notification) -> Value {
 }
 
 /// Returns the subject and as many event paragraphs as fit in [`TEXT_BYTES_MAX`].
-fn paragraphs(notification: &Notification, escape: fn(&str) -> String) -> Vec<String> {
+fn fitting_paragraphs(notification: &Notification, escape: fn(&str) -> String) -> Vec<String> {
     let mut shown = vec![escape(&notification.subject())];
     let paragraphs = notification.paragraphs();
     for (index, paragraph) in paragraphs.iter().enumerate() {

@@ -51,7 +51,7 @@ const REASON_CHARS_MAX: usize = 255;
 pub struct Nova {
     pub(super) client: Client,
     pub(super) neutron: Peer,
-    /// Its service type is known only after the first login.
+    /// The Cinder client. It is created on first use, because its service type is known only after the first login.
     cinder: OnceCell<Peer>,
     /// Whether the latest service listing took at least as long as the normal timeout.
     is_slow: AtomicBool,
@@ -126,6 +126,7 @@ impl Nova {
         self.client.deadline() + self.cell_wait()
     }
 
+    /// Returns the extra time that a listing gets while Nova seems to be waiting for a hung cell.
     fn cell_wait(&self) -> Duration {
         if self.is_slow.load(Ordering::Relaxed) {
             CELL_WAIT
@@ -196,7 +197,7 @@ impl Nova {
             .chain(traced)
             .filter(|id| is_uuid(id) && !servers.contains_key(*id))
             .collect();
-        servers.extend(self.servers(unlisted, deadline).await?);
+        servers.extend(self.read_servers(unlisted, deadline).await?);
 
         let migrations = self.migrations_around(host, &servers, deadline).await?;
 
@@ -211,12 +212,12 @@ impl Nova {
                     .is_some_and(|server| server.task_state.is_none())
             })
             .collect();
-        servers.extend(self.servers(idle, deadline).await?);
+        servers.extend(self.read_servers(idle, deadline).await?);
 
         let traces = servers
             .values_mut()
             .filter(|server| traced.contains(&server.id))
-            .map(|server| self.trace(server, deadline))
+            .map(|server| self.add_action_history(server, deadline))
             .collect();
         concurrently(traces).await?;
 
@@ -323,6 +324,7 @@ impl Nova {
         Ok(())
     }
 
+    /// Posts an action, such as `{"os-stop": null}`, to an instance.
     pub(super) async fn act(&self, instance: &str, action: &Value) -> Result<(), Failure> {
         let path = ["servers", checked(instance)?, "action"];
         let call = Call::with_body(Method::POST, &path, action);
@@ -384,7 +386,7 @@ impl Nova {
     }
 
     /// Reads these instances, omitting deleted ones, and returns them with their IDs.
-    async fn servers(
+    async fn read_servers(
         &self,
         ids: BTreeSet<&String>,
         deadline: Instant,
@@ -393,8 +395,8 @@ impl Nova {
             .into_iter()
             .map(|id| self.server(id, deadline))
             .collect();
-        let found = concurrently(reads).await?.into_iter().flatten();
-        Ok(found.map(|server| (server.id.clone(), server)).collect())
+        let existing = concurrently(reads).await?.into_iter().flatten();
+        Ok(existing.map(|server| (server.id.clone(), server)).collect())
     }
 
     /// Reads one instance; returns None if it was deleted.
@@ -412,7 +414,11 @@ impl Nova {
     }
 
     /// Fills in the fields of `server` that come from its action history.
-    async fn trace(&self, server: &mut Server, deadline: Instant) -> Result<(), Failure> {
+    async fn add_action_history(
+        &self,
+        server: &mut Server,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
         let actions = match self.actions(&server.id, deadline).await {
             // If the user lacks permission to read instance actions, continue without them instead of failing the whole
             // inventory. The coverage report shows the missing permission.

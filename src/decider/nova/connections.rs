@@ -48,11 +48,13 @@ impl Nova {
             Err(error) => {
                 let path = ["servers", &query.instance, "os-interface"];
                 let through_nova = self.client.call(&Call::get(&path, &[]), deadline).await;
-                unread(error, through_nova.is_ok())
+                classify_failed_lookup(error, through_nova.is_ok())
             }
         }
     }
 
+    /// Returns the instance's attachments and its volumes' statuses. If Cinder cannot be read directly, the statuses
+    /// are read through Nova's proxy, and the attachments stay unknown.
     async fn look_up_volumes(
         &self,
         query: &ConnectionQuery,
@@ -65,20 +67,22 @@ impl Nova {
             Ok((attachments, statuses)) => (Lookup::Found(attachments), Ok(statuses)),
             Err(error) => {
                 let statuses = self.statuses_through_nova(&query.volumes, deadline).await;
-                let attachments = unread(error, statuses.is_ok());
+                let attachments = classify_failed_lookup(error, statuses.is_ok());
                 (attachments, statuses.map_err(|failure| failure.message))
             }
         }
     }
 }
 
-/// Leaves half of the time for the question to Nova.
+/// Returns the deadline for a direct read, which leaves half of the remaining time for the fallback through Nova.
 fn halfway_to(deadline: Instant) -> Instant {
     let now = clock::now();
     now + deadline.saturating_duration_since(now) / 2
 }
 
-fn unread<T>(error: PeerError, does_service_work: bool) -> Lookup<T> {
+/// Classifies a failed direct read of Neutron or Cinder. If the read was denied but the service answers through Nova's
+/// proxy (`does_service_work`), the data is merely hidden from the decider. Otherwise the service is unavailable.
+fn classify_failed_lookup<T>(error: PeerError, does_service_work: bool) -> Lookup<T> {
     match error {
         PeerError::Denied(failure) if does_service_work => Lookup::Hidden(failure.message),
         PeerError::Denied(failure) | PeerError::Failed(failure) => {

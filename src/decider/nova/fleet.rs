@@ -63,7 +63,7 @@ impl Nova {
         let nova = self.detached();
         let services = nova.services().await?;
         let marks = nova.marks.read(&nova.client, nova.client.deadline()).await;
-        let mut workloads = nova.workloads().await?;
+        let mut workloads = nova.list_workloads().await?;
         for workload in &mut workloads {
             marks.apply(&mut workload.server);
         }
@@ -90,7 +90,9 @@ impl Nova {
         })
     }
 
-    async fn workloads(&self) -> Result<Vec<Workload>, Failure> {
+    /// Lists all instances of the cloud page by page. If a page may have been too large, it continues with smaller
+    /// pages.
+    async fn list_workloads(&self) -> Result<Vec<Workload>, Failure> {
         let mut limit = PAGE_SIZE;
         let mut all = Vec::new();
         let mut marker: Option<String> = None;
@@ -109,7 +111,7 @@ impl Nova {
                 Err(error) => return Err(request_failure(error)),
             };
             for fields in page.servers {
-                all.push(workload(fields)?);
+                all.push(convert_workload(fields)?);
             }
             marker = records::next_marker(&json!({"links": page.servers_links}), "servers")?;
             if marker.is_none() {
@@ -120,6 +122,8 @@ impl Nova {
         Err(RecordError::Malformed("listing", why).into())
     }
 
+    /// Lists the open migrations. For up to [`HISTORIES_MAX`] of their instances, it returns the whole migration
+    /// history instead.
     async fn open_migrations(&self) -> Result<Vec<Migration>, Failure> {
         let mut all = Vec::new();
         for status in OPEN_STATUSES {
@@ -148,7 +152,7 @@ fn parse<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, Reco
         .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
 }
 
-fn workload(fields: ServerFields) -> Result<Workload, RecordError> {
+fn convert_workload(fields: ServerFields) -> Result<Workload, RecordError> {
     let flavor = &fields.flavor;
     Ok(Workload {
         is_bare_metal: flavor.is_bare_metal(),

@@ -45,8 +45,8 @@ impl Nova {
         }
     }
 
-    /// Checks what the clean-up after a live migration needs. Nova comes first, so that no operator grants the role in
-    /// vain.
+    /// Checks the permissions that the clean-up after a live migration needs. Nova's listing of attachments is tested
+    /// first, so that an operator is not told to grant the role `service` if the clean-up would fail anyway.
     pub(super) async fn test_cleanup(
         &self,
         instance: &str,
@@ -62,7 +62,7 @@ impl Nova {
     }
 }
 
-/// Deletes what `target` would read, unless it is already gone.
+/// Sends `target` with the method `DELETE`. A resource that is already gone counts as deleted.
 pub(super) async fn delete(peer: &Peer, target: Call<'_>, deadline: Instant) -> Result<(), Error> {
     let call = Call {
         method: Method::DELETE,

@@ -54,6 +54,7 @@ impl Marks {
         service.aggregates = names.cloned().unwrap_or_default();
     }
 
+    /// Adds the marks of the instance's aggregates and image to the instance.
     pub(super) fn apply(&self, server: &mut Server) {
         let host = server.host.as_ref().map(|host| host.to_ascii_lowercase());
         for (source, key) in [
@@ -83,6 +84,7 @@ impl Marks {
 }
 
 impl MarkCache {
+    /// Returns the cached marks, or reads them again within [`WAIT_MAX`] if the cache has expired.
     pub(super) async fn recent(&self, client: &Client) -> Arc<Marks> {
         let cached = self.0.lock().clone();
         if let Some((marks, valid_until)) = cached
@@ -96,8 +98,10 @@ impl MarkCache {
 
     /// Reads the marks and updates the cache. A source that cannot be read keeps its earlier values.
     pub(super) async fn read(&self, client: &Client, deadline: Instant) -> Arc<Marks> {
-        let (aggregates, images) =
-            tokio::join!(of_aggregates(client, deadline), of_images(client, deadline));
+        let (aggregates, images) = tokio::join!(
+            read_aggregate_marks(client, deadline),
+            read_image_marks(client, deadline)
+        );
         let mut cache = self.0.lock();
         let mut marks = match cache.take() {
             Some((earlier, _)) => Marks::clone(&earlier),
@@ -134,7 +138,8 @@ impl MarkCache {
     }
 }
 
-async fn of_aggregates(
+/// Reads the marks that each host gets from its aggregates, and the names of those aggregates.
+async fn read_aggregate_marks(
     client: &Client,
     deadline: Instant,
 ) -> Result<(Values, Memberships), Failure> {
@@ -149,7 +154,7 @@ async fn of_aggregates(
             .get("metadata")
             .map(records::marks)
             .unwrap_or_default();
-        for host in texts(aggregate, "hosts") {
+        for host in strings_under(aggregate, "hosts") {
             values
                 .entry(host.to_ascii_lowercase())
                 .or_default()
@@ -165,7 +170,7 @@ async fn of_aggregates(
 }
 
 /// Reads the marks of images, from both the image tag that InstanceHA uses and the image property of the same name.
-async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure> {
+async fn read_image_marks(client: &Client, deadline: Instant) -> Result<Values, Failure> {
     let mut values = Values::new();
     let service_types = client
         .service_types(deadline)
@@ -208,7 +213,7 @@ async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure
                 continue;
             };
             let mut marks = records::marks(image);
-            if texts(image, "tags").any(|tag| tag.eq_ignore_ascii_case(MARK_KEY)) {
+            if strings_under(image, "tags").any(|tag| tag.eq_ignore_ascii_case(MARK_KEY)) {
                 marks.push("true".to_owned());
             }
             values.insert(id.to_owned(), marks);
@@ -218,7 +223,7 @@ async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure
 }
 
 /// The strings in the array under `key`.
-fn texts<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a str> {
+fn strings_under<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a str> {
     let items = object
         .get(key)
         .and_then(Value::as_array)

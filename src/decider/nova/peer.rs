@@ -15,7 +15,7 @@ use super::records::RecordError;
 
 /// How long a rejected credential is not offered again for a read. Each rejection costs a login, which would delay
 /// every evacuation of a full host.
-const REJECTION_KEPT: Duration = Duration::from_secs(300);
+const REJECTION_CACHE_TIME: Duration = Duration::from_secs(300);
 
 /// A client for a service other than Nova. It keeps its session between calls.
 pub(super) struct Peer {
@@ -40,6 +40,7 @@ impl Peer {
         }
     }
 
+    /// Sends a read request. After a 401, further reads fail without a request for [`REJECTION_CACHE_TIME`].
     pub(super) async fn read(
         &self,
         call: &Call<'_>,
@@ -62,6 +63,7 @@ impl Peer {
         }
     }
 
+    /// Sends a request that changes something. Unlike a read, it is sent even after a recent rejection.
     pub(super) async fn change(&self, call: &Call<'_>, deadline: Instant) -> Result<Value, Error> {
         self.client.call(call, deadline).await
     }
@@ -72,7 +74,7 @@ impl Peer {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let (at, failure) = rejection.as_ref()?;
-        (clock::now() - *at < REJECTION_KEPT).then(|| failure.clone())
+        (clock::now() - *at < REJECTION_CACHE_TIME).then(|| failure.clone())
     }
 }
 

@@ -26,7 +26,7 @@ impl Nova {
         let query = [("device_id", checked(instance)?)];
         let call = Call::get(&["ports"], &query);
         let listing = self.neutron.read(&call, deadline).await?;
-        let ports: Option<Vec<Port>> = items(&listing, "ports")?.iter().map(port).collect();
+        let ports: Option<Vec<Port>> = items(&listing, "ports")?.iter().map(parse_port).collect();
         // Neutron does not refuse a listing, but omits the ports and fields that the user may not see.
         match ports {
             Some(ports) if !ports.is_empty() => Ok(ports),
@@ -94,8 +94,8 @@ impl Nova {
     }
 }
 
-/// Returns None if Neutron hides the binding.
-fn port(record: &Value) -> Option<Port> {
+/// Converts Neutron's record of a port. Returns None if Neutron hides the binding.
+fn parse_port(record: &Value) -> Option<Port> {
     let is_bound = !FAILED_BINDINGS.contains(&text(record, "binding:vif_type")?);
     let host = match text(record, "binding:host_id") {
         Some(host) if is_bound && !host.is_empty() => Some(host.to_owned()),
@@ -120,14 +120,14 @@ mod tests {
             ("unbound", None),
         ] {
             let record = json!({"id": "1", "binding:host_id": "n2", "binding:vif_type": vif_type});
-            assert_eq!(port(&record).unwrap().host.as_deref(), expected);
+            assert_eq!(parse_port(&record).unwrap().host.as_deref(), expected);
         }
     }
 
     #[test]
     fn a_hidden_binding_is_not_taken_for_an_unbound_port() {
         assert_eq!(
-            port(&json!({"id": "1", "binding:vnic_type": "normal"})),
+            parse_port(&json!({"id": "1", "binding:vnic_type": "normal"})),
             None
         );
     }

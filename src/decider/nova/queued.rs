@@ -34,8 +34,8 @@ const HARMFUL: [&str; 12] = [
 /// The last step of these actions runs on the destination, and binds the ports to it before it checks the task.
 const RESIZES: [&str; 2] = ["resize", "migrate"];
 
-/// Maximum number of resizes that are read for one instance, newest first. Only one that never left its source leads
-/// to the next, and older ones are ignored.
+/// Maximum number of resizes that are read for one instance, newest first. The search continues with an older resize
+/// only if the newer one never finished its step on the source host. Resizes beyond this limit are ignored.
 const RESIZES_MAX: usize = 5;
 
 /// A late stop marks the instance as stopped, and its new host then stops the guest.
@@ -53,6 +53,7 @@ struct History<'a> {
     nova: &'a Nova,
     host: &'a str,
     instance: &'a str,
+    /// When the instance's move away from the host was requested, if that is known.
     left_at: Option<UtcTime>,
     /// Newest first.
     actions: Vec<InstanceAction>,
@@ -117,15 +118,16 @@ impl Nova {
 }
 
 impl History<'_> {
-    /// Returns the name of an action that could do harm and may still be queued or executing. A stop comes last.
+    /// Returns the name of an action that could do harm and may still be queued or executing. A stop is returned only
+    /// if there is no other such action.
     async fn queued_action(&self) -> Result<Option<&str>, Failure> {
-        if let Some(name) = self.untaken(&HARMFUL).await? {
+        if let Some(name) = self.newest_pending_action(&HARMFUL).await? {
             return Ok(Some(name));
         }
         if let Some(name) = self.unfinished_resize().await? {
             return Ok(Some(name));
         }
-        self.untaken(&[STOP]).await
+        self.newest_pending_action(&[STOP]).await
     }
 
     /// Returns the actions with one of these names and their positions, newest first.
@@ -136,11 +138,11 @@ impl History<'_> {
     }
 
     /// Returns the name of the newest action with one of these names, if its request may still be queued or executing.
-    async fn untaken(&self, names: &[&str]) -> Result<Option<&str>, Failure> {
+    async fn newest_pending_action(&self, names: &[&str]) -> Result<Option<&str>, Failure> {
         let Some((position, action)) = self.candidates(names).next() else {
             return Ok(None);
         };
-        let events = self.events(action).await?;
+        let events = self.read_events(action).await?;
         let is_pending = self.is_pending(position, &events).await?;
         Ok(is_pending.then_some(action.name.as_str()))
     }
@@ -150,7 +152,7 @@ impl History<'_> {
     async fn unfinished_resize(&self) -> Result<Option<&str>, Failure> {
         let resizes: Vec<_> = self.candidates(&RESIZES).take(RESIZES_MAX).collect();
         for (position, action) in resizes {
-            let Some(details) = self.details(action).await? else {
+            let Some(details) = self.read_details(action).await? else {
                 return Ok(None);
             };
             let on_source = events_named(&details, "compute_resize_instance")?;
@@ -159,7 +161,8 @@ impl History<'_> {
             }
             // The destination prepares a resize. The policy may hide its name.
             let prepared = events_named(&details, "compute_prep_resize")?;
-            let may_be_here = |event: &ComputeEvent| event.host.is_none() || self.is_here(event);
+            let may_be_here =
+                |event: &ComputeEvent| event.host.is_none() || self.ran_on_this_host(event);
             if !prepared.iter().any(may_be_here) {
                 return Ok(None);
             }
@@ -183,24 +186,26 @@ impl History<'_> {
         // the host has begun a later action.
         let later_actions = self.actions.iter().take(position);
         for action in later_actions.take(LATER_ACTIONS_MAX) {
-            let events = self.events(action).await?;
-            if events.iter().any(|event| self.is_here(event)) {
+            let events = self.read_events(action).await?;
+            if events.iter().any(|event| self.ran_on_this_host(event)) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    fn is_here(&self, event: &ComputeEvent) -> bool {
+    fn ran_on_this_host(&self, event: &ComputeEvent) -> bool {
         let host = event.host.as_ref();
         host.is_some_and(|host| host.eq_ignore_ascii_case(self.host))
     }
 
-    async fn events(&self, action: &InstanceAction) -> Result<Vec<ComputeEvent>, Failure> {
-        if let Some(details) = self.details(action).await? {
+    /// Returns the steps that nova-compute has begun for an action.
+    async fn read_events(&self, action: &InstanceAction) -> Result<Vec<ComputeEvent>, Failure> {
+        if let Some(details) = self.read_details(action).await? {
             return Ok(records::compute_events(&details)?);
         }
-        // The list shows a step that has ended in a later second.
+        // The details are hidden, so use the action's row in the list. If the row was updated after the action began, a
+        // step has been recorded. Its host is unknown, and it is treated as unfinished.
         match action.updated_at {
             Some(updated_at) if updated_at > action.started_at => Ok(vec![ComputeEvent {
                 host: None,
@@ -212,7 +217,7 @@ impl History<'_> {
     }
 
     /// Returns an action's details, or None if the policy allows only the list, as that of release 0.3 does.
-    async fn details(&self, action: &InstanceAction) -> Result<Option<Value>, Failure> {
+    async fn read_details(&self, action: &InstanceAction) -> Result<Option<Value>, Failure> {
         let details = self
             .nova
             .action_details(self.instance, &action.request, self.deadline);
@@ -233,6 +238,7 @@ fn events_named(details: &Value, name: &str) -> Result<Vec<ComputeEvent>, Failur
     Ok(records::compute_events(&details)?)
 }
 
+/// Whether `time` is more than the clock slack after the departure. False if the departure's time is unknown.
 fn is_after(time: UtcTime, departure: Option<UtcTime>) -> bool {
     departure.is_some_and(|at| time.seconds_since(at) > CLOCK_SLACK_SECONDS)
 }

@@ -43,7 +43,7 @@ pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
         disabled_reason: fields.disabled_reason,
         is_forced_down: fields.forced_down,
         is_up: fields.state == "up",
-        updated_at: fields.updated_at.as_deref().map(time).transpose()?,
+        updated_at: fields.updated_at.as_deref().map(parse_time).transpose()?,
         zone: fields.zone,
         may_be_ironic: false,
         aggregates: BTreeSet::new(),
@@ -56,7 +56,11 @@ pub(super) struct ServerFields {
     id: String,
     name: Option<String>,
     /// The instance's host. The outer None means that Nova hides the attribute.
-    #[serde(rename = "OS-EXT-SRV-ATTR:host", default, deserialize_with = "present")]
+    #[serde(
+        rename = "OS-EXT-SRV-ATTR:host",
+        default,
+        deserialize_with = "deserialize_present"
+    )]
     host: Option<Option<String>>,
     #[serde(rename = "OS-EXT-STS:vm_state")]
     vm_state: Option<String>,
@@ -179,7 +183,9 @@ pub(super) fn marks(object: &Value) -> Vec<String> {
 }
 
 /// Deserializes a field that is present, so that null can be told from a missing field.
-fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
+fn deserialize_present<'de, D: serde::Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Option<String>>, D::Error> {
     Option::deserialize(from).map(Some)
 }
 
@@ -227,8 +233,8 @@ pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
         status: fields.status.unwrap_or_default(),
         source: fields.source_compute,
         destination: fields.dest_compute,
-        created_at: fields.created_at.as_deref().map(time).transpose()?,
-        updated_at: fields.updated_at.as_deref().map(time).transpose()?,
+        created_at: fields.created_at.as_deref().map(parse_time).transpose()?,
+        updated_at: fields.updated_at.as_deref().map(parse_time).transpose()?,
     })
 }
 
@@ -259,11 +265,11 @@ pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
     let fields: Fields = parse("instance action", value)?;
     Ok(InstanceAction {
         name: fields.action.unwrap_or_default(),
-        started_at: time(&fields.start_time)?,
+        started_at: parse_time(&fields.start_time)?,
         has_user: fields.user_id.is_some(),
         request: fields.request_id.unwrap_or_default(),
         has_failed: fields.message.is_some(),
-        updated_at: fields.updated_at.as_deref().map(time).transpose()?,
+        updated_at: fields.updated_at.as_deref().map(parse_time).transpose()?,
     })
 }
 
@@ -289,7 +295,7 @@ pub(super) fn compute_events(details: &Value) -> Result<Vec<ComputeEvent>, Recor
     let convert = |fields: Fields| {
         Ok(ComputeEvent {
             host: fields.host,
-            started_at: time(&fields.start_time)?,
+            started_at: parse_time(&fields.start_time)?,
             is_finished: fields.finish_time.is_some(),
         })
     };
@@ -385,7 +391,7 @@ pub(super) fn parse<T: DeserializeOwned>(
         .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
 }
 
-fn time(text: &str) -> Result<UtcTime, RecordError> {
+fn parse_time(text: &str) -> Result<UtcTime, RecordError> {
     UtcTime::parse(text).map_err(|error| RecordError::Malformed("time", error.to_string()))
 }
 

@@ -40,9 +40,17 @@ impl Nova {
             .iter()
             .filter(|(right, _)| **right != Right::Services);
         let tests: Vec<_> = on_instances
-            .map(async |(right, samples)| (*right, self.test_all(*right, samples, deadline).await))
+            .map(async |(right, samples)| {
+                (
+                    *right,
+                    self.test_on_samples(*right, samples, deadline).await,
+                )
+            })
             .collect();
-        let others = join(self.test_services(deadline), self.groups(deadline));
+        let others = join(
+            self.test_services(deadline),
+            self.list_server_groups(deadline),
+        );
         let (rights, (services, groups)) = join(join_all(tests), others).await;
         Preflight {
             rights: rights
@@ -57,11 +65,15 @@ impl Nova {
     ///
     /// One success is enough to confirm the permission, because a failure may be specific to one instance. Encryption
     /// keys are the exception. Each key has its own access list, so one refusal means that the permission is denied.
-    async fn test_all(&self, right: Right, samples: &[Sample], deadline: Instant) -> Access {
+    async fn test_on_samples(&self, right: Right, samples: &[Sample], deadline: Instant) -> Access {
         // Prefer samples from other projects. A permission in the decider's own project implies nothing about other
         // projects.
-        let own = self.client.project(deadline).await.ok().flatten();
-        let is_foreign = |sample: &Sample| own.as_ref().is_none_or(|own| own.id != sample.project);
+        let own_project = self.client.project(deadline).await.ok().flatten();
+        let is_foreign = |sample: &Sample| {
+            own_project
+                .as_ref()
+                .is_none_or(|project| project.id != sample.project)
+        };
         let has_foreign = samples.iter().any(is_foreign);
 
         let mut results = Vec::new();
@@ -69,7 +81,7 @@ impl Nova {
             if has_foreign && !is_foreign(sample) {
                 continue;
             }
-            let access = self.test(right, sample, deadline).await;
+            let access = self.test_on_sample(right, sample, deadline).await;
             let is_decisive = match right {
                 Right::Keys => matches!(access, Access::Denied(_)),
                 _ => access == Access::Granted,
@@ -88,13 +100,14 @@ impl Nova {
         best.unwrap_or_else(|| Access::Unverified("no instance was given".to_owned()))
     }
 
-    async fn test(&self, right: Right, sample: &Sample, deadline: Instant) -> Access {
+    /// Tests one permission on one sample instance.
+    async fn test_on_sample(&self, right: Right, sample: &Sample, deadline: Instant) -> Access {
         match right {
             Right::Services => self.test_services(deadline).await,
             Right::CleanUp => self
                 .test_cleanup(&sample.instance, deadline)
                 .await
-                .unwrap_or_else(refusal),
+                .unwrap_or_else(access_from_error),
             // These two requests are harmless. Nova always rejects a forced move without a target host, whatever the
             // instance's state.
             Right::Evacuate => {
@@ -112,7 +125,7 @@ impl Nova {
             Right::Actions => {
                 let path = ["servers", &sample.instance, "os-instance-actions"];
                 let result = self.client.call(&Call::get(&path, &[]), deadline).await;
-                result.map_or_else(refusal, |_| Access::Granted)
+                result.map_or_else(access_from_error, |_| Access::Granted)
             }
             Right::Ports => self.test_ports(&sample.instance, deadline).await,
             Right::Volumes => {
@@ -142,7 +155,7 @@ impl Nova {
     ) -> Access {
         let path = ["servers", instance, "action"];
         let call = Call::with_body(Method::POST, &path, body);
-        rejection(self.client.call(&call, deadline).await, expected)
+        expect_rejection(self.client.call(&call, deadline).await, expected)
     }
 
     async fn test_start(&self, instance: &str, deadline: Instant) -> Access {
@@ -163,7 +176,7 @@ impl Nova {
         let path = ["os-services", NO_SERVICE];
         let body = json!({"forced_down": false});
         let call = Call::with_body(Method::PUT, &path, &body);
-        rejection(
+        expect_rejection(
             self.client.call(&call, deadline).await,
             StatusCode::NOT_FOUND,
         )
@@ -178,6 +191,8 @@ impl Nova {
         }
     }
 
+    /// Reads a volume or an image through Nova's proxy API. If Nova does not find it, the permission is denied, and
+    /// `cause` begins the message.
     async fn test_proxy(&self, path: [&str; 2], cause: &str, deadline: Instant) -> Access {
         let call = Call::get(&path, &[]).at(PROXY_MICROVERSION);
         match self.client.call(&call, deadline).await {
@@ -206,7 +221,11 @@ impl Nova {
         Ok(access)
     }
 
-    async fn groups(&self, deadline: Instant) -> Result<BTreeMap<String, Group>, Failure> {
+    /// Returns the server group of each instance that is in one, by instance ID.
+    async fn list_server_groups(
+        &self,
+        deadline: Instant,
+    ) -> Result<BTreeMap<String, Group>, Failure> {
         let mut groups = BTreeMap::new();
         let mut count = 0;
         // Nova paginates this listing by offset and does not indicate the last page, so read until a page is empty.
@@ -242,14 +261,14 @@ async fn test_key(barbican: &Client, key: &str, deadline: Instant) -> Access {
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => return unverified(error),
         failed => failed,
     };
-    rejection(result, StatusCode::NOT_ACCEPTABLE)
+    expect_rejection(result, StatusCode::NOT_ACCEPTABLE)
 }
 
 /// Interprets the response to a request that fails with status `expected` if the user is authorized.
-fn rejection(result: Result<Value, Error>, expected: StatusCode) -> Access {
+fn expect_rejection(result: Result<Value, Error>, expected: StatusCode) -> Access {
     match result {
         Err(error) if error.status() == Some(expected) => Access::Granted,
-        Err(error) => refusal(error),
+        Err(error) => access_from_error(error),
         Ok(_) => {
             Access::Unverified("a request that should have been rejected was accepted".to_owned())
         }
@@ -258,7 +277,7 @@ fn rejection(result: Result<Value, Error>, expected: StatusCode) -> Access {
 
 /// Converts an error to an access result. "Not found" counts as denied, because Nova hides an instance from a user who
 /// may not see it.
-fn refusal(error: Error) -> Access {
+fn access_from_error(error: Error) -> Access {
     let is_forbidden = matches!(
         error.status(),
         Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)

@@ -29,9 +29,9 @@ pub(super) type Statuses = BTreeMap<String, String>;
 /// All attachments of one volume to one instance.
 struct VolumeAttachments {
     volume: String,
-    /// The ID of the one that Nova uses. Cinder may no longer have it.
+    /// The ID of the attachment that Nova uses. Cinder may no longer have that attachment.
     used: String,
-    /// The status of each that Cinder has, by ID.
+    /// The status of each attachment that Cinder has, by attachment ID.
     statuses: BTreeMap<String, String>,
 }
 
@@ -43,14 +43,17 @@ impl Nova {
         deadline: Instant,
     ) -> Result<(Vec<Attachment>, Statuses), PeerError> {
         let cinder = self.cinder(deadline).await?;
-        let reads = query.volumes.iter().map(|id| show(cinder, id, deadline));
-        let listing = self.attachments(cinder, &query.instance, deadline);
+        let reads = query
+            .volumes
+            .iter()
+            .map(|id| read_volume(cinder, id, deadline));
+        let listing = self.list_attachments(cinder, &query.instance, deadline);
         let (shown, listed) = tokio::try_join!(try_join_all(reads), listing)?;
         let mut statuses = Statuses::new();
         for (id, volume) in query.volumes.iter().zip(&shown) {
-            statuses.insert(id.clone(), status(volume)?);
+            statuses.insert(id.clone(), volume_status(volume)?);
         }
-        let attachments = listed.iter().map(|volume| volume.summary(&shown));
+        let attachments = listed.iter().map(|volume| volume.to_attachment(&shown));
         Ok((attachments.collect(), statuses))
     }
 
@@ -65,7 +68,10 @@ impl Nova {
             let path = ["os-volumes", checked(id)?];
             let call = Call::get(&path, &[]).at(PROXY_MICROVERSION);
             let volume = self.client.call(&call, deadline).await;
-            statuses.insert(id.clone(), status(&volume.map_err(request_failure)?)?);
+            statuses.insert(
+                id.clone(),
+                volume_status(&volume.map_err(request_failure)?)?,
+            );
         }
         Ok(statuses)
     }
@@ -82,7 +88,7 @@ impl Nova {
             return Ok(());
         }
         let cinder = self.cinder(deadline).await?;
-        let volumes = self.attachments(cinder, instance, deadline).await?;
+        let volumes = self.list_attachments(cinder, instance, deadline).await?;
         // A move that the owner has just begun has reservations of its own.
         if is_running {
             let server = self.server(instance, deadline).await?;
@@ -91,7 +97,8 @@ impl Nova {
             }
         }
         for volume in volumes {
-            for id in volume.removable(is_running) {
+            // Delete the unused attachments first.
+            for id in volume.removable_ids(is_running) {
                 let path = ["attachments", checked(id)?];
                 let call = Call::get(&path, &[]).at(ATTACHMENTS_MICROVERSION);
                 delete(cinder, call, deadline).await?;
@@ -107,6 +114,7 @@ impl Nova {
         Ok(())
     }
 
+    /// Reads Nova's list of the instance's volume attachments.
     pub(super) async fn used_attachments(
         &self,
         instance: &str,
@@ -117,9 +125,12 @@ impl Nova {
         self.client.call(&call, deadline).await
     }
 
-    /// Cinder is read first. An attachment that Nova creates meanwhile is then not listed, and so not taken for unused.
-    /// A volume's own record would show only the complete attachments.
-    async fn attachments(
+    /// Lists all attachments of each of the instance's volumes. It uses Cinder's list of attachments, because a
+    /// volume's own record shows only the complete ones.
+    ///
+    /// Cinder is read before Nova. An attachment that Nova creates between the two reads is therefore missing from
+    /// Cinder's list, and cannot be mistaken for an unused one.
+    async fn list_attachments(
         &self,
         cinder: &Peer,
         instance: &str,
@@ -132,14 +143,15 @@ impl Nova {
         let listed = items(&listed, "attachments")?;
         let used = items(&used, "volumeAttachments")?.iter();
         Ok(used
-            .filter_map(|used| VolumeAttachments::of(used, listed, instance))
+            .filter_map(|used| VolumeAttachments::from_records(used, listed, instance))
             .collect())
     }
 }
 
 impl VolumeAttachments {
-    /// Returns None for a volume that was attached before Cinder had attachment IDs.
-    fn of(used: &Value, listed: &[Value], instance: &str) -> Option<VolumeAttachments> {
+    /// Combines Nova's record of an attached volume (`used`) with Cinder's list of attachments (`listed`). Returns None
+    /// for a volume that was attached before Cinder had attachment IDs.
+    fn from_records(used: &Value, listed: &[Value], instance: &str) -> Option<VolumeAttachments> {
         let volume = text(used, "volumeId")?;
         // Other instances may share the volume.
         let is_own = |record: &&Value| {
@@ -160,11 +172,12 @@ impl VolumeAttachments {
         self.statuses.get(&self.used).map(String::as_str)
     }
 
-    /// `volumes` are Cinder's records, which alone name the host.
-    fn summary(&self, volumes: &[Value]) -> Attachment {
+    /// Describes the attachment that Nova uses. `volumes` are Cinder's records of the volumes, which are needed because
+    /// the list of attachments does not name the host.
+    fn to_attachment(&self, volumes: &[Value]) -> Attachment {
         let state = match self.used_status() {
             Some("attached") => AttachmentState::Attached {
-                host: host_of(&self.used, volumes),
+                host: attachment_host(&self.used, volumes),
             },
             Some("attaching") => AttachmentState::Attaching,
             _ => AttachmentState::Disconnected,
@@ -176,9 +189,12 @@ impl VolumeAttachments {
         }
     }
 
-    /// The IDs of the attachments that can be deleted. None can if Cinder lacks the one that Nova named: either an
-    /// evacuation has replaced it since, or the others are all that keeps the volume from another instance.
-    fn removable(&self, is_running: bool) -> Vec<&str> {
+    /// Returns the IDs of the attachments that can be deleted.
+    ///
+    /// The result is empty if Cinder lacks the attachment that Nova uses. In that case, either an evacuation has
+    /// replaced that attachment meanwhile, or only the remaining attachments keep another instance from taking the
+    /// volume.
+    fn removable_ids(&self, is_running: bool) -> Vec<&str> {
         if self.used_status().is_none() {
             return Vec::new();
         }
@@ -195,12 +211,12 @@ impl VolumeAttachments {
     }
 }
 
-async fn show(cinder: &Peer, volume: &str, deadline: Instant) -> Result<Value, PeerError> {
+async fn read_volume(cinder: &Peer, volume: &str, deadline: Instant) -> Result<Value, PeerError> {
     let path = ["volumes", checked(volume)?];
     cinder.read(&Call::get(&path, &[]), deadline).await
 }
 
-fn status(shown: &Value) -> Result<String, RecordError> {
+fn volume_status(shown: &Value) -> Result<String, RecordError> {
     let status = shown.pointer("/volume/status").and_then(Value::as_str);
     let missing = || RecordError::Malformed("volume", "it has no status".to_owned());
     status
@@ -208,7 +224,8 @@ fn status(shown: &Value) -> Result<String, RecordError> {
         .ok_or_else(missing)
 }
 
-fn host_of(attachment: &str, volumes: &[Value]) -> Option<String> {
+/// Finds the host of an attachment in Cinder's records of the volumes.
+fn attachment_host(attachment: &str, volumes: &[Value]) -> Option<String> {
     let record = volumes
         .iter()
         .filter_map(|shown| shown.pointer("/volume/attachments")?.as_array())
@@ -234,7 +251,7 @@ mod tests {
         };
         let listed: Vec<Value> = listed.iter().map(record).collect();
         let used = json!({"volumeId": "data", "attachment_id": "used"});
-        VolumeAttachments::of(&used, &listed, "web").unwrap()
+        VolumeAttachments::from_records(&used, &listed, "web").unwrap()
     }
 
     #[test]
@@ -244,7 +261,7 @@ mod tests {
             ("web", "used", "attached"),
             ("db", "shared", "attached"),
         ]);
-        assert_eq!(volume.removable(false), ["source"]);
+        assert_eq!(volume.removable_ids(false), ["source"]);
     }
 
     #[test]
@@ -254,14 +271,17 @@ mod tests {
             ("web", "spare", "reserved"),
             ("web", "used", "attached"),
         ]);
-        assert_eq!(volume.removable(true), ["spare"]);
+        assert_eq!(volume.removable_ids(true), ["spare"]);
     }
 
     #[test]
     fn nothing_is_removed_once_the_attachment_in_use_has_been_replaced() {
         let volume = attachments(&[("web", "evacuated", "attached")]);
-        assert_eq!(volume.removable(false), [""; 0]);
-        assert_eq!(volume.summary(&[]).state, AttachmentState::Disconnected);
+        assert_eq!(volume.removable_ids(false), [""; 0]);
+        assert_eq!(
+            volume.to_attachment(&[]).state,
+            AttachmentState::Disconnected
+        );
     }
 
     #[test]
@@ -271,7 +291,7 @@ mod tests {
             {"attachment_id": "source", "host_name": "n1"},
             {"attachment_id": "used", "host_name": "n2"},
         ]}});
-        let summary = volume.summary(&[shown]);
+        let summary = volume.to_attachment(&[shown]);
         let host = Some("n2".to_owned());
         assert_eq!(summary.state, AttachmentState::Attached { host });
         assert!(summary.has_unused_siblings);

@@ -41,7 +41,7 @@ pub(super) struct Bmc {
     pub(super) device: Device,
 }
 
-/// A device, with how it was read.
+/// A valid device, with the details that tell the operator how it was read from the source.
 pub(super) struct Accepted<'a> {
     pub(super) bmc: Bmc,
     /// Each option with the column, key or flag that gave it.
@@ -58,14 +58,15 @@ pub(super) enum Rejection {
 }
 
 /// An option's value, and the column, key or flag that gave it.
-struct Given<'a> {
+struct SourcedValue<'a> {
     key: &'a str,
     value: String,
 }
 
 /// A device whose options are being collected.
 struct Draft<'a> {
-    options: BTreeMap<String, Given<'a>>,
+    options: BTreeMap<String, SourcedValue<'a>>,
+    /// The options whose values the source does not reveal, each with the reason.
     withheld: Vec<(String, String)>,
     notes: Vec<String>,
 }
@@ -87,7 +88,7 @@ pub(super) fn accept<'a>(
     }
     // Nothing else is checked in a device that is left out anyway.
     if let Some(agent) = entry.get("agent") {
-        device(entry.line, agent)?;
+        bmc_device(entry.line, agent)?;
     }
     let withheld = entry.withheld.into_iter();
     let mut draft = Draft {
@@ -100,22 +101,22 @@ pub(super) fn accept<'a>(
     }
     draft.split_address()?;
     draft.add_defaults(defaults)?;
-    let mut device = device(entry.line, draft.value("agent").unwrap_or_default())?;
+    let mut device = bmc_device(entry.line, draft.value("agent").unwrap_or_default())?;
     if draft.value("host").is_some() && host.is_none() {
         return Err(invalid(
             "invalid host name; write it in ASCII, as the host's agent reports it",
         ));
     }
-    draft.keep_protocol(device.is_ipmi());
-    draft.bridge()?;
+    draft.drop_other_protocol_options(device.is_ipmi());
+    draft.resolve_bridging()?;
     if entry.is_lanplus && device.is_ipmi() {
-        let implied = Given {
+        let implied = SourcedValue {
             key: "",
             value: "true".to_owned(),
         };
         draft.options.entry("lanplus".to_owned()).or_insert(implied);
     }
-    draft.require()?;
+    draft.check_required_options()?;
     let mut notes = draft.notes;
     let taken = set_options(&mut device, draft.options, &mut notes)?;
     if host.is_none() {
@@ -135,14 +136,14 @@ pub(super) fn accept<'a>(
 /// Validates the options and adds them to the device. Returns [`Accepted::taken`].
 fn set_options<'a>(
     device: &mut Device,
-    options: BTreeMap<String, Given<'a>>,
+    options: BTreeMap<String, SourcedValue<'a>>,
     notes: &mut Vec<String>,
 ) -> Result<Vec<(String, &'a str)>, Rejection> {
     let mut taken = Vec::new();
-    for (name, Given { key, value }) in options {
+    for (name, SourcedValue { key, value }) in options {
         let is_agent_option = name != "host" && name != "agent";
         if is_agent_option {
-            if let Err(why) = check(&name, &value) {
+            if let Err(why) = check_option(&name, &value) {
                 // Name the source's key only if it tells more than the option's name.
                 if key.is_empty() || key == name {
                     return Err(invalid(why));
@@ -167,7 +168,7 @@ fn invalid(text: impl Into<String>) -> Rejection {
 }
 
 /// A device without options, if the agent is one for IPMI or Redfish.
-fn device(line: usize, agent: &str) -> Result<Device, Rejection> {
+fn bmc_device(line: usize, agent: &str) -> Result<Device, Rejection> {
     let agent = match agent.trim().to_ascii_lowercase().as_str() {
         "" | "ipmi" | "ipmitool" | "ipmilan" => "fence_ipmilan".to_owned(),
         "redfish" => "fence_redfish".to_owned(),
@@ -204,7 +205,7 @@ fn device(line: usize, agent: &str) -> Result<Device, Rejection> {
 
 /// Whether a device with this agent is imported.
 pub(super) fn is_bmc(agent: &str) -> bool {
-    device(0, agent).is_ok()
+    bmc_device(0, agent).is_ok()
 }
 
 impl<'a> Draft<'a> {
@@ -212,6 +213,7 @@ impl<'a> Draft<'a> {
         self.options.get(name).map(|given| given.value.as_str())
     }
 
+    /// Adds one setting of the entry, unless the option is dropped or its value is only a placeholder.
     fn add(&mut self, setting: &Setting<'a>) -> Result<(), Rejection> {
         let Setting { name, key, value } = setting;
         let name = option_name(name)?;
@@ -227,6 +229,7 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Stores an option's normalized value. Fails if the option already has a different value.
     fn insert(&mut self, name: String, key: &'a str, value: &str) -> Result<(), Rejection> {
         let value = match &*name {
             "password" => value.to_owned(),
@@ -240,14 +243,15 @@ impl<'a> Draft<'a> {
             ))),
             Some(_) => Ok(()),
             None => {
-                self.options.insert(name, Given { key, value });
+                self.options.insert(name, SourcedValue { key, value });
                 Ok(())
             }
         }
     }
 
+    /// Replaces an `ip` such as `10.0.0.1:623` or a URL with the separate options that it implies.
     fn split_address(&mut self) -> Result<(), Rejection> {
-        let Some(Given { key, value }) = self.options.remove("ip") else {
+        let Some(SourcedValue { key, value }) = self.options.remove("ip") else {
             return Ok(());
         };
         let parts = address::split(&value).map_err(|fault| match fault {
@@ -259,7 +263,7 @@ impl<'a> Draft<'a> {
             }
             Fault::PlainHttp => Rejection::Unsupported("fence_redfish needs HTTPS".to_owned()),
         })?;
-        let is_ipmi = |agent: &str| device(0, agent).is_ok_and(|device| device.is_ipmi());
+        let is_ipmi = |agent: &str| bmc_device(0, agent).is_ok_and(|device| device.is_ipmi());
         for (name, value) in parts {
             // The entry's own agent is kept, but must use the protocol of the URL's scheme.
             if name == "agent"
@@ -277,6 +281,7 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Adds the command line's defaults for the options that the entry lacks.
     fn add_defaults(&mut self, defaults: &[Setting<'a>]) -> Result<(), Rejection> {
         // Of two flags for one option, the last one counts.
         for Setting { name, key, value } in defaults.iter().rev() {
@@ -291,7 +296,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Removes the options of the other protocol.
-    fn keep_protocol(&mut self, is_ipmi: bool) {
+    fn drop_other_protocol_options(&mut self, is_ipmi: bool) {
         self.options.retain(|name, given| {
             let is_foreign = if is_ipmi {
                 name.starts_with("ssl") || name.ends_with("_uri")
@@ -311,7 +316,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Turns Ironic's bridging parameters into `target`. Without it, the agent would switch the enclosure off.
-    fn bridge(&mut self) -> Result<(), Rejection> {
+    fn resolve_bridging(&mut self) -> Result<(), Rejection> {
         let mode = self.options.remove("bridging");
         let target = self.options.remove("target_address");
         let channel = self.options.remove("target_channel");
@@ -342,9 +347,10 @@ impl<'a> Draft<'a> {
             return Err(invalid(format!("{} needs ipmi_target_address", mode.key)));
         };
 
-        let is_default_channel = channel.is_none_or(|channel| number(&channel.value) == Some(0));
+        let is_default_channel =
+            channel.is_none_or(|channel| parse_byte(&channel.value) == Some(0));
         let is_default_local =
-            local.is_none_or(|local| number(&local.value) == Some(LOCAL_ADDRESS));
+            local.is_none_or(|local| parse_byte(&local.value) == Some(LOCAL_ADDRESS));
         let is_supported = mode.value == "single" && is_default_channel && is_default_local;
         if !is_supported {
             return Err(Rejection::Unsupported(format!(
@@ -357,7 +363,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Checks that the login is complete, and that a default replaces each value that the source withholds.
-    fn require(&mut self) -> Result<(), Rejection> {
+    fn check_required_options(&mut self) -> Result<(), Rejection> {
         let flag = |name: &str| match name {
             "username" => "--username".to_owned(),
             "password" => "--password-file".to_owned(),
@@ -415,7 +421,7 @@ fn is_dropped(name: &str) -> bool {
 }
 
 /// A byte in decimal or hexadecimal. ipmitool would read one with a leading zero as octal.
-fn number(text: &str) -> Option<u8> {
+fn parse_byte(text: &str) -> Option<u8> {
     match text.to_ascii_lowercase().strip_prefix("0x") {
         Some(digits) => u8::from_str_radix(digits, 16).ok(),
         None => text
@@ -426,7 +432,7 @@ fn number(text: &str) -> Option<u8> {
 }
 
 /// Checks an option more strictly than the devices file does, which must accept all that earlier releases did.
-fn check(name: &str, value: &str) -> Result<(), String> {
+fn check_option(name: &str, value: &str) -> Result<(), String> {
     validate(name, value)?;
     if RESERVED.contains(&name) {
         return Err(format!("{name} is not an option of a fence agent"));
@@ -438,10 +444,10 @@ fn check(name: &str, value: &str) -> Result<(), String> {
         ));
     }
     let requirement = match name {
-        "cipher" if number(value).is_none_or(|cipher| cipher > LAST_CIPHER) => {
+        "cipher" if parse_byte(value).is_none_or(|cipher| cipher > LAST_CIPHER) => {
             "a whole number from 0 to 17, in plain digits"
         }
-        "target" if number(value).is_none() => "an IPMB address such as 0x82",
+        "target" if parse_byte(value).is_none() => "an IPMB address such as 0x82",
         "privlvl" if !["callback", "user", "operator", "administrator"].contains(&value) => {
             "callback, user, operator or administrator"
         }

@@ -23,7 +23,9 @@ const PLUGIN_PARAMETERS: [(&str, &str); 5] = [
     ("priv", "privlvl"),
 ];
 
+/// The tag of a set of parameters, which Pacemaker passes to the agent.
 const PARAMETERS: &str = "instance_attributes";
+/// The tag of a set of meta attributes, such as `target-role`, which control Pacemaker itself.
 const META: &str = "meta_attributes";
 
 /// The names and values of a resource's parameters or meta attributes.
@@ -38,7 +40,7 @@ struct Cib<'a, 'input> {
     /// The elements that others may refer to.
     by_id: HashMap<&'a str, Node<'a, 'input>>,
     /// The values of each element that has been read. Many resources can share a template, a group or a set.
-    known: HashMap<(NodeId, &'static str), Rc<Values<'a>>>,
+    values_cache: HashMap<(NodeId, &'static str), Rc<Values<'a>>>,
 }
 
 pub(super) fn read(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
@@ -59,7 +61,7 @@ pub(super) fn read(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
         .collect();
     let mut cib = Cib {
         by_id,
-        known: HashMap::new(),
+        values_cache: HashMap::new(),
     };
 
     // Count the lines incrementally, so that the text is scanned only once.
@@ -88,19 +90,21 @@ impl<'a, 'input> Cib<'a, 'input> {
         ledger: &mut Ledger,
     ) -> Result<(), Problem> {
         let problem = |message| Problem::at(line, message);
-        let template = self.referent(resource, "template").map_err(problem)?;
+        let template = self
+            .resolve_reference(resource, "template")
+            .map_err(problem)?;
         if template.attribute("class") != Some("stonith") {
             return Ok(());
         }
         let agent = template.attribute("type").unwrap_or("unknown");
         let values = self
-            .merged([resource, template], PARAMETERS)
+            .merge_values([resource, template], PARAMETERS)
             .map_err(problem)?;
         // A resource also inherits the meta attributes of its group and its clone.
         let owners = [resource, template]
             .into_iter()
             .chain(resource.ancestors().skip(1).take(2));
-        let meta = self.merged(owners, META).map_err(problem)?;
+        let meta = self.merge_values(owners, META).map_err(problem)?;
         let is_disabled = meta
             .pairs
             .get("target-role")
@@ -124,7 +128,7 @@ impl<'a, 'input> Cib<'a, 'input> {
         {
             // One resource serves several BMCs, and Pacemaker passes the host's port to the agent as the address.
             for (host, port) in pacemaker::host_map(map) {
-                let mut entry = entry(line, agent, &values);
+                let mut entry = build_entry(line, agent, &values);
                 entry
                     .settings
                     .retain(|setting| !setting.name.starts_with("pcmk_host_"));
@@ -135,7 +139,7 @@ impl<'a, 'input> Cib<'a, 'input> {
             return Ok(());
         }
 
-        let mut entry = entry(line, agent, &values);
+        let mut entry = build_entry(line, agent, &values);
         if !has_address {
             for setting in &mut entry.settings {
                 if matches!(setting.name, "port" | "plug") {
@@ -147,7 +151,7 @@ impl<'a, 'input> Cib<'a, 'input> {
     }
 
     /// The element that an attribute of `node` refers to, or `node` if it lacks that attribute.
-    fn referent(
+    fn resolve_reference(
         &self,
         node: Node<'a, 'input>,
         attribute: &str,
@@ -160,7 +164,7 @@ impl<'a, 'input> Cib<'a, 'input> {
     }
 
     /// The values of several elements. As in Pacemaker, the first value of a name counts.
-    fn merged(
+    fn merge_values(
         &mut self,
         nodes: impl IntoIterator<Item = Node<'a, 'input>>,
         kind: &'static str,
@@ -182,17 +186,17 @@ impl<'a, 'input> Cib<'a, 'input> {
         node: Node<'a, 'input>,
         kind: &'static str,
     ) -> Result<Rc<Values<'a>>, &'static str> {
-        if let Some(values) = self.known.get(&(node.id(), kind)) {
+        if let Some(values) = self.values_cache.get(&(node.id(), kind)) {
             return Ok(values.clone());
         }
         let values = if node.has_tag_name(kind) {
             self.values_of_set(node)?
         } else {
             let sets = self.sets_of(node, kind)?;
-            self.merged(sets, kind)?
+            self.merge_values(sets, kind)?
         };
         let values = Rc::new(values);
-        self.known.insert((node.id(), kind), values.clone());
+        self.values_cache.insert((node.id(), kind), values.clone());
         Ok(values)
     }
 
@@ -201,7 +205,7 @@ impl<'a, 'input> Cib<'a, 'input> {
         for child in set.children() {
             values.has_rule |= child.has_tag_name("rule");
             if child.has_tag_name("nvpair") {
-                let pair = self.referent(child, "id-ref")?;
+                let pair = self.resolve_reference(child, "id-ref")?;
                 // A pair that refers to another may give the value a different name.
                 if let Some(name) = child.attribute("name").or(pair.attribute("name"))
                     && let Some(value) = pair.attribute("value")
@@ -221,7 +225,7 @@ impl<'a, 'input> Cib<'a, 'input> {
     ) -> Result<Vec<Node<'a, 'input>>, &'static str> {
         let mut sets = Vec::new();
         for child in owner.children().filter(|child| child.has_tag_name(kind)) {
-            let set = self.referent(child, "id-ref")?;
+            let set = self.resolve_reference(child, "id-ref")?;
             // A reference to anything but a set could lead back to the owner, and recurse without end.
             if set.has_tag_name(kind) {
                 sets.push(set);
@@ -230,7 +234,7 @@ impl<'a, 'input> Cib<'a, 'input> {
         if sets.len() > OPTIONS_MAX {
             return Err("a resource has too many sets of attributes");
         }
-        sets.sort_by_key(|set| Reverse(score(*set)));
+        sets.sort_by_key(|set| Reverse(parse_score(*set)));
         Ok(sets)
     }
 }
@@ -246,7 +250,7 @@ impl<'a> Values<'a> {
     }
 }
 
-fn score(set: Node<'_, '_>) -> i64 {
+fn parse_score(set: Node<'_, '_>) -> i64 {
     match set.attribute("score").unwrap_or_default() {
         "INFINITY" | "+INFINITY" => i64::MAX,
         "-INFINITY" => i64::MIN,
@@ -254,7 +258,9 @@ fn score(set: Node<'_, '_>) -> i64 {
     }
 }
 
-fn entry<'a>(line: usize, agent: &'a str, values: &Values<'a>) -> Entry<'a> {
+/// Builds the entry of a resource from its parameters. The parameters of the plug-in `external/ipmi` are translated to
+/// those of `fence_ipmilan`.
+fn build_entry<'a>(line: usize, agent: &'a str, values: &Values<'a>) -> Entry<'a> {
     let mut entry = Entry {
         is_lanplus: false,
         ..Entry::new(line)

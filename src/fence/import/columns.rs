@@ -63,7 +63,11 @@ impl<'a> Choices<'a> {
     }
 
     /// The setting that a column with this title holds.
-    fn setting(&self, title: &Title, has_power_columns: bool) -> Option<(&'static str, Rank)> {
+    fn setting_for_title(
+        &self,
+        title: &Title,
+        has_power_columns: bool,
+    ) -> Option<(&'static str, Rank)> {
         if let Some((setting, _)) = self.0.iter().find(|(_, choice)| choice.title.is(title)) {
             return Some((setting, Rank::Chosen));
         }
@@ -94,6 +98,7 @@ pub(super) struct Column {
     /// The name as the table has it.
     pub(super) name: String,
     pub(super) title: Title,
+    /// The setting that the column may hold, and how certain that is.
     setting: Option<(&'static str, Rank)>,
 }
 
@@ -103,9 +108,10 @@ impl Column {
         let setting = if cell.is_empty() {
             None
         } else {
-            choices.setting(&title, has_power_columns)
+            choices.setting_for_title(&title, has_power_columns)
         };
-        // Such a cell is a row with another delimiter.
+        // A cell that contains a delimiter is probably a whole row that was split at the wrong delimiter. It holds a
+        // setting only if the operator chose it.
         let is_row = cell.contains(DELIMITERS);
         let words: Vec<&str> = cell.split_whitespace().collect();
         Column {
@@ -135,7 +141,8 @@ pub(super) struct Header<'a> {
 pub(super) type Layout = BTreeMap<&'static str, usize>;
 
 impl<'a> Header<'a> {
-    /// Of the first lines that name an address column, finds the one that names the most known columns.
+    /// Finds the header. It tries each of the first lines with each delimiter. Among the candidates that have an
+    /// address column, the one with the most recognized columns wins.
     pub(super) fn find(text: &'a str, choices: &Choices<'_>) -> Option<Self> {
         let head = text.split_at(text.floor_char_boundary(HEADER_BYTES_MAX)).0;
         let mut best: Option<Header<'a>> = None;
@@ -159,11 +166,11 @@ impl<'a> Header<'a> {
                 let header = Header::new(&record, rows, choices);
                 // A comment such as `# BMC` in a list of addresses is no header.
                 let known_min = if row.starts_with('#') { 2 } else { 1 };
-                let is_header = header.known() >= known_min
+                let is_header = header.known_column_count() >= known_min
                     && header.columns_of("ip").next().is_some()
                     && !record.cells.iter().any(|cell| is_ip_address(cell));
-                let known_by_best = best.as_ref().map_or(0, Header::known);
-                if is_header && header.known() > known_by_best {
+                let known_by_best = best.as_ref().map_or(0, Header::known_column_count);
+                if is_header && header.known_column_count() > known_by_best {
                     best = Some(header);
                 }
             }
@@ -187,16 +194,17 @@ impl<'a> Header<'a> {
     }
 
     /// The number of columns that may hold a setting.
-    fn known(&self) -> usize {
+    fn known_column_count(&self) -> usize {
         self.columns
             .iter()
             .filter(|column| column.setting.is_some())
             .count()
     }
 
-    /// Whether the line cannot be part of a YAML or JSON file.
+    /// Whether the line is certainly a table's header, and not part of a YAML or JSON file.
     pub(super) fn is_certain(&self) -> bool {
-        self.known() > 1 && !self.columns.iter().any(|column| column.name.contains(':'))
+        self.known_column_count() > 1
+            && !self.columns.iter().any(|column| column.name.contains(':'))
     }
 
     fn columns_of(&self, setting: &str) -> impl Iterator<Item = Candidate<'_>> {
@@ -243,9 +251,10 @@ impl<'a> Header<'a> {
     fn check_choices(&self, choices: &Choices<'_>) -> Result<(), String> {
         for (setting, Choice { name, .. }) in &choices.0 {
             if !name.is_empty() && self.columns_of(setting).next().is_none() {
-                let found = listed(self.columns.iter().map(|column| column.name.as_str()));
+                let column_list =
+                    describe_columns(self.columns.iter().map(|column| column.name.as_str()));
                 return Err(format!(
-                    "the header has no column {name:?} for {setting}{found}"
+                    "the header has no column {name:?} for {setting}{column_list}"
                 ));
             }
         }
@@ -268,23 +277,24 @@ impl<'a> Header<'a> {
                 .filter(|candidate| Some(candidate.rank) == best_rank);
             let Some(first) = best.next() else { continue };
             if let Some(second) = best.next() {
-                return Err(ambiguity(setting, first.column, second.column));
+                return Err(ambiguity_message(setting, first.column, second.column));
             }
             layout.insert(setting, first.index);
         }
         Ok(layout)
     }
 
-    /// The column of a setting, unless its name or the operator says that it is the BMC's.
-    fn doubtful(&self, layout: &Layout, setting: &str) -> Option<(usize, &Column)> {
+    /// Returns the index and column that were chosen for a setting, if that choice is uncertain. It is certain, and the
+    /// result is None, if the title names the BMC or the operator chose the column.
+    fn doubtful_column(&self, layout: &Layout, setting: &str) -> Option<(usize, &Column)> {
         let index = *layout.get(setting)?;
         let column = self.columns.get(index)?;
         let (_, rank) = column.setting?;
         (rank < Rank::OfBmc).then_some((index, column))
     }
 
-    /// The first rows.
-    fn sample(&self) -> Vec<Record<'a>> {
+    /// Reads the table's first rows, so that a column can also be judged by its values.
+    fn first_rows(&self) -> Vec<Record<'a>> {
         let mut rows = self.rows.clone();
         let mut sample = Vec::new();
         while sample.len() < PREAMBLE_LINES_MAX && rows.skip_empty() {
@@ -308,7 +318,7 @@ impl<'a> Header<'a> {
         else {
             return Ok(());
         };
-        let sample = self.sample();
+        let sample = self.first_rows();
         let cells = sample.iter().filter_map(|row| row.cells.get(index));
         let ports = cells.filter_map(|cell| without_decimals(cell.trim()).parse::<u16>().ok());
         match ports.min() {
@@ -316,7 +326,7 @@ impl<'a> Header<'a> {
                 "the column {} has the value {port}, which is unlikely for a BMC's TCP or UDP port; use it with {}, or \
                  ignore it with --column port=",
                 column.name,
-                flag("port", column)
+                column_flag("port", column)
             )),
             _ => Ok(()),
         }
@@ -324,14 +334,14 @@ impl<'a> Header<'a> {
 
     /// Refuses a column such as `ip` if it may hold the hosts' own addresses.
     fn check_address(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
-        let Some((index, taken)) = self.doubtful(layout, "ip") else {
+        let Some((index, taken)) = self.doubtful_column(layout, "ip") else {
             return Ok(());
         };
         if taken.title.mentions_bmc() {
             return Ok(());
         }
 
-        let sample = self.sample();
+        let sample = self.first_rows();
         let cells = |index: usize| sample.iter().filter_map(move |row| row.cells.get(index));
         let is_rival = |(index, column): &&(usize, &Column)| {
             let has_addresses =
@@ -339,7 +349,7 @@ impl<'a> Header<'a> {
             has_addresses && !column.title.is_of_other_device()
         };
         if let Some((_, rival)) = ignored.iter().find(is_rival) {
-            return Err(ambiguity("ip", taken, rival));
+            return Err(ambiguity_message("ip", taken, rival));
         }
         // NetBox's default export has only the primary address, in the column `IP Address`.
         if taken.title.mentions("ip")
@@ -349,7 +359,7 @@ impl<'a> Header<'a> {
                 "the column {} has prefix lengths, as the hosts' own addresses in NetBox do; export the column OOB IP, \
                  or confirm that these are BMCs with {}",
                 taken.name,
-                flag("address", taken)
+                column_flag("address", taken)
             ));
         }
         Ok(())
@@ -357,7 +367,7 @@ impl<'a> Header<'a> {
 
     /// Refuses a column `port` that follows the column of another device, whose port or outlet it may be.
     fn check_port(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
-        let Some((index, port)) = self.doubtful(layout, "ipport") else {
+        let Some((index, port)) = self.doubtful_column(layout, "ipport") else {
             return Ok(());
         };
         match ignored.iter().find(|(position, _)| position + 1 == index) {
@@ -366,7 +376,7 @@ impl<'a> Header<'a> {
                     "the column {} may belong to the BMC or to {}; use it with {}, or ignore it with --column port=",
                     port.name,
                     other.name,
-                    flag("port", port)
+                    column_flag("port", port)
                 ))
             }
             _ => Ok(()),
@@ -391,10 +401,11 @@ pub(super) fn found_columns(text: &str) -> String {
     if !names.iter().any(is_host_title) || names.iter().any(|name| is_ip_address(name)) {
         return String::new();
     }
-    listed(names.into_iter())
+    describe_columns(names.into_iter())
 }
 
-fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
+/// Formats column names as the end of an error message, such as `; found the columns "host", "rack"`.
+fn describe_columns<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names = names.filter(|name| !name.is_empty()).take(LISTED_MAX);
     let quote = |name: &str| format!("{:?}", format!("{name:.LISTED_MAX$}"));
     let quoted: Vec<String> = names.map(quote).collect();
@@ -415,7 +426,7 @@ pub(super) fn without_decimals(cell: &str) -> &str {
 }
 
 /// The error message for two columns that could both hold a setting.
-fn ambiguity(setting: &str, first: &Column, second: &Column) -> String {
+fn ambiguity_message(setting: &str, first: &Column, second: &Column) -> String {
     let name = CHOOSABLE
         .iter()
         .find(|(_, choosable)| *choosable == setting)
@@ -425,8 +436,8 @@ fn ambiguity(setting: &str, first: &Column, second: &Column) -> String {
     let remedy = match name {
         Some(name) if can_choose => format!(
             "choose with {} or {}",
-            flag(name, first),
-            flag(name, second)
+            column_flag(name, first),
+            column_flag(name, second)
         ),
         _ => "rename or remove one".to_owned(),
     };
@@ -438,7 +449,7 @@ fn ambiguity(setting: &str, first: &Column, second: &Column) -> String {
 }
 
 /// The flag that chooses a column, quoted for a shell.
-fn flag(name: &str, column: &Column) -> String {
+fn column_flag(name: &str, column: &Column) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "_-".contains(character);
     if column.name.chars().all(is_plain) {
         format!("--column {name}={}", column.name)

@@ -84,7 +84,7 @@ fn parse(source: &str) -> Result<Vec<Node>, Problem> {
 }
 
 /// A file in a Secret or a ConfigMap.
-struct Packed<'a> {
+struct EmbeddedFile<'a> {
     kind: &'a str,
     key: &'a str,
     line: usize,
@@ -93,11 +93,12 @@ struct Packed<'a> {
 
 /// Reads the only `FencingConfig` in the manifests.
 fn read_manifests(manifests: &[&Node], ledger: &mut Ledger) -> Result<(), Problem> {
-    let mut found = Vec::new();
+    let mut config_files = Vec::new();
     for manifest in manifests {
-        found.extend(unpack(manifest)?.filter(|file| file.text.contains("FencingConfig")));
+        config_files
+            .extend(embedded_files(manifest)?.filter(|file| file.text.contains("FencingConfig")));
     }
-    let packed = match &found[..] {
+    let packed = match &config_files[..] {
         [only] => only,
         [] => {
             let message = "this Kubernetes manifest has no Secret with InstanceHA's FencingConfig; check its kind and data";
@@ -108,7 +109,7 @@ fn read_manifests(manifests: &[&Node], ledger: &mut Ledger) -> Result<(), Proble
             return Err(Problem::at(second.line, message));
         }
     };
-    let Packed {
+    let EmbeddedFile {
         kind,
         key,
         line,
@@ -116,10 +117,11 @@ fn read_manifests(manifests: &[&Node], ledger: &mut Ledger) -> Result<(), Proble
     } = packed;
     ledger.format(format!("the key {key} of a Kubernetes {kind}"));
     ledger.line = Some(*line);
-    read_packed(text, ledger).map_err(|problem| Problem::at(*line, format!("in {key}: {problem}")))
+    read_embedded_config(text, ledger)
+        .map_err(|problem| Problem::at(*line, format!("in {key}: {problem}")))
 }
 
-fn read_packed(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
+fn read_embedded_config(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
     let documents = parse(source)?;
     let [root] = &documents[..] else {
         return Err(Problem::of_file("expected one YAML document"));
@@ -131,9 +133,10 @@ fn read_packed(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
 }
 
 /// The text files of a Secret or a ConfigMap. As in Kubernetes, `stringData` overrides `data`.
-fn unpack(manifest: &Node) -> Result<impl Iterator<Item = Packed<'_>>, Problem> {
+fn embedded_files(manifest: &Node) -> Result<impl Iterator<Item = EmbeddedFile<'_>>, Problem> {
     let kind = text(manifest, "kind")?;
     let mut files = BTreeMap::new();
+    // The sections that hold files, each with whether its values are encoded in Base64.
     let sections: &[(&str, bool)] = match kind {
         "Secret" => &[("data", true), ("stringData", false)],
         "ConfigMap" => &[("data", false)],
@@ -161,7 +164,7 @@ fn unpack(manifest: &Node) -> Result<impl Iterator<Item = Packed<'_>>, Problem> 
                 .replace('\0', "\u{fffd}");
             files.insert(
                 key,
-                Packed {
+                EmbeddedFile {
                     kind,
                     key,
                     line,

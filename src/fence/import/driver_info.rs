@@ -74,6 +74,7 @@ const WRAPPERS: [&str; 4] = ["driver_info", "Driver Info", "ironic_driver_info",
 /// The variables that are read, by name.
 pub(super) type Variables<'a> = BTreeMap<&'a str, &'a Node>;
 
+/// Whether the entry is a mapping that holds further BMC variables, such as `driver_info` or `bmc`.
 pub(super) fn is_wrapper(entry: &yaml::Entry) -> bool {
     let is_mapping = !children(&entry.node).is_empty();
     is_mapping && (WRAPPERS.contains(&&*entry.key) || Title::new(&entry.key).is_bmc_word())
@@ -86,23 +87,23 @@ fn is_known(key: &str) -> bool {
         || DRIVER_KEYS.contains(&key)
 }
 
-/// Adds a mapping's variables to `found`, and records those that concern a BMC but are not read.
+/// Adds a mapping's variables to `variables`, and records those that concern a BMC but are not read.
 pub(super) fn collect<'a>(
     node: &'a Node,
-    found: &mut Variables<'a>,
+    variables: &mut Variables<'a>,
     ledger: &mut Ledger,
 ) -> Result<(), Problem> {
     for entry in children(node) {
         let key = &*entry.key;
         if is_known(key) {
             // A key may be repeated with the same value.
-            if let Some(earlier) = found.insert(key, &entry.node)
+            if let Some(earlier) = variables.insert(key, &entry.node)
                 && scalar(earlier) != scalar(&entry.node)
             {
                 return Err(repeated(earlier.line, entry.line));
             }
         } else if is_wrapper(entry) {
-            collect(&entry.node, found, ledger)?;
+            collect(&entry.node, variables, ledger)?;
         } else if concerns_bmc(key) && scalar(&entry.node).is_some_and(|text| !text.is_empty()) {
             ledger.note(ignored(key));
         }
@@ -122,7 +123,7 @@ fn concerns_bmc(key: &str) -> bool {
 }
 
 /// A variable's text, or why the source does not reveal it.
-fn value(node: &Node) -> Result<&str, &'static str> {
+fn variable_text(node: &Node) -> Result<&str, &'static str> {
     if let Some(text) = scalar(node) {
         let has_expression = text.contains("{{");
         let has_statement = text.contains("{%") && text.contains("%}");
@@ -147,7 +148,11 @@ pub(super) fn entry<'a>(
     line: usize,
     agent: Option<&str>,
 ) -> Option<Entry<'a>> {
-    let has = |key: &str| variables.get(key).is_some_and(|node| value(node) != Ok(""));
+    let has = |key: &str| {
+        variables
+            .get(key)
+            .is_some_and(|node| variable_text(node) != Ok(""))
+    };
     let driver = DRIVER_KEYS
         .iter()
         .filter_map(|key| scalar(variables.get(key)?))
@@ -206,7 +211,7 @@ fn add_settings<'a>(entry: &mut Entry<'a>, keys: Keys, variables: &Variables<'a>
         let Some(node) = variables.get(key) else {
             continue;
         };
-        let text = match value(node) {
+        let text = match variable_text(node) {
             Ok("") => continue,
             Ok(text) => text,
             Err(why) => {

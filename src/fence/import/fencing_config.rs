@@ -35,7 +35,7 @@ pub(super) fn read(config: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
     let Some(devices) = child(config, "devices")? else {
         ledger.format("InstanceHA's FencingConfig");
         for host in unique(config)? {
-            ledger.add(instance_ha(host)?)?;
+            ledger.add(read_instance_ha_host(host)?)?;
         }
         return Ok(());
     };
@@ -45,7 +45,7 @@ pub(super) fn read(config: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
     }
     // `devices` is either a list or a mapping of levels, so at most one of these loops runs.
     for device in items(devices) {
-        ledger.add(tripleo(device, None)?)?;
+        ledger.add(read_tripleo_device(device, None)?)?;
     }
     for level in unique(devices)? {
         let number = level
@@ -57,13 +57,14 @@ pub(super) fn read(config: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
             return Err(Problem::at(level.line, message));
         }
         for device in items(&level.node) {
-            ledger.add(tripleo(device, number)?)?;
+            ledger.add(read_tripleo_device(device, number)?)?;
         }
     }
     Ok(())
 }
 
-fn tripleo(device: &Node, level: Option<usize>) -> Result<Entry<'_>, Problem> {
+/// Converts one device of TripleO's format. `level` is the number of its fence level, if the source has levels.
+fn read_tripleo_device(device: &Node, level: Option<usize>) -> Result<Entry<'_>, Problem> {
     let mut entry = Entry {
         level,
         is_lanplus: false,
@@ -92,7 +93,8 @@ fn tripleo(device: &Node, level: Option<usize>) -> Result<Entry<'_>, Problem> {
     Ok(entry)
 }
 
-fn instance_ha(host: &yaml::Entry) -> Result<Entry<'_>, Problem> {
+/// Converts one host of InstanceHA's format, whose key is the host's name.
+fn read_instance_ha_host(host: &yaml::Entry) -> Result<Entry<'_>, Problem> {
     if scalar(&host.node).is_some() {
         return Err(Problem::at(
             host.line,

@@ -146,7 +146,7 @@ impl<'a> Inventory<'a, '_> {
         }
     }
 
-    /// Adds the mapping if it has the address of a power device, and returns whether it has.
+    /// If the mapping has the address of a power device, adds it to the ledger as a node. Returns whether it was added.
     fn add_node(&mut self, node: &'a Node, key: Option<&'a str>) -> Result<bool, Problem> {
         let mut variables = Variables::new();
         collect(node, &mut variables, self.ledger)?;
@@ -180,6 +180,7 @@ impl<'a> Inventory<'a, '_> {
         Ok(true)
     }
 
+    /// Gives each host the variables of its groups, and adds the hosts that have a BMC to the ledger.
     fn finish(mut self) -> Result<(), Problem> {
         self.ledger.format(if self.hosts.is_empty() {
             "a list of bare-metal nodes"

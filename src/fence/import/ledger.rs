@@ -28,17 +28,25 @@ const NOTES_MAX: usize = 100;
 /// The result of reading a source.
 #[derive(Default)]
 pub(super) struct Ledger {
+    /// The valid devices.
     pub(super) bmcs: Vec<Bmc>,
+    /// The devices that are left out, each with the reason. They do not fail the import.
     pub(super) skipped: Vec<Problem>,
+    /// The invalid entries, which fail the import.
     pub(super) problems: Vec<Problem>,
     /// The line to report for every entry, if the entries are read from an encoded value.
     pub(super) line: Option<usize>,
+    /// The options from the command line, for entries that lack them.
     defaults: Vec<(String, String)>,
+    /// The names of the source's nested formats, the innermost first.
     formats: Vec<String>,
+    /// Each option's name, with the column, key or flag that gave its value.
     taken: BTreeSet<(String, String)>,
     /// Each note with the devices that it applies to; None for a note about the whole source.
     notes: BTreeMap<String, Option<Tally>>,
+    /// Whether a note or an option's source was dropped because of [`NOTES_MAX`].
     is_truncated: bool,
+    /// The size of the entries so far, which [`ENTRIES_BYTES_MAX`] limits.
     bytes: usize,
 }
 
@@ -110,7 +118,7 @@ impl Ledger {
         match bmc::accept(entry, &defaults) {
             Ok(accepted) => {
                 self.bmcs.push(accepted.bmc);
-                self.record(line, accepted.taken, accepted.notes);
+                self.record_accepted(line, accepted.taken, accepted.notes);
             }
             Err(Rejection::Unsupported(reason)) => self.skipped.push(problem(reason)),
             Err(Rejection::Invalid(reason)) => self.problems.push(problem(reason)),
@@ -141,7 +149,8 @@ impl Ledger {
         }
     }
 
-    fn record(&mut self, line: usize, taken: Vec<(String, &str)>, notes: Vec<String>) {
+    /// Records where an accepted device's options came from, and counts the device for each of its notes.
+    fn record_accepted(&mut self, line: usize, taken: Vec<(String, &str)>, notes: Vec<String>) {
         for (name, key) in taken {
             let pair = (name, key.to_owned());
             if self.taken.len() < NOTES_MAX {

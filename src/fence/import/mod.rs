@@ -72,7 +72,7 @@ impl Import {
     ) -> Result<Import, Vec<Problem>> {
         let text = decode_text(bytes);
         let mut ledger = Ledger::new(defaults);
-        read(&text, columns, &mut ledger).map_err(|problem| vec![problem])?;
+        read_source(&text, columns, &mut ledger).map_err(|problem| vec![problem])?;
         let account = ledger.account();
         if ledger.count() == 0 {
             let message = format!("found 0 devices; {}", account.join("; "));
@@ -121,7 +121,7 @@ impl Import {
         self.bmcs = named;
         let queries = unnamed.into_iter().map(async |bmc| {
             let uuid = system_uuid::try_read(&bmc.device, Deadline::after(QUERY_TIMEOUT)).await;
-            (bmc, uuid.and_then(|uuid| owner(&uuid, uuids)))
+            (bmc, uuid.and_then(|uuid| host_with_uuid(&uuid, uuids)))
         });
         let answers: Vec<_> = stream::iter(queries).buffered(QUERIES_MAX).collect().await;
         // A host may have one BMC address for each protocol. With more, it is unknown which of them is right.
@@ -164,7 +164,11 @@ impl Import {
 }
 
 /// Recognizes the format, and adds the source's entries to the ledger.
-fn read(text: &str, columns: &[(String, String)], ledger: &mut Ledger) -> Result<(), Problem> {
+fn read_source(
+    text: &str,
+    columns: &[(String, String)],
+    ledger: &mut Ledger,
+) -> Result<(), Problem> {
     if text.trim().is_empty() {
         return Err(Problem::of_file("found 0 devices; the file is empty"));
     }
@@ -196,8 +200,8 @@ fn read(text: &str, columns: &[(String, String)], ledger: &mut Ledger) -> Result
     }
     if !columns.is_empty() {
         let message = "--column needs a table whose header has the column of the addresses";
-        let found = found_columns(text);
-        return Err(Problem::of_file(format!("{message}{found}")));
+        let column_list = found_columns(text);
+        return Err(Problem::of_file(format!("{message}{column_list}")));
     }
     let result = if is_xml {
         cib::read(text, ledger)
@@ -213,7 +217,7 @@ fn read(text: &str, columns: &[(String, String)], ledger: &mut Ledger) -> Result
 }
 
 /// The only host with this system UUID.
-fn owner(uuid: &str, uuids: &BTreeMap<String, String>) -> Result<String, String> {
+fn host_with_uuid(uuid: &str, uuids: &BTreeMap<String, String>) -> Result<String, String> {
     let mut owners = uuids
         .iter()
         .filter(|(_, own)| is_same_uuid(uuid, own) == Some(true));

@@ -64,7 +64,7 @@ impl<'a> Records<'a> {
             if cells.len() == width {
                 self.rest = self.rest.trim_start_matches([self.delimiter, ' ']);
             }
-            let cell = self.cell()?;
+            let cell = self.read_cell()?;
             if cells.len() < width {
                 cells.push(cell);
             } else if !cell.trim().is_empty() {
@@ -86,7 +86,7 @@ impl<'a> Records<'a> {
     }
 
     /// Reads one cell, and stops at the delimiter or line end after it.
-    fn cell(&mut self) -> Result<Cow<'a, str>, Problem> {
+    fn read_cell(&mut self) -> Result<Cow<'a, str>, Problem> {
         let ends = [self.delimiter, '\n'];
         let Some(quoted) = self.rest.trim_start_matches(' ').strip_prefix('"') else {
             let end = self.rest.find(ends).unwrap_or(self.rest.len());

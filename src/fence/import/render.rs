@@ -25,7 +25,7 @@ pub(super) fn file(
     } else {
         LIST_MAX
     };
-    let hosts = hosts(bmcs, levels_max)?;
+    let hosts = group_by_host(bmcs, levels_max)?;
     let problems = conflicts::find(&hosts);
     if !problems.is_empty() {
         return Err(problems);
@@ -65,8 +65,9 @@ pub(super) fn file(
     Ok((text, lines))
 }
 
-/// Groups the BMCs that have a host. One without a level in its source follows the others, as a level of its own.
-fn hosts(bmcs: Vec<Bmc>, levels_max: usize) -> Result<Vec<HostEntry>, Vec<Problem>> {
+/// Groups the BMCs by host and level, and skips those without a host. A BMC for which the source gives no level becomes
+/// a level of its own, after the host's numbered levels.
+fn group_by_host(bmcs: Vec<Bmc>, levels_max: usize) -> Result<Vec<HostEntry>, Vec<Problem>> {
     let mut hosts: BTreeMap<String, BTreeMap<_, Vec<Device>>> = BTreeMap::new();
     for (position, bmc) in bmcs.into_iter().enumerate() {
         let Some(name) = bmc.host else { continue };
@@ -101,7 +102,7 @@ fn hosts(bmcs: Vec<Bmc>, levels_max: usize) -> Result<Vec<HostEntry>, Vec<Proble
     Ok(entries)
 }
 
-/// A JSON string is also a YAML string.
+/// Appends a device as a YAML list item. The values are written as JSON strings, which are also valid YAML.
 fn write_device(text: &mut String, indent: &str, device: &Device) {
     let _ = writeln!(text, "{indent}- agent: {}", device.agent);
     for (name, value) in &device.options {

@@ -66,7 +66,7 @@ pub(super) fn read(
         // Exports that were joined repeat their header.
         let is_header = cells().eq(header.columns.iter().map(|column| column.name.as_str()));
         if !is_header && cells().any(|cell| !cell.is_empty()) {
-            let mut entry = entry(&record, &used)?;
+            let mut entry = entry_from_row(&record, &used)?;
             if is_redfish {
                 entry.imply("agent", "redfish");
             }
@@ -79,7 +79,11 @@ pub(super) fn read(
     Ok(())
 }
 
-fn entry<'a>(record: &'a Record<'_>, used: &[UsedColumn<'a>]) -> Result<Entry<'a>, Problem> {
+/// Converts one row to an entry. Placeholders such as `n/a` count as empty, except in the user name and password.
+fn entry_from_row<'a>(
+    record: &'a Record<'_>,
+    used: &[UsedColumn<'a>],
+) -> Result<Entry<'a>, Problem> {
     let mut entry = Entry::new(record.line);
     for &UsedColumn {
         setting,
@@ -149,8 +153,8 @@ pub(super) fn read_addresses(text: &str, ledger: &mut Ledger) -> Result<(), Prob
         if is_section || address.contains([' ', '\t', ',', ';', '=', '|']) {
             let message = "expected one BMC address; a table needs a header with the column address, or \
                            --column address=TITLE, and an INI inventory must go through ansible-inventory --list";
-            let found = found_columns(text);
-            return Err(Problem::at(line, format!("{message}{found}")));
+            let column_list = found_columns(text);
+            return Err(Problem::at(line, format!("{message}{column_list}")));
         }
         let mut entry = Entry::new(line);
         entry.set("ip", "each line", address);

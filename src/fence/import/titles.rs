@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// The words that mark a name as the BMC's rather than the host's. A word precedes the words that it starts with.
+/// The words that mark a name as the BMC's rather than the host's. The first match wins, so `ilom` must precede `ilo`.
 const BMC_WORDS: &str = "bmc ipmi redfish idrac drac ilom ilo imm xcc cimc irmc ibmc oob outofband";
 
 /// The names of each setting, in lower case and without separators.
@@ -32,8 +32,8 @@ const BMC_NAMES: [(&str, &str); 3] = [
     ("lanplus", "lanplus"),
 ];
 
-/// The names that Beaker, MAAS, Cobbler and TripleO give to the settings of a host's power device. That may be a PDU,
-/// so they count only as a set, whose type tells.
+/// The names that Beaker, MAAS, Cobbler and TripleO give to the settings of a host's power device. That device may be a
+/// PDU instead of a BMC. These columns are therefore used only together, so that the type column can show which it is.
 const POWER_NAMES: [(&str, &str); 4] = [
     ("ip", "poweraddress poweraddr powerip pmaddr"),
     ("username", "poweruser powerusername pmuser"),

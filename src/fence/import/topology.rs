@@ -14,9 +14,11 @@ const LEVEL_DEVICES_MAX: usize = 16;
 
 /// One mention of a device in a level.
 struct Member<'a> {
+    /// The number of the level.
     index: usize,
     /// None if the level selects hosts by a pattern or an attribute.
     target: Option<&'a str>,
+    /// Whether the level also lists other devices.
     has_others: bool,
 }
 
@@ -25,6 +27,7 @@ struct Member<'a> {
 pub(super) struct Topology<'a> {
     /// The first level of each device for each target.
     members: BTreeMap<&'a str, BTreeMap<Option<&'a str>, Member<'a>>>,
+    /// The hosts that some level names explicitly.
     targets: BTreeSet<&'a str>,
 }
 

@@ -38,6 +38,7 @@ pub(super) fn parse(text: &str) -> Result<Document<'_>, Problem> {
     Document::parse(text).map_err(|error| Problem::at(error.pos().row as usize, "invalid XML"))
 }
 
+/// Scans the text for anything that exceeds a limit. The error names what there is too much of.
 fn check_size(text: &str) -> Result<(), &'static str> {
     if text.matches("xmlns").nth(ATTRIBUTES_MAX).is_some() {
         return Err("namespaces");

@@ -25,9 +25,10 @@ pub(super) fn is_storage_level(node: &Node) -> bool {
 }
 
 impl Parser<'_> {
-    pub(super) fn clusters(&mut self, node: &Node) {
-        for entry in self.mapping(node, "ceph_clusters") {
-            let cluster = self.cluster(entry).map(Arc::new);
+    /// Parses the mapping `ceph_clusters`.
+    pub(super) fn parse_clusters(&mut self, node: &Node) {
+        for entry in self.expect_mapping(node, "ceph_clusters") {
+            let cluster = self.parse_cluster(entry).map(Arc::new);
             let name = entry.key.to_string();
             if self.clusters.insert(name, cluster).is_some() {
                 self.report(entry.line, "this cluster is defined twice");
@@ -36,8 +37,8 @@ impl Parser<'_> {
     }
 
     /// Adds the cluster of the login file that `compute-ha setup` writes.
-    pub(super) fn login(&mut self, text: Result<Secret, String>) {
-        let cluster = match text.and_then(|text| login_cluster(text.expose())) {
+    pub(super) fn add_login_cluster(&mut self, text: Result<Secret, String>) {
+        let cluster = match text.and_then(|text| parse_login_file(text.expose())) {
             Ok(cluster) => Some(Arc::new(cluster)),
             Err(why) => {
                 self.problems
@@ -48,11 +49,12 @@ impl Parser<'_> {
         self.clusters.insert(CLUSTER_NAME.to_owned(), cluster);
     }
 
-    pub(super) fn storage_level(&mut self, node: &Node) -> Option<StorageEntry> {
+    /// Parses a host's `ceph` level.
+    pub(super) fn parse_storage_level(&mut self, node: &Node) -> Option<StorageEntry> {
         let keys = ["ceph", "addresses", "ignore_addresses"];
-        let [name, addresses, ignored] = self.fields(node, "a ceph level", keys);
-        let addresses = self.addresses(addresses, "addresses");
-        let ignored = self.addresses(ignored, "ignore_addresses");
+        let [name, addresses, ignored] = self.read_fields(node, "a ceph level", keys);
+        let addresses = self.parse_addresses(addresses, "addresses");
+        let ignored = self.parse_addresses(ignored, "ignore_addresses");
         let cluster = match name.and_then(text).and_then(|name| self.clusters.get(name)) {
             Some(cluster) => cluster.clone(),
             None => self.refuse(node.line, "ceph must name an entry of ceph_clusters"),
@@ -74,31 +76,33 @@ impl Parser<'_> {
         })
     }
 
-    fn cluster(&mut self, entry: &Entry) -> Option<Cluster> {
+    /// Parses one entry of `ceph_clusters`, and reads its keyring.
+    fn parse_cluster(&mut self, entry: &Entry) -> Option<Cluster> {
         if !is_name(&entry.key) {
             let message =
                 "a cluster's name must be 1 to 64 letters, digits, dots, dashes or underscores";
             return self.refuse(entry.line, message);
         }
-        let [mon_host, keyring] = self.fields(&entry.node, "a cluster", ["mon_host", "keyring"]);
-        let mon_host = mon_host.and_then(monitors).or_else(|| {
+        let [mon_host, keyring] =
+            self.read_fields(&entry.node, "a cluster", ["mon_host", "keyring"]);
+        let mon_host = mon_host.and_then(parse_mon_host).or_else(|| {
             let message = "a cluster needs mon_host, with the monitors' addresses as in ceph.conf";
             self.refuse(mon_host.map_or(entry.line, |node| node.line), message)
         });
-        let user = match keyring.and_then(text) {
-            Some(file) => {
-                (self.read_secret)("keyring", file).and_then(|contents| user(contents.expose()))
-            }
+        let credentials = match keyring.and_then(text) {
+            Some(file) => (self.read_secret)("keyring", file)
+                .and_then(|contents| parse_keyring(contents.expose())),
             None => Err("a cluster needs keyring, the name of a file".to_owned()),
         };
         let line = keyring.map_or(entry.line, |node| node.line);
-        match user {
+        match credentials {
             Ok((user, key)) => Some(Cluster::new(entry.key.to_string(), mon_host?, user, key)),
             Err(message) => self.refuse(line, message),
         }
     }
 
-    fn addresses(&mut self, node: Option<&Node>, key: &str) -> Option<BTreeSet<IpAddr>> {
+    /// Parses one IP address or a list of them. An absent key yields an empty set.
+    fn parse_addresses(&mut self, node: Option<&Node>, key: &str) -> Option<BTreeSet<IpAddr>> {
         let Some(node) = node else {
             return Some(BTreeSet::new());
         };
@@ -117,9 +121,9 @@ impl Parser<'_> {
 }
 
 /// Parses the login file, which is a keyring with an additional `mon_host`.
-fn login_cluster(text: &str) -> Result<Cluster, String> {
+fn parse_login_file(text: &str) -> Result<Cluster, String> {
     let mon_host = join_monitors(values_of(text, "mon_host")).ok_or("it has no valid mon_host")?;
-    let (user, key) = user(text)?;
+    let (user, key) = parse_keyring(text)?;
     Ok(Cluster::new(CLUSTER_NAME.to_owned(), mon_host, user, key))
 }
 
@@ -138,11 +142,13 @@ fn is_name(text: &str) -> bool {
 }
 
 /// Builds the value of `mon_host` from a string or a list of strings. Parsing the addresses is left to Ceph.
-fn monitors(node: &Node) -> Option<String> {
+fn parse_mon_host(node: &Node) -> Option<String> {
     let parts: Option<Vec<_>> = one_or_many(node).iter().map(text).collect();
     join_monitors(parts?)
 }
 
+/// Joins monitor addresses with commas. Returns None if there are none, if they contain an unexpected character, or if
+/// the result could be mistaken for a command-line option.
 fn join_monitors(parts: Vec<&str>) -> Option<String> {
     let words: Vec<&str> = parts
         .into_iter()
@@ -156,7 +162,7 @@ fn join_monitors(parts: Vec<&str>) -> Option<String> {
 }
 
 /// Parses the name and key of a keyring's only user. The error never quotes the keyring.
-fn user(keyring: &str) -> Result<(String, Secret), String> {
+fn parse_keyring(keyring: &str) -> Result<(String, Secret), String> {
     let names: Vec<&str> = keyring
         .lines()
         .filter_map(|line| line.trim().strip_prefix('[')?.strip_suffix(']'))

@@ -12,6 +12,7 @@ pub(super) fn mode_of(incident: Option<&Incident>, policy: &Policy) -> Mode {
     incident.map_or(policy.mode, |incident| policy.mode_of(&incident.cluster))
 }
 
+/// Builds the notification event for a journal entry. Only an open incident gets a remedy.
 pub(super) fn describe(
     entry: Entry,
     kind: Kind,
@@ -28,14 +29,14 @@ pub(super) fn describe(
         cluster: incident.map(|incident| incident.cluster.clone()),
         verdict: incident.map(|incident| incident.verdict),
         state: incident.map(Incident::state),
-        remedy: open.and_then(|incident| remedy(&entry, kind, incident)),
+        remedy: open.and_then(|incident| choose_remedy(&entry, kind, incident)),
         host: entry.host,
         message: entry.message,
     }
 }
 
 /// Returns the command that the operator should run, and when.
-fn remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
+fn choose_remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
     let mut needs = incident.needs.iter();
     let need = needs.find(|need| need.code.as_str() == code_of(entry));
     let command = match (kind, incident.phase) {

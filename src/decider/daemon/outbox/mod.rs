@@ -89,12 +89,15 @@ impl Notifier {
             token,
             setup: Arc::clone(setup),
         };
-        self.tasks.spawn(run(queue, self.host.clone(), newest));
+        self.tasks
+            .spawn(run_channels(queue, self.host.clone(), newest));
         self.started = Some((token, Arc::clone(setup)));
     }
 }
 
-async fn run(queue: Queue, host: String, newest: u64) {
+/// Loads the cursors, retrying until that succeeds, and then runs one worker per channel. `newest` is the ID of the
+/// newest journal entry, after which a new channel starts.
+async fn run_channels(queue: Queue, host: String, newest: u64) {
     let cursors = loop {
         match queue.open(newest).await {
             Ok(cursors) => break cursors,

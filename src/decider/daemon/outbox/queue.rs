@@ -35,13 +35,13 @@ impl Queue {
     /// Loads the cursors. The cursor of a new channel starts after the entry `newest`. The cursor of a removed channel
     /// is deleted.
     pub(super) async fn open(&self, newest: u64) -> Result<Vec<(Channel, Cursor)>, JournalError> {
-        let stored = self.reader.published(CURSORS).await?.into_iter();
-        let mut stored: BTreeMap<String, serde_json::Value> =
-            stored.map(|(name, _, json)| (name, json)).collect();
+        let documents = self.reader.published(CURSORS).await?.into_iter();
+        let mut unclaimed_cursors: BTreeMap<String, serde_json::Value> =
+            documents.map(|(name, _, json)| (name, json)).collect();
         let mut cursors = Vec::new();
         let mut added = Vec::new();
         for channel in &self.setup.files.channels {
-            let json = stored.remove(&channel.name());
+            let json = unclaimed_cursors.remove(&channel.name());
             let saved = json.and_then(|json| serde_json::from_value::<Cursor>(json).ok());
             let cursor = match saved {
                 // A cursor is ahead of the journal only if the journal was emptied manually.
@@ -58,7 +58,7 @@ impl Queue {
             cursors.push((channel.clone(), cursor));
         }
 
-        let removed: Vec<String> = stored.into_keys().collect();
+        let removed: Vec<String> = unclaimed_cursors.into_keys().collect();
         if !added.is_empty() || !removed.is_empty() {
             let published = self.writer.publish(self.token, CURSORS, &added, &removed);
             published.await?;
@@ -107,19 +107,19 @@ impl Queue {
         // entry is sent.
         let mut incident = None;
         if kind_of(&entry) == Some(EventKind::Opened) {
-            incident = self.incident(&entry).await?;
+            incident = self.load_incident(&entry).await?;
         }
         let Some(kind) = cursor.advance(&entry, mode_of(incident.as_ref(), policy)) else {
             return Ok(None);
         };
         if incident.is_none() {
-            incident = self.incident(&entry).await?;
+            incident = self.load_incident(&entry).await?;
         }
         Ok(Some(describe(entry, kind, incident.as_ref(), policy)))
     }
 
     /// Loads the entry's incident. An unreadable record counts as missing, so that it cannot block the channel.
-    async fn incident(&self, entry: &Entry) -> Result<Option<Incident>, JournalError> {
+    async fn load_incident(&self, entry: &Entry) -> Result<Option<Incident>, JournalError> {
         let id = entry.incident.unwrap_or_default();
         match self.reader.incident(id).await {
             Err(error @ JournalError::Unreadable { .. }) => {

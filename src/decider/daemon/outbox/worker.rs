@@ -81,7 +81,7 @@ impl Worker {
         let name = self.channel.name();
         tracing::info!("sending notifications to {name}");
         loop {
-            let pause = match self.round().await {
+            let pause = match self.send_next_notification().await {
                 Ok(pause) => {
                     self.set_backoff(None);
                     pause
@@ -102,7 +102,7 @@ impl Worker {
     }
 
     /// Sends at most one notification. Returns the pause before the next round.
-    async fn round(&mut self) -> Result<Duration, Failure> {
+    async fn send_next_notification(&mut self) -> Result<Duration, Failure> {
         let (events, next) = self.queue.read(&self.cursor).await?;
         let mut pause = POLL_PERIOD;
         if let Some(notification) = Notification::new(&self.host, events) {
@@ -152,6 +152,7 @@ impl Worker {
         newest.is_some_and(|event| now.seconds_since(event.at) > period.as_secs_f64())
     }
 
+    /// Stores the cursor in the database if it has changed since it was last stored.
     async fn save(&mut self) -> Result<(), JournalError> {
         if self.cursor != self.saved {
             self.queue.save(self.channel.name(), &self.cursor).await?;
