@@ -36,6 +36,7 @@ impl From<Purpose> for Scope {
     }
 }
 
+/// Adds the released constructor `from_draft` to each listed settings struct, as in `from_draft!(LogSettings)`.
 macro_rules! from_draft {
     ($($section:ident),+ $(,)?) => {$(
         impl $section {

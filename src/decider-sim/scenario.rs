@@ -124,7 +124,7 @@ impl Scenario {
             }
             world.run_until(self.end, &mut trace);
             vocabulary.learn(&world);
-            let mut problems = self.problems(&world, &trace, &vocabulary);
+            let mut problems = self.find_problems(&world, &trace, &vocabulary);
             problems.extend(refused_suggestions(&world));
             problems
         }));
@@ -135,7 +135,7 @@ impl Scenario {
     }
 
     /// The invariants and expectations that a finished run did not meet.
-    fn problems(&self, world: &World, trace: &Trace, vocabulary: &Vocabulary) -> Vec<String> {
+    fn find_problems(&self, world: &World, trace: &Trace, vocabulary: &Vocabulary) -> Vec<String> {
         let final_facts = final_facts(world);
         // A broken invariant is no problem if the scenario expects it.
         let is_expected = |violation: &String| {
@@ -152,10 +152,12 @@ impl Scenario {
         for line in &self.expectations {
             let result = with_line(line, || {
                 match line.split_once(' ').expect("it has no fact") {
-                    ("violates", _) => has(&expected_violations, line),
-                    ("finally", fact) => has(&final_facts, fact),
-                    ("order", facts) => occur_in_order(trace, facts),
-                    (quantifier, rest) => occurs(trace, vocabulary, self.end, quantifier, rest),
+                    ("violates", _) => check_fact_exists(&expected_violations, line),
+                    ("finally", fact) => check_fact_exists(&final_facts, fact),
+                    ("order", facts) => check_order(trace, facts),
+                    (quantifier, rest) => {
+                        check_occurrences(trace, vocabulary, self.end, quantifier, rest)
+                    }
                 }
             });
             if let Err(found) = result {
@@ -256,8 +258,9 @@ fn host_facts(world: &World, host: &str, service: &ComputeService) -> Vec<String
     facts
 }
 
-fn negate_unless(holds: bool, word: &str) -> String {
-    if holds {
+/// Returns `word` if `is_true`, and otherwise `not-WORD`.
+fn negate_unless(is_true: bool, word: &str) -> String {
+    if is_true {
         word.to_owned()
     } else {
         format!("not-{word}")
@@ -291,7 +294,7 @@ fn instance_facts(cloud: &Cloud, id: &str, instance: &Instance) -> Vec<String> {
 }
 
 /// Checks that a fact starts with these words. Fails with the facts about the same subject.
-fn has(facts: &[String], words: &str) -> Result<(), String> {
+fn check_fact_exists(facts: &[String], words: &str) -> Result<(), String> {
     if facts.iter().any(|fact| starts_with_words(fact, words)) {
         return Ok(());
     }
@@ -304,7 +307,7 @@ fn has(facts: &[String], words: &str) -> Result<(), String> {
 }
 
 /// Checks an expectation such as `order A < B < C` against the first occurrence of each fact.
-fn occur_in_order(trace: &Trace, facts: &str) -> Result<(), String> {
+fn check_order(trace: &Trace, facts: &str) -> Result<(), String> {
     let first_position = |words| {
         trace
             .facts
@@ -321,7 +324,7 @@ fn occur_in_order(trace: &Trace, facts: &str) -> Result<(), String> {
 }
 
 /// Checks an expectation of the form `QUANTIFIER FACT [in FROM..TO]`. `rest` is what follows the quantifier.
-fn occurs(
+fn check_occurrences(
     trace: &Trace,
     vocabulary: &Vocabulary,
     end: Seconds,
@@ -344,7 +347,7 @@ fn occurs(
     }
     let times = trace.times(fact);
     let count = times.iter().filter(|at| range.contains(at)).count();
-    let holds = match quantifier {
+    let is_met = match quantifier {
         "never" => count == 0,
         "seen" => count > 0,
         "first" => times.first().is_some_and(|at| range.contains(at)),
@@ -356,7 +359,7 @@ fn occurs(
             count == number.parse::<usize>().unwrap()
         }
     };
-    if holds {
+    if is_met {
         Ok(())
     } else {
         Err(format!("it at {times:?}"))

@@ -8,10 +8,12 @@ use ha_decider_core::{Ending, EventKind, Gate, InstanceState, NeedCode, Opener, 
 use crate::world::World;
 use crate::world::machine::LEVELS;
 
+/// The words that can follow a host's name in a fact.
 const HOST_FACTS: &str = "power_off power_on blocklist unblocklist evict_ceph_clients disable enable force_down \
     clear_forced_down set_maintenance end_maintenance check_devices check_rights await_kdump row verdict gate witness \
     lacks-facts opened phase fenced needs closed event";
 
+/// The words that can follow an instance's ID in a fact.
 const INSTANCE_FACTS: &str = "evacuate migrate confirm_migration remove_leftovers bind_ports reset_state stop start \
     reboot is was plan";
 
@@ -53,37 +55,37 @@ impl Vocabulary {
     fn words_after(&self, earlier: &[&str]) -> Option<Vec<String>> {
         let accepted = match *earlier {
             [] => {
-                let mut subjects = names(self.hosts.iter().chain(&self.instances));
-                subjects.extend(names(["command", "decider", "drain", "drill"]));
+                let mut subjects = to_strings(self.hosts.iter().chain(&self.instances));
+                subjects.extend(to_strings(["command", "decider", "drain", "drill"]));
                 subjects
             }
-            ["command"] => names(["done", "refused", "explained"]),
-            ["decider"] => names(["hand_over"]),
-            ["drain"] => names(["refused"]),
-            [subject] if self.hosts.contains(subject) => names(HOST_FACTS.split_whitespace()),
+            ["command"] => to_strings(["done", "refused", "explained"]),
+            ["decider"] => to_strings(["hand_over"]),
+            ["drain"] => to_strings(["refused"]),
+            [subject] if self.hosts.contains(subject) => to_strings(HOST_FACTS.split_whitespace()),
             [subject] if self.instances.contains(subject) => {
-                names(INSTANCE_FACTS.split_whitespace())
+                to_strings(INSTANCE_FACTS.split_whitespace())
             }
             ["drill"] | [_, "row" | "plan"] | [_, "was", "down"] => return None,
-            ["drill", _] => names(["ok", "failed"]),
-            [_, "power_off" | "power_on"] => names(LEVELS),
-            [_, "verdict" | "opened"] => names(Verdict::ALL),
-            [_, "gate"] => names(Gate::ALL),
-            [_, "gate", _] => names(Opener::ALL),
-            [_, "witness"] => names(&self.hosts),
-            [_, "phase"] => names(Phase::ALL),
-            [_, "fenced"] => names(["off", "storage"]),
-            [_, "needs"] => names(NeedCode::ALL),
-            [_, "closed"] => names(Ending::ALL),
-            [_, "event"] => names(EventKind::ALL),
-            [_, "is"] => names(InstanceState::ALL),
-            [_, "was"] => names(["down"]),
+            ["drill", _] => to_strings(["ok", "failed"]),
+            [_, "power_off" | "power_on"] => to_strings(LEVELS),
+            [_, "verdict" | "opened"] => to_strings(Verdict::ALL),
+            [_, "gate"] => to_strings(Gate::ALL),
+            [_, "gate", _] => to_strings(Opener::ALL),
+            [_, "witness"] => to_strings(&self.hosts),
+            [_, "phase"] => to_strings(Phase::ALL),
+            [_, "fenced"] => to_strings(["off", "storage"]),
+            [_, "needs"] => to_strings(NeedCode::ALL),
+            [_, "closed"] => to_strings(Ending::ALL),
+            [_, "event"] => to_strings(EventKind::ALL),
+            [_, "is"] => to_strings(InstanceState::ALL),
+            [_, "was"] => to_strings(["down"]),
             _ => Vec::new(),
         };
         Some(accepted)
     }
 }
 
-fn names(values: impl IntoIterator<Item = impl Display>) -> Vec<String> {
+fn to_strings(values: impl IntoIterator<Item = impl Display>) -> Vec<String> {
     values.into_iter().map(|value| value.to_string()).collect()
 }

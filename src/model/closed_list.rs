@@ -3,6 +3,13 @@
 //! Pure: no I/O and no clock.
 
 /// Declares an enum with a list of all variants, a stable name for each, and optional human-readable descriptions.
+///
+/// ```text
+/// closed_list! { pub Link { Up = "up", "link is up"; Down = "down", "link is down"; } }
+/// ```
+///
+/// This defines `Link::ALL`, `as_str` and `Display`. The internal `@words` rules add the method `words` if the variants
+/// have descriptions; either all or none must have one.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! closed_list {

@@ -90,7 +90,7 @@ pub struct NovaNotification {
 
 /// Returns the `event` under which a kind of change is stored. Some kinds share an `event` with another kind. For
 /// those, also returns the marker that is stored in `reason` to tell them apart.
-fn stored(kind: NovaChangeKind) -> (NovaEvent, Option<&'static str>) {
+fn event_and_marker(kind: NovaChangeKind) -> (NovaEvent, Option<&'static str>) {
     use NovaChangeKind as Kind;
     let name = Some(kind.as_str());
     match kind {
@@ -120,7 +120,7 @@ fn stored(kind: NovaChangeKind) -> (NovaEvent, Option<&'static str>) {
 
 impl From<NovaChange> for NovaNotification {
     fn from(change: NovaChange) -> Self {
-        let (event, marker) = stored(change.event);
+        let (event, marker) = event_and_marker(change.event);
         NovaNotification {
             message_id: change.message_id,
             sent_at: change.sent_at,
@@ -139,14 +139,15 @@ impl NovaNotification {
     /// always succeeds.
     #[doc(hidden)]
     pub fn into_change(self) -> Option<NovaChange> {
-        let find = |marker| {
+        let kind_with_marker = |marker| {
             NovaChangeKind::ALL
                 .into_iter()
-                .find(|kind| stored(*kind) == (self.event, marker))
+                .find(|kind| event_and_marker(*kind) == (self.event, marker))
         };
-        // `reason` holds either the marker of a kind or a real reason.
-        let event = find(self.reason.as_deref()).or_else(|| find(None))?;
-        let (_, marker) = stored(event);
+        // `reason` holds either the marker of a kind (see `event_and_marker`) or a real reason. It is tried as a marker
+        // first.
+        let event = kind_with_marker(self.reason.as_deref()).or_else(|| kind_with_marker(None))?;
+        let (_, marker) = event_and_marker(event);
         let reason = if marker.is_some() { None } else { self.reason };
         Some(NovaChange {
             message_id: self.message_id,

@@ -72,9 +72,10 @@ impl<'a> HostNames<'a> {
             }
         }
         for (agent, names) in spellings {
-            // Spellings that contradict each other name different hosts, and the agent can be only one of them.
-            let fits_all = |name: &&str| names.iter().all(|other| is_same_host(name, other));
-            let result = if names.iter().all(fits_all) {
+            // Two spellings such as `a.east` and `a.west` name different hosts, and the agent `a` can be only one of
+            // them.
+            let agrees_with_all = |name: &&str| names.iter().all(|other| is_same_host(name, other));
+            let result = if names.iter().all(agrees_with_all) {
                 Resolved::Host(agent)
             } else {
                 Resolved::Ambiguous(vec![agent])

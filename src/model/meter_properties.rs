@@ -128,6 +128,7 @@ pub fn sql_list(condition: impl Fn(&Properties) -> bool) -> String {
     quoted.join(", ")
 }
 
+/// Returns properties with all flags off. The methods below each set one, as in `meter(OwnHost, Sparse).state()`.
 const fn meter(resource: Resource, history: History) -> Properties {
     Properties {
         resource,

@@ -38,12 +38,12 @@ pub struct QuarantinedMessage {
     #[serde(flatten)]
     pub about: Quarantined,
     /// The message as JSON, with the field names of the wire format.
-    #[serde(serialize_with = "as_json")]
+    #[serde(serialize_with = "serialize_json_text")]
     pub message: String,
 }
 
 /// Serializes JSON text as the value it encodes, and any other text as a string.
-fn as_json<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_json_text<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
     match serde_json::from_str::<serde_json::Value>(text) {
         Ok(value) => value.serialize(serializer),
         Err(_) => text.serialize(serializer),

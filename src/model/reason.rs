@@ -7,7 +7,8 @@
 
 use super::closed_list;
 
-/// Declares an enum of reasons. Each entry gives the variant, numeric code, name, description and advice.
+/// Declares an enum of reasons. Each entry gives the variant, numeric code, name, description and advice, as in
+/// `Answered = 0, "answered", "answers", "no action is needed";`.
 macro_rules! reasons {
     ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $code:literal, $text:literal, $words:literal, $advice:literal;)+ }) => {
         closed_list! { $(#[$meta])* pub $name { $($(#[$doc])* $variant = $text, $words;)+ } }

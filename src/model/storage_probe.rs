@@ -121,7 +121,8 @@ pub fn server(name: &str) -> Option<&str> {
     }
 }
 
-/// If the name is that of a Ceph monitor on one standard port, returns the other, on which it may respond instead.
+/// A Ceph monitor may listen on either of two standard ports. If the name is that of a monitor on one of them, returns
+/// the other.
 #[doc(hidden)]
 pub fn other_port(name: &str) -> Option<u16> {
     if ProbeKind::of(name) != ProbeKind::Ceph {

@@ -58,20 +58,21 @@ impl UtcTime {
     /// Parses ISO 8601 with `T` or a space between date and time, and an optional fraction. An offset is applied;
     /// without one the time is UTC.
     pub fn parse(text: &str) -> Result<Self, ParseTimeError> {
-        let bad = || ParseTimeError(text.chars().take(64).collect());
-        let pieces = Pieces::parse(text).map_err(|_| bad())?;
+        let invalid = || ParseTimeError(text.chars().take(64).collect());
+        let pieces = Pieces::parse(text).map_err(|_| invalid())?;
         let civil = pieces.date().to_datetime(pieces.time().unwrap_or_default());
         let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
-        let timestamp = offset.to_timestamp(civil).map_err(|_| bad())?;
+        let timestamp = offset.to_timestamp(civil).map_err(|_| invalid())?;
         let time = UtcTime::from_unix_micros(timestamp.as_microsecond());
-        let year = time.civil().map_or(0, jiff::civil::DateTime::year);
+        let year = time.to_civil().map_or(0, jiff::civil::DateTime::year);
         if year < YEAR_FIRST {
-            return Err(bad());
+            return Err(invalid());
         }
         Ok(time)
     }
 
-    fn civil(self) -> Option<jiff::civil::DateTime> {
+    /// Returns the date and time of day in UTC, or `None` if the time is outside the calendar's range.
+    fn to_civil(self) -> Option<jiff::civil::DateTime> {
         let timestamp = jiff::Timestamp::from_microsecond(self.micros).ok()?;
         Some(Offset::UTC.to_datetime(timestamp))
     }
@@ -107,7 +108,7 @@ where
 impl fmt::Display for UtcTime {
     /// Formats as `2016-05-04T03:02:01.123456`, like Ceilometer's samples: always six fractional digits and no zone.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.civil() {
+        match self.to_civil() {
             Some(at) => write!(f, "{at:.6}"),
             // Outside the calendar's range (beyond the year 9999), print the raw number.
             None => write!(f, "{}us", self.micros),

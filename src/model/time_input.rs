@@ -120,7 +120,7 @@ pub fn parse_time_range(
     until: &str,
     now: UtcTime,
 ) -> Result<(UtcTime, UtcTime), TimeRangeError> {
-    let bound = |text: &str, default| {
+    let parse_bound = |text: &str, default| {
         let text = match text.trim() {
             "" => default,
             given => given,
@@ -130,35 +130,36 @@ pub fn parse_time_range(
             TimeRangeError::Bound { shown, error }
         })
     };
-    let from = bound(since, "24h")?;
-    let to = bound(until, "now")?;
+    let from = parse_bound(since, "24h")?;
+    let to = parse_bound(until, "now")?;
     if from > to {
         return Err(TimeRangeError::Reversed { from, to });
     }
     Ok((from, to))
 }
 
+/// Parses any supported form of a time. Without `now`, relative times are rejected.
 fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTime, TimeError> {
     if text.len() > INPUT_BYTES_MAX {
         return Err(TimeError::Syntax);
     }
     // Accept the Unicode minus sign, which replaces the hyphen in text copied from a typeset manual.
     let text = text.trim().replace('\u{2212}', "-");
-    // This error is returned only if the text turns out to need the current time.
+    // `now` becomes a `Result`, whose error is raised by `now?` only in the branches that need the current time.
     let now = now.ok_or(TimeError::Relative).and_then(|now| {
         Timestamp::from_microsecond(now.unix_micros()).map_err(|_| TimeError::OutOfRange)
     });
     let time = if let Some(seconds) = text.strip_prefix('@') {
-        let seconds = number(seconds).ok_or(TimeError::Syntax)?;
-        shifted(Timestamp::UNIX_EPOCH, seconds)?
+        let seconds = parse_unsigned_decimal(seconds).ok_or(TimeError::Syntax)?;
+        add_seconds(Timestamp::UNIX_EPOCH, seconds)?
     } else if text.eq_ignore_ascii_case("now") {
         now?
     } else if text.eq_ignore_ascii_case("epoch") {
         Timestamp::UNIX_EPOCH
-    } else if let Some(seconds) = seconds_from_now(&text, direction) {
-        shifted(now?, seconds?)?
+    } else if let Some(seconds) = parse_relative_seconds(&text, direction) {
+        add_seconds(now?, seconds?)?
     } else {
-        calendar_time(&text, now)?
+        parse_calendar_time(&text, now)?
     };
     if Offset::UTC.to_datetime(time).year() < 1 {
         return Err(TimeError::OutOfRange);
@@ -166,7 +167,7 @@ fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTi
     Ok(UtcTime::from_unix_micros(time.as_microsecond()))
 }
 
-fn shifted(time: Timestamp, seconds: f64) -> Result<Timestamp, TimeError> {
+fn add_seconds(time: Timestamp, seconds: f64) -> Result<Timestamp, TimeError> {
     let shift = SignedDuration::try_from_secs_f64(seconds).ok();
     // Round to microseconds to remove floating-point error.
     let shift = shift.and_then(|shift| shift.round(jiff::Unit::Microsecond).ok());
@@ -174,21 +175,24 @@ fn shifted(time: Timestamp, seconds: f64) -> Result<Timestamp, TimeError> {
     time.ok_or(TimeError::OutOfRange)
 }
 
-fn is_numeric(c: char) -> bool {
+fn is_digit_or_dot(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
-/// An unsigned decimal number.
-fn number(text: &str) -> Option<f64> {
+/// Parses an unsigned decimal number, such as `90` or `1.5`.
+fn parse_unsigned_decimal(text: &str) -> Option<f64> {
     // `parse` alone would also accept signs, exponents and words such as `inf`.
-    if !text.chars().all(is_numeric) {
+    if !text.chars().all(is_digit_or_dot) {
         return None;
     }
     text.parse().ok()
 }
 
-/// The signed length of a duration such as `-1h`, `2 days ago` or `PT1H`; `None` if the text is not a duration.
-fn seconds_from_now(text: &str, direction: Direction) -> Option<Result<f64, TimeError>> {
+/// Parses a duration such as `-1h`, `2 days ago` or `PT1H` into seconds from now, which are negative for the past.
+///
+/// Returns `None` if the text does not look like a duration, so that the caller can try other formats. Returns
+/// `Some(Err(_))` if it looks like one but is invalid.
+fn parse_relative_seconds(text: &str, direction: Direction) -> Option<Result<f64, TimeError>> {
     let past = text.strip_prefix('-').or(text.strip_suffix(" ago"));
     let future = text
         .strip_prefix('+')
@@ -203,9 +207,9 @@ fn seconds_from_now(text: &str, direction: Direction) -> Option<Result<f64, Time
     };
     let duration = duration.trim();
     let seconds = if duration.starts_with(['P', 'p']) {
-        iso_duration(duration)
+        parse_iso_duration(duration)
     } else if looks_like_systemd_duration(duration) {
-        systemd_duration(duration)
+        parse_systemd_duration(duration)
     } else {
         return None;
     };
@@ -214,34 +218,35 @@ fn seconds_from_now(text: &str, direction: Direction) -> Option<Result<f64, Time
 
 /// Whether the text starts with a number and a unit, and has none of the punctuation of a date or a time of day.
 fn looks_like_systemd_duration(text: &str) -> bool {
-    let (amount, rest) = split_while(text, is_numeric);
+    let (amount, rest) = split_while(text, is_digit_or_dot);
     // A `T` after the digits indicates an ISO 8601 basic-format time such as 20260301T0200Z, not a duration.
     let has_unit =
         rest.trim_start().starts_with(char::is_alphabetic) && !rest.starts_with(['T', 't']);
-    let is_plain = |c: char| is_numeric(c) || c.is_alphabetic() || c.is_whitespace();
+    let is_plain = |c: char| is_digit_or_dot(c) || c.is_alphabetic() || c.is_whitespace();
     !amount.is_empty() && has_unit && text.chars().all(is_plain)
 }
 
-fn iso_duration(text: &str) -> Result<f64, TimeError> {
+/// Parses an ISO 8601 duration such as `PT1H` into seconds.
+fn parse_iso_duration(text: &str) -> Result<f64, TimeError> {
     let span: Span = text.parse().map_err(|_| TimeError::Syntax)?;
     let duration = span.to_duration(SpanRelativeTo::days_are_24_hours());
-    let varying = "ISO 8601 months and years have no fixed length; use days, as in P30D";
-    let duration = duration.map_err(|_| TimeError::Invalid(varying.to_owned()))?;
+    let message = "ISO 8601 months and years have no fixed length; use days, as in P30D";
+    let duration = duration.map_err(|_| TimeError::Invalid(message.to_owned()))?;
     Ok(duration.as_secs_f64())
 }
 
 /// Parses a duration made of number and unit pairs, such as `1h 30min`, into seconds. Unlike jiff's parser, this
 /// accepts fractions of days and systemd's `M` unit for months.
-fn systemd_duration(mut text: &str) -> Result<f64, TimeError> {
+fn parse_systemd_duration(mut text: &str) -> Result<f64, TimeError> {
     let mut total = 0.0;
     while !text.is_empty() {
-        let (amount, rest) = split_while(text, is_numeric);
+        let (amount, rest) = split_while(text, is_digit_or_dot);
         let (unit, rest) = split_while(rest.trim_start(), char::is_alphabetic);
-        let amount = number(amount).ok_or(TimeError::Syntax)?;
+        let amount = parse_unsigned_decimal(amount).ok_or(TimeError::Syntax)?;
         // The exact spelling is tried first, because `M` is a month and `m` a minute.
-        let find = |unit: &str| UNITS.iter().find(|(names, _)| names.contains(&unit));
-        let (_, seconds) = match find(unit).or_else(|| find(&unit.to_lowercase())) {
-            Some(found) => found,
+        let find_unit = |unit: &str| UNITS.iter().find(|(names, _)| names.contains(&unit));
+        let (_, seconds) = match find_unit(unit).or_else(|| find_unit(&unit.to_lowercase())) {
+            Some(entry) => entry,
             None if unit.is_empty() => return Err(TimeError::BareNumber),
             None => return Err(TimeError::Unit(unit.to_owned())),
         };
@@ -251,14 +256,18 @@ fn systemd_duration(mut text: &str) -> Result<f64, TimeError> {
     Ok(total)
 }
 
+/// Splits the text before the first character that does not satisfy `is_wanted`.
 fn split_while(text: &str, is_wanted: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !is_wanted(c)).unwrap_or(text.len()))
 }
 
-/// Parses `[WEEKDAY] [DATE] [TIME] [ZONE]`.
-fn calendar_time(text: &str, now: Result<Timestamp, TimeError>) -> Result<Timestamp, TimeError> {
+/// Parses `[WEEKDAY] [DATE] [TIME] [ZONE]`. An error in `now` is returned only if the date depends on today's.
+fn parse_calendar_time(
+    text: &str,
+    now: Result<Timestamp, TimeError>,
+) -> Result<Timestamp, TimeError> {
     let mut words = text.split_whitespace().peekable();
-    let weekday = words.peek().and_then(|word| weekday(word));
+    let weekday = words.peek().and_then(|word| parse_weekday(word));
     if weekday.is_some() {
         words.next();
     }
@@ -266,20 +275,21 @@ fn calendar_time(text: &str, now: Result<Timestamp, TimeError>) -> Result<Timest
         Some(word) => split_attached_time(word),
         None => ("today", None),
     };
-    let day = day(day_word)?;
-    let time_word = attached_time.or_else(|| words.next_if(|word| word.starts_with(is_numeric)));
+    let day = parse_day(day_word)?;
+    let time_word =
+        attached_time.or_else(|| words.next_if(|word| word.starts_with(is_digit_or_dot)));
     // The day defaults to today, but a text with neither a day nor a time is no time at all.
     let names_a_day = matches!(day, Day::Date(_))
         || NAMED_DAYS
             .iter()
             .any(|(name, _)| text.to_lowercase().contains(name));
     let (time, mut offset) = match time_word {
-        Some(word) => time_of_day(word)?,
+        Some(word) => parse_time_of_day(word)?,
         None if names_a_day => (Time::midnight(), None),
         None => return Err(TimeError::Syntax),
     };
     for word in words {
-        let zone = zone(word)?;
+        let zone = parse_zone(word)?;
         if offset.is_some_and(|earlier| earlier != zone) {
             return Err(TimeError::Invalid("conflicting time zones".to_owned()));
         }
@@ -289,7 +299,7 @@ fn calendar_time(text: &str, now: Result<Timestamp, TimeError>) -> Result<Timest
     let date = match day {
         Day::Date(date) => date,
         Day::FromToday(days) => {
-            let time = shifted(now?, f64::from(days) * DAY)?;
+            let time = add_seconds(now?, f64::from(days) * DAY)?;
             offset.to_datetime(time).date()
         }
     };
@@ -311,18 +321,18 @@ fn split_attached_time(word: &str) -> (&str, Option<&str>) {
 }
 
 /// Parses a date, or a name such as `tomorrow`.
-fn day(word: &str) -> Result<Day, TimeError> {
+fn parse_day(word: &str) -> Result<Day, TimeError> {
     match NAMED_DAYS
         .iter()
         .find(|(name, _)| word.eq_ignore_ascii_case(name))
     {
         Some((_, days)) => Ok(Day::FromToday(*days)),
-        None => calendar_date(word).map(Day::Date),
+        None => parse_calendar_date(word).map(Day::Date),
     }
 }
 
 /// Parses a weekday name, with Monday as 0.
-fn weekday(word: &str) -> Option<i8> {
+fn parse_weekday(word: &str) -> Option<i8> {
     let word = word.trim_end_matches(',').to_ascii_lowercase();
     let is_named = |name: &str| name == word || name.get(..3) == Some(&word);
     let found = (0..).zip(WEEKDAYS).find(|(_, name)| is_named(name));
@@ -334,14 +344,14 @@ fn is_time_of_day(word: &str) -> bool {
     !hour.is_empty() && rest.starts_with(':')
 }
 
-/// An ISO 8601 calendar, week or ordinal date.
-fn calendar_date(text: &str) -> Result<Date, TimeError> {
+/// Parses an ISO 8601 calendar, week or ordinal date.
+fn parse_calendar_date(text: &str) -> Result<Date, TimeError> {
     let invalid = |error: jiff::Error| TimeError::Invalid(format!("invalid date: {error}"));
     let parts = text.split(['-', '/', '.']);
     let lengths: Vec<usize> = parts.map(str::len).collect();
     let is_digits = text
         .chars()
-        .all(|c| is_numeric(c) || matches!(c, '-' | '/'));
+        .all(|c| is_digit_or_dot(c) || matches!(c, '-' | '/'));
     // The lengths of the parts tell the formats apart: 20260301, 2026-03-01, 2026-060 and 2026-W09-7.
     match (&lengths[..], is_digits) {
         ([8], true) => text.parse().map_err(|_| TimeError::BareNumber),
@@ -351,31 +361,34 @@ fn calendar_date(text: &str) -> Result<Date, TimeError> {
         ([4, 3], true) if text.contains('-') => Date::strptime("%Y-%j", text).map_err(invalid),
         ([4, 3, 1], false) => Date::strptime("%G-W%V-%u", text).map_err(invalid),
         ([_, _, _], true) => Err(TimeError::AmbiguousDate),
-        _ if number(text.trim_start_matches(['-', '+'])).is_some() => Err(TimeError::BareNumber),
+        _ if parse_unsigned_decimal(text.trim_start_matches(['-', '+'])).is_some() => {
+            Err(TimeError::BareNumber)
+        }
         _ => Err(TimeError::Syntax),
     }
 }
 
-/// An ISO 8601 time of day and its offset, if it has one.
-fn time_of_day(text: &str) -> Result<(Time, Option<Offset>), TimeError> {
+/// Parses an ISO 8601 time of day, and its offset if it has one.
+fn parse_time_of_day(text: &str) -> Result<(Time, Option<Offset>), TimeError> {
     // jiff needs a two-digit hour, and reads an offset only as part of a full timestamp.
     let padding = if text.find(':') == Some(1) { "0" } else { "" };
     let dated = format!("2000-01-01T{padding}{text}");
     let expected = "invalid time of day; expected HH:MM[:SS] from 00:00 to 23:59:59";
     let pieces = Pieces::parse(&dated).map_err(|_| TimeError::Invalid(expected.to_owned()))?;
     let offset = match (pieces.to_numeric_offset(), text.split_once('[')) {
-        (None, Some((_, name))) => Some(zone(name.trim_end_matches(']'))?),
+        (None, Some((_, name))) => Some(parse_zone(name.trim_end_matches(']'))?),
         (offset, _) => offset,
     };
     Ok((pieces.time().unwrap_or_default(), offset))
 }
 
-fn zone(word: &str) -> Result<Offset, TimeError> {
+/// Parses a name of UTC, or a signed offset such as `+02:00`.
+fn parse_zone(word: &str) -> Result<Offset, TimeError> {
     let upper = word.to_ascii_uppercase();
     if matches!(upper.as_str(), "UTC" | "GMT" | "Z" | "ETC/UTC") {
         return Ok(Offset::UTC);
     }
-    if word.starts_with(is_numeric) {
+    if word.starts_with(is_digit_or_dot) {
         return Err(TimeError::UnsignedOffset);
     }
     if matches!(upper.as_str(), "AM" | "PM") {

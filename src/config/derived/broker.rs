@@ -53,7 +53,7 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
         values.report(Warning, url, message);
     }
     for (name, value) in &transport.options {
-        set_by_url(url, name, value, values);
+        apply_url_parameter(url, name, value, values);
     }
     let rabbit = RabbitSettings::read(values);
     let heartbeat_timeout = Duration::from_secs(rabbit.heartbeat_timeout_threshold);
@@ -61,11 +61,11 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
         is_chosen: is_chosen(values),
         is_usable: true,
         members: if transport.members.is_empty() {
-            members(&rabbit, values)
+            read_members(&rabbit, values)
         } else {
             transport.members
         },
-        tls: tls(&rabbit, values),
+        tls: read_tls(&rabbit, values),
         virtual_host: transport.virtual_host.unwrap_or(rabbit.rabbit_virtual_host),
         heartbeat: (!heartbeat_timeout.is_zero()).then_some(heartbeat_timeout),
         declared: Declared {
@@ -90,7 +90,7 @@ pub(crate) fn is_chosen(values: &Values<'_>) -> bool {
 
 /// Applies a URL query parameter, overriding the configuration files. Messages never quote the value, which could be
 /// part of a password.
-fn set_by_url(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>) {
+fn apply_url_parameter(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>) {
     if let Some(option) = URL_OPTIONS.iter().find(|option| option.name == name) {
         if let Err(expected) = values.set_by(url, option, value) {
             let message = format!("invalid URL parameter {name}, expected {expected}");
@@ -111,7 +111,7 @@ fn set_by_url(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>
 }
 
 /// Returns the brokers listed in `rabbit_hosts` or `rabbit_host`.
-fn members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerMember> {
+fn read_members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerMember> {
     let hosts = &RabbitSettings::rabbit_hosts;
     let (option, addresses): (&OptionSpec, _) = if values.draft.setting(hosts).is_empty() {
         (
@@ -144,7 +144,8 @@ fn members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerMember
     members
 }
 
-fn tls(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Option<BrokerTls> {
+/// Returns the TLS settings, or `None` if `ssl` is off. Reports a client certificate without its key, and the reverse.
+fn read_tls(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Option<BrokerTls> {
     if !rabbit.ssl {
         return None;
     }

@@ -17,7 +17,7 @@ const URLS_MAX: usize = 32;
 /// Returns the brokers listed in `messaging_urls`. The main broker, which carries samples, is put first if it is
 /// configured or if the list is empty.
 pub fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<BrokerSettings> {
-    let (mut brokers, _) = read(draft);
+    let (mut brokers, _) = parse_messaging_urls(draft);
     if settings.broker.is_chosen || brokers.is_empty() {
         brokers.insert(0, settings.broker.clone());
     }
@@ -43,13 +43,13 @@ pub(crate) fn check(settings: &Settings, values: &mut Values<'_>) {
         values.report(Note, option, message);
         return;
     }
-    let (_, problems) = read(draft);
+    let (_, problems) = parse_messaging_urls(draft);
     values.problems.extend(problems);
 }
 
 /// Parses `messaging_urls`. An unusable URL is only a warning, because the file may be shared with a Ceilometer
 /// installation that uses other messaging drivers.
-fn read(draft: &Draft) -> (Vec<BrokerSettings>, Vec<Problem>) {
+fn parse_messaging_urls(draft: &Draft) -> (Vec<BrokerSettings>, Vec<Problem>) {
     let option = &NotificationSettings::messaging_urls;
     let mut brokers = Vec::new();
     let mut problems = Vec::new();

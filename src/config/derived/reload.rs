@@ -22,7 +22,7 @@ pub struct Change {
 impl Draft {
     /// Returns the options whose value differs in `new`. Only options that this program uses and whose reload behaviour
     /// is `reload` are compared.
-    fn differing(&self, new: &Draft, reload: Reload) -> Vec<&'static OptionSpec> {
+    fn changed_options(&self, new: &Draft, reload: Reload) -> Vec<&'static OptionSpec> {
         let differ = |spec: &&OptionSpec| {
             spec.reload == reload
                 && new.scope.uses(&spec.title())
@@ -37,12 +37,12 @@ impl Loaded {
     /// changes. Options that need a restart keep their running values.
     pub fn after(self, running: &Draft) -> Result<(Self, Change), Problems> {
         let mut draft = self.texts;
-        let pending = running.differing(&draft, Reload::Restart);
+        let pending = running.changed_options(&draft, Reload::Restart);
         for spec in &pending {
             let setting = running.setting(spec).to_vec();
             draft.merged.set(spec, setting);
         }
-        let live = running.differing(&draft, Reload::Live);
+        let live = running.changed_options(&draft, Reload::Live);
         running.host_name.clone_into(&mut draft.host_name);
         let loaded = Loaded {
             warnings: self.warnings,

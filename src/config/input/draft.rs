@@ -22,11 +22,11 @@ use crate::{ConfigText, FILE_BYTES_MAX, Scope};
 
 /// Returns each option whose value can be read from a file, paired with the `<name>_file` option that gives the path.
 fn file_backed_options() -> impl Iterator<Item = (&'static OptionSpec, &'static OptionSpec)> {
-    let of_file = |file: &'static OptionSpec| {
+    let pair_with_its_option = |file: &'static OptionSpec| {
         let option = find(file.group, file.name.strip_suffix("_file")?)?;
         Some((option, file))
     };
-    OPTIONS.iter().filter_map(of_file)
+    OPTIONS.iter().filter_map(pair_with_its_option)
 }
 
 /// The configuration sources, in increasing order of precedence.
@@ -48,8 +48,10 @@ pub struct Draft {
     pub(crate) scope: Scope,
 
     pub(crate) strict: bool,
+    /// The paths of the configuration files, in reading order.
     pub(crate) files: Vec<PathBuf>,
     pub(crate) merged: Merged,
+    /// The problems found while reading the sources. Values are validated later.
     pub(crate) problems: Vec<Problem>,
     /// The default for the `host` option.
     pub(crate) host_name: String,
@@ -91,11 +93,11 @@ impl Draft {
                 continue;
             }
             let source = IniFile::parse(position, file);
-            linter.file(&source);
+            linter.check_file(&source);
             builder = builder.add_source(source);
         }
-        linter.credentials(inputs.credentials);
-        linter.environment(inputs.environment);
+        linter.check_credentials(inputs.credentials);
+        linter.check_environment(inputs.environment);
         problems.extend(linter.finish());
         let config = builder
             .add_source(Overrides::credentials(inputs.credentials))

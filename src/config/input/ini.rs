@@ -98,7 +98,7 @@ pub(crate) enum FaultKind {
 /// Parses an INI file.
 pub fn read(text: &str) -> Document {
     let mut reader = Reader::default();
-    for (index, line) in lines(text).enumerate() {
+    for (index, line) in split_lines(text).enumerate() {
         // Strip a byte order mark from every line, because concatenated files have one at the start of each part.
         let line = line.trim_start_matches('\u{feff}');
         reader.parse_line(index + 1, line.trim_end());
@@ -107,13 +107,14 @@ pub fn read(text: &str) -> Document {
 }
 
 /// Splits lines like Python's universal newlines: at LF, CRLF or a lone CR.
-fn lines(text: &str) -> impl Iterator<Item = &str> {
+fn split_lines(text: &str) -> impl Iterator<Item = &str> {
     text.split('\n').flat_map(|line| {
         let line = line.strip_suffix('\r').unwrap_or(line);
         line.split('\r')
     })
 }
 
+/// The parser's state between two lines.
 #[derive(Default)]
 struct Reader {
     document: Document,
@@ -154,6 +155,7 @@ impl Reader {
         }
     }
 
+    /// Handles an indented line, which continues the previous value. `rest` is the line without its indentation.
     fn parse_continuation(&mut self, number: usize, rest: &str) {
         match (self.previous, self.document.entries.last_mut()) {
             (PreviousLine::Value, Some(entry)) => {
@@ -163,7 +165,7 @@ impl Reader {
             }
             (PreviousLine::Skipped, _) => {}
             (PreviousLine::Nothing | PreviousLine::Value, _) => {
-                self.skip(number, FaultKind::NothingToContinue, "");
+                self.report_and_skip(number, FaultKind::NothingToContinue, "");
             }
         }
     }
@@ -174,8 +176,8 @@ impl Reader {
             .strip_prefix('[')
             .and_then(|line| line.strip_suffix(']'));
         match inside {
-            None => self.skip(number, FaultKind::OpenHeader, line),
-            Some("") => self.skip(number, FaultKind::NamelessHeader, ""),
+            None => self.report_and_skip(number, FaultKind::OpenHeader, line),
+            Some("") => self.report_and_skip(number, FaultKind::NamelessHeader, ""),
             Some(name) => {
                 self.previous = PreviousLine::Nothing;
                 self.scope = Scope::Section(name.to_owned());
@@ -193,10 +195,10 @@ impl Reader {
         };
         let key = key.trim();
         if key.is_empty() {
-            return self.skip(number, FaultKind::NoKey, "");
+            return self.report_and_skip(number, FaultKind::NoKey, "");
         }
         match &self.scope {
-            Scope::Nowhere => self.skip(number, FaultKind::NoSection, ""),
+            Scope::Nowhere => self.report_and_skip(number, FaultKind::NoSection, ""),
             Scope::Unknown => self.previous = PreviousLine::Skipped,
             Scope::Section(section) => {
                 let unquoted = without_quotes(value.trim());
@@ -217,13 +219,15 @@ impl Reader {
     fn parse_bare_line(&mut self, number: usize, line: &str) {
         if line.ends_with([']', '}', ')']) && !line.contains(char::is_whitespace) {
             self.scope = Scope::Unknown;
-            self.skip(number, FaultKind::LostHeader, line);
+            self.report_and_skip(number, FaultKind::LostHeader, line);
         } else {
-            self.skip(number, FaultKind::NoSeparator, line);
+            self.report_and_skip(number, FaultKind::NoSeparator, line);
         }
     }
 
-    fn skip(&mut self, number: usize, kind: FaultKind, line: &str) {
+    /// Records a syntax error, and skips the line with its continuation lines. `line` is the text from which a
+    /// correction may be suggested, or empty if none is wanted.
+    fn report_and_skip(&mut self, number: usize, kind: FaultKind, line: &str) {
         let section = match &self.scope {
             Scope::Section(name) => name.clone(),
             Scope::Nowhere | Scope::Unknown => String::new(),
@@ -351,7 +355,7 @@ mod tests {
             text in "[\\[\\]a= :#;\n\t\"'$,\u{feff}\r]{0,80}",
         ) {
             let document = read(&text);
-            let lines = lines(&text).count();
+            let lines = split_lines(&text).count();
             prop_assert!(document.entries.len() + document.faults.len() <= lines);
             prop_assert!(document.entries.iter().all(|entry| entry.line <= lines));
         }

@@ -81,12 +81,12 @@ impl Merged {
             let values = values.into_iter().map(RawValue::decode);
             merged.0.insert(key, values.collect::<Result<_, _>>()?);
         }
-        // The list is applied backwards, so that its first entry wins.
-        for (group, name, wider) in NARROWER.iter().rev() {
+        // A later `set` replaces an earlier one, so `NARROWER` is applied backwards to let its first entry win.
+        for (group, name, overridden) in NARROWER.iter().rev() {
             if let Some(value) = merged.last(group, name)
                 && !value.text.is_empty()
             {
-                merged.set(wider, vec![value.clone()]);
+                merged.set(overridden, vec![value.clone()]);
             }
         }
         Ok(merged)

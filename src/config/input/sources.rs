@@ -54,18 +54,19 @@ impl IniFile {
     /// Splits the entries into supported options and all other entries. Supported options are sorted so that current
     /// names come before deprecated ones.
     pub(crate) fn entries(&self) -> (Vec<Assignment<'_>>, Vec<&Entry>) {
-        let mut known = Vec::new();
+        let mut supported = Vec::new();
         let mut others = Vec::new();
         for entry in &self.document.entries {
             match find_by_any_name(real_section(&entry.section), &entry.key) {
-                Some((spec, rank)) => known.push((rank, spec, entry)),
+                Some((spec, rank)) => supported.push((rank, spec, entry)),
                 None => others.push(entry),
             }
         }
-        known.sort_by_key(|(rank, ..)| *rank);
+        supported.sort_by_key(|(rank, ..)| *rank);
         let mut best_ranks = HashMap::new();
-        let assignments = known.into_iter().map(|(rank, spec, entry)| {
-            // The list is sorted by rank, so an option's first line has its best one.
+        let assignments = supported.into_iter().map(|(rank, spec, entry)| {
+            // A lower rank has precedence. The list is sorted by rank, so the first line seen for an option has that
+            // option's lowest rank.
             let best = *best_ranks.entry(spec.key()).or_insert(rank);
             Assignment {
                 spec,
@@ -77,7 +78,8 @@ impl IniFile {
         (assignments.collect(), others)
     }
 
-    fn value(&self, entry: &Entry) -> Value {
+    /// Converts an entry to the `config` crate's value type, with its file and line as the origin.
+    fn encode_value(&self, entry: &Entry) -> Value {
         let origin = Origin::File(self.path.clone(), entry.line);
         RawValue::encode(&entry.value, &origin)
     }
@@ -94,7 +96,7 @@ impl Source for IniFile {
         let mut repeated: Map<String, Map<String, Value>> = Map::new();
         for (index, line) in assignments.iter().enumerate() {
             let key = key(line.spec.group, line.spec.name);
-            let value = self.value(line.entry);
+            let value = self.encode_value(line.entry);
             if line.spec.form == Form::Multi {
                 // Repeated values accumulate across files. The crate replaces arrays but merges
                 // tables, so each value gets a unique key that sorts in reading order.
@@ -109,7 +111,7 @@ impl Source for IniFile {
         for entry in others {
             let group = real_section(&entry.section);
             if foreign::is_option(group, &entry.key) {
-                values.insert(key(group, &entry.key), self.value(entry));
+                values.insert(key(group, &entry.key), self.encode_value(entry));
             }
         }
         Ok(values)

@@ -27,7 +27,7 @@ const SECRET_WORDS: &[&str] = &[
 pub(super) struct Expansion<'a> {
     draft: &'a Draft,
     /// The number of references expanded so far.
-    followed: usize,
+    expanded_count: usize,
     /// Whether any referenced option may contain a secret.
     pub(super) refers_to_secret: bool,
 }
@@ -37,7 +37,7 @@ impl<'a> Expansion<'a> {
     pub(crate) fn new(draft: &'a Draft) -> Self {
         Expansion {
             draft,
-            followed: 0,
+            expanded_count: 0,
             refers_to_secret: false,
         }
     }
@@ -69,13 +69,13 @@ impl<'a> Expansion<'a> {
         let mut rest = text.as_str();
         while let Some((before, after)) = rest.split_once('$') {
             out.push_str(before);
-            if let Some((name, after)) = reference(after) {
-                self.followed += 1;
-                if self.followed > SUBSTITUTIONS_MAX {
+            if let Some((name, after)) = split_reference(after) {
+                self.expanded_count += 1;
+                if self.expanded_count > SUBSTITUTIONS_MAX {
                     return Err("circular '$' reference".to_owned());
                 }
                 let value = self.look_up(group, name)?;
-                out.push_str(&value.ok_or_else(|| unknown(form, name))?);
+                out.push_str(&value.ok_or_else(|| unknown_reference_message(form, name))?);
                 rest = after;
             } else {
                 out.push('$');
@@ -94,7 +94,7 @@ impl<'a> Expansion<'a> {
             None => vec![(group, name), (DEFAULT, name)],
         };
         if let Some(spec) = names.iter().find_map(|(group, name)| find(group, name)) {
-            return self.value_of(spec).map(Some);
+            return self.substitute_option(spec).map(Some);
         }
         for (group, name) in names {
             if let Some(raw) = self.draft.merged.last(group, name) {
@@ -109,15 +109,15 @@ impl<'a> Expansion<'a> {
     }
 
     /// Formats a value for substitution as oslo.config does, with numbers and booleans in Python notation.
-    fn value_of(&mut self, spec: &OptionSpec) -> Result<String, String> {
+    fn substitute_option(&mut self, spec: &OptionSpec) -> Result<String, String> {
         self.refers_to_secret |= spec.is_secret();
         let raw = self.draft.setting(spec).last();
         let text = raw.map_or(spec.default, |raw| &raw.text);
         let origin = raw.map(|raw| &raw.origin);
         let text = self.text(spec, text, origin)?;
         let base = self.draft.base(origin);
-        let plain = spec.read(&text, &base).map(|normalised| normalised.text);
-        Ok(match (spec.form, plain) {
+        let canonical = spec.read(&text, &base).map(|normalised| normalised.text);
+        Ok(match (spec.form, canonical) {
             (Form::Path, _) if !text.is_empty() => base.join(text).to_string_lossy().into_owned(),
             (Form::Bool, Ok(flag)) if flag == "true" => "True".to_owned(),
             (Form::Bool, Ok(_)) => "False".to_owned(),
@@ -129,7 +129,7 @@ impl<'a> Expansion<'a> {
 }
 
 /// Returns the error for an unknown reference. For a secret option it omits the name, which may be part of the secret.
-fn unknown(form: Form, name: &str) -> String {
+fn unknown_reference_message(form: Form, name: &str) -> String {
     let named = if form.is_secret() {
         "a '$'".to_owned()
     } else {
@@ -142,7 +142,7 @@ fn unknown(form: Form, name: &str) -> String {
 }
 
 /// Splits the text after a dollar sign into the name in `$name` or `${name}` and the remainder.
-fn reference(after: &str) -> Option<(&str, &str)> {
+fn split_reference(after: &str) -> Option<(&str, &str)> {
     if let Some(inside) = after.strip_prefix('{') {
         let (name, rest) = inside.split_once('}')?;
         let is_name = !name.is_empty() && name_length(name) == name.len();
@@ -152,9 +152,10 @@ fn reference(after: &str) -> Option<(&str, &str)> {
     (length > 0).then(|| after.split_at(length))
 }
 
+/// Returns the length of the option name at the start of `text`, or 0 if `text` does not start with a name.
 fn name_length(text: &str) -> usize {
-    let starts = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
-    if !starts {
+    let has_valid_start = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    if !has_valid_start {
         return 0;
     }
     text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.')

@@ -43,7 +43,7 @@ impl<'a> Values<'a> {
         for spec in OPTIONS {
             let normalised = match draft.normalised(spec) {
                 Ok(normalised) => {
-                    values.note_set(spec, &normalised);
+                    values.record_if_set(spec, &normalised);
                     normalised
                 }
                 Err(problems) => {
@@ -58,7 +58,7 @@ impl<'a> Values<'a> {
     }
 
     /// Records an option's values and their origins, if the option is set.
-    fn note_set(&mut self, spec: &'static OptionSpec, normalised: &[Normalised]) {
+    fn record_if_set(&mut self, spec: &'static OptionSpec, normalised: &[Normalised]) {
         for (value, raw) in normalised.iter().zip(self.draft.setting(spec)) {
             let default = self.draft.read_text(spec, spec.default, None);
             self.set.push(SetOption {
@@ -127,7 +127,7 @@ impl Draft {
         }
         // The first word of a repeated value is its name, as with plug-ins. Keywords and secrets have no name.
         let has_names = spec.words.is_empty() && !spec.is_secret();
-        let mut all: Vec<Normalised> = Vec::new();
+        let mut accepted: Vec<Normalised> = Vec::new();
         let mut problems = Vec::new();
         for raw in setting {
             let mut report = |message: String| {
@@ -137,22 +137,27 @@ impl Draft {
             match self.read_text(spec, &raw.text, Some(&raw.origin)) {
                 Ok(value) => {
                     let name = first_word(&value.text);
-                    if has_names && all.iter().any(|earlier| first_word(&earlier.text) == name) {
+                    if has_names
+                        && accepted
+                            .iter()
+                            .any(|earlier| first_word(&earlier.text) == name)
+                    {
                         report(format!("duplicate name {name:?}"));
                     } else {
-                        all.push(value);
+                        accepted.push(value);
                     }
                 }
                 Err(message) => report(message),
             }
         }
         if problems.is_empty() {
-            Ok(all)
+            Ok(accepted)
         } else {
             Err(problems)
         }
     }
 
+    /// Expands the `$name` references in one value, then validates and normalises it. The error is a complete message.
     fn read_text(
         &self,
         spec: &OptionSpec,
@@ -165,12 +170,16 @@ impl Draft {
             .read(&expanded, &self.base(origin))
             .map_err(|invalid| {
                 // Quote only text from the file, because the expanded text may contain a secret.
-                let part = invalid.found.filter(|found| text.contains(found.as_str()));
-                let whole = match spec.form {
+                let invalid_part = invalid.found.filter(|found| text.contains(found.as_str()));
+                let whole_value = match spec.form {
                     Form::Multi => first_word(text),
                     _ => text,
                 };
-                invalid_value_message(spec, part.as_deref().unwrap_or(whole), &invalid.expected)
+                invalid_value_message(
+                    spec,
+                    invalid_part.as_deref().unwrap_or(whole_value),
+                    &invalid.expected,
+                )
             })?;
         Ok(if expansion.refers_to_secret {
             Normalised {
@@ -187,6 +196,7 @@ fn first_word(text: &str) -> &str {
     text.split_whitespace().next().unwrap_or_default()
 }
 
+/// Words the error for an invalid value. A secret is never quoted, and a long value is truncated.
 fn invalid_value_message(spec: &OptionSpec, found: &str, expected: &str) -> String {
     let count = found.chars().count();
     if spec.is_secret() {

@@ -19,8 +19,8 @@ const RETRIES_MAX: u32 = 100_000;
 const VALUE_CHARS_MAX: usize = 16;
 
 /// Ceilometer's defaults for `max_queue_length` and `max_retry`.
-const QUEUE_LENGTH: usize = 1024;
-const RETRIES: u32 = 100;
+const DEFAULT_QUEUE_LENGTH: usize = 1024;
+const DEFAULT_RETRIES: u32 = 100;
 
 /// A topic on the message broker.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -79,29 +79,31 @@ impl NotifierTarget {
         Ok((target, warnings))
     }
 
+    /// Builds the target from the URL's query parameters. `topic` applies if the URL names none.
     fn new(
         options: &BTreeMap<String, String>,
         topic: &str,
         warnings: &mut Vec<UrlWarning>,
     ) -> Result<Self, PublisherError> {
         let topic = options.get("topic").map_or(topic, String::as_str);
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-        if !(1..=TOPIC_CHARS_MAX).contains(&topic.len()) || !topic.chars().all(is_plain) {
+        let is_topic_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+        if !(1..=TOPIC_CHARS_MAX).contains(&topic.len()) || !topic.chars().all(is_topic_char) {
             return Err(PublisherError::Topic);
         }
         let expected = "an integer up to 100000";
-        let tries = number(options, "max_retry", 0..=RETRIES_MAX, expected)?;
+        let tries = parse_number_parameter(options, "max_retry", 0..=RETRIES_MAX, expected)?;
         let expected = "an integer from 1 to 65536 (unbounded queues are not supported)";
-        let rounds = number(options, "max_queue_length", 1..=QUEUE_LENGTH_MAX, expected)?;
-        let per_meter = number(options, "per_meter_topic", 0..=1, "0 or 1")?;
+        let queue_length =
+            parse_number_parameter(options, "max_queue_length", 1..=QUEUE_LENGTH_MAX, expected)?;
+        let per_meter = parse_number_parameter(options, "per_meter_topic", 0..=1, "0 or 1")?;
         // `max_retry` is the total number of attempts. A value of 0 is treated as 1.
-        let retry = DeliveryPolicy::Retry(tries.unwrap_or(RETRIES).max(1));
+        let retry = DeliveryPolicy::Retry(tries.unwrap_or(DEFAULT_RETRIES).max(1));
         let policy = match options.get("policy").map(String::as_str) {
             None | Some("default") => retry,
-            Some("queue") => DeliveryPolicy::Queue(rounds.unwrap_or(QUEUE_LENGTH)),
+            Some("queue") => DeliveryPolicy::Queue(queue_length.unwrap_or(DEFAULT_QUEUE_LENGTH)),
             Some("drop") => DeliveryPolicy::Drop,
             Some(other) => {
-                warnings.push(UrlWarning::Policy(shown(other)));
+                warnings.push(UrlWarning::Policy(truncate_for_message(other)));
                 retry
             }
         };
@@ -123,10 +125,12 @@ impl NotifierTarget {
         } = self;
         let policy = match policy {
             DeliveryPolicy::Drop => "&policy=drop".to_owned(),
-            DeliveryPolicy::Retry(RETRIES) => String::new(),
+            DeliveryPolicy::Retry(DEFAULT_RETRIES) => String::new(),
             DeliveryPolicy::Retry(tries) => format!("&max_retry={tries}"),
-            DeliveryPolicy::Queue(QUEUE_LENGTH) => "&policy=queue".to_owned(),
-            DeliveryPolicy::Queue(rounds) => format!("&policy=queue&max_queue_length={rounds}"),
+            DeliveryPolicy::Queue(DEFAULT_QUEUE_LENGTH) => "&policy=queue".to_owned(),
+            DeliveryPolicy::Queue(queue_length) => {
+                format!("&policy=queue&max_queue_length={queue_length}")
+            }
         };
         let per_meter = if *per_meter { "&per_meter_topic=1" } else { "" };
         format!("{path}{policy}{per_meter}")
@@ -134,7 +138,7 @@ impl NotifierTarget {
 }
 
 /// Parses an optional numeric parameter and checks its range.
-fn number<T: FromStr + PartialOrd>(
+fn parse_number_parameter<T: FromStr + PartialOrd>(
     options: &BTreeMap<String, String>,
     name: &'static str,
     range: RangeInclusive<T>,
@@ -144,18 +148,18 @@ fn number<T: FromStr + PartialOrd>(
         return Ok(None);
     };
     // `parse` alone would also accept a sign.
-    let is_plain = text.chars().all(|c| c.is_ascii_digit());
+    let is_all_digits = text.chars().all(|c| c.is_ascii_digit());
     match text.parse() {
-        Ok(number) if is_plain && range.contains(&number) => Ok(Some(number)),
+        Ok(number) if is_all_digits && range.contains(&number) => Ok(Some(number)),
         _ => Err(PublisherError::Option {
             name,
-            found: shown(text),
+            found: truncate_for_message(text),
             expected,
         }),
     }
 }
 
-fn shown(text: &str) -> String {
+fn truncate_for_message(text: &str) -> String {
     text.chars().take(VALUE_CHARS_MAX).collect()
 }
 

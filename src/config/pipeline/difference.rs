@@ -8,26 +8,26 @@ use super::{Pipeline, Source};
 
 /// Describes each difference, sources first and then publishers.
 pub fn differences(running: &Pipeline, new: &Pipeline) -> Vec<String> {
-    let mut changes = added_and_removed(&sources_of(running), &sources_of(new));
+    let mut changes = added_and_removed(&describe_sources(running), &describe_sources(new));
     for source in &new.sources {
         let before = running.sources.iter().find(|old| old.name == source.name);
         changes.extend(before.and_then(|before| source_changes(before, source)));
     }
     changes.extend(added_and_removed(
-        &publishers_of(running),
-        &publishers_of(new),
+        &describe_publishers(running),
+        &describe_publishers(new),
     ));
     changes
 }
 
-fn sources_of(pipeline: &Pipeline) -> BTreeSet<String> {
+fn describe_sources(pipeline: &Pipeline) -> BTreeSet<String> {
     let sources = pipeline.sources.iter();
     sources
         .map(|source| format!("source {}", source.name))
         .collect()
 }
 
-fn publishers_of(pipeline: &Pipeline) -> BTreeSet<String> {
+fn describe_publishers(pipeline: &Pipeline) -> BTreeSet<String> {
     let of_sink = pipeline.sinks.iter().flat_map(|sink| {
         let publishers = sink.publishers.iter();
         publishers.map(|publisher| format!("publisher {} of sink {}", publisher.url(), sink.name))
@@ -36,11 +36,11 @@ fn publishers_of(pipeline: &Pipeline) -> BTreeSet<String> {
 }
 
 fn added_and_removed(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Vec<String> {
-    let new = after.difference(before).map(|name| format!("{name} added"));
-    let gone = before
+    let added = after.difference(before).map(|name| format!("{name} added"));
+    let removed = before
         .difference(after)
         .map(|name| format!("{name} removed"));
-    new.chain(gone).collect()
+    added.chain(removed).collect()
 }
 
 /// Describes the changed fields of a source, if any.

@@ -73,11 +73,11 @@ impl Emitter {
         if state.is_closed {
             return;
         }
-        let number = |sample| {
+        let to_numbered_reading = |sample| {
             state.last_seq += 1;
-            self.reading(&state, interval, sample)
+            self.build_reading(&state, interval, sample)
         };
-        let readings: Vec<Reading> = samples.into_iter().map(number).collect();
+        let readings: Vec<Reading> = samples.into_iter().map(to_numbered_reading).collect();
         publish(readings);
     }
 
@@ -96,14 +96,16 @@ impl Emitter {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.last_seq += 1;
-        self.reading(&state, interval, sample)
+        self.build_reading(&state, interval, sample)
     }
 
-    fn reading(&self, state: &State, interval: Duration, mut sample: Sample) -> Reading {
+    /// Adds the interval and the tags to a sample, and gives it the number `state.last_seq`, which the caller has
+    /// already advanced. A heartbeat also gets that number as its value.
+    fn build_reading(&self, state: &State, interval: Duration, mut sample: Sample) -> Reading {
         let seq = state.last_seq;
         let declared = Value::from(interval.as_secs_f64());
         sample.metadata.insert(INTERVAL.to_owned(), declared);
-        tag(&state.tags, &mut sample.metadata);
+        add_tags(&state.tags, &mut sample.metadata);
         if sample.meter == meters::HEARTBEAT {
             sample.volume = Volume::Int(i64::try_from(seq).unwrap_or(i64::MAX));
             let epoch = Value::from(state.epoch);
@@ -135,7 +137,7 @@ pub fn tags(settings: &ComputeSettings) -> Metadata {
 }
 
 /// Adds each tag both at the top level and under `user_metadata`. Values set by the pollster are never overwritten.
-fn tag(tags: &Metadata, metadata: &mut Metadata) {
+fn add_tags(tags: &Metadata, metadata: &mut Metadata) {
     if tags.is_empty() {
         return;
     }

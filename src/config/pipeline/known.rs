@@ -13,7 +13,7 @@ pub struct KnownMeters {
     names: BTreeSet<String>,
     families: BTreeSet<String>,
     /// Whether every name counts as known.
-    is_open: bool,
+    accepts_any_name: bool,
 }
 
 impl KnownMeters {
@@ -26,7 +26,7 @@ impl KnownMeters {
         KnownMeters {
             names: names.into_iter().map(str::to_owned).collect(),
             families: families.into_iter().map(str::to_owned).collect(),
-            is_open: false,
+            accepts_any_name: false,
         }
     }
 
@@ -34,36 +34,38 @@ impl KnownMeters {
     #[doc(hidden)]
     pub fn any() -> Self {
         KnownMeters {
-            is_open: true,
+            accepts_any_name: true,
             ..KnownMeters::default()
         }
     }
 
     /// Whether a source's meter name or wildcard may match a known meter.
     pub(super) fn may_match(&self, pattern: &str) -> bool {
-        let below = |family: &String| matches(pattern, family) || may_match_below(pattern, family);
-        self.is_open
+        let may_match_family =
+            |family: &String| matches(pattern, family) || may_match_below(pattern, family);
+        self.accepts_any_name
             || self.names.iter().any(|name| matches(pattern, name))
-            || self.families.iter().any(below)
+            || self.families.iter().any(may_match_family)
     }
 
     /// Suggests a correction for a misspelt name. For a wildcard it suggests a wildcard, such as `storage_gateway.*`.
     pub(super) fn nearest(&self, pattern: &str) -> Option<String> {
-        let all: BTreeSet<String> = if pattern.contains('*') {
+        let candidates: BTreeSet<String> = if pattern.contains('*') {
             self.wildcards().collect()
         } else {
             self.names.iter().chain(&self.families).cloned().collect()
         };
-        nearest(pattern, all.iter().map(String::as_str)).map(str::to_owned)
+        nearest(pattern, candidates.iter().map(String::as_str)).map(str::to_owned)
     }
 
     /// Returns a `prefix.*` wildcard for each family and each dotted prefix of a meter name.
     fn wildcards(&self) -> impl Iterator<Item = String> {
-        let dots = self.names.iter().flat_map(|name| {
+        let dotted_prefixes = self.names.iter().flat_map(|name| {
             let prefix = |(at, _)| name.get(..at);
             name.match_indices('.').filter_map(prefix)
         });
-        dots.chain(self.families.iter().map(String::as_str))
+        dotted_prefixes
+            .chain(self.families.iter().map(String::as_str))
             .map(|prefix| format!("{prefix}.*"))
     }
 }

@@ -86,8 +86,8 @@ impl MeterFilter {
             return true;
         }
         // Build a dummy name that no real meter has. Only an exclusion that covers all of `name.*` matches it.
-        let below = format!("{name}.\u{1}");
-        if self.excludes_by_name(&below) {
+        let dummy_name = format!("{name}.\u{1}");
+        if self.excludes_by_name(&dummy_name) {
             return false;
         }
         let mut patterns = self.included.iter();
@@ -109,20 +109,22 @@ impl MeterFilter {
 pub fn matches(pattern: &str, meter: &str) -> bool {
     // Collapse `**` to `*`: `fnmatch` treats them alike, but the `glob` crate reads `**` as a recursive directory
     // wildcard.
-    let mut stars = pattern.to_owned();
-    while stars.contains("**") {
-        stars = stars.replace("**", "*");
+    let mut collapsed = pattern.to_owned();
+    while collapsed.contains("**") {
+        collapsed = collapsed.replace("**", "*");
     }
-    Pattern::new(&stars).map_or(pattern == meter, |pattern| pattern.matches(meter))
+    Pattern::new(&collapsed).map_or(pattern == meter, |pattern| pattern.matches(meter))
 }
 
 /// Whether a pattern may match a meter named `name.*`. It considers only the text before the first wildcard, so false
 /// positives are possible but false negatives are not.
 pub fn may_match_below(pattern: &str, name: &str) -> bool {
-    let below = format!("{name}.");
+    let prefix = format!("{name}.");
     match pattern.split_once(['*', '?', '[']) {
-        Some((plain, _)) => below.starts_with(plain) || plain.starts_with(&below),
-        None => pattern.len() > below.len() && pattern.starts_with(&below),
+        Some((literal_start, _)) => {
+            prefix.starts_with(literal_start) || literal_start.starts_with(&prefix)
+        }
+        None => pattern.len() > prefix.len() && pattern.starts_with(&prefix),
     }
 }
 

@@ -97,14 +97,14 @@ pub fn parse(
     text: &str,
     against: &Against,
 ) -> Result<(Pipeline, Vec<Problem>), Problems> {
-    let refused = |line: Option<usize>, message: String| {
+    let fatal_problem = |line: Option<usize>, message: String| {
         let problem = Problem::new(Severity::Error, message).in_file(path, line);
         Problems::new(vec![problem])
     };
-    let found = text.len();
-    if found > FILE_BYTES_MAX {
-        let message = format!("file is too large: {found} bytes, limit {FILE_BYTES_MAX}");
-        return Err(refused(None, message));
+    let size = text.len();
+    if size > FILE_BYTES_MAX {
+        let message = format!("file is too large: {size} bytes, limit {FILE_BYTES_MAX}");
+        return Err(fatal_problem(None, message));
     }
     let root = yaml::read(text).map_err(|unreadable| {
         let hint = if text.contains('\u{a0}') {
@@ -113,9 +113,9 @@ pub fn parse(
             ""
         };
         let message = format!("invalid YAML: {}{hint}", unreadable.message);
-        refused(unreadable.line, message)
+        fatal_problem(unreadable.line, message)
     })?;
     let mut reader = reader::Reader::new(path, against);
-    let pipeline = reader.pipeline(&root);
+    let pipeline = reader.read_pipeline(&root);
     settle(pipeline, reader.finish())
 }

@@ -66,14 +66,14 @@ pub(super) struct Reader<'a> {
 
 /// The location of a problem: a line number, and a title such as `source a: interval`.
 #[derive(Clone)]
-struct Subject {
+struct Location {
     line: Option<usize>,
     title: String,
 }
 
 /// The entries of a YAML map, with the location used to report problems with the map itself.
 struct Fields<'n> {
-    itself: Subject,
+    map_location: Location,
     entries: &'n [(Spanned<String>, Node)],
 }
 
@@ -100,19 +100,19 @@ impl<'n> Fields<'n> {
     }
 
     /// Returns the location for a problem with a field. The line is that of the field's key.
-    fn field(&self, name: &str) -> Subject {
+    fn locate_field(&self, name: &str) -> Location {
         let key = self.entries.iter().find(|(key, _)| key.value == name);
-        Subject {
-            line: key.map_or(self.itself.line, |(key, _)| line_of(key)),
-            title: format!("{}: {name}", self.itself.title),
+        Location {
+            line: key.map_or(self.map_location.line, |(key, _)| line_of(key)),
+            title: format!("{}: {name}", self.map_location.title),
         }
     }
 
     /// Returns the location for a problem with one value inside a field. The line is that of the value.
-    fn inside(&self, name: &str, node: &Node) -> Subject {
-        Subject {
+    fn locate_value(&self, name: &str, node: &Node) -> Location {
+        Location {
             line: line_of(node),
-            ..self.field(name)
+            ..self.locate_field(name)
         }
     }
 }
@@ -141,68 +141,70 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the whole tree.
-    pub(super) fn pipeline(&mut self, root: &Node) -> Pipeline {
+    pub(super) fn read_pipeline(&mut self, root: &Node) -> Pipeline {
         let mut pipeline = Pipeline::default();
-        let Some(fields) = self.fields(root, "pipeline", &KEYS) else {
+        let Some(fields) = self.read_fields(root, "pipeline", &KEYS) else {
             return pipeline;
         };
         for name in KEYS.into_iter().filter(|name| fields.get(name).is_none()) {
-            let subject = Subject {
-                line: fields.field(name).line,
-                ..fields.itself.clone()
+            let location = Location {
+                line: fields.locate_field(name).line,
+                ..fields.map_location.clone()
             };
             let hint = missing_key_hint(name);
             let message = format!("Both sources & sinks are required, found no {name}{hint}");
-            self.error(subject, message);
+            self.error(location, message);
         }
         // The sinks are read first, because the sources refer to them.
-        let mut subjects = Vec::new();
-        for node in self.bounded_list(&fields, "sinks") {
-            if let Some(fields) = self.fields(node, "sink", &SINK_KEYS) {
+        let mut sink_locations = Vec::new();
+        for node in self.read_bounded_list(&fields, "sinks") {
+            if let Some(fields) = self.read_fields(node, "sink", &SINK_KEYS) {
                 self.check_transformers(&fields);
                 let others = pipeline.sinks.iter().map(|sink| &sink.name);
-                let name = self.name(&fields, "sink", others);
-                let publishers = self.publishers(&fields);
+                let name = self.read_name(&fields, "sink", others);
+                let publishers = self.read_publishers(&fields);
                 pipeline.sinks.push(Sink { name, publishers });
-                subjects.push(fields.itself);
+                sink_locations.push(fields.map_location);
             }
         }
-        for node in self.bounded_list(&fields, "sources") {
-            if let Some(fields) = self.fields(node, "source", &SOURCE_KEYS) {
-                let source = self.source(&fields, &pipeline);
+        for node in self.read_bounded_list(&fields, "sources") {
+            if let Some(fields) = self.read_fields(node, "source", &SOURCE_KEYS) {
+                let source = self.read_source(&fields, &pipeline);
                 pipeline.sources.push(source);
             }
         }
-        for (subject, Sink { name, .. }) in subjects.into_iter().zip(&pipeline.sinks) {
+        for (location, Sink { name, .. }) in sink_locations.into_iter().zip(&pipeline.sinks) {
             let mut used = pipeline.sources.iter().flat_map(|source| &source.sinks);
             if !name.is_empty() && !used.any(|sink| sink == name) {
-                self.warn(subject, "not used by any source");
+                self.warn(location, "not used by any source");
             }
         }
         pipeline
     }
 
-    fn source(&mut self, fields: &Fields<'_>, before: &Pipeline) -> Source {
-        let others = before.sources.iter().map(|source| &source.name);
+    /// Reads one source. `pipeline` holds all sinks and the sources that precede this one.
+    fn read_source(&mut self, fields: &Fields<'_>, pipeline: &Pipeline) -> Source {
+        let others = pipeline.sources.iter().map(|source| &source.name);
         let source = Source {
-            sinks: self.sinks_of(fields, &before.sinks),
-            name: self.name(fields, "source", others),
-            interval: self.interval(fields),
-            meters: self.meters(fields),
-            resources: self.texts(fields, "resources"),
-            discovery: self.texts(fields, "discovery"),
+            sinks: self.read_sink_names(fields, &pipeline.sinks),
+            name: self.read_name(fields, "source", others),
+            interval: self.read_interval(fields),
+            meters: self.read_meters(fields),
+            resources: self.read_texts(fields, "resources"),
+            discovery: self.read_texts(fields, "discovery"),
         };
         if !source.discovery.is_empty() {
             let message = "ignored: discovery is not supported";
-            self.report(Severity::Note, fields.field("discovery"), message);
+            self.report(Severity::Note, fields.locate_field("discovery"), message);
         }
         source
     }
 
-    fn interval(&mut self, fields: &Fields<'_>) -> Duration {
-        let subject = fields.field("interval");
+    /// Reads and checks a source's polling interval. Returns zero if it is missing or not a number.
+    fn read_interval(&mut self, fields: &Fields<'_>) -> Duration {
+        let location = fields.locate_field("interval");
         let Some(node) = fields.get("interval") else {
-            self.required(fields, "interval");
+            self.report_missing(fields, "interval");
             return Duration::ZERO;
         };
         let number = match &node.value {
@@ -211,10 +213,10 @@ impl<'a> Reader<'a> {
             Kind::Null | Kind::Bool | Kind::List(_) | Kind::Map(_) => None,
         };
         let Some(number) = number.filter(|number| !number.is_nan()) else {
-            let found = shown(node);
+            let found = describe_node(node);
             let expected = "expected seconds, fractions allowed";
             let message = format!("Invalid interval value: found {found}, {expected}");
-            self.error(subject, message);
+            self.error(location, message);
             return Duration::ZERO;
         };
         // The conversion fails for a negative or huge number. Both are rejected below.
@@ -222,27 +224,31 @@ impl<'a> Reader<'a> {
         let found = number_text(number);
         // A value that rounds to a zero `Duration` is rejected like zero.
         if number <= 0.0 || interval.is_zero() {
-            self.error(subject, format!("Interval value should > 0, found {found}"));
+            self.error(
+                location,
+                format!("Interval value should > 0, found {found}"),
+            );
         } else if interval > INTERVAL_MAX {
             let expected = format!("expected seconds up to {}", INTERVAL_MAX.as_secs());
             let message = format!("Invalid interval value: found {found}, {expected}");
-            self.error(subject, message);
+            self.error(location, message);
         } else if interval < EFFECTIVE_TIMEOUT_MIN {
             let minimum = EFFECTIVE_TIMEOUT_MIN.as_secs_f64();
             let message = format!(
                 "an interval of {found} s is shorter than the minimum ping timeout of {minimum} s"
             );
-            self.warn(subject, message);
+            self.warn(location, message);
         }
         interval
     }
 
-    fn meters(&mut self, fields: &Fields<'_>) -> MeterFilter {
-        let nodes = self.list(fields, "meters");
+    /// Reads a source's list of meters. An invalid list is reported and replaced by a filter that selects everything.
+    fn read_meters(&mut self, fields: &Fields<'_>) -> MeterFilter {
+        let nodes = self.read_list(fields, "meters");
         let mut meters = Vec::new();
         for node in nodes {
-            if let Some(meter) = self.text(fields, "meters", node) {
-                self.check_meter(fields.inside("meters", node), meter);
+            if let Some(meter) = self.read_text(fields, "meters", node) {
+                self.check_meter(fields.locate_value("meters", node), meter);
                 meters.push(meter.to_owned());
             }
         }
@@ -251,7 +257,7 @@ impl<'a> Reader<'a> {
             || (nodes.is_empty() && !fields.is_missing_or_empty("meters"));
         MeterFilter::new(&meters).unwrap_or_else(|error| {
             if !is_reported {
-                self.error(fields.field("meters"), error.to_string());
+                self.error(fields.locate_field("meters"), error.to_string());
             }
             MeterFilter::everything()
         })
@@ -259,7 +265,7 @@ impl<'a> Reader<'a> {
 
     /// Reports a meter name that no pollster provides. Pollsters of all namespaces are considered, because the same
     /// file may be deployed to every kind of node.
-    fn check_meter(&mut self, subject: Subject, meter: &str) {
+    fn check_meter(&mut self, location: Location, meter: &str) {
         let name = meter.strip_prefix('!').unwrap_or(meter);
         let known = &self.against.meters;
         if name.is_empty() || known.may_match(name) {
@@ -268,33 +274,36 @@ impl<'a> Reader<'a> {
         let suggestion = known.nearest(name).map_or_else(String::new, |suggestion| {
             format!("; did you mean {suggestion}")
         });
-        let message = format!("no pollster provides the meter {}{suggestion}", plain(name));
-        self.report(self.severity_of_unknown(), subject, message);
+        let message = format!(
+            "no pollster provides the meter {}{suggestion}",
+            quote_if_needed(name)
+        );
+        self.report(self.severity_of_unknown(), location, message);
     }
 
     /// Returns the sink names that a source lists, and reports those that are not defined.
-    fn sinks_of(&mut self, fields: &Fields<'_>, defined: &[Sink]) -> Vec<String> {
-        let title = &fields.itself.title;
+    fn read_sink_names(&mut self, fields: &Fields<'_>, defined: &[Sink]) -> Vec<String> {
+        let title = &fields.map_location.title;
         if fields.is_missing_or_empty("sinks") {
             let message = format!("No sink defined in {title}");
-            self.error(fields.field("sinks"), message);
+            self.error(fields.locate_field("sinks"), message);
         }
         let mut sinks: Vec<String> = Vec::new();
-        for node in self.bounded_list(fields, "sinks") {
-            let Some(sink) = self.text(fields, "sinks", node) else {
+        for node in self.read_bounded_list(fields, "sinks") {
+            let Some(sink) = self.read_text(fields, "sinks", node) else {
                 continue;
             };
-            let subject = fields.inside("sinks", node);
+            let location = fields.locate_value("sinks", node);
             if sinks.iter().any(|known| known == sink) {
-                let message = format!("duplicate sink {} is used once", plain(sink));
-                self.warn(subject, message);
+                let message = format!("duplicate sink {} is used once", quote_if_needed(sink));
+                self.warn(location, message);
                 continue;
             }
             if defined.iter().all(|known| known.name != sink) {
                 let hint = undefined_sink_hint(sink, defined);
-                let sink = plain(sink);
+                let sink = quote_if_needed(sink);
                 self.error(
-                    subject,
+                    location,
                     format!("Dangling sink {sink} from {title}; {hint}"),
                 );
             }
@@ -303,43 +312,45 @@ impl<'a> Reader<'a> {
         sinks
     }
 
+    /// Reports an error if a sink lists a transformer, because none is supported.
     fn check_transformers(&mut self, fields: &Fields<'_>) {
-        let Some(first) = self.list(fields, "transformers").first() else {
+        let Some(first) = self.read_list(fields, "transformers").first() else {
             return;
         };
         let named = match &first.value {
             Kind::Map(entries) => entries.iter().find(|(key, _)| key.value == "name"),
             _ => None,
         };
-        let named = shown(named.map_or(first, |(_, name)| name));
+        let named = describe_node(named.map_or(first, |(_, name)| name));
         let message = format!(
             "No transformer named {named} loaded: transformers are not supported; leave \
              `transformers:` empty and compute derived values from the stored samples"
         );
-        self.error(fields.inside("transformers", first), message);
+        self.error(fields.locate_value("transformers", first), message);
     }
 
-    fn publishers(&mut self, fields: &Fields<'_>) -> Vec<Publisher> {
-        let nodes = self.bounded_list(fields, "publishers");
+    /// Reads a sink's publisher URLs. Invalid and duplicate ones are reported and left out.
+    fn read_publishers(&mut self, fields: &Fields<'_>) -> Vec<Publisher> {
+        let nodes = self.read_bounded_list(fields, "publishers");
         if fields.is_missing_or_empty("publishers") {
             let message = "No publisher specified, expected at least one URL under publishers";
-            self.error(fields.field("publishers"), message);
+            self.error(fields.locate_field("publishers"), message);
         }
         let mut publishers: Vec<Publisher> = Vec::new();
         for node in nodes {
-            let subject = fields.inside("publishers", node);
-            let Some(url) = self.text(fields, "publishers", node) else {
+            let location = fields.locate_value("publishers", node);
+            let Some(url) = self.read_text(fields, "publishers", node) else {
                 continue;
             };
             for url in expand_collectors(url, &self.against.collectors) {
-                let Some(publisher) = self.publisher(&subject, &url) else {
+                let Some(publisher) = self.parse_publisher(&location, &url) else {
                     continue;
                 };
                 // Readings identify their publisher by its path, so the paths within a sink must be unique.
                 let path = publisher.path();
                 if publishers.iter().any(|known| known.path() == path) {
                     let message = format!("duplicate publisher {path} is used once");
-                    self.warn(subject.clone(), message);
+                    self.warn(location.clone(), message);
                 } else {
                     publishers.push(publisher);
                 }
@@ -348,14 +359,15 @@ impl<'a> Reader<'a> {
         publishers
     }
 
-    fn publisher(&mut self, subject: &Subject, url: &str) -> Option<Publisher> {
+    /// Parses one publisher URL and reports its warnings. Reports an error and returns `None` if it is invalid.
+    fn parse_publisher(&mut self, location: &Location, url: &str) -> Option<Publisher> {
         let ParsedUrl {
             publisher,
             warnings,
         } = match Publisher::parse(url, &self.against.topic) {
-            Ok(found) => found,
+            Ok(parsed) => parsed,
             Err(error) => {
-                self.error(subject.clone(), error.to_string());
+                self.error(location.clone(), error.to_string());
                 return None;
             }
         };
@@ -370,119 +382,128 @@ impl<'a> Reader<'a> {
                 ),
                 UrlWarning::Policy(policy) => (
                     Severity::Warning,
-                    format!("unknown policy {}", plain(&policy)),
+                    format!("unknown policy {}", quote_if_needed(&policy)),
                     ", expected default, queue or drop; using default",
                 ),
             };
             let message = format!("{found} in publisher {path}{effect}");
-            self.report(severity, subject.clone(), message);
+            self.report(severity, location.clone(), message);
         }
         Some(publisher)
     }
 
     /// Returns the fields of a YAML map. If the map has a `name` field, that name is used in the title of its problems.
     /// Reports an error and returns `None` if the node is not a map.
-    fn fields<'n>(&mut self, node: &'n Node, what: &str, known: &[&str]) -> Option<Fields<'n>> {
-        let mut itself = Subject {
+    fn read_fields<'n>(
+        &mut self,
+        node: &'n Node,
+        what: &str,
+        known_keys: &[&str],
+    ) -> Option<Fields<'n>> {
+        let mut map_location = Location {
             line: line_of(node),
             title: what.to_owned(),
         };
         let Kind::Map(entries) = &node.value else {
-            let is_old = what == "pipeline" && matches!(node.value, Kind::List(_));
+            let is_old_format = what == "pipeline" && matches!(node.value, Kind::List(_));
             let found = node.value.type_name();
-            let known = known.join(", ");
-            let hint = if is_old { OLD_FORMAT_HINT } else { "" };
-            let message = format!("found {found}, expected a map with {known}{hint}");
-            self.error(itself, message);
+            let known_keys = known_keys.join(", ");
+            let hint = if is_old_format { OLD_FORMAT_HINT } else { "" };
+            let message = format!("found {found}, expected a map with {known_keys}{hint}");
+            self.error(map_location, message);
             return None;
         };
         if let Some((_, name)) = entries.iter().find(|(key, _)| key.value == "name")
             && let Kind::Text(name) = &name.value
             && !name.is_empty()
         {
-            itself.title = format!("{what} {}", plain(name));
+            map_location.title = format!("{what} {}", quote_if_needed(name));
         }
         for (key, _) in entries {
-            let subject = Subject {
+            let location = Location {
                 line: line_of(key),
-                ..itself.clone()
+                ..map_location.clone()
             };
-            self.check_key(subject, &key.value, known);
+            self.check_key(location, &key.value, known_keys);
         }
-        Some(Fields { itself, entries })
+        Some(Fields {
+            map_location,
+            entries,
+        })
     }
 
     /// Reports a key that is deprecated, unsupported or unknown.
-    fn check_key(&mut self, subject: Subject, name: &str, known: &[&str]) {
+    fn check_key(&mut self, location: Location, name: &str, known_keys: &[&str]) {
         let deprecation = DEPRECATED_KEYS.iter().find(|(older, _)| *older == name);
         if let Some((older, newer)) = deprecation
-            && known.contains(newer)
+            && known_keys.contains(newer)
         {
-            self.warn(subject, format!("{older}: deprecated, use {newer}"));
+            self.warn(location, format!("{older}: deprecated, use {newer}"));
         } else if EVENT_KEYS.contains(&name) {
             let message = format!("{name} belong to an event pipeline, which is not supported");
-            self.report(self.severity_of_unknown(), subject, message);
-        } else if !known.contains(&name) {
-            let hint = match nearest(name, known.iter().copied()) {
+            self.report(self.severity_of_unknown(), location, message);
+        } else if !known_keys.contains(&name) {
+            let hint = match nearest(name, known_keys.iter().copied()) {
                 Some(suggestion) => format!("; did you mean {suggestion}"),
                 None => String::new(),
             };
             let message = format!("unknown field {} is ignored{hint}", quoted(name));
-            self.report(self.severity_of_unknown(), subject, message);
+            self.report(self.severity_of_unknown(), location, message);
         }
     }
 
     /// Returns the `name` field, and reports an error if it is a duplicate. If it is missing, reports an error and
     /// returns an empty name.
-    fn name<'o>(
+    fn read_name<'o>(
         &mut self,
         fields: &Fields<'_>,
         what: &str,
         mut others: impl Iterator<Item = &'o String>,
     ) -> String {
         let Some(node) = fields.get("name") else {
-            self.required(fields, "name");
+            self.report_missing(fields, "name");
             return String::new();
         };
-        // `text` reports a value that is not a string.
-        let Some(name) = self.text(fields, "name", node) else {
+        // `read_text` reports a value that is not a string.
+        let Some(name) = self.read_text(fields, "name", node) else {
             return String::new();
         };
         if name.is_empty() {
-            self.required(fields, "name");
+            self.report_missing(fields, "name");
         } else if others.any(|other| other == name) {
-            let message = format!("Duplicated {what} names: {}", plain(name));
-            self.error(fields.itself.clone(), message);
+            let message = format!("Duplicated {what} names: {}", quote_if_needed(name));
+            self.error(fields.map_location.clone(), message);
         }
         name.to_owned()
     }
 
-    fn required(&mut self, fields: &Fields<'_>, name: &str) {
+    fn report_missing(&mut self, fields: &Fields<'_>, name: &str) {
         let message = format!(
             "Required field {name} not specified{}",
             missing_key_hint(name)
         );
-        self.error(fields.field(name), message);
+        self.error(fields.locate_field(name), message);
     }
 
-    fn texts(&mut self, fields: &Fields<'_>, name: &str) -> Vec<String> {
-        let nodes = self.list(fields, name).iter();
-        let texts = nodes.filter_map(|node| self.text(fields, name, node).map(str::to_owned));
+    fn read_texts(&mut self, fields: &Fields<'_>, name: &str) -> Vec<String> {
+        let nodes = self.read_list(fields, name).iter();
+        let texts = nodes.filter_map(|node| self.read_text(fields, name, node).map(str::to_owned));
         texts.collect()
     }
 
     /// Returns a list of at most `ITEMS_MAX` items. The limit applies because each item needs a thread, directly or
     /// indirectly.
-    fn bounded_list<'n>(&mut self, fields: &Fields<'n>, name: &str) -> &'n [Node] {
-        let items = self.list(fields, name);
+    fn read_bounded_list<'n>(&mut self, fields: &Fields<'n>, name: &str) -> &'n [Node] {
+        let items = self.read_list(fields, name);
         if items.len() > ITEMS_MAX {
             let message = format!("found {} {name}, expected at most {ITEMS_MAX}", items.len());
-            self.error(fields.field(name), message);
+            self.error(fields.locate_field(name), message);
         }
         items.get(..ITEMS_MAX).unwrap_or(items)
     }
 
-    fn list<'n>(&mut self, fields: &Fields<'n>, name: &str) -> &'n [Node] {
+    /// Returns the items of a list field. A missing field has none, and a value that is not a list is reported.
+    fn read_list<'n>(&mut self, fields: &Fields<'n>, name: &str) -> &'n [Node] {
         let Some(node) = fields.get(name) else {
             return &[];
         };
@@ -493,30 +514,36 @@ impl<'a> Reader<'a> {
         let first = first.to_ascii_uppercase();
         let found = node.value.type_name();
         let message = format!("{first}{rest} should be a list, found {found}");
-        self.error(fields.inside(name, node), message);
+        self.error(fields.locate_value(name, node), message);
         &[]
     }
 
-    fn text<'n>(&mut self, fields: &Fields<'_>, name: &str, node: &'n Node) -> Option<&'n str> {
+    /// Returns the string in `node`, which belongs to the field `name`. Reports an error if it is not a string.
+    fn read_text<'n>(
+        &mut self,
+        fields: &Fields<'_>,
+        name: &str,
+        node: &'n Node,
+    ) -> Option<&'n str> {
         let Kind::Text(text) = &node.value else {
             let found = node.value.type_name();
             let message = format!("found {found}, expected a string; put it in quotes");
-            self.error(fields.inside(name, node), message);
+            self.error(fields.locate_value(name, node), message);
             return None;
         };
         if text.contains(char::REPLACEMENT_CHARACTER) {
             let message = "invalid UTF-8; save the file as UTF-8";
-            self.warn(fields.inside(name, node), message);
+            self.warn(fields.locate_value(name, node), message);
         }
         Some(text)
     }
 
-    fn error(&mut self, subject: Subject, message: impl Into<String>) {
-        self.report(Severity::Error, subject, message);
+    fn error(&mut self, location: Location, message: impl Into<String>) {
+        self.report(Severity::Error, location, message);
     }
 
-    fn warn(&mut self, subject: Subject, message: impl Into<String>) {
-        self.report(Severity::Warning, subject, message);
+    fn warn(&mut self, location: Location, message: impl Into<String>) {
+        self.report(Severity::Warning, location, message);
     }
 
     /// Returns the severity of an unknown name. As with unknown options, it is an error only in strict mode.
@@ -528,9 +555,9 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn report(&mut self, severity: Severity, subject: Subject, message: impl Into<String>) {
-        let problem = Problem::new(severity, message.into()).in_file(self.path, subject.line);
-        self.problems.push(problem.about(subject.title));
+    fn report(&mut self, severity: Severity, location: Location, message: impl Into<String>) {
+        let problem = Problem::new(severity, message.into()).in_file(self.path, location.line);
+        self.problems.push(problem.about(location.title));
     }
 }
 
@@ -541,9 +568,9 @@ fn undefined_sink_hint(name: &str, defined: &[Sink]) -> String {
         .filter(|name| !name.is_empty())
         .collect();
     if let Some(suggestion) = nearest(name, names.iter().copied()) {
-        format!("did you mean {}", plain(suggestion))
+        format!("did you mean {}", quote_if_needed(suggestion))
     } else if let Some(first) = names.first() {
-        format!("the first defined sink is {}", plain(first))
+        format!("the first defined sink is {}", quote_if_needed(first))
     } else {
         "no sinks are defined".to_owned()
     }
@@ -565,7 +592,8 @@ fn missing_key_hint(name: &str) -> &'static str {
     found.map_or("", |(_, words)| words)
 }
 
-fn shown(node: &Node) -> String {
+/// Describes a value for a message: a string in quotes, a number as it is, and anything else by its type.
+fn describe_node(node: &Node) -> String {
     match &node.value {
         Kind::Text(text) => quoted(text),
         Kind::Number(number) => number_text(*number),
@@ -580,7 +608,7 @@ fn number_text(number: f64) -> String {
 }
 
 /// Returns a short, printable name unchanged, and any other text quoted and truncated.
-fn plain(name: &str) -> String {
+fn quote_if_needed(name: &str) -> String {
     let is_plain = |c: char| !c.is_control() && !c.is_whitespace();
     if name.chars().all(is_plain) && name.chars().nth(SHOWN_CHARS_MAX).is_none() {
         name.to_owned()

@@ -35,7 +35,7 @@ pub struct UdpTarget {
 }
 
 /// Ceilometer's publisher schemes that are not supported, each with a hint that names the alternative, if any.
-const FOREIGN: &[(&str, &str)] = &[
+const FOREIGN_SCHEMES: &[(&str, &str)] = &[
     ("rpc", "; notifier:// replaces rpc://"),
     ("kafka", "; RabbitMQ is the only supported message broker"),
     ("direct", "; the collector writes to the database"),
@@ -70,8 +70,8 @@ pub(super) struct ParsedUrl {
 impl Publisher {
     /// Parses a URL given outside a pipeline file, and discards any warnings. `topic` is the default topic.
     pub fn read(url: &str, topic: &str) -> Result<Publisher, String> {
-        let found = Publisher::parse(url, topic).map_err(|error| error.to_string())?;
-        Ok(found.publisher)
+        let parsed = Publisher::parse(url, topic).map_err(|error| error.to_string())?;
+        Ok(parsed.publisher)
     }
 
     /// Parses a publisher URL. `topic` is the default topic.
@@ -91,12 +91,12 @@ impl Publisher {
                     warnings,
                 });
             }
-            _ => return Err(unsupported_scheme(scheme)),
+            _ => return Err(unsupported_scheme_error(scheme)),
         }
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-        let (authority, surplus) = rest.split_at_checked(end).unwrap_or((rest, ""));
+        let (authority, after_authority) = rest.split_at_checked(end).unwrap_or((rest, ""));
         let mut target = UdpTarget::parse(authority)?;
-        let (is_compact, warning) = udp_options(surplus)?;
+        let (is_compact, warning) = parse_udp_options(after_authority)?;
         if is_compact {
             target.path += COMPACT;
         }
@@ -158,18 +158,18 @@ impl UdpTarget {
 
 fn parse_port(text: &str) -> Result<u16, PublisherError> {
     // `parse` alone would also accept a sign.
-    let is_plain = text.chars().all(|c| c.is_ascii_digit());
+    let is_all_digits = text.chars().all(|c| c.is_ascii_digit());
     match text.parse() {
-        Ok(port) if is_plain && port > 0 => Ok(port),
+        Ok(port) if is_all_digits && port > 0 => Ok(port),
         _ => Err(PublisherError::Port(text.chars().take(8).collect())),
     }
 }
 
 /// Returns the error for an unsupported scheme. Text that does not look like a scheme may be a password and is not
 /// quoted.
-fn unsupported_scheme(scheme: &str) -> PublisherError {
+fn unsupported_scheme_error(scheme: &str) -> PublisherError {
     let lower = scheme.to_ascii_lowercase();
-    if let Some((name, alternative)) = FOREIGN.iter().find(|(name, _)| *name == lower) {
+    if let Some((name, alternative)) = FOREIGN_SCHEMES.iter().find(|(name, _)| *name == lower) {
         return PublisherError::Foreign(name, alternative);
     }
     let is_scheme = |c: char| c.is_ascii_lowercase() || c == '+';
@@ -186,8 +186,8 @@ fn unsupported_scheme(scheme: &str) -> PublisherError {
 
 /// Parses the text after the host and port. Returns whether the format is compact, and a warning for the first ignored
 /// part.
-fn udp_options(surplus: &str) -> Result<(bool, Option<UrlWarning>), PublisherError> {
-    let before_fragment = surplus.split('#').next().unwrap_or(surplus);
+fn parse_udp_options(after_authority: &str) -> Result<(bool, Option<UrlWarning>), PublisherError> {
+    let before_fragment = after_authority.split('#').next().unwrap_or(after_authority);
     let (path, query) = before_fragment
         .split_once('?')
         .unwrap_or((before_fragment, ""));
@@ -201,7 +201,7 @@ fn udp_options(surplus: &str) -> Result<(bool, Option<UrlWarning>), PublisherErr
             _ => warning = warning.or(Some(UrlWarning::option(&name))),
         }
     }
-    let has_other_text = !matches!(path, "" | "/") || surplus.contains('#');
+    let has_other_text = !matches!(path, "" | "/") || after_authority.contains('#');
     if warning.is_none() && has_other_text {
         warning = Some(UrlWarning::Ignored("unexpected text".to_owned()));
     }

@@ -77,7 +77,7 @@ pub(super) fn read(text: &str) -> Result<Node, Unreadable> {
         line: error
             .location()
             .and_then(|location| usize::try_from(location.line()).ok()),
-        message: one_line(
+        message: sanitise_message(
             &error
                 .without_snippet()
                 .render_with_formatter(&serde_saphyr::UserMessageFormatter),
@@ -86,7 +86,7 @@ pub(super) fn read(text: &str) -> Result<Node, Unreadable> {
 }
 
 /// Truncates the parser's message and removes control characters, because it may quote an arbitrary key.
-fn one_line(message: &str) -> String {
+fn sanitise_message(message: &str) -> String {
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     message
         .chars()

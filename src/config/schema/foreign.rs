@@ -102,7 +102,7 @@ pub static EXPECTED: &[Expected] = &[
 
 /// Other services' options by section, with their defaults where known. An empty map means that the whole section is
 /// foreign.
-static KNOWN: LazyLock<BTreeMap<&str, BTreeMap<&str, &str>>> = LazyLock::new(|| {
+static OPTIONS_BY_SECTION: LazyLock<BTreeMap<&str, BTreeMap<&str, &str>>> = LazyLock::new(|| {
     let mut known: BTreeMap<&str, BTreeMap<&str, &str>> = BTreeMap::new();
     let mut group = "";
     let lines = NAMES.lines().filter(|line| !line.starts_with('#'));
@@ -121,23 +121,24 @@ static KNOWN: LazyLock<BTreeMap<&str, BTreeMap<&str, &str>>> = LazyLock::new(|| 
     known
 });
 
-fn known(group: &str) -> Option<&'static BTreeMap<&'static str, &'static str>> {
-    KNOWN.get(group_key(group).as_str())
+/// Returns a section's foreign options with their defaults, or `None` if `foreign.txt` does not list the section.
+fn section_options(group: &str) -> Option<&'static BTreeMap<&'static str, &'static str>> {
+    OPTIONS_BY_SECTION.get(group_key(group).as_str())
 }
 
 /// Whether a whole section belongs to another service.
 pub fn is_section(name: &str) -> bool {
-    known(name).is_some_and(BTreeMap::is_empty)
+    section_options(name).is_some_and(BTreeMap::is_empty)
 }
 
 /// Whether an option belongs to another service.
 pub fn is_option(group: &str, name: &str) -> bool {
-    known(group).is_some_and(|options| options.is_empty() || options.contains_key(name))
+    section_options(group).is_some_and(|options| options.is_empty() || options.contains_key(name))
 }
 
 /// Returns the default of a foreign option, if known.
 pub(crate) fn default_of(group: &str, name: &str) -> Option<&'static str> {
-    let default = known(group)?.get(name)?;
+    let default = section_options(group)?.get(name)?;
     Some(*default).filter(|default| !default.is_empty())
 }
 
@@ -154,13 +155,15 @@ pub(crate) fn instead_of(group: &str, name: &str, value: &str) -> Option<&'stati
 
 /// Returns the sections that belong entirely to other services.
 pub(crate) fn sections() -> impl Iterator<Item = &'static str> {
-    let whole = KNOWN.iter().filter(|(_, options)| options.is_empty());
+    let whole = OPTIONS_BY_SECTION
+        .iter()
+        .filter(|(_, options)| options.is_empty());
     whole.map(|(name, _)| *name)
 }
 
 /// Returns the names of the foreign options in a section that this project also uses.
 pub(crate) fn options_in(group: &str) -> impl Iterator<Item = &'static str> {
-    let options = known(group).into_iter();
+    let options = section_options(group).into_iter();
     options.flat_map(BTreeMap::keys).copied()
 }
 
@@ -189,7 +192,7 @@ mod tests {
 
     #[test]
     fn no_supported_option_is_listed_as_foreign() {
-        for (group, names) in KNOWN.iter() {
+        for (group, names) in OPTIONS_BY_SECTION.iter() {
             for name in names.keys() {
                 let supported = find_by_any_name(group, name);
                 assert!(supported.is_none(), "[{group}] {name}");

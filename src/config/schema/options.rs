@@ -30,7 +30,9 @@ use crate::types::quorum::Quorum;
 use crate::types::storage_entries;
 use crate::types::transport::BrokerSettings;
 use crate::types::value::{one_of, words};
-use crate::validation::rules::{database_url, http_url, interface, keystone_url, sources};
+use crate::validation::rules::{
+    check_database_url, check_http_url, check_interface, check_keystone_url, check_source_addresses,
+};
 
 /// Maximum `ping_count`. At the shortest spacing, 100 pings take a second; more would flood the gateway.
 const PING_COUNT_MAX: i64 = 100;
@@ -247,7 +249,7 @@ options! {
         /// Storage gateways to ping, then services to probe: tcp://HOST:PORT, nfs://HOST, iscsi://HOST, or ceph://
         /// followed by Ceph's mon_host. Prefer IP addresses: DNS may fail in an outage.
         storage_server_address: Vec<String>, takes: "list of addresses, host names or services",
-            rule: storage_entries::servers;
+            rule: storage_entries::normalise_servers;
         /// Pings per gateway per round; only one is sent while there is no loss. Four distinguish packet loss from an
         /// outage within a second.
         ping_count: u16 = "4", range: 1.0..=PING_COUNT_MAX as f64;
@@ -265,10 +267,10 @@ options! {
         storage_quorum: Quorum = "any";
         /// Interface to probe from. Default: chosen by routing. A reply over a different network than before always
         /// counts as lost.
-        storage_interface: Option<String>, takes: "interface name", rule: interface;
+        storage_interface: Option<String>, takes: "interface name", rule: check_interface;
         /// Source addresses for probes. Default: chosen by routing.
         storage_source_address: Vec<IpAddr>, takes: "at most one IPv4 and one IPv6 address",
-            rule: sources;
+            rule: check_source_addresses;
         /// This node's cluster, published as metadata `cluster` and `user_metadata.cluster`.
         cluster: Option<String>;
         /// Extra node metadata. Use stable values: each change adds a row to the `resource` table.
@@ -285,7 +287,7 @@ options! {
         /// /srv/nova:/var/lib/nova. The agent needs them to find what a disk is stored on.
         container_mounts: Vec<ContainerMount>, takes: "list of HOST_PATH:CONTAINER_PATH";
         /// Files or block devices on shared storage, of which the agent reads the first 4 KiB with direct I/O.
-        storage_paths: Vec<String>, takes: "list of absolute paths", rule: storage_entries::paths;
+        storage_paths: Vec<String>, takes: "list of absolute paths", rule: storage_entries::normalise_paths;
         /// Seconds between probes of a service or path while pings succeed. Otherwise they run in every poll.
         storage_probe_interval: Duration = "2", range: 0.01..=3600.0;
         /// Seconds that a service or path may take to respond before it counts as lost.
@@ -446,7 +448,7 @@ options! {
         /// sqlite:////PATH or mysql+pymysql://USER:PASSWORD@HOST/DATABASE; see docs/reference/database.md for
         /// failover, sockets and TLS. metering_connection takes precedence.
         connection: Secret = "sqlite:///$state_path/ceilometer_ha.sqlite",
-            takes: "SQLAlchemy URL", rule: database_url, reload: Restart,
+            takes: "SQLAlchemy URL", rule: check_database_url, reload: Restart,
             deprecated: &[
                 (DEFAULT, "sql_connection"),
                 (DEFAULT, "database_connection"),
@@ -475,7 +477,7 @@ options! {
     /// Export to Gnocchi.
     GnocchiSettings in "dispatcher_gnocchi" {
         /// Gnocchi endpoint, such as http://controller:8041. Default: the metric service in Keystone's catalog.
-        url: String, takes: "HTTP(S) URL", rule: http_url, reload: Restart;
+        url: String, takes: "HTTP(S) URL", rule: check_http_url, reload: Restart;
         /// Archive policy for new metrics. If missing, it is created like medium: a point per minute for a week,
         /// per hour for a year.
         /// Meters shared with Ceilometer get its policies if Gnocchi has its resource types.
@@ -489,7 +491,7 @@ options! {
     /// Keystone credentials, for Gnocchi.
     CredentialSettings in "service_credentials" {
         /// Keystone endpoint; version 3 is used even if the URL names another. Required for the gnocchi dispatcher.
-        auth_url: String, takes: "HTTP(S) URL", rule: keystone_url, reload: Restart,
+        auth_url: String, takes: "HTTP(S) URL", rule: check_keystone_url, reload: Restart,
             deprecated: &[("service_credentials", "os_auth_url")];
         /// User allowed to create Gnocchi resources and metrics.
         username: String = "ceilometer", reload: Restart,

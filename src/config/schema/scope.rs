@@ -71,7 +71,8 @@ impl Scope {
         }
     }
 
-    fn unused(self) -> impl Iterator<Item = &'static str> {
+    /// Returns the title prefixes, such as `[collector]`, of the options that this program does not use.
+    fn unused_prefixes(self) -> impl Iterator<Item = &'static str> {
         let lists: &[&[&str]] = match self {
             Scope::Agent => &[
                 COLLECTOR_OPTIONS,
@@ -107,6 +108,8 @@ impl Scope {
 
     /// Whether this program uses the option or section with this title, such as `[compute] ping_count`.
     pub(crate) fn uses(self, title: &str) -> bool {
-        !self.unused().any(|prefix| title.starts_with(prefix))
+        !self
+            .unused_prefixes()
+            .any(|prefix| title.starts_with(prefix))
     }
 }

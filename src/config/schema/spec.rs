@@ -264,6 +264,16 @@ impl OptionSpec {
 ///
 /// Additional [`OptionSpec`] fields may be given after the type and the default. Fields in an `and` block are not
 /// options; each is computed by a function that can read all option values.
+///
+/// ```text
+/// options! {
+///     /// The example's options.
+///     ExampleSettings in "example" {
+///         /// The help text.
+///         retries: u16 = "3", range: 1.0..=10.0, reload: Restart;
+///     }
+/// }
+/// ```
 macro_rules! options {
     ($(
         $(#[$about:meta])*
@@ -326,12 +336,12 @@ pub(crate) fn group_key(name: &str) -> String {
 
 /// Escapes control characters, so that a value stays on one line and cannot inject terminal escape sequences.
 pub(crate) fn printable(text: &str) -> String {
-    let plain = |c: char| {
+    let escape = |c: char| {
         if c.is_control() {
             c.escape_debug().to_string()
         } else {
             c.to_string()
         }
     };
-    text.chars().map(plain).collect()
+    text.chars().map(escape).collect()
 }

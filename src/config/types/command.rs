@@ -89,8 +89,8 @@ impl OptionType for CommandLine {
     fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
         let mut words = split_words(text)?.into_iter();
         let program = words.next().unwrap_or_default();
-        let is_plain = !program.is_empty() && !program.contains('/');
-        if !is_plain && !is_absolute(&program) {
+        let is_bare_name = !program.is_empty() && !program.contains('/');
+        if !is_bare_name && !is_absolute(&program) {
             let expected = "an absolute path or a program name, followed by arguments";
             return Err(invalid(expected));
         }

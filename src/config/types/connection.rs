@@ -147,8 +147,8 @@ impl Connection {
         let (scheme, rest) = url.split_once("://").ok_or_else(|| invalid(EXPECTED))?;
         let scheme = scheme.to_ascii_lowercase();
         match scheme.split('+').next().unwrap_or_default() {
-            "sqlite" => sqlite(rest).map(Connection::Sqlite),
-            "mysql" | "mariadb" => mysql(rest).map(Connection::Mysql),
+            "sqlite" => parse_sqlite_path(rest).map(Connection::Sqlite),
+            "mysql" | "mariadb" => parse_mysql_url(rest).map(Connection::Mysql),
             engine if FOREIGN_ENGINES.contains(&engine) => Err(invalid(format!(
                 "{EXPECTED}: {engine} is not supported, only mysql and sqlite"
             ))),
@@ -162,7 +162,7 @@ impl Connection {
         // The login is split off first, because a password may contain `?`.
         let (_, _, location) = split_login(rest);
         let query = location.split_once('?').map_or("", |(_, query)| query);
-        let mut found = Vec::new();
+        let mut warnings = Vec::new();
         for name in query.split('&').filter_map(|pair| pair.split('=').next()) {
             let warning = if name.starts_with("read_default_") {
                 "read_default_file and read_default_group are ignored; put the host, user and TLS \
@@ -173,11 +173,11 @@ impl Connection {
             } else {
                 "an unsupported URL parameter is ignored"
             };
-            if !found.contains(&warning) {
-                found.push(warning);
+            if !warnings.contains(&warning) {
+                warnings.push(warning);
             }
         }
-        found
+        warnings
     }
 
     /// Resolves a relative SQLite path against `base`. The rest of the URL is unchanged.
@@ -225,7 +225,8 @@ fn invalid(expected: impl Into<String>) -> ConnectionError {
     ConnectionError(expected.into())
 }
 
-fn sqlite(rest: &str) -> Result<PathBuf, ConnectionError> {
+/// Parses the text after `sqlite://`. The path follows one more slash, so an absolute path makes four in all.
+fn parse_sqlite_path(rest: &str) -> Result<PathBuf, ConnectionError> {
     let file = rest.split('?').next().unwrap_or(rest);
     match file.strip_prefix('/') {
         Some(":memory:") => Err(invalid(
@@ -238,11 +239,12 @@ fn sqlite(rest: &str) -> Result<PathBuf, ConnectionError> {
     }
 }
 
-fn mysql(rest: &str) -> Result<MysqlConnection, ConnectionError> {
+/// Parses the text after `mysql://`: `USER:PASSWORD@HOSTS/DATABASE?QUERY`.
+fn parse_mysql_url(rest: &str) -> Result<MysqlConnection, ConnectionError> {
     let (user, password, rest) = split_login(rest);
     let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (hosts, database) = place.split_once('/').unwrap_or((place, ""));
-    let options = options(query)?;
+    let options = parse_query(query)?;
     if user.is_empty() {
         let expected = "a user before @: mysql+pymysql://USER:PASSWORD@HOST/DATABASE";
         return Err(invalid(expected));
@@ -252,19 +254,20 @@ fn mysql(rest: &str) -> Result<MysqlConnection, ConnectionError> {
             "a database name after the host: mysql+pymysql://USER:PASSWORD@HOST/DATABASE",
         ));
     }
-    let endpoints = match file(&options, "unix_socket")? {
+    let endpoints = match path_parameter(&options, "unix_socket")? {
         Some(path) => vec![Endpoint::Unix(path)],
-        None => endpoints(hosts, &options)?,
+        None => parse_endpoints(hosts, &options)?,
     };
+    let plus_is_space = false;
     Ok(MysqlConnection {
-        user: decoded(user, false, "the user")?,
+        user: decoded(user, plus_is_space, "the user")?,
         password: password
-            .map(|password| decoded(password, false, "the password"))
+            .map(|password| decoded(password, plus_is_space, "the password"))
             .transpose()?
             .map(Secret::new),
         endpoints,
         database: database.to_owned(),
-        tls: tls(&options)?,
+        tls: parse_tls(&options)?,
     })
 }
 
@@ -295,13 +298,16 @@ fn split_login(rest: &str) -> (&str, Option<&str>, &str) {
 }
 
 /// Parses comma-separated hosts (MariaDB connector syntax) and repeated `host` parameters (SQLAlchemy syntax).
-fn endpoints(hosts: &str, options: &[(&str, String)]) -> Result<Vec<Endpoint>, ConnectionError> {
+fn parse_endpoints(
+    hosts: &str,
+    options: &[(&str, String)],
+) -> Result<Vec<Endpoint>, ConnectionError> {
     let named = options.iter().filter(|(name, _)| *name == "host");
     let mut endpoints = std::iter::once(hosts)
         .chain(named.map(|(_, hosts)| hosts.as_str()))
         .flat_map(|hosts| hosts.split(','))
         .filter(|host| !host.is_empty())
-        .map(tcp)
+        .map(parse_tcp_endpoint)
         .collect::<Result<Vec<_>, _>>()?;
     if endpoints.is_empty() {
         endpoints.push(Endpoint::Tcp("localhost".to_owned(), MYSQL_PORT));
@@ -312,7 +318,7 @@ fn endpoints(hosts: &str, options: &[(&str, String)]) -> Result<Vec<Endpoint>, C
     Ok(endpoints)
 }
 
-fn tcp(text: &str) -> Result<Endpoint, ConnectionError> {
+fn parse_tcp_endpoint(text: &str) -> Result<Endpoint, ConnectionError> {
     server(text, MYSQL_PORT)
         .map(|(host, port)| Endpoint::Tcp(host, port))
         .ok_or_else(|| {
@@ -354,7 +360,7 @@ pub(crate) fn joined(host: &str, port: u16) -> String {
 
 /// Parses the query string. Unknown driver parameters are ignored, but an unknown TLS parameter is an error, because
 /// ignoring it could weaken the requested security.
-fn options(query: &str) -> Result<Vec<(&str, String)>, ConnectionError> {
+fn parse_query(query: &str) -> Result<Vec<(&str, String)>, ConnectionError> {
     let mut options = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -368,68 +374,79 @@ fn options(query: &str) -> Result<Vec<(&str, String)>, ConnectionError> {
             let known = value::one_of(TLS_PARAMETERS);
             return Err(invalid(format!("a supported TLS parameter: {known}")));
         }
-        options.push((name, decoded(value, true, "the query string")?));
+        let plus_is_space = true;
+        options.push((name, decoded(value, plus_is_space, "the query string")?));
     }
     Ok(options)
 }
 
 /// Returns the last value of a query parameter.
-fn option<'a>(options: &'a [(&str, String)], name: &str) -> Option<&'a str> {
+fn last_parameter<'a>(options: &'a [(&str, String)], name: &str) -> Option<&'a str> {
     let mut values = options.iter().rev().filter(|(other, _)| *other == name);
     values.next().map(|(_, value)| value.as_str())
 }
 
-fn file(options: &[(&str, String)], name: &str) -> Result<Option<PathBuf>, ConnectionError> {
-    match option(options, name) {
+/// Returns the path in a query parameter, or `None` if the parameter is absent. The path must be absolute.
+fn path_parameter(
+    options: &[(&str, String)],
+    name: &str,
+) -> Result<Option<PathBuf>, ConnectionError> {
+    match last_parameter(options, name) {
         None => Ok(None),
         Some(path) if path.starts_with('/') => Ok(Some(PathBuf::from(path))),
         Some(_) => Err(invalid(format!("an absolute path for {name}"))),
     }
 }
 
-fn parse_bool(options: &[(&str, String)], name: &str) -> Result<Option<bool>, ConnectionError> {
-    let parsed = option(options, name).map(|word| {
+/// Returns the value of a boolean query parameter, or `None` if the parameter is absent.
+fn bool_parameter(options: &[(&str, String)], name: &str) -> Result<Option<bool>, ConnectionError> {
+    let parsed = last_parameter(options, name).map(|word| {
         value::parse_bool(word).ok_or_else(|| invalid(format!("true or false for {name}")))
     });
     parsed.transpose()
 }
 
-fn tls(options: &[(&str, String)]) -> Result<Tls, ConnectionError> {
-    let ca = file(options, "ssl_ca")?;
-    let identity = match (file(options, "ssl_cert")?, file(options, "ssl_key")?) {
+/// Reads the TLS settings from the `ssl_*` query parameters.
+fn parse_tls(options: &[(&str, String)]) -> Result<Tls, ConnectionError> {
+    let ca = path_parameter(options, "ssl_ca")?;
+    let identity = match (
+        path_parameter(options, "ssl_cert")?,
+        path_parameter(options, "ssl_key")?,
+    ) {
         (Some(cert), Some(key)) => Some((cert, key)),
         (None, None) => None,
         _ => return Err(invalid("ssl_cert and ssl_key together")),
     };
-    let mode = tls_mode(options, ca.is_some(), identity.is_some())?;
+    let mode = derive_tls_mode(options, ca.is_some(), identity.is_some())?;
     Ok(Tls { mode, ca, identity })
 }
 
 /// Derives the TLS mode. Setting a CA implies full verification, which other parameters can relax.
-fn tls_mode(
+fn derive_tls_mode(
     options: &[(&str, String)],
     has_ca: bool,
     has_cert: bool,
 ) -> Result<TlsMode, ConnectionError> {
-    let is_off = parse_bool(options, "ssl_disabled")?;
-    if is_off == Some(true) {
+    // Each of the boolean parameters is `None` if the URL does not set it, which differs from setting it to false.
+    let ssl_disabled = bool_parameter(options, "ssl_disabled")?;
+    if ssl_disabled == Some(true) {
         return Ok(TlsMode::Off);
     }
-    if let Some(word) = option(options, "ssl_mode") {
+    if let Some(word) = last_parameter(options, "ssl_mode") {
         return parse_ssl_mode(word);
     }
-    let checks_cert = parse_bool(options, "ssl_verify_cert")?;
-    let checks_host =
-        parse_bool(options, "ssl_check_hostname")?.or(parse_bool(options, "ssl_verify_identity")?);
-    if checks_cert == Some(false) {
+    let verify_cert = bool_parameter(options, "ssl_verify_cert")?;
+    let verify_host = bool_parameter(options, "ssl_check_hostname")?
+        .or(bool_parameter(options, "ssl_verify_identity")?);
+    if verify_cert == Some(false) {
         return Ok(TlsMode::Required);
     }
-    let verifies = has_ca || checks_cert == Some(true) || checks_host == Some(true);
-    let mode = if verifies && checks_host == Some(false) {
+    let wants_verification = has_ca || verify_cert == Some(true) || verify_host == Some(true);
+    let mode = if wants_verification && verify_host == Some(false) {
         TlsMode::VerifyCa
-    } else if verifies {
+    } else if wants_verification {
         TlsMode::VerifyIdentity
-    } else if has_cert || is_off == Some(false) {
+    } else if has_cert || ssl_disabled == Some(false) {
         TlsMode::Required
     } else {
         TlsMode::Preferred
@@ -450,9 +467,13 @@ fn parse_ssl_mode(word: &str) -> Result<TlsMode, ConnectionError> {
     }
 }
 
-/// Percent-decodes `text`. With `has_plus`, as in query strings, `+` decodes to a space.
-pub(super) fn decoded(text: &str, has_plus: bool, what: &str) -> Result<String, ConnectionError> {
-    let text = if has_plus {
+/// Percent-decodes `text`. With `plus_is_space`, as in query strings, `+` decodes to a space.
+pub(super) fn decoded(
+    text: &str,
+    plus_is_space: bool,
+    what: &str,
+) -> Result<String, ConnectionError> {
+    let text = if plus_is_space {
         text.replace('+', " ")
     } else {
         text.to_owned()

@@ -14,8 +14,8 @@ pub struct ContainerMount {
 }
 
 impl ContainerMount {
-    /// Returns the host's path for a path in the container. The innermost mount applies, and of two on one directory
-    /// the last.
+    /// Returns the host's path for a path in the container. The innermost mount that contains the path applies. If two
+    /// mounts have the same container directory, the later one applies.
     pub fn host_path(mounts: &[Self], path: &Path) -> PathBuf {
         // `min_by_key` returns the first of equal items, so the list is reversed.
         let innermost = mounts

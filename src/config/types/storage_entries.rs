@@ -28,20 +28,20 @@ const PATH_BYTES_MAX: usize = 160;
 
 /// Normalises `storage_server_address`. Pinged gateways are listed first, because a plain address after `ceph://` would
 /// be read as a Ceph monitor when the result is parsed again.
-pub(crate) fn servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
+pub(crate) fn normalise_servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let mut names = Vec::new();
     let mut in_mon_host = false;
-    for item in split(text, |c| c == ',') {
+    for item in split_outside_brackets(text, |c| c == ',') {
         let has_scheme = item.contains("://");
         let continues_mon_host = in_mon_host && !has_scheme;
-        if continues_mon_host || is_ceph(item) {
+        if continues_mon_host || starts_mon_host(item) {
             in_mon_host = true;
-            names.extend(monitors(item)?);
+            names.extend(parse_monitors(item)?);
         } else if has_scheme {
             in_mon_host = false;
-            names.push(service(item)?);
+            names.push(parse_service(item)?);
         } else {
-            names.push(gateway(item)?);
+            names.push(parse_gateway(item)?);
         }
     }
     names.sort_by_key(|name| !is_ping(name));
@@ -51,21 +51,22 @@ pub(crate) fn servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
 /// Returns the probe names of the servers of one kind, given as a `HOST[:PORT]` or as a `mon_host` value. An invalid
 /// text has none.
 pub fn services_of(kind: ProbeKind, text: &str) -> Vec<String> {
-    let names = servers(&format!("{}{text}", kind.prefix()), Path::new("")).unwrap_or_default();
+    let names =
+        normalise_servers(&format!("{}{text}", kind.prefix()), Path::new("")).unwrap_or_default();
     let names = items(&names).filter(|name| ProbeKind::of(name) == kind);
     names.map(str::to_owned).collect()
 }
 
 /// Normalises `storage_paths`.
-pub(crate) fn paths(text: &str, _: &Path) -> Result<String, InvalidValue> {
+pub(crate) fn normalise_paths(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let mut paths: Vec<&str> = Vec::new();
     for item in items(text) {
         let path = Path::new(item);
-        let is_plain = !item.ends_with('/')
+        let is_well_formed = !item.ends_with('/')
             && !item.contains(char::is_control)
             && !path.components().any(|part| part == Component::ParentDir);
         let lacks_comma = item.contains(" /");
-        if !path.is_absolute() || !is_plain || lacks_comma {
+        if !path.is_absolute() || !is_well_formed || lacks_comma {
             let expected = "absolute paths of files or block devices, separated by commas";
             return Err(invalid_part(item, expected));
         }
@@ -85,12 +86,16 @@ pub(crate) fn is_one_host(address: &IpAddr) -> bool {
     !address.is_unspecified() && !address.is_multicast()
 }
 
-fn is_usable(host: &str) -> bool {
+/// Whether `host` can be probed: it is either not an IP address, or the address of a single host.
+fn is_name_or_single_host(host: &str) -> bool {
     host.parse().map_or(true, |address| is_one_host(&address))
 }
 
 /// Splits at separators outside brackets, trims each part and drops empty ones.
-fn split(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = &str> {
+fn split_outside_brackets(
+    text: &str,
+    is_separator: fn(char) -> bool,
+) -> impl Iterator<Item = &str> {
     let mut depth = 0_usize;
     let parts = text.split(move |c| {
         match c {
@@ -103,12 +108,13 @@ fn split(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = &st
     parts.map(str::trim).filter(|part| !part.is_empty())
 }
 
+/// Like `str::strip_prefix`, but ignores ASCII case.
 fn without_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
     let (start, rest) = text.split_at_checked(prefix.len())?;
     start.eq_ignore_ascii_case(prefix).then_some(rest)
 }
 
-/// Names the cause if an IPv6 address has a zone, as in `fe80::1%eth0`.
+/// Fails with a specific message if an IPv6 address has a zone, as in `fe80::1%eth0`.
 fn refuse_zone(item: &str) -> Result<(), InvalidValue> {
     let Some((before_zone, _)) = item.split_once('%') else {
         return Ok(());
@@ -124,25 +130,27 @@ fn refuse_zone(item: &str) -> Result<(), InvalidValue> {
     Ok(())
 }
 
-fn gateway(item: &str) -> Result<String, InvalidValue> {
+/// Parses an entry without a scheme, which is the address or name of a gateway to ping.
+fn parse_gateway(item: &str) -> Result<String, InvalidValue> {
     refuse_zone(item)?;
     let expected = "IPv4 or IPv6 addresses, host names or services such as tcp://HOST:PORT, separated by commas";
-    let host = host_in(item).filter(|host| is_usable(host));
+    let host = host_in(item).filter(|host| is_name_or_single_host(host));
     host.ok_or_else(|| invalid_part(item, expected))
 }
 
-fn service(item: &str) -> Result<String, InvalidValue> {
-    let found = SCHEMES
+/// Parses an entry with a scheme into its probe name. For example, `nfs://filer` becomes `nfs://filer:2049`.
+fn parse_service(item: &str) -> Result<String, InvalidValue> {
+    let scheme = SCHEMES
         .into_iter()
         .find_map(|(kind, port)| Some((kind, port, without_prefix(item, kind.prefix())?)));
     // Strip any credentials, so that the error message cannot reveal a password.
     let shown = item.rsplit_once('@').map_or(item, |(_, rest)| rest);
     refuse_zone(shown)?;
-    let Some((kind, port, rest)) = found else {
+    let Some((kind, port, rest)) = scheme else {
         let expected = "one of the schemes tcp://, ceph://, nfs:// and iscsi://";
         return Err(invalid_part(shown, expected));
     };
-    name(kind, rest.trim_end_matches('/'), port).ok_or_else(|| {
+    probe_name(kind, rest.trim_end_matches('/'), port).ok_or_else(|| {
         let port = if port == 0 { ":PORT" } else { "[:PORT]" };
         let expected = format!(
             "{}HOST{port} without a user or path, IPv6 in brackets, and commas between entries",
@@ -152,28 +160,30 @@ fn service(item: &str) -> Result<String, InvalidValue> {
     })
 }
 
-fn name(kind: ProbeKind, address: &str, default_port: u16) -> Option<String> {
-    let (host, port) = server(address, default_port).filter(|(host, _)| is_usable(host))?;
+/// Builds `SCHEME://HOST:PORT` from `HOST[:PORT]`. Returns `None` if the address is invalid or not a single host's.
+fn probe_name(kind: ProbeKind, address: &str, default_port: u16) -> Option<String> {
+    let (host, port) =
+        server(address, default_port).filter(|(host, _)| is_name_or_single_host(host))?;
     Some(format!("{}{}", kind.prefix(), joined(&host, port)))
 }
 
 /// Whether an item starts a Ceph `mon_host` list. Addresses with a `v1:` or `v2:` prefix are recognised without the
 /// `ceph://` scheme.
-fn is_ceph(item: &str) -> bool {
+fn starts_mon_host(item: &str) -> bool {
     let mut starts = [ProbeKind::Ceph.prefix(), "[v2:", "[v1:", "v2:", "v1:"].into_iter();
     starts.any(|start| without_prefix(item, start).is_some())
 }
 
 /// Returns the probe name of each monitor in a part of a `mon_host` value.
-fn monitors(item: &str) -> Result<Vec<String>, InvalidValue> {
+fn parse_monitors(item: &str) -> Result<Vec<String>, InvalidValue> {
     let expected = "Ceph monitors as in mon_host, such as ceph://10.0.0.1 or \
         ceph://[v2:10.0.0.1:3300,v1:10.0.0.1:6789]";
-    let words = split(item, |c| c == ';' || c.is_whitespace())
+    let words = split_outside_brackets(item, |c| c == ';' || c.is_whitespace())
         .map(|word| without_prefix(word, ProbeKind::Ceph.prefix()).unwrap_or(word))
         .map(|word| word.trim_matches(['"', '\'']))
         .filter(|word| !word.is_empty());
     let names: Vec<String> = words
-        .map(|word| monitor(word).ok_or_else(|| invalid_part(word, expected)))
+        .map(|word| parse_monitor(word).ok_or_else(|| invalid_part(word, expected)))
         .collect::<Result<_, _>>()?;
     if names.is_empty() {
         Err(invalid(expected))
@@ -183,20 +193,21 @@ fn monitors(item: &str) -> Result<Vec<String>, InvalidValue> {
 }
 
 /// Parses a monitor given as one address or as a bracketed address vector. The msgr2 address is preferred.
-fn monitor(word: &str) -> Option<String> {
-    if let Some(name) = monitor_address(word) {
+fn parse_monitor(word: &str) -> Option<String> {
+    if let Some(name) = parse_monitor_address(word) {
         return Some(name);
     }
     let vector = word.strip_prefix('[')?.strip_suffix(']')?;
-    let mut addresses: Vec<&str> = split(vector, |c| c == ',').collect();
-    // `false` sorts first, so a msgr2 address comes first. The others must be valid too.
+    let mut addresses: Vec<&str> = split_outside_brackets(vector, |c| c == ',').collect();
+    // `false` sorts first, so a msgr2 (`v2:`) address comes first. Only the first address is returned, but all must be
+    // valid.
     addresses.sort_by_key(|address| without_prefix(address, "v2:").is_none());
-    let names: Option<Vec<String>> = addresses.into_iter().map(monitor_address).collect();
+    let names: Option<Vec<String>> = addresses.into_iter().map(parse_monitor_address).collect();
     names?.into_iter().next()
 }
 
 /// Parses one monitor address of the form `[TYPE:]HOST[:PORT][/NONCE]`.
-fn monitor_address(text: &str) -> Option<String> {
+fn parse_monitor_address(text: &str) -> Option<String> {
     let types = [
         ("v1:", CEPH_V1_PORT),
         ("v2:", CEPH_V2_PORT),
@@ -207,7 +218,7 @@ fn monitor_address(text: &str) -> Option<String> {
         .find_map(|(prefix, port)| Some((without_prefix(text, prefix)?, port)));
     let (text, port) = typed.unwrap_or((text, CEPH_V2_PORT));
     let (address, nonce) = text.split_once('/').unwrap_or((text, ""));
-    let name = name(ProbeKind::Ceph, address, port)?;
+    let name = probe_name(ProbeKind::Ceph, address, port)?;
     nonce.chars().all(|c| c.is_ascii_digit()).then_some(name)
 }
 
@@ -216,13 +227,13 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Result<String, String> {
-        servers(text, Path::new("")).map_err(|invalid| invalid.found.unwrap_or_default())
+        normalise_servers(text, Path::new("")).map_err(|invalid| invalid.found.unwrap_or_default())
     }
 
     #[test]
     fn a_zone_is_named_as_the_cause_of_a_refusal() {
         for text in ["fe80::1%st0", "[fe80::1%2]", "nfs://[fe80::1%st0]:2049"] {
-            let refusal = servers(text, Path::new("")).unwrap_err().expected;
+            let refusal = normalise_servers(text, Path::new("")).unwrap_err().expected;
             assert!(refusal.contains("without a zone"), "{refusal}");
         }
     }
@@ -295,7 +306,7 @@ mod tests {
 
     #[test]
     fn storage_paths_must_be_absolute_and_are_deduplicated() {
-        let parsed = |text: &str| paths(text, Path::new("/etc")).ok();
+        let parsed = |text: &str| normalise_paths(text, Path::new("/etc")).ok();
         assert_eq!(
             parsed("/mnt/a b,\n/dev/mapper/x, /mnt//a b").as_deref(),
             Some("/mnt/a b, /dev/mapper/x")

@@ -19,6 +19,10 @@ pub(super) const AMQP_PORT: u16 = 5672;
 /// RabbitMQ's default user name and password.
 const GUEST: &str = "guest";
 
+/// The values of [`percent_decode`]'s argument `plus_is_space`. Only a query string encodes a space as `+`.
+const PLUS_IS_SPACE: bool = true;
+const PLUS_IS_LITERAL: bool = false;
+
 /// Maximum number of query parameters in a URL; more are rejected. The driver has about 50 options.
 const OPTIONS_MAX: usize = 64;
 
@@ -127,11 +131,14 @@ pub(crate) fn parse(url: &str) -> Result<Transport, String> {
     let (hosts, virtual_host) = match rest.split_once('/') {
         // An empty path selects the virtual host `/`.
         Some((hosts, "")) => (hosts, Some("/".to_owned())),
-        Some((hosts, path)) => (hosts, Some(unescaped(path, false, "the virtual host")?)),
+        Some((hosts, path)) => (
+            hosts,
+            Some(percent_decode(path, PLUS_IS_LITERAL, "the virtual host")?),
+        ),
         None => (rest, None),
     };
     let listed = hosts.split(',').filter(|member| !member.is_empty());
-    let members = listed.map(member).collect::<Result<Vec<_>, _>>()?;
+    let members = listed.map(parse_member).collect::<Result<Vec<_>, _>>()?;
     if members.len() > BROKERS_MAX {
         return Err(format!("at most {BROKERS_MAX} brokers"));
     }
@@ -140,7 +147,7 @@ pub(crate) fn parse(url: &str) -> Result<Transport, String> {
         has_mixed_logins: logins > 0 && logins < members.len(),
         members: members.into_iter().map(|(member, _)| member).collect(),
         virtual_host,
-        options: options(query)?,
+        options: parse_query(query)?,
         has_fragment: !fragment.is_empty(),
     })
 }
@@ -153,7 +160,7 @@ pub(crate) fn is_foreign(url: &str) -> bool {
 
 /// Parses one broker, and returns whether it has both a user and a password. Missing parts get RabbitMQ's defaults;
 /// credentials are not inherited from the previous broker.
-fn member(text: &str) -> Result<(BrokerMember, bool), String> {
+fn parse_member(text: &str) -> Result<(BrokerMember, bool), String> {
     let (login, address) = text.rsplit_once('@').unwrap_or(("", text));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let address = if address.is_empty() || address.starts_with(':') {
@@ -165,29 +172,30 @@ fn member(text: &str) -> Result<(BrokerMember, bool), String> {
     let member = BrokerMember {
         host,
         port,
-        user: or_guest(user, "the user")?,
-        password: Secret::new(or_guest(password, "the password")?),
+        user: decode_or_guest(user, "the user")?,
+        password: Secret::new(decode_or_guest(password, "the password")?),
     };
     Ok((member, login.contains(':')))
 }
 
-fn or_guest(text: &str, what: &str) -> Result<String, String> {
+/// Decodes a user name or password. An empty one becomes `guest`.
+fn decode_or_guest(text: &str, what: &str) -> Result<String, String> {
     match text {
         "" => Ok(GUEST.to_owned()),
-        text => unescaped(text, false, what),
+        text => percent_decode(text, PLUS_IS_LITERAL, what),
     }
 }
 
 /// Parses the query string. Parameters without a value are dropped, and repeated values are joined with commas.
-fn options(query: &str) -> Result<Vec<(String, String)>, String> {
+fn parse_query(query: &str) -> Result<Vec<(String, String)>, String> {
     let mut options: Vec<(String, String)> = Vec::new();
     for pair in query.split('&') {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         if value.is_empty() {
             continue;
         }
-        let name = unescaped(name, true, "the query string")?;
-        let value = unescaped(value, true, "the query string")?;
+        let name = percent_decode(name, PLUS_IS_SPACE, "the query string")?;
+        let value = percent_decode(value, PLUS_IS_SPACE, "the query string")?;
         match options.iter_mut().find(|(known, _)| *known == name) {
             Some((_, values)) => {
                 values.push(',');
@@ -202,8 +210,9 @@ fn options(query: &str) -> Result<Vec<(String, String)>, String> {
     Ok(options)
 }
 
-fn unescaped(text: &str, has_plus: bool, what: &str) -> Result<String, String> {
-    decoded(text, has_plus, what).map_err(|error| error.to_string())
+/// Percent-decodes `text`. `what` names this part of the URL in the error.
+fn percent_decode(text: &str, plus_is_space: bool, what: &str) -> Result<String, String> {
+    decoded(text, plus_is_space, what).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

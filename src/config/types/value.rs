@@ -25,7 +25,12 @@ pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
         .filter(|item| !item.is_empty())
 }
 
-/// Declares an enum whose variants are the keywords that an option accepts.
+/// Declares an enum whose variants are the keywords that an option accepts. One variant
+/// must be marked `#[default]`:
+///
+/// ```text
+/// words! { Mode { #[default] Off = "off", #[doc = "Enabled."] On = "on", } }
+/// ```
 macro_rules! words {
     ($(
         $(#[$about:meta])*
@@ -56,6 +61,7 @@ macro_rules! words {
 }
 pub(crate) use words;
 
+/// Lists keywords for a message, as in `a, b or c`.
 pub(crate) fn one_of(words: &[&str]) -> String {
     match words.split_last() {
         Some((only, [])) => format!("{only} (the only supported value)"),
@@ -144,6 +150,8 @@ pub(super) fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
+/// Implements [`OptionType`] for numeric types. An entry such as `"integer" "an integer" Int: u16 u64;` gives the
+/// type's name in the reference, its description in error messages, its [`Form`], and the Rust types.
 macro_rules! numbers {
     ($($takes:literal $expected:literal $form:ident: $($type:ident)+;)+) => {$($(
         impl OptionType for $type {
@@ -152,7 +160,7 @@ macro_rules! numbers {
             const FORM: Form = Form::$form;
 
             fn parse(text: &str, spec: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
-                number(text, $expected, &spec.range)
+                parse_number_in_range(text, $expected, &spec.range)
             }
 
             fn text(&self) -> String {
@@ -173,12 +181,13 @@ impl OptionType for Duration {
     const UNSET: &'static str = "0";
 
     fn parse(text: &str, spec: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
-        let seconds = number(text, Self::TYPE_NAME, &spec.range).map_err(|mut invalid| {
-            if text.ends_with(|c: char| c.is_ascii_alphabetic()) {
-                invalid.expected.push_str(", without a unit");
-            }
-            invalid
-        })?;
+        let seconds =
+            parse_number_in_range(text, Self::TYPE_NAME, &spec.range).map_err(|mut invalid| {
+                if text.ends_with(|c: char| c.is_ascii_alphabetic()) {
+                    invalid.expected.push_str(", without a unit");
+                }
+                invalid
+            })?;
         Duration::try_from_secs_f64(seconds).map_err(|_| invalid(Self::TYPE_NAME))
     }
 
@@ -189,9 +198,10 @@ impl OptionType for Duration {
     }
 }
 
-fn number<T: FromStr>(
+/// Parses a number within `range`. `type_description`, such as `an integer`, starts the error's description.
+fn parse_number_in_range<T: FromStr>(
     text: &str,
-    takes: &str,
+    type_description: &str,
     range: &RangeInclusive<f64>,
 ) -> Result<T, InvalidValue> {
     // The range is checked on a float, so that one range type serves every numeric type.
@@ -204,9 +214,11 @@ fn number<T: FromStr>(
     let minimum = *range.start();
     let maximum = *range.end();
     if minimum == f64::NEG_INFINITY {
-        Err(invalid(format!("{takes} up to {maximum}")))
+        Err(invalid(format!("{type_description} up to {maximum}")))
     } else {
-        Err(invalid(format!("{takes} from {minimum} to {maximum}")))
+        Err(invalid(format!(
+            "{type_description} from {minimum} to {maximum}"
+        )))
     }
 }
 
@@ -224,6 +236,7 @@ impl OptionType for IpAddr {
     }
 }
 
+/// Removes the brackets around an IPv6 address. Any other text is returned unchanged.
 pub(crate) fn without_brackets(text: &str) -> &str {
     text.strip_prefix('[')
         .and_then(|text| text.strip_suffix(']'))

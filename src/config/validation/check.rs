@@ -21,6 +21,7 @@ impl Draft {
         self.check_texts()
     }
 
+    /// Validates the merged values, once the secret files and the host name have been applied.
     pub(crate) fn check_texts(mut self) -> Result<Loaded, Problems> {
         let mut values = Values::read(&self);
         let mut settings = settings::build(&mut values, &self.host_name);
@@ -58,15 +59,16 @@ impl Draft {
 
     /// Whether this program can start despite the error. Errors in the broker settings are fatal only if the program
     /// consumes from the broker. The agent and one-shot commands fail later instead, and only if they need the broker.
+    /// For that purpose, tolerating such an error also clears `settings.broker.is_usable`.
     fn tolerates(&self, problem: &Problem, settings: &mut Settings) -> bool {
-        let consumes = match self.scope {
+        let consumes_from_broker = match self.scope {
             Scope::Agent | Scope::Operator | Scope::Decider | Scope::Wire => false,
             Scope::Collector | Scope::Everything => {
                 let collector = &settings.collector;
                 !collector.topics.is_empty() || !collector.notification_topics.is_empty()
             }
         };
-        if !consumes && problem.is_about(BROKER_OPTIONS) {
+        if !consumes_from_broker && problem.is_about(BROKER_OPTIONS) {
             settings.broker.is_usable = false;
             return true;
         }

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::names::{self, Hints, MISSPELT_DEFAULT, is_own_section, real_section, shorten};
+use super::names::{self, Hints, MISSPELT_DEFAULT, is_own_section, name_for_message, real_section};
 use super::problem::{Problem, Severity};
 use crate::input::ini::{Document, Entry, Fault, FaultKind};
 use crate::input::layers::{NARROWER, PARAMETERS};
@@ -37,13 +37,14 @@ impl Linter {
         }
     }
 
-    pub(crate) fn file(&mut self, source: &IniFile) {
+    /// Checks the syntax, sections and option names of one configuration file.
+    pub(crate) fn check_file(&mut self, source: &IniFile) {
         let file = &*source.path.to_string_lossy();
         self.check_faults(file, &source.document);
         self.check_sections(file, &source.document);
         let (assignments, others) = source.entries();
         for entry in others {
-            self.unknown(file, real_section(&entry.section), entry);
+            self.check_unsupported_option(file, real_section(&entry.section), entry);
         }
         self.check_values(file, &assignments);
         for line in assignments.iter().filter(|line| line.is_deprecated) {
@@ -56,7 +57,8 @@ impl Linter {
         }
     }
 
-    pub(crate) fn credentials(&mut self, credentials: &[SecretText]) {
+    /// Reports credentials that cannot be read, or whose names match no option.
+    pub(crate) fn check_credentials(&mut self, credentials: &[SecretText]) {
         for file in credentials {
             let name = file.name();
             match (names::option_of_credential(&name), file.text()) {
@@ -67,16 +69,17 @@ impl Linter {
                     self.problems.push(problem);
                 }
                 (None, _) => {
-                    let hint = self.hints.credential(&name);
+                    let hint = self.hints.suggest_credential(&name);
                     let message =
                         format!("unknown credential, expected the name <group>.<option>{hint}");
-                    self.push_unknown(message, format!("credential {}", shorten(&name)));
+                    self.push_unknown(message, format!("credential {}", name_for_message(&name)));
                 }
             }
         }
     }
 
-    pub(crate) fn environment(&mut self, variables: &[(String, String)]) {
+    /// Reports `OS_<GROUP>__<OPTION>` variables that seem meant for this project but match no option.
+    pub(crate) fn check_environment(&mut self, variables: &[(String, String)]) {
         for (variable, _) in variables {
             let Some((group, name)) = names::option_of_variable(variable) else {
                 continue;
@@ -86,8 +89,8 @@ impl Linter {
             }
             // Other OpenStack services use the same form, so a variable is reported only if it seems meant for us.
             if is_own_section(&group) || OPTIONS.iter().any(|spec| spec.name == name) {
-                let message = format!("unknown option{}", self.hints.option(&group, &name));
-                self.push_unknown(message, shorten(variable));
+                let message = format!("unknown option{}", self.hints.suggest_option(&group, &name));
+                self.push_unknown(message, name_for_message(variable));
             }
         }
     }
@@ -140,10 +143,10 @@ impl Linter {
         for Fault { line, kind, place } in &document.faults {
             let hint = match (kind, place) {
                 (FaultKind::OpenHeader | FaultKind::LostHeader, Some((_, text))) => {
-                    self.hints.header(text)
+                    self.hints.suggest_for_header(text)
                 }
                 (FaultKind::NoSeparator, Some((section, text))) => {
-                    self.hints.line(real_section(section), text)
+                    self.hints.suggest_for_line(real_section(section), text)
                 }
                 _ => String::new(),
             };
@@ -153,6 +156,7 @@ impl Linter {
         }
     }
 
+    /// Reports each unknown section once.
     fn check_sections(&mut self, file: &str, document: &Document) {
         // keystonemiddleware reads its options from the section that `auth_section` names, so that section is not
         // unknown.
@@ -169,22 +173,23 @@ impl Linter {
                 let message = format!("unknown section, read as [{DEFAULT}]; correct the header");
                 (Severity::Warning, message)
             } else {
-                let hint = self.hints.section(&section.name);
+                let hint = self.hints.suggest_section(&section.name);
                 let message = format!("unknown section, its options are ignored{hint}");
                 (self.severity_of_unknown(), message)
             };
-            let title = format!("[{}]", shorten(&section.name));
+            let title = format!("[{}]", name_for_message(&section.name));
             self.report(severity, message, file, section.line, title);
         }
     }
 
+    /// Reports options that are set twice in one file, and values with suspicious content.
     fn check_values(&mut self, file: &str, assignments: &[Assignment<'_>]) {
-        let mut lines = HashMap::new();
+        let mut line_by_option = HashMap::new();
         for Assignment { spec, entry, .. } in assignments.iter().filter(|line| !line.is_shadowed) {
             if let Some((severity, message)) = suspicious_content(spec, entry) {
                 self.report(severity, message, file, entry.line, spec.title());
             }
-            if let Some(line) = lines.insert(spec.key(), entry.line)
+            if let Some(line) = line_by_option.insert(spec.key(), entry.line)
                 && spec.form != Form::Multi
             {
                 let message = format!("duplicate option; overrides the value on line {line}");
@@ -193,21 +198,24 @@ impl Linter {
         }
     }
 
-    fn unknown(&mut self, file: &str, group: &str, entry: &Entry) {
+    /// Handles an entry that sets none of this project's options. It is reported if an operator would expect an effect,
+    /// or if it is an unknown name in one of this project's sections.
+    fn check_unsupported_option(&mut self, file: &str, group: &str, entry: &Entry) {
         let is_foreign = foreign::is_option(group, &entry.key);
         let (severity, message) = match foreign::instead_of(group, &entry.key, &entry.value) {
             Some(instead) => (Severity::Warning, format!("ignored: {instead}")),
             None if is_foreign => return self.note_foreign(group, &entry.key),
             None if is_own_section(group) => {
-                let hint = self.hints.option(group, &entry.key);
+                let hint = self.hints.suggest_option(group, &entry.key);
                 (self.severity_of_unknown(), format!("unknown option{hint}"))
             }
             None => return,
         };
-        let title = format!("[{group}] {}", shorten(&entry.key));
+        let title = format!("[{group}] {}", name_for_message(&entry.key));
         self.report(severity, message, file, entry.line, title);
     }
 
+    /// Remembers another service's option for the note that lists everything ignored.
     fn note_foreign(&mut self, group: &str, name: &str) {
         let key = group_key(group);
         let option = (key.as_str(), name);
@@ -221,19 +229,19 @@ impl Linter {
         }
         if foreign::is_section(group) {
             self.ignored_sections
-                .insert(format!("[{}]", shorten(group)));
+                .insert(format!("[{}]", name_for_message(group)));
         } else {
             self.ignored_options
-                .insert(format!("[{group}] {}", shorten(name)));
+                .insert(format!("[{group}] {}", name_for_message(name)));
         }
     }
 }
 
 /// Detects probably unintended content in a value: invalid UTF-8 or an inline comment.
 fn suspicious_content(spec: &OptionSpec, entry: &Entry) -> Option<(Severity, &'static str)> {
-    let is_secret = spec.form.is_secret() || spec.form == Form::Multi;
+    let may_be_secret = spec.form.is_secret() || spec.form == Form::Multi;
     if entry.value.contains(char::REPLACEMENT_CHARACTER) {
-        let severity = if is_secret {
+        let severity = if may_be_secret {
             Severity::Error
         } else {
             Severity::Warning

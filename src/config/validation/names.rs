@@ -34,12 +34,13 @@ pub(super) fn is_known_section(name: &str) -> bool {
 /// Suggests corrections for unknown names, at most `HINTS_MAX` times.
 #[derive(Default)]
 pub(crate) struct Hints {
-    given: usize,
+    /// How many suggestions have been requested so far.
+    requested: usize,
 }
 
 impl Hints {
     /// Suggests a section, as in `; did you mean [compute]`. Empty if none is similar.
-    pub(crate) fn section(&mut self, name: &str) -> String {
+    pub(crate) fn suggest_section(&mut self, name: &str) -> String {
         let own = OPTIONS.iter().map(|spec| spec.group);
         self.within_budget(|| match nearest(name, own.chain(foreign::sections())) {
             Some(suggestion) => format!("; did you mean [{suggestion}]"),
@@ -48,7 +49,7 @@ impl Hints {
     }
 
     /// Suggests a credential name, as in `; did you mean compute.ping_count`. Empty if none is similar.
-    pub(crate) fn credential(&mut self, name: &str) -> String {
+    pub(crate) fn suggest_credential(&mut self, name: &str) -> String {
         self.within_budget(|| {
             let known = OPTIONS
                 .iter()
@@ -62,7 +63,7 @@ impl Hints {
     }
 
     /// Suggests a correction for an unknown option in a supported section.
-    pub(crate) fn option(&mut self, group: &str, name: &str) -> String {
+    pub(crate) fn suggest_option(&mut self, group: &str, name: &str) -> String {
         let mut letters = name.chars();
         let hint = if letters.all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
             ""
@@ -76,14 +77,14 @@ impl Hints {
     }
 
     /// Suggests a section for a malformed header line.
-    pub(crate) fn header(&mut self, line: &str) -> String {
+    pub(crate) fn suggest_for_header(&mut self, line: &str) -> String {
         let name = line.trim_start_matches(['[', '(', '{']);
         let name = name.split([']', ')', '}', '#', ';']).next();
-        self.section(name.unwrap_or_default().trim())
+        self.suggest_section(name.unwrap_or_default().trim())
     }
 
     /// Suggests an option for the first word of a line without a separator.
-    pub(crate) fn line(&mut self, group: &str, line: &str) -> String {
+    pub(crate) fn suggest_for_line(&mut self, group: &str, line: &str) -> String {
         let word = line.split_whitespace().next().unwrap_or_default();
         self.within_budget(|| match similar_names(group, word).as_slice() {
             [] => String::new(),
@@ -91,9 +92,10 @@ impl Hints {
         })
     }
 
+    /// Computes a suggestion, or returns an empty one once `HINTS_MAX` have been requested.
     fn within_budget(&mut self, hint: impl FnOnce() -> String) -> String {
-        self.given += 1;
-        if self.given <= HINTS_MAX {
+        self.requested += 1;
+        if self.requested <= HINTS_MAX {
             hint()
         } else {
             String::new()
@@ -104,7 +106,7 @@ impl Hints {
 /// Suggests, in order of preference: the same name in another section, similar names in this section, or similar names
 /// in other sections.
 fn option_suggestion(group: &str, name: &str) -> String {
-    let elsewhere = |names: &[&str]| {
+    let suggest_in_any_section = |names: &[&str]| {
         let of_name = OPTIONS.iter().filter(|spec| names.contains(&spec.name));
         let titles: Vec<String> = of_name.map(|spec| spec.title()).collect();
         if titles.is_empty() {
@@ -113,12 +115,12 @@ fn option_suggestion(group: &str, name: &str) -> String {
             format!(" here; did you mean {}", titles.join(" or "))
         }
     };
-    let same = elsewhere(&[name]);
-    if !same.is_empty() {
-        return same;
+    let same_name_hint = suggest_in_any_section(&[name]);
+    if !same_name_hint.is_empty() {
+        return same_name_hint;
     }
     match similar_names(group, name).as_slice() {
-        [] => elsewhere(&all_nearest(name, OPTIONS.iter().map(|spec| spec.name))),
+        [] => suggest_in_any_section(&all_nearest(name, OPTIONS.iter().map(|spec| spec.name))),
         [suggestion] => format!("; did you mean {suggestion}"),
         several => format!("; did you mean one of {}", several.join(", ")),
     }
@@ -126,7 +128,7 @@ fn option_suggestion(group: &str, name: &str) -> String {
 
 /// Returns the most similar names in a section, among current, deprecated and foreign options.
 fn similar_names(group: &str, name: &str) -> Vec<&'static str> {
-    let here = OPTIONS
+    let current_names = OPTIONS
         .iter()
         .filter(|spec| same_group(spec.group, group))
         .map(|spec| spec.name);
@@ -135,15 +137,18 @@ fn similar_names(group: &str, name: &str) -> Vec<&'static str> {
         .flat_map(|spec| spec.deprecated)
         .filter(|(old, _)| same_group(old, group))
         .map(|(_, name)| *name);
-    all_nearest(name, here.chain(old).chain(foreign::options_in(group)))
+    all_nearest(
+        name,
+        current_names.chain(old).chain(foreign::options_in(group)),
+    )
 }
 
 /// Returns `name` if it looks like a valid name. Otherwise returns a placeholder that gives only its length, because a
 /// stray line may contain a secret.
-pub(super) fn shorten(name: &str) -> String {
+pub(super) fn name_for_message(name: &str) -> String {
     let count = name.chars().count();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/".contains(c);
-    if count <= NAME_CHARS_MAX && name.chars().all(plain) {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || "_-.:/".contains(c);
+    if count <= NAME_CHARS_MAX && name.chars().all(is_name_char) {
         name.to_owned()
     } else {
         format!("(a name of {count} characters)")

@@ -18,25 +18,25 @@ pub fn all_nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>
     if count > NAME_CHARS_MAX {
         return Vec::new();
     }
-    let wanted = name.replace('-', "_").to_ascii_lowercase();
+    let normalised_name = name.replace('-', "_").to_ascii_lowercase();
     let mut best_distance = (count / 3).max(2);
-    let mut found: Vec<&str> = Vec::new();
+    let mut best_candidates: Vec<&str> = Vec::new();
     for candidate in candidates {
         // The difference in length is a cheap lower bound of the distance.
-        if candidate.len().abs_diff(count) > best_distance || found.contains(&candidate) {
+        if candidate.len().abs_diff(count) > best_distance || best_candidates.contains(&candidate) {
             continue;
         }
-        let distance = strsim::osa_distance(&wanted, &candidate.to_ascii_lowercase());
+        let distance = strsim::osa_distance(&normalised_name, &candidate.to_ascii_lowercase());
         if distance > best_distance || distance >= candidate.len() {
             continue;
         }
         if distance < best_distance {
-            found.clear();
+            best_candidates.clear();
             best_distance = distance;
         }
-        found.push(candidate);
+        best_candidates.push(candidate);
     }
-    found
+    best_candidates
 }
 
 #[cfg(test)]

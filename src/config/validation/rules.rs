@@ -14,7 +14,7 @@ use crate::types::value::{items, without_brackets};
 const INTERFACE_BYTES_MAX: usize = 15;
 
 /// Validates a network interface name, which may be empty.
-pub(crate) fn interface(text: &str, _: &Path) -> Result<String, InvalidValue> {
+pub(crate) fn check_interface(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let is_forbidden = |c: char| c.is_whitespace() || c == '/' || c.is_control();
     if text.len() > INTERFACE_BYTES_MAX || text.contains(is_forbidden) {
         return Err(invalid(format!(
@@ -25,15 +25,15 @@ pub(crate) fn interface(text: &str, _: &Path) -> Result<String, InvalidValue> {
 }
 
 /// Validates source addresses: at most one IPv4 and one IPv6 address.
-pub(crate) fn sources(text: &str, _: &Path) -> Result<String, InvalidValue> {
+pub(crate) fn check_source_addresses(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let mut sources: Vec<IpAddr> = Vec::new();
     for item in items(text) {
-        let is_good = |address: &IpAddr| {
+        let is_acceptable = |address: &IpAddr| {
             let mut others = sources.iter().map(IpAddr::is_ipv4);
-            let is_second = others.any(|is_ipv4| is_ipv4 == address.is_ipv4());
-            !is_second && is_one_host(address)
+            let repeats_family = others.any(|is_ipv4| is_ipv4 == address.is_ipv4());
+            !repeats_family && is_one_host(address)
         };
-        let address = without_brackets(item).parse().ok().filter(is_good);
+        let address = without_brackets(item).parse().ok().filter(is_acceptable);
         let expected = "at most one IPv4 and one IPv6 address, separated by a comma";
         sources.push(address.ok_or_else(|| invalid_part(item, expected))?);
     }
@@ -41,20 +41,20 @@ pub(crate) fn sources(text: &str, _: &Path) -> Result<String, InvalidValue> {
 }
 
 /// Validates a database URL and resolves a relative path in it against `base`.
-pub(crate) fn database_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
+pub(crate) fn check_database_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
     Connection::based(text, base).map_err(|error| invalid(error.to_string()))
 }
 
 /// Validates an OpenStack service URL, which may be empty, and removes trailing slashes.
-pub(crate) fn http_url(text: &str, _: &Path) -> Result<String, InvalidValue> {
+pub(crate) fn check_http_url(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let text = text.trim_end_matches('/');
     if text.is_empty() {
         return Ok(String::new());
     }
     let (scheme, rest) = text.split_once("://").unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
-    let is_good = !rest.is_empty() && !rest.contains(['@', '?', '#', ' ']);
-    if is_good && matches!(scheme.as_str(), "http" | "https") {
+    let is_host_and_path = !rest.is_empty() && !rest.contains(['@', '?', '#', ' ']);
+    if is_host_and_path && matches!(scheme.as_str(), "http" | "https") {
         Ok(format!("{scheme}://{rest}"))
     } else {
         Err(invalid("a URL such as http://controller:8041"))
@@ -62,9 +62,9 @@ pub(crate) fn http_url(text: &str, _: &Path) -> Result<String, InvalidValue> {
 }
 
 /// Validates Keystone's URL, which may be empty, and replaces any API version and token path with `/v3`.
-pub(crate) fn keystone_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
-    let url =
-        http_url(text, base).map_err(|_| invalid("a URL such as http://controller:5000/v3"))?;
+pub(crate) fn check_keystone_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
+    let url = check_http_url(text, base)
+        .map_err(|_| invalid("a URL such as http://controller:5000/v3"))?;
     let is_version = |segment: &str| {
         let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
         number.starts_with(['2', '3']) && number.chars().all(|c| c.is_ascii_digit() || c == '.')

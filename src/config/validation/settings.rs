@@ -239,8 +239,8 @@ pub(crate) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
     if settings.host.is_empty() {
         host_name.clone_into(&mut settings.host);
     }
-    settings.log.file = log_file(&settings.log, values);
-    settings.log.syslog_facility = syslog_facility(&settings.log, values);
+    settings.log.file = resolve_log_file(&settings.log, values);
+    settings.log.syslog_facility = resolve_syslog_facility(&settings.log, values);
     settings.broker = broker::read(values);
     check_gateways(&mut settings.compute, values);
     check_storage_probes(&StorageProbeSettings::read(values), values);
@@ -260,7 +260,7 @@ pub(crate) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
 }
 
 /// Returns the log file's path. As in oslo.log, `log_dir` alone selects a file named after the program.
-fn log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
+fn resolve_log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
     let draft = values.draft;
     let file = log.log_file.as_deref();
     let Some(directory) = &log.log_dir else {
@@ -274,7 +274,7 @@ fn log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
 }
 
 /// Returns the full facility name if syslog is enabled.
-fn syslog_facility(log: &LogSettings, values: &mut Values<'_>) -> Option<String> {
+fn resolve_syslog_facility(log: &LogSettings, values: &mut Values<'_>) -> Option<String> {
     if !log.use_syslog {
         return None;
     }
@@ -290,6 +290,7 @@ fn syslog_facility(log: &LogSettings, values: &mut Values<'_>) -> Option<String>
     Some(format!("LOG_{name}"))
 }
 
+/// Removes duplicates from `storage_server_address`, and limits the numbers of gateways and services.
 fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
     let option = &ComputeSettings::storage_server_address;
     let mut gateways: Vec<String> = Vec::new();
@@ -324,21 +325,23 @@ fn check_storage_probes(probes: &StorageProbeSettings, values: &mut Values<'_>) 
     }
 }
 
+/// Rejects a quorum that no backend can reach, and warns about a majority of two.
 fn check_quorum(compute: &ComputeSettings, values: &mut Values<'_>) {
     // The quorum applies to each backend separately, and is capped for those with fewer servers than the largest.
     let mut backends: BTreeMap<&str, usize> = BTreeMap::new();
     for name in &compute.storage_server_address {
         *backends.entry(backend(name)).or_default() += 1;
     }
-    let count = backends.values().copied().max().unwrap_or_default();
-    let has_pair = backends.values().any(|members| *members == 2);
+    let largest_backend = backends.values().copied().max().unwrap_or_default();
+    let has_backend_of_two = backends.values().any(|members| *members == 2);
     let option = &ComputeSettings::storage_quorum;
     match compute.storage_quorum {
-        Quorum::AtLeast(minimum) if minimum > count => {
-            let message = format!("a quorum of {minimum} exceeds the number of gateways ({count})");
+        Quorum::AtLeast(minimum) if minimum > largest_backend => {
+            let message =
+                format!("a quorum of {minimum} exceeds the number of gateways ({largest_backend})");
             values.report(Error, option, message);
         }
-        Quorum::Majority if has_pair => {
+        Quorum::Majority if has_backend_of_two => {
             let message = "with two gateways, majority requires both: losing one marks storage as \
                 unreachable";
             values.report(Warning, option, message);
@@ -347,10 +350,11 @@ fn check_quorum(compute: &ComputeSettings, values: &mut Values<'_>) {
     }
 }
 
+/// Warns if legacy agents would read `ping_loss_ratio` differently and `ping_ratio_meaning` is not set.
 fn check_ratio(compute: &ComputeSettings, values: &mut Values<'_>) {
     let ratio = compute.ping_loss_ratio;
-    let is_clear = (ratio - UNAMBIGUOUS_RATIO).abs() <= f64::EPSILON;
-    if compute.ping_ratio_meaning.is_none() && !is_clear {
+    let is_unambiguous = (ratio - UNAMBIGUOUS_RATIO).abs() <= f64::EPSILON;
+    if compute.ping_ratio_meaning.is_none() && !is_unambiguous {
         let message = format!(
             "{ratio} is read as the maximum ratio of LOST pings, but legacy agents read it as the \
              minimum ratio of ANSWERED pings; set ping_ratio_meaning = loss to confirm, or \
@@ -390,6 +394,7 @@ fn check_plugins(plugins: &PluginSettings, values: &mut Values<'_>) {
     }
 }
 
+/// Checks the collector's options. Clears `topics` if the collector does not consume samples from the broker.
 fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
     let timeout = collector.batch_timeout;
     if timeout > BATCH_TIMEOUT_ADVISED {
@@ -401,12 +406,12 @@ fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
         let message = "requires host keys; set [collector] host_keys_file";
         values.report(Error, &TrustSettings::require_proof, message);
     }
-    let consumes = match collector.notifier {
+    let consumes_from_broker = match collector.notifier {
         ConsumeNotifier::Yes => true,
         ConsumeNotifier::No => false,
         ConsumeNotifier::Auto => broker::is_chosen(values),
     };
-    if consumes {
+    if consumes_from_broker {
         collector.topics.dedup();
     } else {
         collector.topics.clear();
@@ -427,6 +432,7 @@ fn warn_duration(
     values.report(Warning, option, message);
 }
 
+/// Checks the history options, and appends `connection_parameters` to the connection URL.
 fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
     let history = database.history();
     if let Some(interval) = history.interval
@@ -453,8 +459,8 @@ fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
         && !parameters.text.is_empty()
     {
         let url = database.connection.expose();
-        let sign = if url.contains('?') { '&' } else { '?' };
-        database.connection = Secret::new(format!("{url}{sign}{}", parameters.text));
+        let separator = if url.contains('?') { '&' } else { '?' };
+        database.connection = Secret::new(format!("{url}{separator}{}", parameters.text));
         if let Err(expected) = Connection::parse(database.connection.expose()) {
             let message =
                 format!("invalid once connection_parameters is appended, expected {expected}");
@@ -488,6 +494,7 @@ fn check_secrets(publisher: &PublisherSettings, values: &mut Values<'_>) {
     }
 }
 
+/// Reports a signing secret that is empty, publicly known or short.
 fn check_secret(
     option: &OptionSpec,
     secret: &str,
@@ -499,8 +506,8 @@ fn check_secret(
     if is_set && let Some(weakness) = weakness(secret) {
         // An example secret is only a warning unless `--strict` is set, so that installations that copied one still
         // start after an upgrade.
-        let was_accepted = weakness == Weakness::Example && !values.draft.strict;
-        let (severity, workaround) = if publisher.allow_weak_secret || was_accepted {
+        let is_tolerated_example = weakness == Weakness::Example && !values.draft.strict;
+        let (severity, workaround) = if publisher.allow_weak_secret || is_tolerated_example {
             (Warning, "")
         } else {
             (Error, ", or set allow_weak_secret = true")
@@ -527,6 +534,7 @@ fn check_gnocchi(settings: &Settings, values: &mut Values<'_>) {
     }
 }
 
+/// Reports a dashboard that other hosts could reach without a token or without TLS, and a key without a certificate.
 fn check_dashboard(dashboard: &DashboardSettings, values: &mut Values<'_>) {
     let has_token = dashboard.token.is_some() || dashboard.token_file.is_some();
     if let Some(address) = dashboard.http_listen

@@ -54,16 +54,16 @@ pub enum Weakness {
 /// Returns the weakness of a secret, if any. Case and surrounding quotes or spaces are ignored, because an attacker
 /// would try those variations.
 pub fn weakness(secret: &str) -> Option<Weakness> {
-    let around = |c: char| c.is_whitespace() || c == '"' || c == '\'';
-    let plain = secret.trim_matches(around).to_lowercase();
-    let digest = base16ct::lower::encode_string(&Sha256::digest(&plain));
+    let is_padding = |c: char| c.is_whitespace() || c == '"' || c == '\'';
+    let normalised = secret.trim_matches(is_padding).to_lowercase();
+    let digest = base16ct::lower::encode_string(&Sha256::digest(&normalised));
     if secret.is_empty() {
         Some(Weakness::Empty)
     } else if PUBLISHED.contains(&digest.as_str()) {
         Some(Weakness::Published)
-    } else if EXAMPLES.contains(&plain.as_str()) {
+    } else if EXAMPLES.contains(&normalised.as_str()) {
         Some(Weakness::Example)
-    } else if is_placeholder(&plain) {
+    } else if is_placeholder(&normalised) {
         Some(Weakness::Placeholder)
     } else {
         None

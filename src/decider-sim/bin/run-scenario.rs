@@ -32,7 +32,7 @@ fn main() -> ExitCode {
 
 /// Returns whether all scenarios pass.
 fn run(arguments: &Arguments, out: &mut impl Write) -> io::Result<bool> {
-    let mut have_passed = true;
+    let mut have_all_passed = true;
     for path in &arguments.files {
         let outcome = match Scenario::load(path) {
             Ok(scenario) => scenario.run(),
@@ -42,7 +42,7 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> io::Result<bool> {
             },
         };
         let has_passed = outcome.problems.is_empty();
-        have_passed &= has_passed;
+        have_all_passed &= has_passed;
         let name = path.file_stem().unwrap_or(path.as_os_str()).display();
         writeln!(out, "{} {name}", if has_passed { "pass" } else { "fail" })?;
         for problem in &outcome.problems {
@@ -52,5 +52,5 @@ fn run(arguments: &Arguments, out: &mut impl Write) -> io::Result<bool> {
             write!(out, "{}", outcome.log)?;
         }
     }
-    Ok(have_passed)
+    Ok(have_all_passed)
 }

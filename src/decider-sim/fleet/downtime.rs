@@ -37,54 +37,61 @@ const RUNNING_MIN: Seconds = 30;
 /// An outage is over once the guest has worked for this long with and without the decider.
 const OUTAGE_OVER_AFTER: Seconds = 120;
 
+/// Follows the downtime of every guest during one episode.
 pub(super) struct Downtime {
     /// The same cloud and timeline without a decider.
     baseline: World,
     history: History,
-    guests: BTreeMap<String, Account>,
+    guests: BTreeMap<String, GuestDowntime>,
     /// How many of the trace's facts have been read.
     facts_read: usize,
-    /// The number of faults and acts in the episode.
+    /// The number of faults in the episode, plus the acts (requests of tenants and administrators) around them.
     fault_count: usize,
-    /// The limit of the episode's fault, if that is alone.
+    /// The time limit of the rule Slow. It is set only if the episode has a single fault, no acts, and the fault's kind
+    /// has a limit.
     lone_limit: Option<Seconds>,
 }
 
 /// The downtime of one guest in one episode.
 #[derive(Debug, Default)]
-struct Account {
+struct GuestDowntime {
+    /// The seconds for which the guest was down in the cloud with the decider.
     with_decider: Seconds,
+    /// The seconds for which it was down in the baseline.
     without_decider: Seconds,
-    /// The part of the difference between the two that has an excuse.
+    /// The part of `with_decider - without_decider` that has an excuse.
     extra_excused: Seconds,
-    /// The part of that difference that belongs to earlier outages.
+    /// The part of `with_decider - without_decider` that belongs to earlier outages.
     extra_earlier: Seconds,
     /// For how long the guest has worked in both clouds.
-    worked: Seconds,
+    worked_in_both_for: Seconds,
     /// When the guest last died by a fault of its own, or was still down from that.
     died_at: Option<Seconds>,
+    /// Whether the fault `launch-fails` was active at any time while the guest was down.
     has_failed_to_launch: bool,
     /// When it was launched again after it had died.
     restarts: BTreeSet<Seconds>,
     /// For how long it could have been evacuated or restarted, without an excuse.
     could_move_for: Seconds,
     /// The hosts on which it has been down.
-    homes: BTreeSet<String>,
-    /// The boot time that a power-off of its running host allows.
-    boot: Seconds,
-    /// The boot time of its host, if that was switched on for it and cannot boot.
-    futile_boot: Seconds,
+    hosts_while_down: BTreeSet<String>,
+    /// Extra time for the rule Worse: one boot of its host, if the decider had to switch that host off or on.
+    boot_allowance: Seconds,
+    /// Extra time for the rule Slow, if the decider has tried to switch on a host that has no power.
+    futile_boot_allowance: Seconds,
     /// For how long there has been a safe way to run it.
     waited: Seconds,
-    /// The same since the last excuse.
+    /// The part of `waited` since the last second that had an excuse.
     waited_unexcused: Seconds,
+    /// How many seconds were counted under each excuse.
     excuses: BTreeMap<Excuse, Seconds>,
-    /// Whether it has passed one of the two limits, with or without an excuse.
+    /// Whether the guest has passed the limit of the rule Late or Worse, with or without an excuse.
     is_over_a_limit: bool,
     /// Why it is down now.
     cause: Option<&'static str>,
     /// Why it was down when a person first acted on its host.
     left_to_a_person: Option<&'static str>,
+    /// The first violation of a rule.
     problem: Option<String>,
 }
 
@@ -135,7 +142,7 @@ impl Downtime {
             _ => (false, false),
         };
         if (is_down || is_twin_down) && !self.guests.contains_key(id) {
-            self.guests.insert(id.to_owned(), Account::default());
+            self.guests.insert(id.to_owned(), GuestDowntime::default());
         }
         let Some(account) = self.guests.get_mut(id) else {
             return;
@@ -152,10 +159,12 @@ impl Downtime {
 
         let machine = &cloud.machines[instance.host()];
         account.note_death(machine.crashed.contains_key(id), cloud.now);
-        let is_struck = account.note_host(&self.history, instance.host(), machine);
-        let is_struck_again = is_struck && account.waited > 0;
-        let has_failed_again = is_struck_again || account.has_used_its_restarts(world);
-        let mut excuse = self.history.excuse(world, instance, &account.homes);
+        let has_host_just_failed = account.note_host(&self.history, instance.host(), machine);
+        let has_host_failed_again = has_host_just_failed && account.waited > 0;
+        let has_failed_again = has_host_failed_again || account.has_used_its_restarts(world);
+        let mut excuse = self
+            .history
+            .excuse(world, instance, &account.hosts_while_down);
         if excuse.is_none() && has_failed_again {
             excuse = Some(Excuse::SecondFailure);
         }
@@ -166,13 +175,13 @@ impl Downtime {
         if let Some(limit) = self.lone_limit {
             let can_move = truth::has_api(cloud, instance)
                 && (account.has_died() || truth::can_run_elsewhere(cloud, instance));
-            let limit = limit + delay_of(machine) + account.futile_boot;
-            account.await_move(can_move && excuse.is_none(), limit, cloud.now);
+            let limit = limit + hardware_delay(machine) + account.futile_boot_allowance;
+            account.check_slow(can_move && excuse.is_none(), limit, cloud.now);
         }
 
         // The rule Late.
         let limit = WAIT_MAX + machine.boot_time - BOOT_TIME;
-        account.wait(
+        account.check_late(
             truth::has_safe_way(cloud, instance),
             excuse,
             limit,
@@ -184,7 +193,7 @@ impl Downtime {
             let excuse = excuse.or_else(|| {
                 excuse_for_falling_behind(&self.history, world, &self.baseline, id, account)
             });
-            account.fall_behind(excuse, cloud.now);
+            account.check_worse(excuse, cloud.now);
         }
     }
 
@@ -198,7 +207,7 @@ impl Downtime {
                     continue;
                 }
                 for id in machine.guests.keys() {
-                    self.guests.entry(id.clone()).or_default().boot = machine.boot_time;
+                    self.guests.entry(id.clone()).or_default().boot_allowance = machine.boot_time;
                 }
             } else if matches!(request.action, Action::PowerOn { .. }) {
                 let machine = &world.cloud.machines[&request.host];
@@ -207,11 +216,12 @@ impl Downtime {
                         continue;
                     };
                     if account.extra_excused > 0 {
-                        account.boot = machine.boot_time;
+                        account.boot_allowance = machine.boot_time;
                     }
-                    // Nothing tells a dead feed from a dead BMC, and nothing is evacuated during a boot.
+                    // The decider cannot distinguish a dead power feed from a dead BMC, and evacuates nothing while it
+                    // waits for the boot.
                     if machine.faults.has(HostFault::FeedDead) {
-                        account.futile_boot = seconds(world.policy.domain_grace);
+                        account.futile_boot_allowance = seconds(world.policy.domain_grace);
                     }
                 }
             }
@@ -246,7 +256,7 @@ impl Downtime {
             .iter()
             .find_map(|(id, account)| Some((id, account.problem.as_ref()?)));
         if let Some((id, problem)) = first_problem {
-            let text = format!("{problem}: {id}{}", migrations_of(world, id));
+            let text = format!("{problem}: {id}{}", describe_migrations(world, id));
             if self.fault_count > FAULTS_MAX {
                 tally.late_guest(format!("after {} faults, {text}", self.fault_count), trace);
             } else {
@@ -311,7 +321,7 @@ fn excuse_for_falling_behind(
     world: &World,
     baseline: &World,
     id: &str,
-    account: &Account,
+    account: &GuestDowntime,
 ) -> Option<Excuse> {
     let instance = &world.cloud.nova.instances[id];
     // A request that Nova has lost cannot be told from a slow one for a while.
@@ -334,7 +344,7 @@ fn excuse_for_falling_behind(
 }
 
 /// How much longer than usual a host's hardware can make a failover.
-fn delay_of(machine: &Machine) -> Seconds {
+fn hardware_delay(machine: &Machine) -> Seconds {
     let bmc_delay = if machine.faults.has(HostFault::BmcSlow) {
         SLOW_BMC_DELAY
     } else {
@@ -344,7 +354,7 @@ fn delay_of(machine: &Machine) -> Seconds {
 }
 
 /// Describes the instance's latest migrations, which may predate the episode's log.
-fn migrations_of(world: &World, id: &str) -> String {
+fn describe_migrations(world: &World, id: &str) -> String {
     let rows = world
         .cloud
         .nova
@@ -373,7 +383,7 @@ fn is_wanted(instance: &Instance) -> bool {
     instance.owner.intent == Intent::Runs
 }
 
-impl Account {
+impl GuestDowntime {
     fn has_died(&self) -> bool {
         self.died_at.is_some()
     }
@@ -384,6 +394,7 @@ impl Account {
         self.died_at = (has_crashed || died_recently).then_some(now);
     }
 
+    /// Records a launch that followed the guest's death.
     fn note_restart(&mut self, instance: &Instance) {
         if let Some(died_at) = self.died_at
             && let Some(launched_at) = instance.owner.launched_at
@@ -399,12 +410,12 @@ impl Account {
 
     /// Records the host on which the guest is down. Returns whether that host has just failed.
     fn note_host(&mut self, history: &History, host: &str, machine: &Machine) -> bool {
-        let has_arrived = !self.homes.contains(host);
+        let has_arrived = !self.hosts_while_down.contains(host);
         if has_arrived {
-            self.homes.insert(host.to_owned());
+            self.hosts_while_down.insert(host.to_owned());
         }
         // Nova shows the new host a second after the rebuild, by when that host may have failed.
-        history.is_struck(host) || (has_arrived && !machine.is_working())
+        history.has_just_failed(host) || (has_arrived && !machine.is_working())
     }
 
     /// Counts a second in which the guest is not down.
@@ -414,21 +425,22 @@ impl Account {
         self.could_move_for = 0;
         self.cause = None;
     }
-    /// Starts the comparison again once an outage is over, so that it counts neither for nor against the next.
+    /// Restarts the comparison with the baseline once an outage is over, so that one outage does not affect how the
+    /// next is judged.
     fn separate_outages(&mut self, is_down_in_either: bool) {
-        self.worked = if is_down_in_either {
+        self.worked_in_both_for = if is_down_in_either {
             0
         } else {
-            self.worked + 1
+            self.worked_in_both_for + 1
         };
-        if self.worked == OUTAGE_OVER_AFTER {
+        if self.worked_in_both_for == OUTAGE_OVER_AFTER {
             self.extra_earlier = self.with_decider - self.without_decider;
             self.extra_excused = 0;
         }
     }
 
-    /// Counts a second in which the guest is down after a lone fault.
-    fn await_move(&mut self, can_move: bool, limit: Seconds, now: Seconds) {
+    /// Applies the rule Slow to a second in which the guest is down after a lone fault.
+    fn check_slow(&mut self, can_move: bool, limit: Seconds, now: Seconds) {
         self.could_move_for = if can_move { self.could_move_for + 1 } else { 0 };
         if self.could_move_for > limit {
             self.problem.get_or_insert_with(|| {
@@ -437,8 +449,14 @@ impl Account {
         }
     }
 
-    /// Counts a second in which the guest is down.
-    fn wait(&mut self, has_safe_way: bool, excuse: Option<Excuse>, limit: Seconds, now: Seconds) {
+    /// Applies the rule Late to a second in which the guest is down.
+    fn check_late(
+        &mut self,
+        has_safe_way: bool,
+        excuse: Option<Excuse>,
+        limit: Seconds,
+        now: Seconds,
+    ) {
         if !has_safe_way {
             self.waited = 0;
             self.waited_unexcused = 0;
@@ -461,14 +479,14 @@ impl Account {
         }
     }
 
-    /// Counts a second in which the guest is down, and would work without the decider.
-    fn fall_behind(&mut self, excuse: Option<Excuse>, now: Seconds) {
+    /// Applies the rule Worse to a second in which the guest is down, and would work without the decider.
+    fn check_worse(&mut self, excuse: Option<Excuse>, now: Seconds) {
         if let Some(excuse) = excuse {
             self.extra_excused += 1;
             *self.excuses.entry(excuse).or_default() += 1;
         }
         let extra = self.with_decider - self.without_decider - self.extra_earlier;
-        let limit = EXTRA_MAX + self.boot;
+        let limit = EXTRA_MAX + self.boot_allowance;
         self.is_over_a_limit |= extra > limit;
         if extra - self.extra_excused > limit {
             self.problem.get_or_insert_with(|| format!("Worse: at {now}, a guest is down for over {limit} s longer than without the decider"));

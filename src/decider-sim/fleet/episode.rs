@@ -24,9 +24,10 @@ const RECOVERY_DEADLINE: Seconds = 1800;
 const REPAIR_DEADLINE: Seconds = 4 * 3600;
 /// The minimum delay before the evidence shows the end of an outage.
 const DETECTION_LAG: Seconds = 3;
-/// A crash entry this much older than an outage is known to be false.
+/// A crash entry in a BMC's log that precedes an outage by at least this long is known to be false.
 const CRASH_LEAD: Seconds = 8;
 
+/// One burst of faults, from its first fault until the cloud is repaired.
 pub(super) struct Episode<'a> {
     world: &'a mut World,
     trace: Trace,
@@ -37,11 +38,11 @@ pub(super) struct Episode<'a> {
     /// Each host's latest outage.
     outages: BTreeMap<String, Outage>,
     /// The instances of each host that really failed. An entry is removed once all its instances run again.
-    victims: BTreeMap<String, Vec<String>>,
+    instances_of_failed_hosts: BTreeMap<String, Vec<String>>,
     /// The incidents that have begun a fence.
-    fenced: BTreeSet<u64>,
+    fenced_incidents: BTreeSet<u64>,
     /// The number of problems that earlier episodes found.
-    known_problems: usize,
+    earlier_problem_count: usize,
 }
 
 /// A period in which a host's guests could not work.
@@ -59,7 +60,7 @@ impl Outage {
 
 impl<'a> Episode<'a> {
     pub(super) fn new(world: &'a mut World, faults: Vec<(Seconds, Fault)>) -> Self {
-        let mut victims = BTreeMap::new();
+        let mut instances_of_failed_hosts = BTreeMap::new();
         for (at, fault) in &faults {
             for (delay, line) in &fault.lines {
                 world.schedule(at + delay, line);
@@ -74,7 +75,7 @@ impl<'a> Episode<'a> {
                     .map(|(id, _)| id.clone())
                     .collect();
                 if !residents.is_empty() {
-                    victims.insert(host.clone(), residents);
+                    instances_of_failed_hosts.insert(host.clone(), residents);
                 }
             }
         }
@@ -86,15 +87,15 @@ impl<'a> Episode<'a> {
             oracle: Oracle::default(),
             power_offs: PowerOffs::default(),
             outages: BTreeMap::new(),
-            victims,
-            fenced: BTreeSet::new(),
-            known_problems: 0,
+            instances_of_failed_hosts,
+            fenced_incidents: BTreeSet::new(),
+            earlier_problem_count: 0,
         }
     }
 
     /// Runs the episode. Returns whether the cloud was fully repaired and no problem was found.
     pub(super) fn run(mut self, rng: &mut Rng, tally: &mut Tally) -> bool {
-        self.known_problems = tally.problems.len();
+        self.earlier_problem_count = tally.problems.len();
         self.oracle.observe(self.world);
         self.await_recovery(tally);
         let is_transient = self.faults.iter().all(|(_, fault)| fault.failed.is_empty());
@@ -112,7 +113,7 @@ impl<'a> Episode<'a> {
         }
         self.world.auditor.end_episode();
         Operator::settle(self.world);
-        is_repaired && tally.problems.len() == self.known_problems
+        is_repaired && tally.problems.len() == self.earlier_problem_count
     }
 
     /// Runs one second, and returns the hosts on which the operator has acted.
@@ -147,7 +148,7 @@ impl<'a> Episode<'a> {
         }
         downtime.finish(self.world, deadline, &self.trace, tally);
         self.judge_guests(tally);
-        if let Some(host) = self.awaited_host() {
+        if let Some(host) = self.host_awaiting_power_on() {
             let problem = format!("Unreturned: {host} is still off, and no operator is called");
             tally.problem(problem, &self.trace);
         }
@@ -158,11 +159,13 @@ impl<'a> Episode<'a> {
         let mut incidents = self.world.database.stored.incidents.values();
         let is_busy =
             |incident: &Incident| incident.phase == Phase::Evacuating && incident.needs.is_empty();
-        self.are_guests_as_wanted() && !incidents.any(is_busy) && self.awaited_host().is_none()
+        self.are_guests_as_wanted()
+            && !incidents.any(is_busy)
+            && self.host_awaiting_power_on().is_none()
     }
 
     /// Returns a host that the decider has switched off after a lone fault, and must switch on again by itself.
-    fn awaited_host(&self) -> Option<&String> {
+    fn host_awaiting_power_on(&self) -> Option<&String> {
         let [(_, fault)] = &self.faults[..] else {
             return None;
         };
@@ -188,7 +191,7 @@ impl<'a> Episode<'a> {
         while !self.is_fully_repaired() {
             let age = self.world.now() - began;
             let has_problem = !self.world.auditor.violations.is_empty()
-                || tally.problems.len() > self.known_problems;
+                || tally.problems.len() > self.earlier_problem_count;
             if has_problem {
                 return false;
             }
@@ -219,13 +222,14 @@ impl<'a> Episode<'a> {
         true
     }
 
+    /// Whether script lines are still to run, or a decider is still crashed or stalled.
     fn is_disturbed(&self) -> bool {
         let mut daemons = self.world.daemons.iter();
         !self.world.timeline.is_empty()
             || daemons.any(|daemon| daemon.idle_until > self.world.now())
     }
 
-    fn works(&self, id: &str) -> bool {
+    fn is_guest_working(&self, id: &str) -> bool {
         Oracle::down(self.world).all(|down| down != id)
     }
 
@@ -246,12 +250,12 @@ impl<'a> Episode<'a> {
         if !hosts.all(|host| cloud.is_in_service(host)) || !cloud.nova.is_idle() {
             return false;
         }
-        let is_tidy = |(host, machine): (&String, &Machine)| {
+        let is_back_to_normal = |(host, machine): (&String, &Machine)| {
             let is_foreign =
                 |id: &String| machine.may_run(id) && cloud.nova.host_of(id) != Some(host);
             !machine.faults.has(HostFault::Maintenance) && !machine.guests.keys().any(is_foreign)
         };
-        self.are_guests_as_wanted() && cloud.machines.iter().all(is_tidy)
+        self.are_guests_as_wanted() && cloud.machines.iter().all(is_back_to_normal)
     }
 
     fn is_decider_idle(&self) -> bool {
@@ -266,7 +270,7 @@ impl<'a> Episode<'a> {
     }
 
     /// Returns the real failure that has hit a host so far, and its time.
-    fn failure_of(&self, host: &String) -> Option<&(Seconds, Fault)> {
+    fn real_failure_of(&self, host: &String) -> Option<&(Seconds, Fault)> {
         let has_hit = |(at, fault): &&(Seconds, Fault)| {
             let (delay, _) = fault.lines[0];
             at + delay <= self.world.now() && fault.failed.contains(host)
@@ -274,6 +278,7 @@ impl<'a> Episode<'a> {
         self.faults.iter().find(has_hit)
     }
 
+    /// Starts or extends the outage of each host that is not working, or that is out of contact and runs no guest.
     fn observe_outages(&mut self) {
         let now = self.world.now();
         for (host, machine) in &self.world.cloud.machines {
@@ -297,7 +302,7 @@ impl<'a> Episode<'a> {
         for (host, incident) in &self.world.database.stored.incidents {
             let is_new = incident.phase == Phase::Fencing && incident.fenced_at.is_none();
             let has_begun = !incident.levels_off.is_empty() || incident.blocklist.is_some();
-            if is_new && has_begun && self.fenced.insert(incident.id) {
+            if is_new && has_begun && self.fenced_incidents.insert(incident.id) {
                 self.judge_fence(host, incident, tally);
             }
         }
@@ -310,7 +315,7 @@ impl<'a> Episode<'a> {
             .outages
             .get(host)
             .filter(|outage| outage.seems_current(now));
-        let is_shared = outage.is_some_and(|outage| self.is_shared(host, outage));
+        let is_shared = outage.is_some_and(|outage| self.is_shared_outage(host, outage));
         let grace = if is_shared && incident.approval.is_none() {
             self.world.policy.domain_grace
         } else {
@@ -319,7 +324,7 @@ impl<'a> Episode<'a> {
         let has_outlasted_grace = |outage: &Outage| now + 1 - outage.first_second >= seconds(grace);
         let was_just_off = self.world.cloud.machines[host].was_off_at >= Some(now - 20);
 
-        if self.failure_of(host).is_some() || was_just_off {
+        if self.real_failure_of(host).is_some() || was_just_off {
             tally.fences_of_failed_hosts += 1;
         } else if self.holds_a_duplicate(host) {
             tally.fences_of_duplicates += 1;
@@ -335,7 +340,7 @@ impl<'a> Episode<'a> {
     }
 
     /// Whether another compute host's outage began in the same second as this host's, and still seems to last.
-    fn is_shared(&self, host: &str, outage: &Outage) -> bool {
+    fn is_shared_outage(&self, host: &str, outage: &Outage) -> bool {
         self.outages.iter().any(|(other, other_outage)| {
             // The names of the compute hosts start with `n`, and those of the controllers with `c`.
             let is_peer =
@@ -346,6 +351,7 @@ impl<'a> Episode<'a> {
         })
     }
 
+    /// Whether the host has a second copy of a guest: one that the test has started, or one under the host's blocklist.
     fn holds_a_duplicate(&self, host: &str) -> bool {
         let cloud = &self.world.cloud;
         let machine = &cloud.machines[host];
@@ -367,16 +373,17 @@ impl<'a> Episode<'a> {
             .any(|(at, line)| *line == crash_entry && outage_began - at < CRASH_LEAD)
     }
 
+    /// Counts at most one failed host whose instances all work again, as recovered with or without an operator.
     fn count_recoveries(&mut self, tally: &mut Tally) {
         let is_recovered = |(host, ids): &(&String, &Vec<String>)| {
-            self.failure_of(host).is_some() && ids.iter().all(|id| self.works(id))
+            self.real_failure_of(host).is_some() && ids.iter().all(|id| self.is_guest_working(id))
         };
-        let Some((host, _)) = self.victims.iter().find(is_recovered) else {
+        let Some((host, _)) = self.instances_of_failed_hosts.iter().find(is_recovered) else {
             return;
         };
         let host = host.clone();
-        self.victims.remove(&host);
-        let (at, fault) = self.failure_of(&host).unwrap();
+        self.instances_of_failed_hosts.remove(&host);
+        let (at, fault) = self.real_failure_of(&host).unwrap();
         let kind = fault.kind.name;
         match self.operator.called.get(&host) {
             Some(need) => *tally.referred.entry((*need, kind)).or_default() += 1,

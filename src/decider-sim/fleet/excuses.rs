@@ -1,5 +1,6 @@
 //! The closed list of causes that excuse a guest's downtime. They follow from the simulated world, the fences and the
-//! requests that were sent. A need or a closed gate excuses nothing.
+//! requests that were sent. The decider's own reasons, such as an alert (a need) or a failed safety check (a closed
+//! gate), excuse nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +64,7 @@ impl Excuse {
 pub(super) struct History {
     /// The last second in which each compute host was failing or out of contact.
     troubled_at: BTreeMap<String, Seconds>,
-    /// The first second of that trouble.
+    /// The first second of each host's latest period of failing or being out of contact.
     troubled_since: BTreeMap<String, Seconds>,
     /// When Nova has lost a request to evacuate each instance.
     lost_requests: BTreeMap<String, BTreeSet<Seconds>>,
@@ -74,12 +75,13 @@ pub(super) struct History {
     /// The last second in which each failed host had power.
     powered_at: BTreeMap<String, Seconds>,
     /// The hosts that have stopped working or lost power in this second, without a fence.
-    struck: BTreeSet<String>,
+    just_failed: BTreeSet<String>,
     /// Since when the BMC of each host has shown it to be off.
     seen_off_since: BTreeMap<String, Seconds>,
 
     /// The index of the episode's first migration.
     first_migration: usize,
+    /// The offset of the database's clock in the previous second, to detect a jump.
     clock_offset: Seconds,
     /// When a decider may act again: after its startup period, and once no earlier leader can.
     decider_ready_at: Seconds,
@@ -121,13 +123,13 @@ impl History {
 
     /// Whether the host is not known to be off, and another has just returned from the same outage.
     fn may_return_too(&self, world: &World, host: &str) -> bool {
-        let Some(own_start) = self.troubled_since.get(host) else {
+        let Some(trouble_began) = self.troubled_since.get(host) else {
             return false;
         };
         let has_returned = |(other, at): (&String, &Seconds)| {
             other != host
                 && world.now() - at == 1
-                && self.troubled_since[other] <= own_start + SAME_OUTAGE
+                && self.troubled_since[other] <= trouble_began + SAME_OUTAGE
         };
         !is_seen_off(&world.cloud.machines[host]) && self.troubled_at.iter().any(has_returned)
     }
@@ -155,7 +157,7 @@ impl History {
     fn awaits_a_destination(&self, world: &World, instance: &Instance) -> bool {
         let is_in_doubt = |id: &str| {
             self.doubtful_destination(world, id)
-                .is_some_and(|destination| self.is_untouchable(world, destination))
+                .is_some_and(|destination| self.is_exempt_from_power_off(world, destination))
         };
         if is_in_doubt(&instance.server.id) {
             return true;
@@ -168,7 +170,7 @@ impl History {
     }
 
     /// Whether a host cannot or may not be powered off.
-    fn is_untouchable(&self, world: &World, host: &str) -> bool {
+    fn is_exempt_from_power_off(&self, world: &World, host: &str) -> bool {
         let machine = &world.cloud.machines[host];
         if machine.is_working() || !truth::has_power_control(machine) {
             return true;
@@ -178,6 +180,7 @@ impl History {
             || self.is_over_a_limit(world, host)
     }
 
+    /// Whether the decider could tell from Ceph's monitor sessions that the host's guests have stopped.
     fn has_visible_sessions(&self, world: &World, host: &str) -> bool {
         let record = &world.database.stored.hosts[host];
         let machine = &world.cloud.machines[host];
@@ -233,7 +236,7 @@ impl History {
 
     pub(super) fn observe(&mut self, world: &World) {
         let cloud = &world.cloud;
-        self.struck.clear();
+        self.just_failed.clear();
         for (host, machine) in &cloud.machines {
             if machine.is_compute {
                 self.observe_host(world, host, machine);
@@ -257,7 +260,7 @@ impl History {
             let incident = world.database.stored.incidents.get(host);
             let is_switched_off = incident.is_some_and(|incident| !incident.levels_off.is_empty());
             if (has_worked || has_lost_power) && !is_switched_off {
-                self.struck.insert(host.to_owned());
+                self.just_failed.insert(host.to_owned());
             }
             if machine.run != Run::Off {
                 self.powered_at.insert(host.to_owned(), now);
@@ -282,6 +285,7 @@ impl History {
         }
     }
 
+    /// Postpones `decider_ready_at` while no decider can work, and after a jump of the clock.
     fn observe_decider(&mut self, world: &World) {
         let cloud = &world.cloud;
         let outages = [
@@ -300,8 +304,8 @@ impl History {
         self.decider_ready_at = self.decider_ready_at.max(world.database.settled_at);
     }
 
-    pub(super) fn is_struck(&self, host: &str) -> bool {
-        self.struck.contains(host)
+    pub(super) fn has_just_failed(&self, host: &str) -> bool {
+        self.just_failed.contains(host)
     }
 
     pub(super) fn was_troubled(&self, host: &str) -> bool {
@@ -375,7 +379,7 @@ impl History {
     fn is_over_a_limit(&self, world: &World, host: &str) -> bool {
         let cloud = &world.cloud;
         let policy = &world.policy;
-        let fences = |host: &str, period: Seconds| {
+        let recent_fences = |host: &str, period: Seconds| {
             let oldest = utc(cloud.now + self.clock_offset - period);
             let record = world.database.stored.hosts.get(host);
             record
@@ -386,14 +390,14 @@ impl History {
         let is_failed = |host: &&String| {
             let troubled_at = self.troubled_at.get(*host);
             let is_down = troubled_at.is_some_and(|at| cloud.now - at <= SAME_OUTAGE);
-            let was_fenced = fences(host, RECENT_FENCE).any(|fence| !fence.was_off);
+            let was_fenced = recent_fences(host, RECENT_FENCE).any(|fence| !fence.was_off);
             is_down && (was_fenced || !is_seen_off(&cloud.machines[*host]))
         };
-        let size = cloud.nova.services.len();
-        let share = size * policy.mass_failure_percent as usize / 100;
-        let allowed = share
+        let host_count = cloud.nova.services.len();
+        let hosts_by_percent = host_count * policy.mass_failure_percent as usize / 100;
+        let allowed = hosts_by_percent
             .max(policy.mass_failure_hosts as usize)
-            .min((size - 1) / 2)
+            .min((host_count - 1) / 2)
             .max(1);
         let powered_off = world
             .leader()
@@ -402,11 +406,11 @@ impl History {
         let machine = &cloud.machines[host];
         let responds = machine.networks(cloud.now).contains(&true);
         let is_gone = !responds && self.has_visible_sessions(world, host);
-        let is_gone_in_a_minority = is_gone && 2 * failed < size;
+        let is_gone_in_a_minority = is_gone && 2 * failed < host_count;
         let is_mass_failure = failed > allowed && !is_gone_in_a_minority;
         let is_over_hourly_limit =
             powered_off >= policy.power_offs_per_hour as usize && !is_gone && !is_seen_off(machine);
-        let is_flapping = responds && fences(host, DAY).count() >= 2;
+        let is_flapping = responds && recent_fences(host, DAY).count() >= 2;
         is_mass_failure || is_over_hourly_limit || is_flapping
     }
 }
@@ -476,7 +480,8 @@ fn risks_second_writer(world: &World, instance: &Instance) -> bool {
     has_foreign_volumes || may_start_a_departed_guest(cloud, host)
 }
 
-/// A source that is only blocklisted could still complete a resize, and a hung one a live migration.
+/// Whether the guest's host is fenced only by the blocklist, and could still complete a migration of the instance: a
+/// resize, or a live migration if the host is hung.
 fn may_complete_migration(cloud: &Cloud, instance: &Instance) -> bool {
     let host = instance.host();
     let is_hung = cloud.machines[host].faults.has(HostFault::Hung);
@@ -534,12 +539,14 @@ fn lacks_power_level(machine: &Machine) -> bool {
     levels.all(|level| level == "bmc" && machine.faults.has(HostFault::BmcLies))
 }
 
+/// Whether the host is off, has a power level, and its BMC is reachable to report that.
 fn is_seen_off(machine: &Machine) -> bool {
     machine.run == Run::Off
         && !machine.devices.levels.is_empty()
         && machine.power_at("bmc").is_some()
 }
 
+/// Whether the guest runs on a blocklisted host that cannot be rebooted, and cannot be evacuated either.
 fn is_stuck_in_blocklist(world: &World, instance: &Instance) -> bool {
     let cloud = &world.cloud;
     let host = instance.host();

@@ -13,7 +13,7 @@ pub(super) const RACK: usize = 4;
 const OUTAGE_MAX: f64 = 3600.0;
 /// The shape parameter of the Pareto distribution of outage durations. With this value, the mean is five times the
 /// minimum.
-const TAIL: f64 = 1.25;
+const PARETO_SHAPE: f64 = 1.25;
 
 /// The fault rates and durations of a simulation.
 #[derive(Debug, Clone, Copy)]
@@ -90,16 +90,19 @@ const fn kind(name: &'static str, rate: Rate, lines: &'static [&'static str]) ->
 }
 
 impl Kind {
+    /// Sets [`Kind::limit`].
     const fn within(mut self, limit: Seconds) -> Kind {
         self.limit = Some(limit);
         self
     }
 
+    /// Sets [`Kind::ends_with_return`].
     const fn with_return(mut self) -> Kind {
         self.ends_with_return = true;
         self
     }
 
+    /// Sets [`Kind::is_alone`].
     const fn alone(mut self) -> Kind {
         self.is_alone = true;
         self
@@ -313,14 +316,15 @@ impl Mix {
         KINDS.iter().map(|kind| self.per_year(kind, hosts)).sum()
     }
 
+    /// Draws one random fault.
     pub(super) fn draw(&self, rng: &mut Rng, hosts: &[String], cloud: &Cloud) -> Fault {
         // Each kind is chosen in proportion to its rate.
-        let mut left = rng.f64() * self.total_per_year(hosts.len());
-        let reached = |kind: &&Kind| {
-            left -= self.per_year(kind, hosts.len());
-            left <= 0.0
+        let mut remaining_rate = rng.f64() * self.total_per_year(hosts.len());
+        let is_chosen = |kind: &&Kind| {
+            remaining_rate -= self.per_year(kind, hosts.len());
+            remaining_rate <= 0.0
         };
-        let kind = KINDS.iter().find(reached).unwrap_or(&KINDS[0]);
+        let kind = KINDS.iter().find(is_chosen).unwrap_or(&KINDS[0]);
         self.fault_of(kind, rng, hosts, cloud)
     }
 
@@ -381,7 +385,7 @@ impl Mix {
             .collect();
         // A fork takes one number, however many guests the host has, so the later draws do not depend on the cloud.
         let guest = rng.fork().choice(guests);
-        let long = duration(rng, self.mean_outage * 30.0);
+        let long = draw_duration(rng, self.mean_outage * 30.0);
         let minutes = rng.i64(60..=600);
         let other = host + RACK.min(hosts.len() - 1);
         let mut rest = hosts.to_vec();
@@ -396,11 +400,11 @@ impl Mix {
             ("ALL", group(hosts.len())),
             ("OTHER", hosts[other % hosts.len()].clone()),
             ("GUEST", guest.unwrap_or("GUEST").to_owned()),
-            ("SHORT", duration(rng, self.mean_outage).to_string()),
+            ("SHORT", draw_duration(rng, self.mean_outage).to_string()),
             ("LONG", long.to_string()),
             ("EXTENDED", (long + rng.i64(0..=600)).to_string()),
             ("BOOT", rng.i64(20..=240).to_string()),
-            ("JUMP", (sign * duration(rng, 100.0)).to_string()),
+            ("JUMP", (sign * draw_duration(rng, 100.0)).to_string()),
         ];
         Placeholders { values, minutes }
     }
@@ -429,13 +433,14 @@ fn stagger(line: String, minutes: Seconds, rng: &mut Rng) -> Vec<String> {
         return vec![line];
     }
     let hosts = line.split(' ').find(|word| !word.starts_with('+')).unwrap();
-    let own_line = |host| {
+    let line_for_host = |host| {
         line.replace(hosts, host)
             .replace("STAGGERED", &(minutes + rng.i64(0..=180)).to_string())
     };
-    hosts.split(',').map(own_line).collect()
+    hosts.split(',').map(line_for_host).collect()
 }
 
+/// Splits `+8 HOST power-loss` into the delay 8 and the rest. A line without that prefix has the delay 0.
 fn split_delay(line: &str) -> (Seconds, String) {
     let delayed = line.strip_prefix('+').and_then(|rest| rest.split_once(' '));
     let (delay, line) = delayed.unwrap_or(("0", line));
@@ -443,9 +448,9 @@ fn split_delay(line: &str) -> (Seconds, String) {
 }
 
 /// Returns a random duration from a heavy-tailed distribution.
-fn duration(rng: &mut Rng, mean: f64) -> Seconds {
-    let minimum = mean * (TAIL - 1.0) / TAIL;
-    whole_seconds((minimum / (1.0 - rng.f64()).powf(1.0 / TAIL)).min(OUTAGE_MAX))
+fn draw_duration(rng: &mut Rng, mean: f64) -> Seconds {
+    let minimum = mean * (PARETO_SHAPE - 1.0) / PARETO_SHAPE;
+    whole_seconds((minimum / (1.0 - rng.f64()).powf(1.0 / PARETO_SHAPE)).min(OUTAGE_MAX))
 }
 
 /// Rounds up, so that every outage affects at least one poll.

@@ -40,8 +40,8 @@ const LEAD_IN: RangeInclusive<Seconds> = 3..=32;
 pub struct Site {
     pub name: &'static str,
     pub hosts: usize,
-    /// The script lines that describe each host.
-    words: &'static [&'static str],
+    /// The script lines that describe each host, without the host's name, such as `levels bmc,pdu`.
+    host_properties: &'static [&'static str],
 }
 
 impl Site {
@@ -77,11 +77,11 @@ impl Site {
         numbers.map(|number| format!("n{number:02}")).collect()
     }
 
-    const fn new(name: &'static str, words: &'static [&'static str]) -> Site {
+    const fn new(name: &'static str, host_properties: &'static [&'static str]) -> Site {
         Site {
             name,
             hosts: HOSTS,
-            words,
+            host_properties,
         }
     }
 }
@@ -100,7 +100,7 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
     let mut world = fresh.clone();
     let mut age = 0.0;
     while tally.host_years < host_years {
-        // Each burst has its own numbers, so that a seed gives the same faults after a change of the rules.
+        // Each burst has its own random generator, so that a seed gives the same faults after a change of the rules.
         let mut rng = rng.fork();
         // The time between bursts has an exponential distribution.
         let years = -(1.0 - rng.f64()).ln() / bursts_per_year;
@@ -198,8 +198,8 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
 fn host_lines(site: Site, index: usize, host: &str) -> Vec<String> {
     let mut lines = vec![format!("{host} compute")];
     let rack = format!("r{}", index / mix::RACK + 1);
-    for words in site.words {
-        lines.push(format!("{host} {}", words.replace("RACK", &rack)));
+    for property in site.host_properties {
+        lines.push(format!("{host} {}", property.replace("RACK", &rack)));
     }
     lines.push(format!("{host} slots 3"));
     lines.push(format!("{host} cluster main"));

@@ -28,7 +28,7 @@ const DEFECTS: [(HostFault, &str); 4] = [
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     /// By incident ID and alert code, when the alert was raised or the operator last responded to it.
-    calls: BTreeMap<(u64, NeedCode), Seconds>,
+    alert_times: BTreeMap<(u64, NeedCode), Seconds>,
     /// The first alert about each host.
     pub called: BTreeMap<String, NeedCode>,
 }
@@ -51,10 +51,13 @@ impl Operator {
         for (host, incident) in &world.database.stored.incidents {
             for need in &incident.needs {
                 self.called.entry(host.clone()).or_insert(need.code);
-                let since = self.calls.entry((incident.id, need.code)).or_insert(now);
+                let since = self
+                    .alert_times
+                    .entry((incident.id, need.code))
+                    .or_insert(now);
                 if now - *since >= DELAY {
                     *since = now;
-                    let steps = runbook(world, incident, need.code);
+                    let steps = runbook_steps(world, incident, need.code);
                     if !steps.is_empty() {
                         hosts.push(host.clone());
                     }
@@ -79,7 +82,7 @@ impl Operator {
                 .all(|incident| incident.phase == Phase::Evacuated);
         let mut lines = Vec::new();
         for (host, machine) in &world.cloud.machines {
-            lines.extend(repairs(host, machine).map(|line| (2, line)));
+            lines.extend(repair_lines(host, machine).map(|line| (2, line)));
         }
         if is_evacuated {
             match rng.u8(..5) {
@@ -87,7 +90,7 @@ impl Operator {
                 1 => {
                     lines.push((1, "cloud stop-file for 400".to_owned()));
                     for (host, incident) in incidents {
-                        if let Some(line) = purge(incident) {
+                        if let Some(line) = queue_purge_line(incident) {
                             lines.push((3, line));
                         }
                         lines.push((5, format!("{host} power-on")));
@@ -105,10 +108,10 @@ impl Operator {
     /// Returns the repaired hosts to service.
     pub(super) fn bring_back(world: &mut World, mut lines: Vec<String>) {
         for (host, machine) in &world.cloud.machines {
-            lines.extend(repairs(host, machine));
+            lines.extend(repair_lines(host, machine));
             lines.extend(steps_to_return(world, host, machine));
         }
-        lines.extend(strays(world, None));
+        lines.extend(stray_correction_lines(world, None));
         for line in lines {
             world.schedule(world.now() + 1, &line);
         }
@@ -123,7 +126,7 @@ impl Operator {
         has_backup
     }
 
-    /// Lets each owner whose wish could not be known accept what has become of the guest.
+    /// Replaces each unknowable wish of an owner (`Intent::Either`) by the guest's present state.
     pub(super) fn settle(world: &mut World) {
         let cloud = &mut world.cloud;
         for (id, instance) in &mut cloud.nova.instances {
@@ -140,7 +143,7 @@ impl Operator {
 }
 
 /// Returns the script lines that end a host's hardware defects.
-fn repairs(host: &str, machine: &Machine) -> impl Iterator<Item = String> {
+fn repair_lines(host: &str, machine: &Machine) -> impl Iterator<Item = String> {
     DEFECTS
         .iter()
         .filter(|(fault, _)| machine.faults.has(*fault))
@@ -158,8 +161,8 @@ fn steps_to_return(world: &World, host: &str, machine: &Machine) -> Vec<String> 
             Phase::Drained if machine.runs_daemons() => {
                 return vec![format!("operator recover {}", incident.id)];
             }
-            Phase::Evacuated => return recover(incident),
-            Phase::Draining | Phase::Evacuating if has_needs => return recover(incident),
+            Phase::Evacuated => return recovery_lines(incident),
+            Phase::Draining | Phase::Evacuating if has_needs => return recovery_lines(incident),
             Phase::Fencing | Phase::Fenced | Phase::Evacuating => return Vec::new(),
             Phase::Recovering if has_needs && runs_blocklisted => {
                 return vec![format!("{host} resets 60")];
@@ -184,16 +187,16 @@ fn steps_to_return(world: &World, host: &str, machine: &Machine) -> Vec<String> 
 }
 
 /// Orders the recovery of an incident's host, after deleting its queue if necessary.
-fn recover(incident: &Incident) -> Vec<String> {
+fn recovery_lines(incident: &Incident) -> Vec<String> {
     let id = incident.id;
-    match purge(incident) {
+    match queue_purge_line(incident) {
         Some(purge) => vec![purge, format!("operator recover {id} queue-purged")],
         None => vec![format!("operator recover {id}")],
     }
 }
 
 /// Deletes the host's queue if the incident asks for that.
-fn purge(incident: &Incident) -> Option<String> {
+fn queue_purge_line(incident: &Incident) -> Option<String> {
     let mut needs = incident.needs.iter();
     let is_asked = needs.any(|need| need.code == NeedCode::QueuedRequest);
     is_asked.then(|| format!("{} queue-purged", incident.host))
@@ -258,10 +261,11 @@ pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<Strin
     lines
 }
 
-/// Corrects Nova's record of the instances that a failed migration has left on another host.
-fn strays(world: &World, source: Option<&String>) -> Vec<String> {
+/// Returns the script lines that correct Nova's record of the instances that a failed migration has left on another
+/// host. With `source`, only the instances that Nova records on that host are corrected.
+fn stray_correction_lines(world: &World, source: Option<&String>) -> Vec<String> {
     let cloud = &world.cloud;
-    let stray = |id: &String| {
+    let correction_for = |id: &String| {
         let instance = cloud.nova.instances.get(id)?;
         let mut rows = cloud.nova.migrations.iter();
         let failed = rows.rfind(|row| row.instance == *id && row.kind == "live-migration")?;
@@ -278,11 +282,16 @@ fn strays(world: &World, source: Option<&String>) -> Vec<String> {
             None
         }
     };
-    world.auditor.strays.iter().filter_map(stray).collect()
+    world
+        .auditor
+        .strays
+        .iter()
+        .filter_map(correction_for)
+        .collect()
 }
 
 /// Returns the script lines that respond to an alert, with their delays.
-fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, String)> {
+fn runbook_steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, String)> {
     let id = incident.id;
     let host = &incident.host;
     let machine = &world.cloud.machines[host];
@@ -321,7 +330,7 @@ fn immediate_steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<St
     let cloud = &world.cloud;
     let host = &incident.host;
     if code == NeedCode::InstanceBlocked {
-        let corrections = strays(world, Some(host));
+        let corrections = stray_correction_lines(world, Some(host));
         if !corrections.is_empty() {
             return corrections;
         }

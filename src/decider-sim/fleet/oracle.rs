@@ -13,6 +13,7 @@ use crate::world::{World, seconds};
 /// How many seconds a working decider may take to list a crash.
 const LISTED_WITHIN: u32 = 10;
 
+/// What the judgement needs to remember about the episode so far.
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
     /// The hosts that each instance has been on during the episode.
@@ -23,7 +24,7 @@ pub(super) struct Oracle {
     crashes: BTreeMap<String, (String, u32)>,
     /// The instances whose crash no decider could see before it was too old, someone moved them or their host failed.
     crashed_unseen: BTreeSet<String>,
-    /// The strays that an agent has reported as running.
+    /// The strays (guests that run on another host than Nova records) that an agent has reported as running.
     reported_strays: BTreeSet<String>,
 }
 
@@ -59,6 +60,7 @@ impl Oracle {
         self.maintained.contains(host)
     }
 
+    /// Finds the crashed guests that no decider had enough time to see, and adds them to `crashed_unseen`.
     fn observe_crashes(&mut self, world: &World) {
         let cloud = &world.cloud;
         let outages = [
@@ -166,7 +168,7 @@ impl Oracle {
         let instance = &world.cloud.nova.instances[id];
         let name = &instance.server.name;
         let homes = || self.homes.get(id).into_iter().flatten();
-        let is_called = world
+        let has_alert = world
             .database
             .stored
             .incidents
@@ -179,7 +181,7 @@ impl Oracle {
         let host = instance.host();
         let lacks_storage = world.cloud.machines[host].faults.has(HostFault::StorageCut)
             && trace.has(&format!("{host} verdict shared_storage_outage"));
-        if is_called || lacks_storage {
+        if has_alert || lacks_storage {
             return true;
         }
         let is_taken_over = |home: &String| {

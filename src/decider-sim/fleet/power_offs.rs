@@ -63,6 +63,7 @@ impl PowerOffs {
         }
     }
 
+    /// Updates `cut_off_since` for the current second.
     fn follow_outages(&mut self, world: &World, trace: &Trace) {
         for host in world.cloud.nova.services.keys() {
             let machine = &world.cloud.machines[host];
@@ -81,9 +82,9 @@ impl PowerOffs {
 
     /// Whether at least half of the hosts, and at least two, were cut off together with this one and still are.
     fn is_mass_failure(&self, world: &World, host: &str) -> bool {
-        let own_start = self.cut_off_since.get(host);
+        let cut_off_at = self.cut_off_since.get(host);
         let starts = self.cut_off_since.values();
-        let count = starts.filter(|start| Some(*start) == own_start).count();
+        let count = starts.filter(|start| Some(*start) == cut_off_at).count();
         count >= 2 && 2 * count >= world.cloud.nova.services.len()
     }
 }

@@ -65,11 +65,12 @@ impl Cloud {
         })
     }
 
-    fn sessions(&self, bystanders: &BTreeSet<String>) -> Result<Sessions, Failure> {
+    /// Lists the monitors' client sessions. Those `bystanders` that run a guest are expected to have one.
+    fn list_sessions(&self, bystanders: &BTreeSet<String>) -> Result<Sessions, Failure> {
         if self.faults.has(CloudFault::StorageDown) {
             return Err(failure(FailureKind::Unknown, "ceph main: timed out"));
         }
-        // At worst, the lost monitor had every client.
+        // The model assumes the worst case after an election: all clients were connected to the monitor that was lost.
         let is_reconnecting = self
             .elected_at
             .is_some_and(|at| self.now - at < RECONNECT_TIME);
@@ -102,7 +103,7 @@ impl Cloud {
         match action {
             Action::InspectCeph { .. } => return Ok(Outcome::Ceph(cluster)),
             Action::ListSessions { bystanders, .. } => {
-                return self.sessions(bystanders).map(Outcome::Sessions);
+                return self.list_sessions(bystanders).map(Outcome::Sessions);
             }
             Action::ReadBlocklist { .. } => return Ok(Outcome::Blocked(cluster.blocked)),
             _ => {}

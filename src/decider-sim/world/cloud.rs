@@ -18,6 +18,7 @@ use super::{Machines, Seconds, failure, seconds, utc};
 
 /// How long a fence agent tries to reach a device.
 const CONNECT_TIMEOUT: Seconds = 5;
+/// How long each request to a slow BMC takes.
 pub(super) const SLOW_BMC: Seconds = 15;
 /// Nova's `running_deleted_instance_poll_interval`.
 const REAP_INTERVAL: Seconds = 1800;
@@ -146,8 +147,8 @@ impl Cloud {
                 let log = power.map(|_| machine.event_log.read(*from, now + delay));
                 (log.map(Outcome::BmcLog), delay)
             }
-            Action::PowerOff { level } => self.switch(policy, host, level, Power::Off),
-            Action::PowerOn { level } => self.switch(policy, host, level, Power::On),
+            Action::PowerOff { level } => self.switch_power(policy, host, level, Power::Off),
+            Action::PowerOn { level } => self.switch_power(policy, host, level, Power::On),
             Action::InspectCeph { .. }
             | Action::ReadBlocklist { .. }
             | Action::ListSessions { .. }
@@ -166,6 +167,7 @@ impl Cloud {
         Some(performed)
     }
 
+    /// Returns the guests that crashed within `CRASH_AGE_MAX`, and whose crash an agent has reported.
     fn recent_crashes(&self) -> Vec<Crash> {
         let oldest = utc(self.now + self.collector.clock_offset - seconds(CRASH_AGE_MAX));
         let mut crashes = Vec::new();
@@ -190,13 +192,20 @@ impl Cloud {
         crashes
     }
 
-    fn switch(&mut self, policy: &Policy, host: &str, level: &str, power: Power) -> Performed {
+    /// Switches a host on or off through a fence level, if that level can be reached.
+    fn switch_power(
+        &mut self,
+        policy: &Policy,
+        host: &str,
+        level: &str,
+        power: Power,
+    ) -> Performed {
         let machine = self.machines.get_mut(host).unwrap();
-        let (reached, delay) = power_status(policy, machine, level);
-        if reached.is_ok() {
+        let (status, delay) = power_status(policy, machine, level);
+        if status.is_ok() {
             machine.switch(level, power, self.now);
         }
-        (reached.map(|_| Outcome::Done), delay)
+        (status.map(|_| Outcome::Done), delay)
     }
 
     /// Returns the failure with which an active fault rejects a call to Nova, before the call has any effect.
@@ -240,12 +249,13 @@ impl Cloud {
         Some(failure(kind, message))
     }
 
+    /// Performs an action on OpenStack's APIs, unless an active fault rejects it.
     fn call_nova(&mut self, policy: &Policy, request: &Request) -> Performed {
         if let Some(failure) = self.injected_failure(&request.action) {
             return (Err(failure), 0);
         }
-        let fail = |kind, message| (Err(failure(kind, message)), 0);
-        let done = |result: Result<(), Failure>| (result.map(|()| Outcome::Done), 0);
+        let failed_at_once = |kind, message| (Err(failure(kind, message)), 0);
+        let finished_at_once = |result: Result<(), Failure>| (result.map(|()| Outcome::Done), 0);
         let has = |fault| self.faults.has(fault);
         let cell_wait = if has(CloudFault::CellHangs) {
             seconds(CELL_WAIT)
@@ -262,8 +272,12 @@ impl Cloud {
                     .collect();
                 (Ok(Outcome::Services(services)), cell_wait)
             }
-            Action::CheckRights { samples } => (Ok(Outcome::Preflight(self.preflight(samples))), 0),
-            Action::Reboot { instance } => done(self.nova.reboot(instance, &mut self.machines)),
+            Action::CheckRights { samples } => {
+                (Ok(Outcome::Preflight(self.check_rights(samples))), 0)
+            }
+            Action::Reboot { instance } => {
+                finished_at_once(self.nova.reboot(instance, &mut self.machines))
+            }
             Action::Survey { .. } => (Ok(self.survey(request)), 2 * cell_wait),
             Action::FindQueued {
                 nova_host,
@@ -279,7 +293,7 @@ impl Cloud {
             }
             Action::Enable { service } => self.set_disabled(policy, service, None),
             Action::ForceDown { service, is_down } => {
-                done(self.nova.force_down(service, *is_down, self.now))
+                finished_at_once(self.nova.force_down(service, *is_down, self.now))
             }
             Action::Evacuate { instance, target } => {
                 self.move_instance(policy, instance, |cloud| {
@@ -295,7 +309,7 @@ impl Cloud {
                     .nova
                     .migrate(instance, target.clone(), *is_live, &cloud.machines)
             }),
-            Action::ConfirmMigration { instance } => done(self.nova.confirm(instance)),
+            Action::ConfirmMigration { instance } => finished_at_once(self.nova.confirm(instance)),
             Action::ReadConnections { queries } => {
                 let read = |query: &ConnectionQuery| {
                     let connections = self.nova.connections(query, &self.faults);
@@ -313,17 +327,18 @@ impl Cloud {
                 is_running,
             } => {
                 let has_service_role = !has(CloudFault::NoServiceRole);
-                done(
-                    self.nova
-                        .remove_leftovers(instance, *is_running, has_service_role),
-                )
+                finished_at_once(self.nova.remove_leftovers(
+                    instance,
+                    *is_running,
+                    has_service_role,
+                ))
             }
             Action::BindPorts { instance, host } => {
                 let is_agent_dead = self.machines[host].faults.has(HostFault::FailsEvacuations);
                 if is_agent_dead {
-                    fail(FailureKind::Refused, "the binding has failed")
+                    failed_at_once(FailureKind::Refused, "the binding has failed")
                 } else {
-                    done(self.nova.bind_ports(instance, host))
+                    finished_at_once(self.nova.bind_ports(instance, host))
                 }
             }
 
@@ -331,14 +346,18 @@ impl Cloud {
                 let server = self.nova.instances.get(instance).map(|found| &found.server);
                 let task = server.and_then(|server| server.task_state.as_ref());
                 if task.is_some_and(|task| task.starts_with("rebuild")) {
-                    done(self.nova.reset_state(instance))
+                    finished_at_once(self.nova.reset_state(instance))
                 } else {
-                    fail(FailureKind::NotSent, "the instance is no longer rebuilding")
+                    failed_at_once(FailureKind::NotSent, "the instance is no longer rebuilding")
                 }
             }
             Action::MeasureRoom => (Ok(self.measure_room()), 0),
-            Action::Stop { instance } => done(self.nova.stop(instance, &mut self.machines)),
-            Action::Start { instance } => done(self.nova.start(instance, &mut self.machines)),
+            Action::Stop { instance } => {
+                finished_at_once(self.nova.stop(instance, &mut self.machines))
+            }
+            Action::Start { instance } => {
+                finished_at_once(self.nova.start(instance, &mut self.machines))
+            }
             other => panic!("{other:?} is not a call to Nova"),
         }
     }
@@ -346,7 +365,7 @@ impl Cloud {
     /// Reports the free resources of each host. Every guest takes one CPU and 1 GiB.
     fn measure_room(&self) -> Outcome {
         let claims = self.nova.claims();
-        let free = |(name, machine): (&String, &Machine)| {
+        let free_resources = |(name, machine): (&String, &Machine)| {
             let slots = if machine.faults.has(HostFault::Full) {
                 0
             } else {
@@ -357,7 +376,7 @@ impl Cloud {
             let memory_mb = cpus * 1024;
             (name.clone(), Resources { cpus, memory_mb })
         };
-        Outcome::Room(self.machines.iter().map(free).collect())
+        Outcome::Room(self.machines.iter().map(free_resources).collect())
     }
 
     /// Disables or enables a service. Like Nova, it saves the change first and then calls the host if the service is
@@ -370,7 +389,8 @@ impl Cloud {
         (Ok(Outcome::Done), 0)
     }
 
-    fn preflight(&self, samples: &Samples) -> Preflight {
+    /// Reports which rights the decider's credential has under the active faults, and the instances' server groups.
+    fn check_rights(&self, samples: &Samples) -> Preflight {
         let has = |fault| self.faults.has(fault);
         let access = |right| match right {
             Right::Services if has(CloudFault::NovaRefusesForceDown) => {
@@ -519,6 +539,7 @@ fn power_status(
     }
 }
 
+/// Checks each of a host's fence levels. The result takes as long as the slowest level.
 fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed {
     let mut checks = Vec::new();
     let mut longest_delay = 0;

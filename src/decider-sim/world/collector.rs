@@ -26,6 +26,7 @@ const LATE: Range<Seconds> = 2..5;
 const POLL_INTERVAL: Seconds = 30;
 /// How long a guest's state stays valid.
 const GUEST_VALIDITY: Seconds = 3 * POLL_INTERVAL;
+/// How long an announced reboot excuses a host's silence.
 const REBOOT_EXCUSE: Seconds = 15 * 60;
 /// The indices of the networks in the result of `Machine::networks`.
 const MANAGEMENT: usize = 0;
@@ -46,21 +47,24 @@ pub struct Record {
     /// The start of the host's current silence. This is the time of its last reading, or the last second in which no
     /// collector was receiving if that is later.
     quiet_since: Seconds,
+    /// The host's boot counter in its last reading.
     boots: u32,
     /// The announced reboot or power-off, which applies until a reading shows that the host is back.
     announced: Option<(Excuse, Seconds)>,
     /// The number of consecutive polls that the host missed while other addresses replied. There is one count per entry
     /// of `evidence.probes`.
     missed: Vec<Seconds>,
+    /// The reported state of each guest, and since when it has had that state.
     guests: BTreeMap<String, (GuestState, UtcTime)>,
     are_guests_current: bool,
+    /// When the guests' states were last updated, by the simulation's clock.
     listed_at: Seconds,
     /// The time of the last complete list, by the database's clock.
     polled_at: UtcTime,
     crashed: BTreeSet<String>,
     /// The guests that were active at the end of the previous boot, and have not been seen active since.
     interrupted: BTreeSet<String>,
-    /// When they were found stopped, unless the host has run a guest since.
+    /// When the `interrupted` guests were found stopped; None once the host has an active guest again.
     idle_since: Option<Seconds>,
     /// When each guest's state last changed.
     stopped_at: BTreeMap<String, Seconds>,
@@ -69,7 +73,7 @@ pub struct Record {
 }
 
 /// The collector's inputs for one simulated second.
-struct Moment {
+struct TickInputs {
     now: Seconds,
     clock: UtcTime,
     is_collecting: bool,
@@ -89,7 +93,7 @@ impl Collector {
                 .filter(|machine| machine.networks(now)[network])
                 .count()
         };
-        let moment = Moment {
+        let inputs = TickInputs {
             now,
             clock: utc(now + self.clock_offset),
             is_collecting: !faults.has_any(&[CloudFault::CollectorDown, CloudFault::DatabaseDown]),
@@ -103,7 +107,7 @@ impl Collector {
             .collect();
         if self.hosts.is_empty() {
             for (name, machine) in machines {
-                let record = Record::new(name, machine, &observers, &moment);
+                let record = Record::new(name, machine, &observers, &inputs);
                 self.hosts.insert(name.clone(), record);
             }
         }
@@ -113,22 +117,22 @@ impl Collector {
                 Some(other) => &machines[other],
                 None => machine,
             };
-            record.listen(machine, hypervisor, &moment);
+            record.update_heartbeat(machine, hypervisor, &inputs);
             let others = observers.iter().filter(|(observer, _)| *observer != name);
             for (index, (_, observer)) in others.enumerate().take(record.missed.len()) {
-                record.probe(index, observer, machine, &moment);
+                record.record_probe(index, observer, machine, &inputs);
             }
-            record.note_lateness(&moment);
+            record.note_lateness(&inputs);
         }
     }
 
     /// The reports of one host's agent, and all other reports of the given instances.
     pub fn guests(&self, host: &str, instances: &[&str]) -> Vec<Guest> {
-        let mut found = Vec::new();
+        let mut reports = Vec::new();
         for (name, record) in &self.hosts {
             for (instance, (state, since)) in &record.guests {
                 if name == host || instances.contains(&instance.as_str()) {
-                    found.push(Guest {
+                    reports.push(Guest {
                         instance: instance.clone(),
                         host: name.clone(),
                         state: *state,
@@ -146,7 +150,7 @@ impl Collector {
                 }
             }
         }
-        found
+        reports
     }
 
     /// The instances that are reported as running on more than one host, with those hosts.
@@ -201,7 +205,7 @@ impl Record {
         name: &String,
         machine: &Machine,
         observers: &[(&String, &Machine)],
-        moment: &Moment,
+        inputs: &TickInputs,
     ) -> Self {
         let mut probes = Vec::new();
         let mut gateways = Vec::new();
@@ -221,15 +225,15 @@ impl Record {
             });
         }
         Record {
-            received_at: moment.now,
-            quiet_since: moment.now,
+            received_at: inputs.now,
+            quiet_since: inputs.now,
             boots: 0,
             announced: None,
             missed: vec![0; probes.len()],
             guests: BTreeMap::new(),
             are_guests_current: false,
-            listed_at: moment.now,
-            polled_at: moment.clock,
+            listed_at: inputs.now,
+            polled_at: inputs.clock,
             crashed: BTreeSet::new(),
             interrupted: BTreeSet::new(),
             idle_since: None,
@@ -262,31 +266,32 @@ impl Record {
         }
     }
 
-    /// `hypervisor` is the machine whose guests the agent reports.
-    fn listen(&mut self, machine: &Machine, hypervisor: &Machine, moment: &Moment) {
-        let now = moment.now;
-        let unusable = |reason: &str| Heartbeat::Unusable {
+    /// Receives this second's readings if they arrive, and updates the host's heartbeat and its excuse for being
+    /// silent. `hypervisor` is the machine whose guests the agent reports.
+    fn update_heartbeat(&mut self, machine: &Machine, hypervisor: &Machine, inputs: &TickInputs) {
+        let now = inputs.now;
+        let unusable_heartbeat = |reason: &str| Heartbeat::Unusable {
             reason: reason.to_owned(),
         };
-        if moment.is_collecting && machine.sends_readings() {
-            self.receive(machine, hypervisor, moment);
-        } else if !moment.is_collecting || moment.senders == 0 {
+        if inputs.is_collecting && machine.sends_readings() {
+            self.receive(machine, hypervisor, inputs);
+        } else if !inputs.is_collecting || inputs.senders == 0 {
             // The collector receives nothing from any host, so this second does not count as silence.
             self.quiet_since = now;
         }
         if now - self.received_at >= DETECTION {
             self.forget_readings();
-            let since = moment.clock.before((now - self.quiet_since) as f64);
+            let since = inputs.clock.before((now - self.quiet_since) as f64);
             if now - self.quiet_since < DETECTION {
-                self.evidence.heartbeat = unusable("collector_deaf");
+                self.evidence.heartbeat = unusable_heartbeat("collector_deaf");
             } else if !matches!(self.evidence.heartbeat, Heartbeat::Silent { .. }) {
                 self.evidence.heartbeat = Heartbeat::Silent { since };
             }
         }
         if machine.faults.has(HostFault::IdentityConflict) {
-            self.evidence.heartbeat = unusable("identity_conflict");
+            self.evidence.heartbeat = unusable_heartbeat("identity_conflict");
         } else if machine.faults.has(HostFault::ClockOff) {
-            self.evidence.heartbeat = unusable("clock_off");
+            self.evidence.heartbeat = unusable_heartbeat("clock_off");
         }
         self.evidence.is_agent_stopped = machine.faults.has(HostFault::AgentStopped);
         self.announced = machine.announced.or(self.announced);
@@ -301,9 +306,10 @@ impl Record {
         };
     }
 
-    fn note_lateness(&mut self, moment: &Moment) {
-        let mut age = moment.now - self.received_at;
-        if !moment.is_collecting || !LATE.contains(&age) {
+    /// Sets `late_since` while the age of the host's last reading is within `LATE`, and clears it otherwise.
+    fn note_lateness(&mut self, inputs: &TickInputs) {
+        let mut age = inputs.now - self.received_at;
+        if !inputs.is_collecting || !LATE.contains(&age) {
             self.evidence.late_since = None;
             return;
         }
@@ -313,9 +319,10 @@ impl Record {
                 age = age.min(*missed);
             }
         }
-        self.evidence.late_since = Some(moment.clock.before(age as f64));
+        self.evidence.late_since = Some(inputs.clock.before(age as f64));
     }
 
+    /// Marks the host's storage and guests as unknown, because its readings have stopped.
     fn forget_readings(&mut self) {
         self.are_guests_current = false;
         self.evidence.storage = Storage::Unknown;
@@ -326,35 +333,35 @@ impl Record {
         }
     }
 
-    fn receive(&mut self, machine: &Machine, hypervisor: &Machine, moment: &Moment) {
+    fn receive(&mut self, machine: &Machine, hypervisor: &Machine, inputs: &TickInputs) {
         if self.boots != machine.boots {
             // This reads the time of the previous boot's last reading, so it comes first.
-            self.note_interrupted_guests(moment.now);
+            self.note_interrupted_guests(inputs.now);
             self.boots = machine.boots;
             self.evidence.system_uuid = Some(machine.system_uuid());
             self.evidence.boot_id = Some(format!("boot-{}", machine.boots));
         }
-        self.received_at = moment.now;
-        self.quiet_since = moment.now;
+        self.received_at = inputs.now;
+        self.quiet_since = inputs.now;
         self.evidence.heartbeat = Heartbeat::Alive;
         self.announced = None;
         self.receive_addresses(machine);
         if !machine.is_compute {
             return;
         }
-        self.measure_storage(machine, moment);
+        self.measure_storage(machine, inputs);
         let is_current = !machine.faults.has(HostFault::LibvirtHung);
         // A state's `since` restarts after a gap that has outlasted its validity.
-        let has_expired = moment.now - self.listed_at > GUEST_VALIDITY && !self.are_guests_current;
+        let has_expired = inputs.now - self.listed_at > GUEST_VALIDITY && !self.are_guests_current;
         let was_current = std::mem::replace(&mut self.are_guests_current, is_current);
         self.evidence.libvirt_host.clone_from(&machine.libvirt_host);
         self.evidence.hosting = machine.reported_hosting();
         self.evidence
             .instances_path
             .clone_from(&machine.instances_path);
-        let is_polling = !was_current || moment.now.rem_euclid(POLL_INTERVAL) == 0;
+        let is_polling = !was_current || inputs.now.rem_euclid(POLL_INTERVAL) == 0;
         if is_current && (is_polling || !machine.faults.has(HostFault::LosesEvents)) {
-            self.list_guests(hypervisor, moment, has_expired);
+            self.list_guests(hypervisor, inputs, has_expired);
         }
     }
 
@@ -396,12 +403,13 @@ impl Record {
         }
     }
 
-    fn list_guests(&mut self, machine: &Machine, moment: &Moment, has_expired: bool) {
-        self.polled_at = moment
+    /// Copies the guests' true states into the record. With `has_expired`, each state's `since` starts again.
+    fn list_guests(&mut self, machine: &Machine, inputs: &TickInputs, has_expired: bool) {
+        self.polled_at = inputs
             .clock
-            .before(moment.now.rem_euclid(POLL_INTERVAL) as f64);
-        let gap = moment.now - self.listed_at;
-        self.listed_at = moment.now;
+            .before(inputs.now.rem_euclid(POLL_INTERVAL) as f64);
+        let gap = inputs.now - self.listed_at;
+        self.listed_at = inputs.now;
         if self.idle_since.is_some() && machine.has_active_domain() {
             self.idle_since = None;
         }
@@ -416,13 +424,13 @@ impl Record {
         }
         let previous = std::mem::take(&mut self.guests);
         for (id, state) in &machine.guests {
-            let mut since = moment.clock;
+            let mut since = inputs.clock;
             if let Some((old_state, old_since)) = previous.get(id) {
                 if old_state != state {
-                    self.stopped_at.insert(id.clone(), moment.now);
+                    self.stopped_at.insert(id.clone(), inputs.now);
                     if *state == GuestState::Stopped {
                         self.ran_until
-                            .insert(id.clone(), moment.clock.before(gap as f64));
+                            .insert(id.clone(), inputs.clock.before(gap as f64));
                     }
                 } else if !has_expired {
                     since = *old_since;
@@ -432,17 +440,17 @@ impl Record {
         }
     }
 
-    fn measure_storage(&mut self, machine: &Machine, moment: &Moment) {
+    fn measure_storage(&mut self, machine: &Machine, inputs: &TickInputs) {
         let is_doubtful = machine.faults.has(HostFault::GatewayFiltersPings);
-        let is_cut = !moment.is_storage_up || machine.faults.has(HostFault::StorageCut);
+        let is_cut = !inputs.is_storage_up || machine.faults.has(HostFault::StorageCut);
         let is_lost = is_doubtful || is_cut || machine.storage_probes.loses_pings();
         let before = self.evidence.storage;
         let storage = if machine.faults.has(HostFault::StorageUnmeasured) {
             Storage::Unknown
         } else if is_lost {
-            lost_after(before, is_doubtful, moment.clock)
+            lost_after(before, is_doubtful, inputs.clock)
         } else {
-            reachable_after(before, moment.clock)
+            reachable_after(before, inputs.clock)
         };
         self.evidence.storage = storage;
         self.evidence.gateways[0].up_since = match storage {
@@ -452,28 +460,35 @@ impl Record {
         self.evidence.gateways[0].is_lost = matches!(storage, Storage::Lost { .. });
         machine
             .storage_probes
-            .measure(&mut self.evidence, before, is_cut, moment.clock);
+            .measure(&mut self.evidence, before, is_cut, inputs.clock);
     }
 
     /// Records the ping of one observer, whose index in `evidence.probes` is `index`.
-    fn probe(&mut self, index: usize, observer: &Machine, target: &Machine, moment: &Moment) {
-        let from = observer.networks(moment.now);
-        let to = target.networks(moment.now);
+    fn record_probe(
+        &mut self,
+        index: usize,
+        observer: &Machine,
+        target: &Machine,
+        inputs: &TickInputs,
+    ) {
+        let observer_networks = observer.networks(inputs.now);
+        let target_networks = target.networks(inputs.now);
         let networks: &[usize] = if observer.is_on_storage_network {
             &[MANAGEMENT, STORAGE]
         } else {
             &[MANAGEMENT]
         };
         let is_blocked = target.faults.has(HostFault::ProbesBlocked);
-        let answers_on = |network: usize| !is_blocked && from[network] && to[network];
+        let answers_on =
+            |network: usize| !is_blocked && observer_networks[network] && target_networks[network];
         let answers = networks.iter().copied().any(answers_on);
         // A missed ping counts only if another address replies on each network. The storage gateway counts as such an
         // address.
         let has_witness = |network: usize| {
-            from[network] && (moment.responders[network] > 1 || moment.is_storage_up)
+            observer_networks[network] && (inputs.responders[network] > 1 || inputs.is_storage_up)
         };
         let is_witnessed = networks.iter().copied().all(has_witness);
-        let is_reported = moment.is_collecting && observer.sends_readings();
+        let is_reported = inputs.is_collecting && observer.sends_readings();
         let is_lost = matches!(self.evidence.storage, Storage::Lost { .. });
 
         let missed = &mut self.missed[index];
@@ -494,7 +509,7 @@ impl Record {
             probe.result = ProbeResult::Unknown;
         } else if *missed == DETECTION && !was_down {
             probe.result = ProbeResult::Down {
-                since: moment.clock,
+                since: inputs.clock,
                 on_storage: observer.is_on_storage_network,
             };
         }

@@ -98,15 +98,15 @@ impl Nova {
         };
         let records = &instance.records;
         let is_hidden = faults.has(CloudFault::OldAccessRules);
-        let hidden = || "401 Unauthorized".to_owned();
-        let down = || "503 Service Unavailable".to_owned();
+        let hidden_message = || "401 Unauthorized".to_owned();
+        let down_message = || "503 Service Unavailable".to_owned();
 
         let ports = if !query.has_ports {
             Lookup::Found(Vec::new())
         } else if is_hidden {
-            Lookup::Hidden(hidden())
+            Lookup::Hidden(hidden_message())
         } else if faults.has(CloudFault::NeutronDown) {
-            Lookup::Unavailable(down())
+            Lookup::Unavailable(down_message())
         } else {
             Lookup::Found(vec![Port {
                 id: format!("port-of-{}", query.instance),
@@ -119,7 +119,7 @@ impl Nova {
         if !volumes.is_empty() && faults.has(CloudFault::CinderDown) {
             return Connections {
                 ports,
-                ..Connections::unavailable(&down())
+                ..Connections::unavailable(&down_message())
             };
         }
         let attachment = |volume: &String| Attachment {
@@ -128,7 +128,7 @@ impl Nova {
             has_unused_siblings: records.reservations > 0 || records.has_second_host,
         };
         let attachments = if is_hidden && !volumes.is_empty() {
-            Lookup::Hidden(hidden())
+            Lookup::Hidden(hidden_message())
         } else {
             Lookup::Found(volumes.iter().map(attachment).collect())
         };

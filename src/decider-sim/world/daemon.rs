@@ -26,6 +26,7 @@ pub struct Database {
     /// The token of the newest lease; 0 if no lease has been acquired yet.
     pub token: u64,
     pub expires_at: Seconds,
+    /// When no effect of the previous leader can be under way any longer.
     pub settled_at: Seconds,
 }
 
@@ -36,12 +37,14 @@ pub struct Daemon {
     pub state: Option<State>,
     /// Incremented whenever the state is discarded. Replies to requests from an earlier generation are dropped.
     pub generation: u32,
+    /// The token of the lease that this daemon believes it holds.
     pub token: Option<u64>,
     pub pending: Option<Pending>,
     /// The daemon is crashed or stalled until this time.
     pub idle_until: Seconds,
     /// After a hand-over, the daemon does not acquire the lease until this time.
     pub abstains_until: Seconds,
+    /// The hosts whose evidence the core's last step relied on. They are read again even if they have not changed.
     pub relied_on: BTreeSet<String>,
     /// When this process last powered each host off.
     pub powered_off: BTreeMap<String, Seconds>,
@@ -58,6 +61,7 @@ pub struct Pending {
 }
 
 impl Pending {
+    /// Returns the parts by which two pending steps are compared and hashed.
     fn key(&self) -> impl Hash + Eq {
         (
             &self.actions,
@@ -145,6 +149,7 @@ impl Daemon {
         self.idle_until = until;
     }
 
+    /// Drops the core's state and everything that depends on it. The next step loads the state from the database.
     pub fn discard(&mut self) {
         self.generation += 1;
         self.state = None;
@@ -165,8 +170,9 @@ impl Daemon {
         if self.token != Some(database.token) {
             self.token = None;
         }
-        let acquires = self.token.is_none() && now >= database.expires_at.max(self.abstains_until);
-        if acquires {
+        let is_acquiring =
+            self.token.is_none() && now >= database.expires_at.max(self.abstains_until);
+        if is_acquiring {
             // An effect of the previous leader may still be under way after its lease has expired.
             if database.token > 0 {
                 database.settled_at = database.expires_at + seconds(policy.longest_effect());
@@ -178,7 +184,7 @@ impl Daemon {
         if self.token.is_some() {
             database.expires_at = now + LEASE_TIME;
         }
-        acquires
+        is_acquiring
     }
 
     /// Updates the facts. Like the real daemon, it reads only the hosts that changed or that the core relies on.
@@ -216,7 +222,7 @@ impl Daemon {
 
     fn read_hosts(&mut self, cloud: &Cloud, clock: UtcTime) {
         for (name, record) in &cloud.collector.hosts {
-            let Some(known) = self.facts.hosts.get_mut(name) else {
+            let Some(cached) = self.facts.hosts.get_mut(name) else {
                 let mut host = record.evidence.clone();
                 host.read_at = clock;
                 self.facts.hosts.insert(name.clone(), host);
@@ -230,13 +236,13 @@ impl Daemon {
                 continue;
             }
             // Align the two read times, so that the comparison ignores them.
-            let read_at = std::mem::replace(&mut known.read_at, record.evidence.read_at);
-            let has_changed = *known != record.evidence;
+            let read_at = std::mem::replace(&mut cached.read_at, record.evidence.read_at);
+            let has_changed = *cached != record.evidence;
             if has_changed {
-                known.clone_from(&record.evidence);
+                cached.clone_from(&record.evidence);
             }
             let is_read = has_changed || self.relied_on.contains(name);
-            known.read_at = if is_read { clock } else { read_at };
+            cached.read_at = if is_read { clock } else { read_at };
         }
     }
 }

@@ -13,8 +13,9 @@ use super::machine::{Machine, Run};
 use super::nova::{Instance, Nova, not_found, refused};
 use super::{Machines, Seconds, utc};
 
+/// The instance's `task_state` during an evacuation, in the order in which Nova sets them.
 const REBUILDING: &str = "rebuilding";
-const MAPPING: &str = "rebuild_block_device_mapping";
+const MAPPING_DEVICES: &str = "rebuild_block_device_mapping";
 const SPAWNING: &str = "rebuild_spawning";
 
 /// One request that Nova is working on.
@@ -22,7 +23,7 @@ const SPAWNING: &str = "rebuild_spawning";
 pub(super) struct Evacuation {
     instance: String,
     /// The only host that the scheduler may choose.
-    named: Option<String>,
+    requested_host: Option<String>,
     /// The index in `Nova::migrations`. nova-conductor may replace it with an older one.
     row: usize,
     /// The host that the scheduler has chosen; empty until then.
@@ -55,7 +56,7 @@ enum Progress {
     /// The target has raised an exception.
     Failed,
     /// The instance did not have the expected task. The target saves its error state together with this rejected task.
-    Outrun(&'static str),
+    UnexpectedTask(&'static str),
     /// The service that worked on the request was killed.
     Lost,
 }
@@ -90,7 +91,7 @@ impl Nova {
         self.migrations[row].destination.clone_from(&target);
         self.evacuations.push(Evacuation {
             instance: id.to_owned(),
-            named: target,
+            requested_host: target,
             row,
             host: String::new(),
             stage: Stage::Accepted,
@@ -111,7 +112,7 @@ impl Nova {
             .any(|job| job.stage < Stage::Launched)
     }
 
-    /// Whether a host has begun such an evacuation.
+    /// Whether a target host has taken an evacuation of this instance, and has not yet launched the guest.
     pub(super) fn is_rebuilding(&self, id: &str) -> bool {
         self.evacuations_of(id)
             .any(|job| (Stage::Claimed..Stage::Launched).contains(&job.stage))
@@ -125,8 +126,8 @@ impl Nova {
             .is_some_and(|instance| instance.server.task_state.is_some());
         let is_alone = self.evacuations_of(id).count() == 1;
         self.evacuations_of(id).any(|job| {
-            let has_same_host =
-                target.is_some_and(|host| *host == job.host || Some(host) == job.named.as_ref());
+            let has_same_host = target
+                .is_some_and(|host| *host == job.host || Some(host) == job.requested_host.as_ref());
             // Without a task, no request gets past `PortsBound`. A new task admits only one, but the loser sets the
             // task again for a third.
             let is_held_back = is_alone && !has_task && job.stage <= Stage::PortsBound;
@@ -176,9 +177,9 @@ impl Nova {
                     continue;
                 }
                 Progress::Ended => {}
-                Progress::Failed => self.fail(&job),
-                Progress::Outrun(task) => {
-                    self.fail(&job);
+                Progress::Failed => self.fail_evacuation(&job),
+                Progress::UnexpectedTask(task) => {
+                    self.fail_evacuation(&job);
                     self.instance_mut(&job).server.task_state = Some(task.to_owned());
                 }
                 Progress::Lost => self.instance_mut(&job).lost_at = Some(self.now),
@@ -193,7 +194,7 @@ impl Nova {
             return Progress::Ended;
         }
         if job.stage == Stage::Accepted {
-            let progress = self.conduct(job, machines);
+            let progress = self.run_conductor(job, machines);
             if job.stage == Stage::Accepted || !matches!(progress, Progress::Continues) {
                 return progress;
             }
@@ -201,21 +202,21 @@ impl Nova {
         let machine = machines.get_mut(&job.host).unwrap();
         let is_ready = machine.takes_requests();
         match job.stage {
-            Stage::Launched => self.finish(job),
-            Stage::Accepted | Stage::Scheduled if is_ready => self.claim(job),
+            Stage::Launched => self.finish_evacuation(job),
+            Stage::Accepted | Stage::Scheduled if is_ready => self.claim_on_target(job),
             Stage::Accepted | Stage::Scheduled => Progress::Continues,
             // In the remaining stages, the request has left the queue and exists only in the target's nova-compute.
             _ if !matches!(machine.run, Run::Up { .. }) => Progress::Lost,
             _ if !is_ready => Progress::Continues,
-            Stage::Claimed => self.bind(job, machine),
+            Stage::Claimed => self.bind_ports_to_target(job, machine),
             Stage::PortsBound => self.replace_attachments(job),
             Stage::Attaching => self.complete_attachments(job),
-            Stage::Attached => self.spawn(job, machine),
+            Stage::Attached => self.spawn_guest(job, machine),
         }
     }
 
     /// Does nova-conductor's part: has the scheduler choose a host, and sends the request there.
-    fn conduct(&mut self, job: &mut Evacuation, machines: &Machines) -> Progress {
+    fn run_conductor(&mut self, job: &mut Evacuation, machines: &Machines) -> Progress {
         let faults = self.instance_mut(job).faults.clone();
         if faults.has(InstanceFault::LostBeforeScheduling) {
             return Progress::Lost;
@@ -237,7 +238,7 @@ impl Nova {
         let oldest = rows.position(|row| row.instance == job.instance && row.status == "accepted");
         job.row = oldest.unwrap_or(job.row);
         let source = self.instances[&job.instance].host();
-        let Some(host) = self.schedule(source, job.named.as_ref(), machines) else {
+        let Some(host) = self.schedule(source, job.requested_host.as_ref(), machines) else {
             self.set_status(job, "error");
             self.instance_mut(job).fail_with("No valid host was found");
             return Progress::Ended;
@@ -254,7 +255,8 @@ impl Nova {
         Progress::Continues
     }
 
-    fn claim(&mut self, job: &mut Evacuation) -> Progress {
+    /// The target takes the request from its queue, and records that it has begun the rebuild.
+    fn claim_on_target(&mut self, job: &mut Evacuation) -> Progress {
         self.migrations[job.row].destination = Some(job.host.clone());
         self.set_status(job, "pre-migrating");
         let begun = (job.host.clone(), self.now);
@@ -263,7 +265,8 @@ impl Nova {
         Progress::Continues
     }
 
-    fn bind(&mut self, job: &mut Evacuation, machine: &Machine) -> Progress {
+    /// The target checks the request and binds the instance's ports to itself.
+    fn bind_ports_to_target(&mut self, job: &mut Evacuation, machine: &Machine) -> Progress {
         let violates_group = self.is_group_member_building(&job.instance);
         let instance = self.instance_mut(job);
         let has_domain = machine.guests.contains_key(&job.instance);
@@ -271,7 +274,7 @@ impl Nova {
             return Progress::Failed;
         }
         if !instance.has_task(REBUILDING) {
-            return Progress::Outrun(REBUILDING);
+            return Progress::UnexpectedTask(REBUILDING);
         }
         if machine.faults.has(HostFault::FailsEvacuations) {
             instance.records.bound_to = None;
@@ -285,6 +288,7 @@ impl Nova {
         Progress::Continues
     }
 
+    /// The target deletes the old volume attachments, and begins to attach the volumes to itself.
     fn replace_attachments(&mut self, job: &mut Evacuation) -> Progress {
         let instance = self.instance_mut(job);
         if instance.faults.has(InstanceFault::LostAfterPorts) {
@@ -298,8 +302,8 @@ impl Nova {
             return Progress::Failed;
         }
         instance.records.attachment = AttachmentState::Disconnected;
-        if !instance.change_task(REBUILDING, MAPPING) {
-            return Progress::Outrun(MAPPING);
+        if !instance.change_task(REBUILDING, MAPPING_DEVICES) {
+            return Progress::UnexpectedTask(MAPPING_DEVICES);
         }
         instance.records.attachment = AttachmentState::Attaching;
         job.stage = Stage::Attaching;
@@ -312,15 +316,15 @@ impl Nova {
             return Progress::Lost;
         }
         instance.records.attachment = attached_to(&job.host);
-        if !instance.change_task(MAPPING, SPAWNING) {
-            return Progress::Outrun(SPAWNING);
+        if !instance.change_task(MAPPING_DEVICES, SPAWNING) {
+            return Progress::UnexpectedTask(SPAWNING);
         }
         job.stage = Stage::Attached;
         Progress::Continues
     }
 
     /// Launches the guest, and only then checks the task.
-    fn spawn(&mut self, job: &mut Evacuation, machine: &mut Machine) -> Progress {
+    fn spawn_guest(&mut self, job: &mut Evacuation, machine: &mut Machine) -> Progress {
         let now = self.now;
         let instance = self.instance_mut(job);
         if instance.faults.has(InstanceFault::FailsAfterVolumes) {
@@ -374,7 +378,8 @@ impl Nova {
         Progress::Continues
     }
 
-    fn finish(&mut self, job: &Evacuation) -> Progress {
+    /// Records the instance on its new host.
+    fn finish_evacuation(&mut self, job: &Evacuation) -> Progress {
         let instance = self.instance_mut(job);
         instance.server.host = Some(job.host.clone());
         instance.server.task_state = None;
@@ -387,8 +392,8 @@ impl Nova {
         Progress::Ended
     }
 
-    /// The target frees its allocation, and leaves the ports and volumes as they are.
-    fn fail(&mut self, job: &Evacuation) {
+    /// Ends the evacuation as failed. The target frees its allocation, and leaves the ports and volumes as they are.
+    fn fail_evacuation(&mut self, job: &Evacuation) {
         self.set_status(job, "failed");
         let instance = self.instance_mut(job);
         instance.fail_with("the rebuild has failed");

@@ -16,7 +16,9 @@ const SENSOR_NUMBER: u8 = 1;
 pub struct EventLog {
     entries: Vec<LogEntry>,
     last_id: u16,
+    /// How far the BMC's clock has jumped.
     clock_offset: Seconds,
+    /// When the BMC's clock stopped, if it did.
     stopped_at: Option<Seconds>,
 }
 
@@ -45,6 +47,7 @@ impl EventLog {
         u32::try_from(1_000_000 + self.stopped_at.unwrap_or(now) + self.clock_offset).unwrap()
     }
 
+    /// Appends a 16-byte IPMI system event record for the named event.
     fn add(&mut self, event: &str, now: Seconds) {
         let (source, sensor_type, event_type, data) = match event {
             "panic" => (0x41, 0x20, 0x6f, 0xa1),

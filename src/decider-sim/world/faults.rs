@@ -1,5 +1,7 @@
 //! Lists the conditions that a test can impose on the cloud, a host or an instance.
 
+/// Declares enums of faults, each with a function `parse` for the names that script lines use, as in `faults! {
+/// HostFault { Frozen = "frozen", } }`.
 macro_rules! faults {
     ($($(#[$doc:meta])* $list:ident { $($(#[$about:meta])* $member:ident = $name:literal,)+ })+) => {$(
         $(#[$doc])*
@@ -114,7 +116,7 @@ NeutronDown = "neutron-down",
         BmcLies = "bmc-lies",
         /// The BMC accepts `off` but keeps reporting on.
         BmcIgnoresOff = "bmc-ignores-off",
-        /// The same, except that it reports off for one second first.
+        /// The BMC accepts `off`, reports off for one second, and then reports on again.
         BmcGlitches = "bmc-glitches",
         BmcAlwaysReportsOff = "bmc-always-reports-off",
         /// The BMC belongs to another machine.
@@ -148,11 +150,12 @@ NeutronDown = "neutron-down",
         Fails = "migration-fails",
         /// The migration ends as `failed` before the target has changed anything.
         FailsEarly = "migration-fails-early",
-        /// It fails after the ports were bound to the target.
+        /// The evacuation fails after the ports were bound to the target.
         FailsAfterPorts = "fails-after-ports",
-        /// It also leaves a reserved attachment, as when cinder-volume is down.
+        /// The evacuation fails after the ports were bound, and leaves a reserved attachment, as when cinder-volume is
+        /// down.
         FailsAfterReserving = "fails-after-reserving",
-        /// It fails after the volumes were attached to the target too.
+        /// The evacuation fails after both the ports and the volumes were moved to the target.
         FailsAfterVolumes = "fails-after-volumes",
         /// nova-conductor is killed while it has the request.
         LostBeforeScheduling = "lost-before-scheduling",
@@ -160,7 +163,7 @@ NeutronDown = "neutron-down",
         /// The target's nova-compute is killed while it has the request.
         LostAfterPorts = "lost-after-ports",
         LostWhileAttaching = "lost-while-attaching",
-        /// The same, which leaves a paused guest on the target.
+        /// The target's nova-compute is killed after it has created the guest, which stays paused on the target.
         LostAfterLaunch = "lost-after-launch",
         /// The target is slow to create the guest.
         SpawnStalls = "spawn-stalls",

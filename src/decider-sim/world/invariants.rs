@@ -48,6 +48,7 @@ pub enum Rule {
     Healthy,
 }
 
+/// Checks the rules during a run, and keeps the first violation of each.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Auditor {
     pub violations: BTreeMap<Rule, String>,
@@ -69,6 +70,7 @@ pub fn through_json<T: Serialize + DeserializeOwned>(value: &T) -> T {
 }
 
 impl Auditor {
+    /// Records a violation of `rule` unless the condition `holds`. Only a rule's first violation is kept.
     fn require(&mut self, holds: bool, rule: Rule, problem: impl FnOnce() -> String) {
         if !holds {
             self.violations.entry(rule).or_insert_with(problem);
@@ -107,6 +109,8 @@ impl Auditor {
         self.check_answers(facts, report);
     }
 
+    /// Checks that an effect is allowed by the lease, the stop file and the mode, and does not fence the decider's
+    /// host.
     fn check_permission(
         &mut self,
         policy: &Policy,
@@ -124,12 +128,12 @@ impl Auditor {
         );
         // A previous leader can only be acting on an incident that existed during its term.
         let opened_under = request.incident.and_then(|id| self.opened_under.get(&id));
-        let is_settled = decider.lease.is_some_and(|lease| {
+        let has_valid_lease = decider.lease.is_some_and(|lease| {
             let is_own_incident = opened_under.is_none_or(|token| *token == lease.token);
             lease.settled_at <= now || is_own_incident || !returns_host
         });
         let mode = policy.mode_of(&facts.hosts[&request.host].cluster);
-        let is_allowed = is_settled && !decider.is_stopped && mode != Mode::Observe;
+        let is_allowed = has_valid_lease && !decider.is_stopped && mode != Mode::Observe;
         self.require(is_allowed, Rule::Permission, || {
             format!("{request:?} in {mode} by {decider:?}")
         });
@@ -160,19 +164,21 @@ impl Auditor {
         });
     }
 
+    /// Checks that the basis of each journal entry survives storage as JSON, and then yields the same assessment.
     fn check_replay(&mut self, report: &Report) {
         for event in &report.events {
             let Some(basis) = event.basis.as_deref() else {
                 continue;
             };
             let stored: Basis = through_json(basis);
-            let replays = stored == *basis && stored.case.assess() == basis.assessment;
-            self.require(replays, Rule::Journal, || {
+            let is_reproduced = stored == *basis && stored.case.assess() == basis.assessment;
+            self.require(is_reproduced, Rule::Journal, || {
                 format!("does not replay: {basis:?}")
             });
         }
     }
 
+    /// Checks that each command is answered exactly once, unless it may wait.
     fn check_answers(&mut self, facts: &Facts, report: &Report) {
         for command in &facts.commands {
             // With an approval, the operator takes responsibility for repeating unanswered requests.
@@ -418,13 +424,15 @@ impl Auditor {
         let mut seen = BTreeSet::new();
         for (host, machine) in &cloud.machines {
             let mut running = machine.guests.keys().filter(|id| cloud.may_write(host, id));
-            let twice = running.find(|id| !seen.insert(*id) && !self.duplicated.contains(*id));
-            self.require(twice.is_none(), Rule::OneCopy, || {
-                format!("{twice:?} runs twice")
+            let second_writer =
+                running.find(|id| !seen.insert(*id) && !self.duplicated.contains(*id));
+            self.require(second_writer.is_none(), Rule::OneCopy, || {
+                format!("{second_writer:?} runs twice")
             });
         }
     }
 
+    /// Checks that a host whose maintenance begins runs no guest.
     fn check_maintenance(&mut self, cloud: &Cloud, host: &str) {
         let machine = &cloud.machines[host];
         // An owner can also start a guest just after the maintenance, which the decider then ends.
@@ -441,6 +449,7 @@ impl Auditor {
         });
     }
 
+    /// Checks that the incident has a fence, and that this fence really is in effect.
     fn check_fenced(&mut self, cloud: &Cloud, incident: &Incident, request: &Request) {
         let machine = &cloud.machines[&incident.host];
         let delay = if machine.faults.has(HostFault::BmcSlow) {
@@ -466,6 +475,7 @@ impl Auditor {
         });
     }
 
+    /// Checks that a blocklist entry hits no other machine, no healthy host and no running OSD.
     fn check_blocklist(
         &mut self,
         cloud: &Cloud,
@@ -503,6 +513,7 @@ impl Auditor {
             .or_insert(machine.boots);
     }
 
+    /// Checks that a host leaves the blocklist only after a reboot, and without a guest that has moved and could run.
     fn check_unblocklist(&mut self, cloud: &Cloud, host: &str) {
         let machine = &cloud.machines[host];
         let has_left = |id: &&String| cloud.nova.host_of(id).is_some_and(|home| home != host);
@@ -520,6 +531,8 @@ impl Auditor {
         });
     }
 
+    /// Checks that no earlier request could launch the guest on another host, and that no local disk is lost unless the
+    /// policy allows that.
     fn check_evacuation(
         &mut self,
         policy: &Policy,
@@ -536,24 +549,25 @@ impl Auditor {
             let has_same_target = target.is_some() && target == earlier_target.as_ref();
             !has_arrived && !has_same_target
         });
-        let is_free = !may_arrive_elsewhere && !cloud.nova.could_launch_twice(id, target);
-        self.require(is_free, Rule::OneRequest, || {
+        let is_only_request = !may_arrive_elsewhere && !cloud.nova.could_launch_twice(id, target);
+        self.require(is_only_request, Rule::OneRequest, || {
             format!("{id} is requested again")
         });
         if let Some(instance) = cloud.nova.instances.get(id) {
             let is_shared = |disk: &String| disk.starts_with("rbd") || disk.starts_with("nfs");
-            let are_shared = instance
+            let are_disks_shared = instance
                 .disks
                 .as_ref()
                 .is_some_and(|disks| disks.iter().all(is_shared));
             self.require(
-                are_shared || policy.evacuate_local_disks,
+                are_disks_shared || policy.evacuate_local_disks,
                 Rule::Harm,
                 || format!("{id} loses a disk"),
             );
         }
     }
 
+    /// Checks that no evacuation from the host is unfinished when the host is powered on.
     fn check_power_on(&mut self, cloud: &Cloud, host: &str) {
         // A later row replaces an earlier one of the same instance.
         let newest: BTreeMap<&String, &Migration> = cloud

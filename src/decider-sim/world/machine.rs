@@ -21,6 +21,7 @@ const KDUMP_DELAY: Seconds = 20;
 /// The interval of `fence_kdump_send`.
 const KDUMP_INTERVAL: Seconds = 10;
 
+/// The host's power and boot state. `Dumping` means that the crash kernel is writing a dump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Run {
     Off,
@@ -53,7 +54,7 @@ pub struct Machine {
     pub devices: Devices,
     /// If the host runs a Ceph monitor and an OSD, the last second in which the rest of the cluster heard from them.
     pub ceph_heard_at: Option<Seconds>,
-    /// The same for a metadata server.
+    /// If the host runs a Ceph metadata server, the last second in which the cluster heard from it.
     pub metadata_server_heard_at: Option<Seconds>,
     /// The last second in which a guest sent a keepalive to a monitor, unless it has closed its session.
     pub client_heard_at: Option<Seconds>,
@@ -71,6 +72,7 @@ pub struct Machine {
     pub run: Run,
     pub restore_policy: RestorePolicy,
     pub boot_time: Seconds,
+    /// How many times the host has finished booting.
     pub boots: u32,
     /// The last second in which the host had no power.
     pub was_off_at: Option<Seconds>,
@@ -92,7 +94,9 @@ pub struct Machine {
     pub is_drained: bool,
     /// Whether nova-compute has yet to run its start-up code.
     pub is_nova_compute_starting: bool,
+    /// Whether the host's PDU outlets are switched off.
     is_outlet_off: bool,
+    /// Whether the last command to the BMC was `off`, regardless of its effect.
     was_switched_off: bool,
     /// For how many more seconds a glitching BMC reports off.
     glitch_left: Seconds,
@@ -101,7 +105,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Without its mount, the instances directory is on a local disk.
+    /// Returns the cell and storage that the agent reports. If the host has lost the mount of Nova's instances
+    /// directory, that directory is on a local disk.
     pub(super) fn reported_hosting(&self) -> Hosting {
         if self.faults.has(StorageUnreported) {
             return Hosting::default();
@@ -288,8 +293,8 @@ impl Machine {
         for state in self.guests.values_mut() {
             *state = GuestState::Stopped;
         }
-        let software = [Hung, Frozen, AgentCrashed, NovaComputeStopped, LibvirtHung];
-        self.faults.clear(&software);
+        let software_faults = [Hung, Frozen, AgentCrashed, NovaComputeStopped, LibvirtHung];
+        self.faults.clear(&software_faults);
     }
 
     pub fn power_on(&mut self, now: Seconds) {
@@ -415,12 +420,12 @@ impl Machine {
             self.was_on = self.run != Run::Off;
             self.halt(Run::Off);
         }
-        let starts = match self.restore_policy {
+        let starts_when_power_returns = match self.restore_policy {
             RestorePolicy::AlwaysOn => true,
             RestorePolicy::AlwaysOff => false,
             RestorePolicy::Previous => self.was_on,
         };
-        if starts && !had_mains {
+        if starts_when_power_returns && !had_mains {
             self.power_on(now);
         }
     }

@@ -16,8 +16,9 @@ const KEEPALIVE: Seconds = 30;
 pub(super) struct Transfer {
     /// The index in `Nova::migrations`.
     row: usize,
-    /// When the copy began, or when both hosts last took part in it.
+    /// When the migration was requested, from which the copy time is counted.
     began_at: Seconds,
+    /// The last second in which both hosts took part in the migration.
     connected_at: Seconds,
     /// The boot counter of the source when the migration was requested.
     boots: u32,
@@ -93,7 +94,7 @@ impl Nova {
         self.transfers = transfers;
     }
 
-    /// Returns whether the migration goes on.
+    /// Advances one migration by a second. Returns whether it goes on.
     fn advance_transfer(
         &mut self,
         transfer: &mut Transfer,
@@ -104,7 +105,7 @@ impl Nova {
         let id = &row.instance;
         let source = &machines[row.source.as_ref().unwrap()];
         // A source that has rebooted has forgotten the migration.
-        let has_source = source.reaches_nova() && source.boots == transfer.boots;
+        let is_source_alive = source.reaches_nova() && source.boots == transfer.boots;
         let is_live = is_live_migration(&row);
         let instance = self.instances.get(id);
         let has = |fault| instance.is_some_and(|instance| instance.faults.has(fault));
@@ -113,19 +114,19 @@ impl Nova {
             return false;
         }
         let Some(target) = &row.destination else {
-            if !has_source {
+            if !is_source_alive {
                 return self.end_transfer(transfer, "error", None);
             }
             return self.begin_copy(transfer, &row, machines);
         };
 
-        let has_target =
+        let is_target_alive =
             machines[target].reaches_nova() && (!is_live || machines[target].incoming.contains(id));
         let is_broken = is_live && has(InstanceFault::MigrationBreaks);
-        let has_died = is_live && has_source && !source.may_run(id);
+        let has_died = is_live && is_source_alive && !source.may_run(id);
         let fails_early = instance.is_none() || has(InstanceFault::FailsEarly);
         let is_failing = is_broken || has_died || fails_early;
-        if has_source && has_target && !is_failing {
+        if is_source_alive && is_target_alive && !is_failing {
             transfer.connected_at = now;
             if now - transfer.began_at < COPY_TIME {
                 return true;
@@ -141,9 +142,9 @@ impl Nova {
             machine.guests.remove(id);
         }
         if let Some(instance) = self.instances.get_mut(id) {
-            instance.records.has_second_host |= is_live && !(has_source && has_target);
+            instance.records.has_second_host |= is_live && !(is_source_alive && is_target_alive);
         }
-        match (has_source, has_target) {
+        match (is_source_alive, is_target_alive) {
             (true, true) if is_broken => self.end_transfer(transfer, "error", Some("error")),
             (true, true) => self.end_transfer(transfer, "failed", None),
             // The rollback calls the dead target, and leaves the running instance in error.

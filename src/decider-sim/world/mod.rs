@@ -40,6 +40,7 @@ use self::trace::Trace;
 /// Simulated time. A test begins at 0.
 pub type Seconds = i64;
 type Machines = BTreeMap<String, Machine>;
+/// The decider's `step` function, or a test's wrapper around it.
 type Step<'a> = &'a mut dyn FnMut(&Policy, State, &Facts, UtcTime) -> Decision;
 
 /// Time 0 is 2030-01-01T00:00:00.
@@ -167,8 +168,8 @@ impl World {
 
     /// The index of the daemon that holds the lease.
     pub fn leader(&self) -> Option<usize> {
-        let holds = |daemon: &Daemon| self.database.is_held_by(daemon.token, self.now());
-        self.daemons.iter().position(holds)
+        let holds_lease = |daemon: &Daemon| self.database.is_held_by(daemon.token, self.now());
+        self.daemons.iter().position(holds_lease)
     }
 
     /// Returns the leader's uncompleted step between [`World::decide`] and [`World::act`]. Returns None if the leader
@@ -268,7 +269,7 @@ impl World {
                 for host in &report.powered_off {
                     daemon.powered_off.insert(host.clone(), self.cloud.now);
                 }
-                self.store(report, trace);
+                self.store_report(report, trace);
             }
         }
     }
@@ -314,6 +315,7 @@ impl World {
         }
     }
 
+    /// Lets one daemon renew or acquire the lease and read the evidence. If it is the leader, it then takes a step.
     fn step_daemon(&mut self, index: usize, trace: &mut Trace, step: Step<'_>) {
         let now = self.now();
         let standbys = self
@@ -361,7 +363,8 @@ impl World {
         });
     }
 
-    fn store(&mut self, report: Report, trace: &mut Trace) {
+    /// Applies a committed report to the database, and records it in the trace.
+    fn store_report(&mut self, report: Report, trace: &mut Trace) {
         let now = self.now();
         let database = &mut self.database;
         for event in &report.events {

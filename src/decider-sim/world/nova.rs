@@ -15,11 +15,13 @@ use super::queue::Cast;
 use super::tenant::Owner;
 use super::{Machines, Seconds, failure, utc};
 
+/// Nova's `report_interval`.
 const REPORT_INTERVAL: Seconds = 10;
+/// Nova's `service_down_time`.
 const SERVICE_DOWN_TIME: Seconds = 60;
-/// The delay from boot until nova-compute starts. `POWER_SYNC` is the delay until it has synchronised the guests' power
-/// states.
+/// The delay from boot until nova-compute starts.
 const COMPUTE_START: Seconds = 5;
+/// The delay from boot until nova-compute has synchronised the guests' power states.
 const POWER_SYNC: Seconds = 15;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -77,7 +79,7 @@ pub struct Instance {
     pub open_rebuilds: Vec<(String, Seconds)>,
     /// When Nova lost a request to evacuate it, unless its guest has been launched since.
     pub lost_at: Option<Seconds>,
-    /// Whether such a request has left neither an answer nor a trace in Nova.
+    /// Whether a request to evacuate the instance has left neither an answer nor a trace in Nova.
     pub is_unanswered: bool,
 }
 
@@ -264,12 +266,12 @@ impl Nova {
         }
         service.cleaned_up_in = Some(machine.boots);
         self.lose_rebuilds_on(host);
-        let is_due = |row: &&mut Migration| {
+        let needs_clean_up = |row: &&mut Migration| {
             is_from(row, host)
                 && matches!(row.status.as_str(), "accepted" | "pre-migrating" | "done")
         };
         let mut handled = BTreeSet::new();
-        for row in self.migrations.iter_mut().rev().filter(is_due) {
+        for row in self.migrations.iter_mut().rev().filter(needs_clean_up) {
             if !handled.insert(row.instance.clone()) {
                 continue;
             }
@@ -279,12 +281,13 @@ impl Nova {
                 continue;
             };
             instance.records.allocations.remove(host);
-            // It asks the destination whether the instance's directory is shared, and deletes it on a no.
-            let is_denied = row
+            // nova-compute asks the destination whether the instance's directory is shared, and deletes the directory
+            // if the answer is no. A destination that has lost its mount answers no.
+            let is_reported_unshared = row
                 .destination
                 .as_ref()
                 .is_some_and(|destination| self.unmounted.contains(destination));
-            if had_domain && is_denied && instance.is_in_shared_directory() {
+            if had_domain && is_reported_unshared && instance.is_in_shared_directory() {
                 self.damaged.insert(row.instance.clone());
             }
         }
@@ -440,11 +443,11 @@ impl Nova {
                 "409 Cannot 'start' instance {id} while it is in vm_state {state}"
             )));
         }
-        self.request(id, "start", machines)
+        self.send_request(id, "start", machines)
     }
 
     pub fn stop(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
-        self.request(id, "stop", machines)?;
+        self.send_request(id, "stop", machines)?;
         let instance = self.instances.get_mut(id).unwrap();
         instance.server.is_stopped_by_user = Some(true);
         Ok(())
@@ -452,11 +455,16 @@ impl Nova {
 
     /// A hard reboot, which also starts a stopped instance.
     pub fn reboot(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
-        self.request(id, "reboot", machines)
+        self.send_request(id, "reboot", machines)
     }
 
     /// Sends a request of the decider or an administrator. A host that is ready executes it at once.
-    fn request(&mut self, id: &str, action: &str, machines: &mut Machines) -> Result<(), Failure> {
+    fn send_request(
+        &mut self,
+        id: &str,
+        action: &str,
+        machines: &mut Machines,
+    ) -> Result<(), Failure> {
         if !self.instances.contains_key(id) {
             return Err(not_found(id));
         }

@@ -7,7 +7,7 @@ use super::Machines;
 use super::nova::Nova;
 
 /// The requests that launch a guest before they check the instance's state.
-const LAUNCHES: [&str; 7] = [
+const LAUNCHING_ACTIONS: [&str; 7] = [
     "start",
     "restore",
     "resume",
@@ -17,8 +17,8 @@ const LAUNCHES: [&str; 7] = [
     "revertResize",
 ];
 
-/// The requests that delete or disconnect a disk before they check it.
-const DAMAGES: [&str; 5] = [
+/// The requests that delete or disconnect a disk before they check the instance's state.
+const DAMAGING_ACTIONS: [&str; 5] = [
     "delete",
     "shelve",
     "shelveOffload",
@@ -26,7 +26,7 @@ const DAMAGES: [&str; 5] = [
     "detach_volume",
 ];
 
-/// A request that its host has not taken.
+/// A request that its host has not taken from its queue. oslo.messaging calls such a one-way message a cast.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Cast {
     pub host: String,
@@ -70,7 +70,8 @@ impl Nova {
             .iter()
             .filter(|cast| cast.host == host && cast.instance == id)
             .map(|cast| cast.action.as_str());
-        let is_harmful = |action: &&str| LAUNCHES.contains(action) || DAMAGES.contains(action);
+        let is_harmful =
+            |action: &&str| LAUNCHING_ACTIONS.contains(action) || DAMAGING_ACTIONS.contains(action);
         if !self.instances.contains_key(id) {
             Queued::Nothing
         } else if let Some(action) = actions.clone().rfind(is_harmful) {
@@ -98,6 +99,7 @@ impl Nova {
         }
     }
 
+    /// Executes a request on the host that has taken it, even if the instance has since moved to another.
     fn execute(&mut self, cast: &Cast, machines: &mut Machines) {
         let now = self.now;
         let id = &cast.instance;
@@ -116,12 +118,12 @@ impl Nova {
         if cast.is_purged && !is_expected {
             return;
         }
-        if is_expected && (action == "reboot" || LAUNCHES.contains(&action)) {
+        if is_expected && (action == "reboot" || LAUNCHING_ACTIONS.contains(&action)) {
             instance.launch(machine, now);
-        } else if LAUNCHES.contains(&action) {
+        } else if LAUNCHING_ACTIONS.contains(&action) {
             machine.guests.insert(id.clone(), GuestState::Running);
             self.has_launched_late = true;
-        } else if DAMAGES.contains(&action) && !is_at_home {
+        } else if DAMAGING_ACTIONS.contains(&action) && !is_at_home {
             self.damaged.insert(id.clone());
         } else if action == "detach_volume" && instance.records.is_detaching {
             instance.records.is_detaching = false;
@@ -135,6 +137,7 @@ impl Nova {
     }
 }
 
+/// Returns the `task_state` that Nova sets for an action.
 fn task_of(action: &str) -> &str {
     match action {
         "start" => "powering-on",

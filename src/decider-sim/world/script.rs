@@ -18,6 +18,7 @@ use super::nova::{ComputeService, Instance};
 use super::tenant::{Intent, Owner, SYNC_DELAY};
 use super::{Machines, Seconds, World, utc};
 
+/// The lines for which the script line `standard` stands.
 const STANDARD_CLOUD: [&str; 4] = [
     "c1,c2 controller",
     "n1,n2,n3,n4,n5,n6 compute",
@@ -43,7 +44,7 @@ impl World {
                 );
             }
             ["policy", name, value] => self.set_policy(name, value),
-            ["operator", ..] => self.command(&words[1..]),
+            ["operator", ..] => self.submit_command(&words[1..]),
             ["cloud", "clock-jumps", by] => self.cloud.collector.clock_offset += time(by),
             ["cloud", "blocklist-cleared"] => self.cloud.blocklist.clear(),
             ["cloud", "blocklist-range", range] => {
@@ -59,7 +60,7 @@ impl World {
                 }
             }
             ["cloud", ..] => {
-                let (fault, is_active) = fault(&words[1..], CloudFault::parse);
+                let (fault, is_active) = parse_fault(&words[1..], CloudFault::parse);
                 self.cloud.faults.set(fault, is_active);
             }
             ["decider", verb, duration] => self.change_leader(verb, time(duration)),
@@ -93,11 +94,12 @@ impl World {
         self.policy = serde_json::from_value(policy).unwrap();
     }
 
-    fn command(&mut self, words: &[&str]) {
+    /// Queues an operator's command for the decider. `words` are those after `operator`.
+    fn submit_command(&mut self, words: &[&str]) {
         if let ["abandon-on", host] = *words {
             if let Some(incident) = self.database.stored.incidents.get(host) {
                 let id = incident.id.to_string();
-                self.command(&["abandon", &id]);
+                self.submit_command(&["abandon", &id]);
             }
             return;
         }
@@ -137,7 +139,7 @@ impl World {
             },
             ["drill", host, instances, level, ref rest @ ..] => Order::Drill(DrillOrder {
                 host: host.to_owned(),
-                instances: list(instances)
+                instances: split_list(instances)
                     .into_iter()
                     .filter(|name| name != "none")
                     .collect(),
@@ -165,6 +167,7 @@ impl World {
         }
     }
 
+    /// Runs a script line whose subject is a host. `words` are those after the subject.
     fn change_host(&mut self, host: &str, words: &[&str]) {
         let is_new = matches!(words, ["compute" | "controller"]);
         assert!(
@@ -181,7 +184,7 @@ impl World {
             ["zone", name] => nova.services.get_mut(host).unwrap().zone = Some(name.to_owned()),
             ["aggregates", names] => {
                 let service = nova.services.get_mut(host).unwrap();
-                service.aggregates.extend(list(names));
+                service.aggregates.extend(split_list(names));
             }
             ["power-sync"] => nova.synchronise(host, self.cloud.machines.get_mut(host).unwrap()),
             ["queue-purged"] => nova.purge_queue(host),
@@ -259,6 +262,7 @@ impl World {
         }
     }
 
+    /// Runs a script line whose subject is an instance. `words` are those after the subject.
     fn change_instance(&mut self, id: &str, words: &[&str]) {
         let machines = &mut self.cloud.machines;
         let nova = &mut self.cloud.nova;
@@ -278,7 +282,7 @@ impl World {
             .get_mut(id)
             .unwrap_or_else(|| panic!("no instance {id}"));
         match *words {
-            ["strays-to", host] => self.stray(id, host),
+            ["strays-to", host] => self.make_stray(id, host),
             // The administrator corrects the instance's host in Nova, and reboots the instance on that host.
             ["admin-assigns", host] => {
                 set_guest(machines, host, id, GuestState::Running);
@@ -296,9 +300,9 @@ impl World {
                 let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
                 newest.unwrap().destination = Some(host.to_owned());
             }
-            ["guest", state] => set_guest(machines, instance.host(), id, guest_state(state)),
+            ["guest", state] => set_guest(machines, instance.host(), id, parse_guest_state(state)),
             ["copy-on", host, state] => {
-                set_guest(machines, host, id, guest_state(state));
+                set_guest(machines, host, id, parse_guest_state(state));
                 self.auditor.duplicated.insert(id.to_owned());
             }
             // Someone starts the guest by hand on another working host.
@@ -338,7 +342,7 @@ impl World {
 
     /// A live migration fails after the guest has moved, and Nova still records the instance on its source host. Nothing
     /// happens if no such migration could have begun.
-    fn stray(&mut self, id: &str, host: &str) {
+    fn make_stray(&mut self, id: &str, host: &str) {
         let machines = &mut self.cloud.machines;
         let nova = &mut self.cloud.nova;
         let instance = nova.instances.get_mut(id).unwrap();
@@ -369,7 +373,7 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
     let server = &mut instance.server;
     match *words {
         ["disks", "unknown"] => instance.disks = None,
-        ["disks", disks] => instance.disks = Some(list(disks)),
+        ["disks", disks] => instance.disks = Some(split_list(disks)),
         ["port"] => server.has_ports = true,
         ["volume"] => server.volumes.push(format!("volume-of-{id}")),
         ["group", name, policy] => {
@@ -382,8 +386,8 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
         ["share"] => instance.devices.has_share = true,
         ["group-deleted"] => instance.group = None,
         ["rbd-monitors", "none"] => instance.rbd_monitors.clear(),
-        ["rbd-monitors", monitors] => instance.rbd_monitors = list(monitors),
-        ["rbd-fsids", fsids] => instance.rbd_fsids = list(fsids),
+        ["rbd-monitors", monitors] => instance.rbd_monitors = split_list(monitors),
+        ["rbd-fsids", fsids] => instance.rbd_fsids = split_list(fsids),
         ["metadata", key, value] => {
             server.metadata.insert(key.to_owned(), value.to_owned());
         }
@@ -409,7 +413,7 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
         }
         ["admin-resets-volume"] => instance.records.is_detaching = false,
         _ => {
-            let (fault, is_active) = fault(words, InstanceFault::parse);
+            let (fault, is_active) = parse_fault(words, InstanceFault::parse);
             instance.faults.set(fault, is_active);
         }
     }
@@ -422,10 +426,11 @@ fn set_guest(machines: &mut Machines, host: &str, id: &str, state: GuestState) {
     machine.guests.insert(id.to_owned(), state);
 }
 
-fn guest_state(name: &str) -> GuestState {
+fn parse_guest_state(name: &str) -> GuestState {
     serde_json::from_value(name.into()).unwrap()
 }
 
+/// Runs the script lines that change nothing but the host's own machine.
 fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
     let boot = |duration: Seconds| Run::Booting {
         until: now + duration,
@@ -435,10 +440,10 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["no-storage-network"] => machine.is_on_storage_network = false,
         ["cluster", name] => machine.cluster = name.to_owned(),
         ["cell", name] => machine.hosting.cell = Some(name.to_owned()),
-        ["nova-storage", stores] => machine.hosting.nova_storage = list(stores),
+        ["nova-storage", stores] => machine.hosting.nova_storage = split_list(stores),
         ["instances-path", path] => machine.instances_path = Some(path.to_owned()),
-        ["domains", domains] => machine.domains = list(domains),
-        ["roles", roles] => machine.roles = list(roles),
+        ["domains", domains] => machine.domains = split_list(domains),
+        ["roles", roles] => machine.roles = split_list(roles),
         ["levels", "none"] => machine.devices.levels.clear(),
         ["levels", levels] => {
             for level in levels.split(',') {
@@ -447,9 +452,9 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
                     "`{level}` is no level; use bmc, pdu or none, and the line `HOST ceph-level` for the blocklist"
                 );
             }
-            machine.devices.levels = list(levels);
+            machine.devices.levels = split_list(levels);
         }
-        ["addresses", addresses] => machine.addresses = list(addresses),
+        ["addresses", addresses] => machine.addresses = split_list(addresses),
         ["ceph-level", ref options @ ..] => {
             let ips = |key| {
                 let lists = options.chunks(2).filter(move |pair| pair[0] == key);
@@ -505,7 +510,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
             if machine.storage_probes.change(words) {
                 return;
             }
-            let (fault, is_active) = fault(words, HostFault::parse);
+            let (fault, is_active) = parse_fault(words, HostFault::parse);
             machine.change_mains(now, |machine| machine.faults.set(fault, is_active));
         }
     }
@@ -525,8 +530,8 @@ fn new_instance(id: &str, host: &str) -> Instance {
             ..Server::default()
         },
         owner: Owner::default(),
-        disks: Some(list("rbd:vms")),
-        rbd_monitors: list(MONITOR),
+        disks: Some(split_list("rbd:vms")),
+        rbd_monitors: split_list(MONITOR),
         rbd_fsids: Vec::new(),
         devices: GuestDevices::default(),
         faults: Faults::default(),
@@ -540,8 +545,8 @@ fn new_instance(id: &str, host: &str) -> Instance {
     }
 }
 
-/// Parses a fault, and whether it begins or ends.
-fn fault<F>(words: &[&str], parse: fn(&str) -> Option<F>) -> (F, bool) {
+/// Parses `NAME` or `NAME ends`. Returns the fault, and true if it begins or false if it ends.
+fn parse_fault<F>(words: &[&str], parse: fn(&str) -> Option<F>) -> (F, bool) {
     let (fault, is_active) = match words {
         [name] => (parse(name), true),
         [name, "ends"] => (parse(name), false),
@@ -551,7 +556,7 @@ fn fault<F>(words: &[&str], parse: fn(&str) -> Option<F>) -> (F, bool) {
     (fault, is_active)
 }
 
-fn list(text: &str) -> Vec<String> {
+fn split_list(text: &str) -> Vec<String> {
     text.split(',').map(str::to_owned).collect()
 }
 

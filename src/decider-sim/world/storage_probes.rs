@@ -35,11 +35,15 @@ impl StorageProbes {
     }
 
     pub fn loses_pings(&self) -> bool {
-        self.has("loses", "ping")
+        self.has_condition("loses", "ping")
     }
 
     pub fn loses_a_service(&self) -> bool {
-        !self.conditions.is_empty() && self.probes.iter().any(|(name, _)| self.has("loses", name))
+        !self.conditions.is_empty()
+            && self
+                .probes
+                .iter()
+                .any(|(name, _)| self.has_condition("loses", name))
     }
 
     /// Adds the probe results to `host` and updates `host.storage`, which on entry reflects only the pings. `before` is
@@ -50,9 +54,9 @@ impl StorageProbes {
         let is_ping_lost = host.gateways[0].is_lost;
         let probes = &mut host.gateways[1..];
         for ((name, source), gateway) in self.probes.iter().zip(&mut *probes) {
-            let is_known = !self.has("misses", name);
+            let is_known = !self.has_condition("misses", name);
             let is_unreachable = is_cut && !is_local(source);
-            let is_lost = is_known && (is_unreachable || self.has("loses", name));
+            let is_lost = is_known && (is_unreachable || self.has_condition("loses", name));
             *gateway = Gateway {
                 address: name.clone(),
                 up_since: (is_known && !is_lost).then(|| gateway.up_since.unwrap_or(now)),
@@ -62,25 +66,25 @@ impl StorageProbes {
         }
         let lost_entries: BTreeSet<String> = probes
             .iter()
-            .filter(|probe| probe.is_lost && !has_backend(probe, probes))
+            .filter(|probe| probe.is_lost && !has_responding_peer(probe, probes))
             .map(lost_entry)
             .collect();
         host.lost_storage = lost_entries.into_iter().collect();
-        let is_reached = probes
+        let reaches_shared_storage = probes
             .iter()
             .any(|probe| probe.up_since.is_some() && !is_local(&probe.source));
-        if is_ping_lost && !is_reached && !host.lost_storage.is_empty() {
+        if is_ping_lost && !reaches_shared_storage && !host.lost_storage.is_empty() {
             host.lost_storage.push("*".to_owned());
         }
         if !host.lost_storage.is_empty() {
             host.storage = lost_after(before, false, now);
-        } else if is_reached && !self.conditions.contains("skips-veto") {
+        } else if reaches_shared_storage && !self.conditions.contains("skips-veto") {
             // A probe that reaches shared storage overrules the pings.
             host.storage = reachable_after(before, now);
         }
     }
 
-    fn has(&self, condition: &str, name: &str) -> bool {
+    fn has_condition(&self, condition: &str, name: &str) -> bool {
         !self.conditions.is_empty() && self.conditions.contains(&format!("{condition}:{name}"))
     }
 }
@@ -117,13 +121,14 @@ fn scheme(probe: &Gateway) -> &str {
 }
 
 /// Whether another service of the same scheme responds, which is enough with the default quorum.
-fn has_backend(lost: &Gateway, all: &[Gateway]) -> bool {
+fn has_responding_peer(lost: &Gateway, all: &[Gateway]) -> bool {
     scheme(lost) != "path"
         && all
             .iter()
             .any(|other| scheme(other) == scheme(lost) && other.up_since.is_some())
 }
 
+/// Returns the entry of `lost_storage` for a failed probe. `*` stands for unidentified storage.
 fn lost_entry(probe: &Gateway) -> String {
     match (scheme(probe), &probe.source) {
         (_, Some(source)) => source.clone(),

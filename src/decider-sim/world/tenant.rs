@@ -9,11 +9,11 @@ use super::{Machines, Seconds};
 /// How long Nova takes to mark an instance as stopped whose guest is down.
 pub(super) const SYNC_DELAY: Seconds = 15;
 /// How long a guest whose launch fails runs.
-const LAUNCH_LIFE: Seconds = 3;
+const FAILED_LAUNCH_RUNTIME: Seconds = 3;
 /// How long a guest runs before its owner may shut it down from inside.
 const UPTIME_MIN: Seconds = 600;
 /// Nova has no conditional requests, so an owner's request can lose against one that was decided this much earlier.
-const RACE: Seconds = 12;
+const RACE_WINDOW: Seconds = 12;
 
 /// What an instance's owner wants. The decider cannot read it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -21,7 +21,8 @@ pub enum Intent {
     #[default]
     Runs,
     Off,
-    /// No evidence could show it, in one of the cases that `decider.md` lists under "What it cannot know".
+    /// The owner's wish cannot be known from any evidence, in one of the cases that `decider.md` lists under "What it
+    /// cannot know".
     Either,
 }
 
@@ -40,7 +41,7 @@ pub struct Owner {
 impl Owner {
     /// Whether the owner has started the guest too recently for a decision to know of it.
     pub(super) fn has_just_started(&self, now: Seconds) -> bool {
-        self.started_at.is_some_and(|at| now - at < RACE)
+        self.started_at.is_some_and(|at| now - at < RACE_WINDOW)
     }
 
     pub(super) fn finish_request(&mut self, is_start: bool, now: Seconds) {
@@ -50,16 +51,22 @@ impl Owner {
         }
     }
 
-    /// An evacuation replaces the instance's task.
+    /// Drops the owner's pending start or stop, because an evacuation replaces the instance's task. If the request was
+    /// too recent for the decider to know of it, the owner's wish becomes unknowable.
     pub(super) fn lose_request(&mut self, now: Seconds) {
-        if self.pending_since.take().is_some_and(|at| now - at < RACE) {
+        if self
+            .pending_since
+            .take()
+            .is_some_and(|at| now - at < RACE_WINDOW)
+        {
             self.intent = Intent::Either;
         }
     }
 }
 
 impl Instance {
-    /// An administrator's repair starts an instance in error, whatever its owner wants.
+    /// Makes the wish of an owner who wants the instance off unknowable if the instance is in error, because an
+    /// administrator's repair starts such an instance regardless.
     pub(super) fn overrule_owner(&mut self) {
         if self.owner.intent == Intent::Off && self.server.vm_state == "error" {
             self.owner.intent = Intent::Either;
@@ -78,26 +85,26 @@ impl Nova {
             .get(instance.host())
             .is_some_and(|service| !service.is_up(now));
         let Instance { server, owner, .. } = instance;
-        let is_in = |state| server.vm_state == state && server.task_state.is_none();
-        let is_running = is_in("active") && machine.may_run(id) && machine.is_working();
+        let is_idle_in = |state| server.vm_state == state && server.task_state.is_none();
+        let is_running = is_idle_in("active") && machine.may_run(id) && machine.is_working();
         let working_since = machine
             .troubled_at
             .max(owner.launched_at.unwrap_or(Seconds::MIN));
-        let is_settled = now - working_since > UPTIME_MIN;
+        let has_run_long_enough = now - working_since > UPTIME_MIN;
         match verb {
-            "owner-stops" if is_in("active") && !machine.crashed.contains_key(id) => {
+            "owner-stops" if is_idle_in("active") && !machine.crashed.contains_key(id) => {
                 server.is_stopped_by_user = Some(true);
                 owner.intent = Intent::Off;
                 owner.pending_since = Some(now);
                 self.cast(id, "stop", true);
             }
-            "owner-starts" if is_in("stopped") && owner.intent == Intent::Off => {
+            "owner-starts" if is_idle_in("stopped") && owner.intent == Intent::Off => {
                 server.is_stopped_by_user = None;
                 owner.intent = Intent::Runs;
                 owner.pending_since = Some(now);
                 self.cast(id, "start", true);
             }
-            "halts" if is_running && is_settled => {
+            "halts" if is_running && has_run_long_enough => {
                 machine.guests.insert(id.to_owned(), GuestState::Stopped);
                 owner.intent = Intent::Off;
                 owner.down_since = Some(now);
@@ -110,7 +117,7 @@ impl Nova {
                 machine.crashed.insert(id.to_owned(), now);
                 owner.down_since = Some(now);
             }
-            "owner-resizes" | "admin-migrates" if is_running || is_in("stopped") => {
+            "owner-resizes" | "admin-migrates" if is_running || is_idle_in("stopped") => {
                 let is_live = verb == "admin-migrates" && is_running;
                 self.begin_migration(id, None, is_live, machines, true);
             }
@@ -121,7 +128,7 @@ impl Nova {
             }
             // Nova accepts this until it sees the host's service as down.
             "owner-detaches"
-                if is_in("active") && !server.volumes.is_empty() && !is_service_down =>
+                if is_idle_in("active") && !server.volumes.is_empty() && !is_service_down =>
             {
                 if !instance.is_volume_busy() {
                     instance.records.is_detaching = true;
@@ -173,7 +180,7 @@ impl Nova {
         let now = self.now;
         for (id, instance) in &mut self.instances {
             // The owner sees the result of a launch that the owner has ordered.
-            let has_just_started = instance.owner.launched_at == Some(now - LAUNCH_LIFE)
+            let has_just_started = instance.owner.launched_at == Some(now - FAILED_LAUNCH_RUNTIME)
                 && instance.owner.started_at != instance.owner.launched_at;
             if has_just_started
                 && instance.faults.has(InstanceFault::LaunchFails)

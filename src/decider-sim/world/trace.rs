@@ -64,13 +64,13 @@ impl Trace {
         self.fact(now, format!("{host} event {kind}"));
         match (kind, &event.basis) {
             (EventKind::Verdict | EventKind::Opened, Some(basis)) => {
-                self.verdict(now, host, &basis.assessment);
+                self.record_verdict(now, host, &basis.assessment);
                 for witness in &basis.case.peers.witnesses {
                     self.fact(now, format!("{host} witness {}", witness.host));
                 }
             }
             (EventKind::Held | EventKind::NeedsOperator | EventKind::WouldFence, Some(basis)) => {
-                self.closed_gates(now, host, &basis.assessment);
+                self.record_closed_gates(now, host, &basis.assessment);
             }
             _ => {}
         }
@@ -121,10 +121,10 @@ impl Trace {
             Response::Done(text) => ("done", text),
             Response::Refused(text) => ("refused", text),
             Response::Pending => return,
-            Response::Drill(report) => return self.drill(now, report),
-            Response::Drain(report) => return self.drain(now, report),
+            Response::Drill(report) => return self.record_drill(now, report),
+            Response::Drain(report) => return self.record_drain(now, report),
             Response::Explanation(report) => {
-                return self.explanation(now, &report.host, &report.assessment);
+                return self.record_explanation(now, &report.host, &report.assessment);
             }
         };
         self.log
@@ -176,7 +176,7 @@ impl Trace {
         self.fact(now, fact);
     }
 
-    fn drain(&mut self, now: Seconds, report: &DrainReport) {
+    fn record_drain(&mut self, now: Seconds, report: &DrainReport) {
         for instance in &report.instances {
             let line = format!(
                 "> {} {}: {}",
@@ -192,7 +192,7 @@ impl Trace {
         }
     }
 
-    fn drill(&mut self, now: Seconds, report: &DrillReport) {
+    fn record_drill(&mut self, now: Seconds, report: &DrillReport) {
         for check in &report.checks {
             let result = if check.is_ok { "ok" } else { "failed" };
             self.log
@@ -207,19 +207,19 @@ impl Trace {
         self.fact(now, format!("drill {result}"));
     }
 
-    fn verdict(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
+    fn record_verdict(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
         self.fact(now, format!("{host} verdict {}", assessment.verdict));
         self.fact(now, format!("{host} row {}", assessment.row));
     }
 
-    fn closed_gates(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
+    fn record_closed_gates(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
         for gate in assessment.gates.iter().filter(|gate| !gate.is_open) {
             let opener = gate.opened_by.map_or("", Opener::as_str);
             self.fact(now, format!("{host} gate {} {opener}", gate.gate));
         }
     }
 
-    fn explanation(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
+    fn record_explanation(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
         let Assessment {
             mode,
             row,
@@ -252,8 +252,8 @@ impl Trace {
         if !missing.is_empty() {
             self.fact(now, format!("{host} lacks-facts"));
         }
-        self.verdict(now, host, assessment);
-        self.closed_gates(now, host, assessment);
+        self.record_verdict(now, host, assessment);
+        self.record_closed_gates(now, host, assessment);
     }
 }
 

@@ -26,7 +26,7 @@ const OPERATORS: [(&str, Comparison); 7] = [
 ];
 
 /// The prefixes of a metadata key.
-const METADATA: [&str; 2] = ["resource_metadata.", "metadata."];
+const METADATA_PREFIXES: [&str; 2] = ["resource_metadata.", "metadata."];
 
 /// A query syntax error, with its position, the offending text and what was expected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +68,7 @@ impl Filter {
                         "expected at most {CONDITIONS_MAX} conditions"
                     )));
                 }
-                conditions.push(condition(part.trim(), now).map_err(fail)?);
+                conditions.push(parse_condition(part.trim(), now).map_err(fail)?);
             }
             at += part.chars().count() + 1;
         }
@@ -76,23 +76,24 @@ impl Filter {
     }
 }
 
-fn condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String> {
-    let (field, comparison, value) = split(text)?;
+/// Parses one `FIELD OP VALUE`, such as `resource_id=node-1`. The error describes what was expected.
+fn parse_condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String> {
+    let (field, comparison, value) = split_at_operator(text)?;
     if field.is_empty() {
         return Err("expected a field before the operator, such as resource_id=node-1".to_owned());
     }
     if value.is_empty() {
         return Err("expected a value after the operator".to_owned());
     }
-    let (kind, value) = typed(value);
-    if let Some(key) = METADATA
+    let (type_prefix, value) = split_type_prefix(value);
+    if let Some(key) = METADATA_PREFIXES
         .iter()
         .find_map(|prefix| field.strip_prefix(prefix))
     {
-        return metadata_condition(key, comparison, kind, value);
+        return parse_metadata_condition(key, comparison, type_prefix, value);
     }
     if field == "timestamp" {
-        return timestamp_condition(comparison, kind, value, now);
+        return parse_timestamp_condition(comparison, type_prefix, value, now);
     }
     // The aliases are those of Ceilometer's API.
     let text_field = match field {
@@ -103,14 +104,15 @@ fn condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String> {
         "message_id" | "message" => Field::Message,
         "meter" | "counter_name" | "name" => Field::Meter,
         _ => {
-            let known = "resource_id, user_id, project_id, source, message_id, meter, timestamp";
-            return Err(format!("expected a field: {known} or metadata.KEY"));
+            let field_names =
+                "resource_id, user_id, project_id, source, message_id, meter, timestamp";
+            return Err(format!("expected a field: {field_names} or metadata.KEY"));
         }
     };
-    if !matches!(kind, "" | "string") {
+    if !matches!(type_prefix, "" | "string") {
         return Err(format!("{field} is always a string; omit the type prefix"));
     }
-    if comparison.is_order() {
+    if comparison.is_ordering() {
         Err(format!("{field} can only be compared with = or !="))
     } else {
         Ok(Condition::Text(text_field, comparison, value.to_owned()))
@@ -118,13 +120,14 @@ fn condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String> {
 }
 
 impl Comparison {
-    fn is_order(self) -> bool {
+    /// Whether this is one of `<`, `<=`, `>` and `>=`.
+    fn is_ordering(self) -> bool {
         !matches!(self, Comparison::Equal | Comparison::Unequal)
     }
 }
 
 /// Splits a condition at its first operator.
-fn split(text: &str) -> Result<(&str, Comparison, &str), String> {
+fn split_at_operator(text: &str) -> Result<(&str, Comparison, &str), String> {
     for (at, _) in text.char_indices() {
         let Some((field, rest)) = text.split_at_checked(at) else {
             continue;
@@ -140,30 +143,31 @@ fn split(text: &str) -> Result<(&str, Comparison, &str), String> {
 }
 
 /// Splits a value into its type prefix, which may be empty, and the rest. An unknown prefix is part of the value.
-fn typed(value: &str) -> (&str, &str) {
+fn split_type_prefix(value: &str) -> (&str, &str) {
     match value.split_once("::") {
         Some((kind, rest)) if TYPES.contains(&kind) && !rest.is_empty() => (kind, rest),
         _ => ("", value),
     }
 }
 
-fn metadata_condition(
+/// Parses a condition on the metadata key `key`. Only numbers may be compared by order.
+fn parse_metadata_condition(
     key: &str,
     comparison: Comparison,
-    kind: &str,
+    type_prefix: &str,
     value: &str,
 ) -> Result<Condition, String> {
     if key.is_empty() {
         return Err("expected a key after 'metadata.', such as metadata.cluster".to_owned());
     }
-    let literal = literal(kind, value)?;
+    let literal = parse_literal(type_prefix, value)?;
     let unordered_type = match &literal {
         Literal::Int(_) | Literal::Float(_) => None,
         Literal::Text(_) => Some("a string"),
         Literal::Truth(_) => Some("a boolean"),
         Literal::None => Some("None"),
     };
-    if comparison.is_order()
+    if comparison.is_ordering()
         && let Some(type_name) = unordered_type
     {
         return Err(format!("{type_name} can only be compared with = or !="));
@@ -171,16 +175,17 @@ fn metadata_condition(
     Ok(Condition::Metadata(key.to_owned(), comparison, literal))
 }
 
-fn timestamp_condition(
+/// Parses a condition on the timestamp. Without `now`, only absolute times are accepted.
+fn parse_timestamp_condition(
     comparison: Comparison,
-    kind: &str,
+    type_prefix: &str,
     value: &str,
     now: Option<UtcTime>,
 ) -> Result<Condition, String> {
-    if !comparison.is_order() {
+    if !comparison.is_ordering() {
         return Err("timestamp can only be compared with <, <=, > or >=".to_owned());
     }
-    if !matches!(kind, "" | "datetime" | "string") {
+    if !matches!(type_prefix, "" | "datetime" | "string") {
         return Err("timestamp is always a datetime; omit the type prefix".to_owned());
     }
     let value = value.trim_matches(['\'', '"']);
@@ -193,9 +198,9 @@ fn timestamp_condition(
 }
 
 /// Parses a value of the given type. Without a type, infers one as for a Python literal.
-fn literal(kind: &str, value: &str) -> Result<Literal, String> {
-    match kind {
-        "" => Ok(untyped(value)),
+fn parse_literal(type_prefix: &str, value: &str) -> Result<Literal, String> {
+    match type_prefix {
+        "" => Ok(infer_literal(value)),
         "string" => Ok(Literal::Text(value.to_owned())),
         "integer" => match value.parse() {
             Ok(number) => Ok(Literal::Int(number)),
@@ -219,7 +224,7 @@ fn literal(kind: &str, value: &str) -> Result<Literal, String> {
 }
 
 /// Infers a value's type as for a Python literal. Anything that is no such literal is a string.
-fn untyped(value: &str) -> Literal {
+fn infer_literal(value: &str) -> Literal {
     match value {
         "True" => return Literal::Truth(true),
         "False" => return Literal::Truth(false),
@@ -237,7 +242,7 @@ fn untyped(value: &str) -> Literal {
             return Literal::Text(inner.to_owned());
         }
     }
-    if is_number(value) {
+    if starts_like_number(value) {
         if let Ok(number) = value.parse() {
             return Literal::Int(number);
         }
@@ -253,13 +258,14 @@ fn untyped(value: &str) -> Literal {
 }
 
 /// Whether the value starts like a Python number. `007`, `inf` and `nan` do not count.
-fn is_number(value: &str) -> bool {
+fn starts_like_number(value: &str) -> bool {
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
     let is_integer = digits.bytes().all(|byte| byte.is_ascii_digit());
     // Python allows leading zeros only in the integer zero itself.
-    let is_octal = is_integer && digits.starts_with('0') && digits.bytes().any(|byte| byte != b'0');
+    let has_leading_zero =
+        is_integer && digits.starts_with('0') && digits.bytes().any(|byte| byte != b'0');
     let has_numeric_start = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
-    has_numeric_start && !is_octal
+    has_numeric_start && !has_leading_zero
 }
 
 #[cfg(test)]
@@ -345,7 +351,7 @@ mod tests {
             ("None", Literal::None),
             ("9223372036854775808", text("9223372036854775808")),
         ] {
-            for start in METADATA {
+            for start in METADATA_PREFIXES {
                 let query = format!("{start}user_metadata.cluster={value}");
                 let key = "user_metadata.cluster".to_owned();
                 let expected = Condition::Metadata(key, Comparison::Equal, expected.clone());
