@@ -41,14 +41,15 @@ impl FleetView {
         self.problems
             .iter()
             .map(|problem| CodedProblem {
-                code: code_of(problem),
+                code: infer_code(problem),
                 problem: problem.clone(),
             })
             .collect()
     }
 }
 
-fn code_of(problem: &Problem) -> ProblemCode {
+/// Derives a problem's code from its kind and subject.
+fn infer_code(problem: &Problem) -> ProblemCode {
     let subject = problem.subject.as_deref().unwrap_or_default();
     match problem.kind {
         ProblemKind::CollectorSilent => ProblemCode::CollectorSilent,
@@ -61,7 +62,10 @@ fn code_of(problem: &Problem) -> ProblemCode {
         ProblemKind::IdentityConflict if subject.is_empty() => ProblemCode::IdentityConflict,
         ProblemKind::IdentityConflict => ProblemCode::NameAmbiguous,
         ProblemKind::StorageUnknown => ProblemCode::StorageUnknown,
-        ProblemKind::GatewayLost => ProblemCode::of_lost_gateway(subject, false),
+        ProblemKind::GatewayLost => {
+            let is_contradicted = false;
+            ProblemCode::of_lost_gateway(subject, is_contradicted)
+        }
         ProblemKind::HypervisorSilent => ProblemCode::HypervisorSilent,
         ProblemKind::InstanceTrouble => ProblemCode::InstanceTrouble,
         ProblemKind::NetworkLost => ProblemCode::NetworkLost,

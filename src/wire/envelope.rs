@@ -45,7 +45,7 @@ pub fn encode<K: AsRef<str>>(
     notification: &Notification<'_>,
     messages: &[Vec<(K, Value)>],
 ) -> Option<Vec<u8>> {
-    let inner = Inner {
+    let inner = NotificationJson {
         message_id: uuid(notification.id, 4),
         publisher_id: format!("telemetry.publisher.{}", notification.host),
         event_type: notification.event_type,
@@ -66,27 +66,27 @@ pub struct Body<'a>(Cow<'a, str>);
 /// Removes the envelope from a body and extracts its payload.
 pub fn open(body: &[u8]) -> Result<Body<'_>, Refusal> {
     // Unescaping an enveloped notification makes a temporary copy, from which the payload cannot be borrowed.
-    let payload = match notification(body)? {
-        Cow::Borrowed(text) => payload(text)?.map(Cow::Borrowed),
-        Cow::Owned(text) => payload(&text)?.map(|payload| Cow::Owned(payload.to_owned())),
+    let payload = match unwrap_notification(body)? {
+        Cow::Borrowed(text) => find_payload(text)?.map(Cow::Borrowed),
+        Cow::Owned(text) => find_payload(&text)?.map(|payload| Cow::Owned(payload.to_owned())),
     };
     payload.map(Body).ok_or(Refusal::NotAnEnvelope)
 }
 
 /// Returns the notification's JSON text. As in oslo.messaging, a body without an envelope is itself the notification.
-pub(super) fn notification(body: &[u8]) -> Result<Cow<'_, str>, Refusal> {
+pub(super) fn unwrap_notification(body: &[u8]) -> Result<Cow<'_, str>, Refusal> {
     if body.len() > BODY_BYTES_MAX {
         return Err(Refusal::TooLarge);
     }
     let text = std::str::from_utf8(body).map_err(|_| Refusal::BadText)?;
-    let [Some(message), Some(version)] = named_members(text, ["oslo.message", "oslo.version"])?
+    let [Some(message), Some(version)] = find_members(text, ["oslo.message", "oslo.version"])?
     else {
         return Ok(Cow::Borrowed(text));
     };
     // Minor versions are backward compatible.
-    let version = json::string(version)?;
+    let version = json::decode_string(version)?;
     let is_supported = version.is_some_and(|text| text.split('.').next() == Some("2"));
-    match json::string(message)? {
+    match json::decode_string(message)? {
         Some(text) if is_supported => Ok(Cow::Owned(text.into_owned())),
         _ => Err(Refusal::NotAnEnvelope),
     }
@@ -97,7 +97,7 @@ impl Body<'_> {
     /// decoded message is in memory at a time, unless the caller keeps them.
     pub fn messages(&self) -> impl Iterator<Item = Result<Decoded<'_>, Refusal>> {
         // Take one message more than allowed, so that all of the excess counts as one rejection.
-        json::messages(&self.0)
+        json::decode_messages(&self.0)
             .take(BODY_MESSAGES_MAX + 1)
             .enumerate()
             .map(|(index, message)| {
@@ -111,18 +111,18 @@ impl Body<'_> {
 }
 
 /// Returns the JSON text of a notification's payload.
-fn payload(notification: &str) -> Result<Option<&str>, Refusal> {
-    let [payload] = named_members(notification, ["payload"])?;
+fn find_payload(notification: &str) -> Result<Option<&str>, Refusal> {
+    let [payload] = find_members(notification, ["payload"])?;
     Ok(payload)
 }
 
-/// Returns the JSON texts of the named members of an object.
-fn named_members<'a, const N: usize>(
+/// Returns the JSON texts of the named members of an object, in the order of `names`. A missing member yields `None`.
+fn find_members<'a, const N: usize>(
     text: &'a str,
     names: [&str; N],
 ) -> Result<[Option<&'a str>; N], Refusal> {
     let mut members = [None; N];
-    json::members(text, |key, value| {
+    json::for_each_member(text, |key, value| {
         let Some((member, _)) = members.iter_mut().zip(names).find(|(_, name)| *name == key) else {
             return Ok(());
         };
@@ -138,7 +138,7 @@ fn named_members<'a, const N: usize>(
 /// A notification, with its fields in the order in which oslo.messaging writes them.
 #[derive(Serialize)]
 #[serde(bound = "K: AsRef<str>")]
-struct Inner<'a, K> {
+struct NotificationJson<'a, K> {
     message_id: String,
     publisher_id: String,
     event_type: &'a str,

@@ -39,6 +39,7 @@ pub fn receive_body(
     }
 }
 
+/// Verifies each decoded message. Returns the accepted messages, and the reason for each rejected one.
 fn accept_each<K: AsRef<str>>(
     messages: impl Iterator<Item = Result<Vec<(K, Value)>, Refusal>>,
     verifier: &Verifier,

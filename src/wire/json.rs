@@ -19,17 +19,17 @@ pub(super) const BODY_DEPTH_MAX: usize = 2 * DEPTH_MAX;
 
 /// Parses `text` as one JSON object and calls `each` with every member's key and raw value. Checks the syntax of the
 /// whole text.
-pub(super) fn members<'a>(
+pub(super) fn for_each_member<'a>(
     text: &'a str,
     mut each: impl FnMut(&str, &'a str) -> Result<(), Refusal>,
 ) -> Result<(), Refusal> {
     let mut reader = Reader::new(text);
     let is_map = reader.next_is(b'{');
     if is_map {
-        reader.members(|key, reader| each(&key, reader.raw(1)?))?;
+        reader.read_members(|key, reader| each(&key, reader.skip_value(1)?))?;
     } else {
         // Check the syntax anyway, to tell invalid JSON from valid JSON of the wrong type.
-        reader.raw(0)?;
+        reader.skip_value(0)?;
     }
     reader.skip_whitespace();
     match reader.peek() {
@@ -41,7 +41,7 @@ pub(super) fn members<'a>(
 
 /// Decodes each message of a JSON array, or `text` as one message if it is not an array. The syntax must already have
 /// been checked.
-pub(super) fn messages(text: &str) -> impl Iterator<Item = Result<Message<'_>, Refusal>> {
+pub(super) fn decode_messages(text: &str) -> impl Iterator<Item = Result<Message<'_>, Refusal>> {
     let mut reader = Reader::new(text);
     let is_list = reader.next_is(b'[') && reader.consume(b'[');
     std::iter::from_fn(move || {
@@ -50,26 +50,26 @@ pub(super) fn messages(text: &str) -> impl Iterator<Item = Result<Message<'_>, R
             reader.consume(b',');
         }
         let start = reader.at;
-        let message = reader.message();
+        let message = reader.read_message();
         if message.is_err() {
             // Skip an invalid message. At the end of the input there is no value to skip, which ends the iteration.
             reader.at = start;
-            reader.raw(1).ok()?;
+            reader.skip_value(1).ok()?;
         }
         Some(message)
     })
 }
 
 /// Decodes `text` as one message.
-pub(super) fn message(text: &str) -> Result<Message<'_>, Refusal> {
-    Reader::new(text).message()
+pub(super) fn decode_message(text: &str) -> Result<Message<'_>, Refusal> {
+    Reader::new(text).read_message()
 }
 
 /// Decodes `text` as a JSON string. Returns `None` for any other type.
-pub(super) fn string(text: &str) -> Result<Option<Cow<'_, str>>, Refusal> {
+pub(super) fn decode_string(text: &str) -> Result<Option<Cow<'_, str>>, Refusal> {
     let mut reader = Reader::new(text);
     if reader.next_is(b'"') {
-        reader.string().map(Some)
+        reader.read_string().map(Some)
     } else {
         Ok(None)
     }
@@ -78,6 +78,7 @@ pub(super) fn string(text: &str) -> Result<Option<Cow<'_, str>>, Refusal> {
 /// A cursor over JSON text.
 struct Reader<'a> {
     text: &'a str,
+    /// The byte offset of the cursor in `text`.
     at: usize,
     /// The number of values that the current message may still contain.
     entries_left: usize,
@@ -92,42 +93,45 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn message(&mut self) -> Result<Message<'a>, Refusal> {
+    /// Reads the object at the cursor as one message, which may contain up to [`ENTRIES_MAX`] values.
+    fn read_message(&mut self) -> Result<Message<'a>, Refusal> {
         if !self.next_is(b'{') {
             return Err(Refusal::NotAMap);
         }
         self.entries_left = ENTRIES_MAX;
-        self.entries(0)
+        self.read_entries(0)
     }
 
-    fn value(&mut self, depth: usize) -> Result<Value, Refusal> {
+    /// Reads a value of any type. `depth` is the number of arrays and objects of the message that enclose the value.
+    fn read_value(&mut self, depth: usize) -> Result<Value, Refusal> {
         self.skip_whitespace();
         match self.peek() {
-            Some(b'"') => Ok(Value::Text(self.string()?.into_owned())),
+            Some(b'"') => Ok(Value::Text(self.read_string()?.into_owned())),
             Some(b'[') => {
                 check_depth(depth, DEPTH_MAX)?;
                 let mut items = Vec::new();
-                self.elements(b']', |reader| {
+                self.read_elements(b']', |reader| {
                     reader.charge_entry()?;
-                    items.push(reader.value(depth + 1)?);
+                    items.push(reader.read_value(depth + 1)?);
                     Ok(())
                 })?;
                 Ok(Value::List(items))
             }
-            Some(b'{') => Ok(Value::Map(self.entries(depth)?)),
-            _ => self.scalar(),
+            Some(b'{') => Ok(Value::Map(self.read_entries(depth)?)),
+            _ => self.read_scalar(),
         }
     }
 
-    fn entries<K>(&mut self, depth: usize) -> Result<Vec<(K, Value)>, Refusal>
+    /// Reads the object at the cursor as a list of keys and values. A duplicate key is an error.
+    fn read_entries<K>(&mut self, depth: usize) -> Result<Vec<(K, Value)>, Refusal>
     where
         K: From<Cow<'a, str>> + Ord,
     {
         check_depth(depth, DEPTH_MAX)?;
         let mut entries = Vec::new();
-        self.members(|key, reader| {
+        self.read_members(|key, reader| {
             reader.charge_entry()?;
-            entries.push((K::from(key), reader.value(depth + 1)?));
+            entries.push((K::from(key), reader.read_value(depth + 1)?));
             Ok(())
         })?;
         if msgpack::has_duplicate_keys(&entries) {
@@ -146,27 +150,29 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips the next value, checking its syntax, and returns its raw text.
-    fn raw(&mut self, depth: usize) -> Result<&'a str, Refusal> {
+    fn skip_value(&mut self, depth: usize) -> Result<&'a str, Refusal> {
         check_depth(depth, BODY_DEPTH_MAX + 1)?;
         self.skip_whitespace();
         let start = self.at;
         match self.peek() {
             Some(b'"') => self.skip_string()?,
-            Some(b'[') => self.elements(b']', |reader| reader.raw(depth + 1).map(drop))?,
-            Some(b'{') => self.members(|_, reader| reader.raw(depth + 1).map(drop))?,
-            _ => drop(self.scalar()?),
+            Some(b'[') => {
+                self.read_elements(b']', |reader| reader.skip_value(depth + 1).map(drop))?;
+            }
+            Some(b'{') => self.read_members(|_, reader| reader.skip_value(depth + 1).map(drop))?,
+            _ => drop(self.read_scalar()?),
         }
         self.text.get(start..self.at).ok_or(Refusal::NotJson)
     }
 
     /// Parses the object at the cursor. `each` receives a key and must read its value.
-    fn members(
+    fn read_members(
         &mut self,
         mut each: impl FnMut(Cow<'a, str>, &mut Self) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        self.elements(b'}', |reader| {
+        self.read_elements(b'}', |reader| {
             reader.skip_whitespace();
-            let key = reader.string()?;
+            let key = reader.read_string()?;
             reader.skip_whitespace();
             reader.expect(b':')?;
             each(key, reader)
@@ -174,7 +180,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses comma-separated elements from the opening bracket at the cursor up to `close`.
-    fn elements(
+    fn read_elements(
         &mut self,
         close: u8,
         mut each: impl FnMut(&mut Self) -> Result<(), Refusal>,
@@ -194,11 +200,11 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn string(&mut self) -> Result<Cow<'a, str>, Refusal> {
-        if let Some(text) = self.plain_string() {
+    fn read_string(&mut self) -> Result<Cow<'a, str>, Refusal> {
+        if let Some(text) = self.read_plain_string() {
             return Ok(Cow::Borrowed(text));
         }
-        if let Some(text) = self.escaped_string() {
+        if let Some(text) = self.read_escaped_string() {
             return Ok(Cow::Owned(text));
         }
         // A lone UTF-16 surrogate is valid in a Python string but not in UTF-8.
@@ -207,8 +213,8 @@ impl<'a> Reader<'a> {
     }
 
     fn skip_string(&mut self) -> Result<(), Refusal> {
-        let is_string =
-            self.plain_string().is_some() || self.escaped_string::<IgnoredAny>().is_some();
+        let is_string = self.read_plain_string().is_some()
+            || self.read_escaped_string::<IgnoredAny>().is_some();
         if is_string {
             Ok(())
         } else {
@@ -217,7 +223,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the string at the cursor if it has no escapes. Otherwise leaves the cursor unchanged.
-    fn plain_string(&mut self) -> Option<&'a str> {
+    fn read_plain_string(&mut self) -> Option<&'a str> {
         let inside = self.rest().strip_prefix('"')?;
         let is_special = |byte: u8| matches!(byte, b'"' | b'\\' | 0..=0x1f);
         let end = inside.bytes().position(is_special)?;
@@ -229,7 +235,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string with escapes in one pass. An enveloped notification is such a string, with every quote escaped.
-    fn escaped_string<T: Deserialize<'a>>(&mut self) -> Option<T> {
+    fn read_escaped_string<T: Deserialize<'a>>(&mut self) -> Option<T> {
         if !self.rest().starts_with('"') {
             return None;
         }
@@ -239,7 +245,8 @@ impl<'a> Reader<'a> {
         Some(string)
     }
 
-    fn scalar(&mut self) -> Result<Value, Refusal> {
+    /// Reads `null`, a boolean or a number, including the non-finite numbers that Python writes.
+    fn read_scalar(&mut self) -> Result<Value, Refusal> {
         let rest = self.rest();
         let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
         let end = rest.find(|c| !is_part(c)).unwrap_or(rest.len());
@@ -273,6 +280,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Skips whitespace, and returns whether `byte` is next. Does not consume `byte`.
     fn next_is(&mut self, byte: u8) -> bool {
         self.skip_whitespace();
         self.peek() == Some(byte)

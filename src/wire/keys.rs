@@ -29,6 +29,7 @@ pub const KEYS_BYTES_MAX: usize = 4 << 20;
 /// rejected.
 pub const HOST_KEY_BYTES_MAX: usize = 4096;
 
+/// The HKDF salt for deriving host keys.
 const SALT: &[u8] = b"ceilometer-ha host key";
 
 /// A host's key with its precomputed HMAC state.
@@ -63,7 +64,7 @@ impl HostKey {
         if master.is_empty() {
             return None;
         }
-        let secret = derive(master, host, SHARED)?;
+        let secret = derive_secret(master, host, SHARED)?;
         Some(HostKey::new(host, SHARED, secret))
     }
 
@@ -76,7 +77,7 @@ impl HostKey {
             message: format!("{found}, {EXPECTED}"),
         };
 
-        let mut lines = lines(text);
+        let mut lines = content_lines(text);
         let Some((line, words)) = lines.next() else {
             return Err(wrong_format(1, "found no key"));
         };
@@ -89,7 +90,7 @@ impl HostKey {
 
         let invalid = |message| KeysError { line, message };
         let host = read_host(host).map_err(invalid)?;
-        let number = issued_number(number).map_err(invalid)?;
+        let number = read_key_number(number).map_err(invalid)?;
         let secret = read_secret(secret).map_err(invalid)?;
         Ok(HostKey::new(host, number, secret))
     }
@@ -144,41 +145,46 @@ pub struct KeysError {
 /// A collector's master secrets, host keys and retired key numbers.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct KeyRing {
+    /// The master secrets, by key number.
     masters: BTreeMap<u32, [u8; 32]>,
+    /// The secrets of the explicit `key` lines, by host and key number.
     keys: HashMap<String, BTreeMap<u32, [u8; 32]>>,
+    /// The key numbers that are retired for all hosts.
     retired: BTreeSet<u32>,
-    retired_of: HashMap<String, BTreeSet<u32>>,
+    /// The key numbers that are retired for single hosts.
+    retired_by_host: HashMap<String, BTreeSet<u32>>,
 }
 
 impl KeyRing {
     /// Parses a collector's keys file.
     pub fn parse(text: &str) -> Result<Self, KeysError> {
         let mut ring = KeyRing::default();
-        for (line, words) in lines(text) {
+        for (line, words) in content_lines(text) {
             ring.add_line(&words)
                 .map_err(|message| KeysError { line, message })?;
         }
         Ok(ring)
     }
 
+    /// Adds the entry that one line of the keys file describes. The error is the message for that line.
     fn add_line(&mut self, words: &[&str]) -> Result<(), String> {
         let is_new = match words {
             ["master", number, secret] => {
-                let number = issued_number(number)?;
+                let number = read_key_number(number)?;
                 let secret = read_secret(secret)?;
                 self.masters.insert(number, secret).is_none()
             }
             ["key", host, number, secret] => {
-                let number = issued_number(number)?;
+                let number = read_key_number(number)?;
                 let secret = read_secret(secret)?;
                 let keys = self.keys.entry(read_host(host)?.to_owned()).or_default();
                 keys.insert(number, secret).is_none()
             }
-            ["retired", number] => self.retired.insert(issued_number(number)?),
+            ["retired", number] => self.retired.insert(read_key_number(number)?),
             ["retired", number, host] => {
-                let number = issued_number(number)?;
+                let number = read_key_number(number)?;
                 let retired = self
-                    .retired_of
+                    .retired_by_host
                     .entry(read_host(host)?.to_owned())
                     .or_default();
                 retired.insert(number)
@@ -207,8 +213,9 @@ impl KeyRing {
 
     /// Whether a key number is retired for this host.
     pub fn is_retired(&self, host: &str, number: u32) -> bool {
-        let of_host = self.retired_of.get(host);
-        self.retired.contains(&number) || of_host.is_some_and(|numbers| numbers.contains(&number))
+        let retired_for_host = self.retired_by_host.get(host);
+        self.retired.contains(&number)
+            || retired_for_host.is_some_and(|numbers| numbers.contains(&number))
     }
 
     /// Returns a host's key if its number is known and not retired. An explicit `key` line takes precedence over the
@@ -219,7 +226,7 @@ impl KeyRing {
         }
         let secret = match self.keys.get(host).and_then(|keys| keys.get(&number)) {
             Some(secret) => *secret,
-            None => derive(self.masters.get(&number)?, host, number)?,
+            None => derive_secret(self.masters.get(&number)?, host, number)?,
         };
         Some(HostKey::new(host, number, secret))
     }
@@ -291,7 +298,7 @@ pub fn retired_line(number: u32, host: Option<&str>) -> String {
 }
 
 /// Derives a host key's secret. Returns `None` only if HKDF cannot produce 32 bytes, which never happens.
-fn derive(master: &[u8], host: &str, number: u32) -> Option<[u8; 32]> {
+fn derive_secret(master: &[u8], host: &str, number: u32) -> Option<[u8; 32]> {
     let length = u32::try_from(host.len()).ok()?.to_be_bytes();
     let info = [&length[..], host.as_bytes(), &number.to_be_bytes()].concat();
     let mut secret = [0; 32];
@@ -301,7 +308,7 @@ fn derive(master: &[u8], host: &str, number: u32) -> Option<[u8; 32]> {
 }
 
 /// Returns the line number and words of each line that is not blank or a comment.
-fn lines(text: &str) -> impl Iterator<Item = (usize, Vec<&str>)> {
+fn content_lines(text: &str) -> impl Iterator<Item = (usize, Vec<&str>)> {
     (1..).zip(text.lines()).filter_map(|(number, line)| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         let has_content = words.first().is_some_and(|word| !word.starts_with('#'));
@@ -309,7 +316,8 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, Vec<&str>)> {
     })
 }
 
-fn issued_number(word: &str) -> Result<u32, String> {
+/// Like [`read_number`], with an error message for a key file.
+fn read_key_number(word: &str) -> Result<u32, String> {
     const WRONG: &str = "found an invalid key number, expected 1 to 4294967295";
     read_number(word).ok_or_else(|| WRONG.to_owned())
 }

@@ -41,6 +41,6 @@ pub use self::verifier::{KeyOwners, Verifier, VerifierRules};
 
 /// Returns the value of a message's entry, if present.
 pub fn entry<'m, K: AsRef<str>>(message: &'m [(K, Value)], name: &str) -> Option<&'m Value> {
-    let found = message.iter().find(|(key, _)| key.as_ref() == name);
-    found.map(|(_, value)| value)
+    let (_, value) = message.iter().find(|(key, _)| key.as_ref() == name)?;
+    Some(value)
 }

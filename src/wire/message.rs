@@ -35,7 +35,7 @@ pub fn encode(reading: &Reading, path: &str, signing: &Signing) -> Vec<u8> {
 
 /// Builds the signed message of a reading for one path, with its entries sorted by key.
 pub fn signed(reading: &Reading, path: &str, signing: &Signing) -> Message {
-    let mut message = entries(reading, &signing.source, path);
+    let mut message = unsigned_entries(reading, &signing.source, path);
     signing.sign(&mut message);
     message
 }
@@ -50,7 +50,7 @@ pub struct Signing {
     source: String,
     secret: Secret,
     /// The key issued to this host, if any.
-    own: Option<HostKey>,
+    host_key: Option<HostKey>,
     /// The cached key, derived from the shared secret, of the first observer that was signed for. An agent has only one
     /// observer, so one cached key is enough.
     shared: OnceLock<Option<HostKey>>,
@@ -63,14 +63,14 @@ impl Signing {
         Signing {
             source: source.into(),
             secret,
-            own: None,
+            host_key: None,
             shared: OnceLock::new(),
         }
     }
 
     /// Computes MACs with the host's own key, if one is given.
-    pub fn proving(self, own: Option<HostKey>) -> Self {
-        Signing { own, ..self }
+    pub fn proving(self, host_key: Option<HostKey>) -> Self {
+        Signing { host_key, ..self }
     }
 
     /// Derives the shared key for `observer` in advance, so that clones of this signer do not each derive it again.
@@ -84,11 +84,11 @@ impl Signing {
     pub fn sign<K: AsRef<str> + From<&'static str>>(&self, message: &mut Vec<(K, Value)>) {
         let observer = entry(message, "ha_observer").and_then(Value::as_str);
         if let Some(key) = observer.and_then(|observer| self.key_of(observer)) {
-            let proof = proof::make(message, &key);
-            put(message, proof::KEY, proof);
+            let proof = proof::compute_entry(message, &key);
+            set_entry(message, proof::KEY, proof);
         }
         let signature = signature::sign(message, &self.secret);
-        put(message, signature::KEY, signature);
+        set_entry(message, signature::KEY, signature);
     }
 
     pub(super) fn source(&self) -> &str {
@@ -97,7 +97,7 @@ impl Signing {
 
     /// Returns the key for an observer's MACs: the host's own key, or else one derived from the shared secret.
     pub(super) fn key_of(&self, observer: &str) -> Option<Cow<'_, HostKey>> {
-        if let Some(key) = &self.own {
+        if let Some(key) = &self.host_key {
             return Some(Cow::Borrowed(key));
         }
         let derive = || HostKey::shared(&self.secret, observer);
@@ -110,12 +110,12 @@ impl Signing {
 }
 
 /// Sets a message's entry, adding it if it is missing.
-fn put<K: AsRef<str> + From<&'static str>>(
+fn set_entry<K: AsRef<str> + From<&'static str>>(
     message: &mut Vec<(K, Value)>,
     key: &'static str,
     text: String,
 ) {
-    match message.iter_mut().find(|(known, _)| known.as_ref() == key) {
+    match message.iter_mut().find(|(name, _)| name.as_ref() == key) {
         Some((_, value)) => *value = text.into(),
         None => message.push((key.into(), text.into())),
     }
@@ -176,7 +176,7 @@ pub fn accept<K: AsRef<str>>(
         entries: message,
         next: 0,
     };
-    let mut received = fields.read()?;
+    let mut received = fields.into_received()?;
     received.evidence.proof = proof;
     verifier.check_origin(&received, via)?;
     Ok(received)
@@ -187,7 +187,7 @@ const TYPICAL_BYTES: usize = 768;
 
 /// Builds a message's entries, with a null signature. Destructures without `..`, so that a new field must be handled
 /// here. The entries are sorted, which makes the verifier's sort cheap.
-fn entries(reading: &Reading, source: &str, path: &str) -> Vec<(&'static str, Value)> {
+fn unsigned_entries(reading: &Reading, source: &str, path: &str) -> Vec<(&'static str, Value)> {
     let Reading {
         identity,
         message_id,
@@ -268,12 +268,12 @@ pub(super) fn portable_float(number: f64) -> Value {
     } else {
         number
     };
-    let text = |dialect| {
+    let format_in = |dialect| {
         let mut text = String::new();
         pytext::write_str(&mut text, &Value::Float(rounded), dialect);
         text
     };
-    if text(Dialect::Old) == text(Dialect::Current) {
+    if format_in(Dialect::Old) == format_in(Dialect::Current) {
         return Value::Float(rounded);
     }
     // The dialects disagree, so keep only the twelve significant digits that Python 2 prints.
@@ -294,23 +294,23 @@ struct Fields<K> {
 }
 
 impl<K: AsRef<str>> Fields<K> {
-    fn read(mut self) -> Result<Received, Refusal> {
+    fn into_received(mut self) -> Result<Received, Refusal> {
         Ok(Received {
-            identity: self.identity()?,
-            message_id: self.text("message_id")?,
-            signature: self.text(signature::KEY)?,
-            project_id: self.nullable_text("project_id")?,
-            resource_id: self.text("resource_id")?,
-            metadata: Arc::new(self.required("resource_metadata")?),
-            source: self.text("source")?,
-            timestamp: self.time("timestamp")?,
-            user_id: self.nullable_text("user_id")?,
+            identity: self.take_identity()?,
+            message_id: self.take_text("message_id")?,
+            signature: self.take_text(signature::KEY)?,
+            project_id: self.take_nullable_text("project_id")?,
+            resource_id: self.take_text("resource_id")?,
+            metadata: Arc::new(self.take_required("resource_metadata")?),
+            source: self.take_text("source")?,
+            timestamp: self.take_time("timestamp")?,
+            user_id: self.take_nullable_text("user_id")?,
             meter: ReceivedMeter {
-                name: self.text("counter_name")?,
-                kind: self.nullable_text("counter_type")?,
-                unit: self.nullable_text("counter_unit")?,
+                name: self.take_text("counter_name")?,
+                kind: self.take_nullable_text("counter_type")?,
+                unit: self.take_nullable_text("counter_unit")?,
             },
-            volume: self.volume("counter_volume")?,
+            volume: self.take_volume("counter_volume")?,
             path: match self.take("ha_path") {
                 None | Some(Value::Null) => None,
                 Some(Value::Text(text)) => Some(text),
@@ -334,13 +334,13 @@ impl<K: AsRef<str>> Fields<K> {
         Some(std::mem::replace(value, Value::Null))
     }
 
-    fn required(&mut self, name: &'static str) -> Result<Value, Refusal> {
+    fn take_required(&mut self, name: &'static str) -> Result<Value, Refusal> {
         self.take(name).ok_or(Refusal::MissingField(name))
     }
 
     /// Reads the identity from `ha_v`, `ha_observer`, `ha_epoch` and `ha_seq`. A plain Ceilometer message has none of
     /// these fields. A message that has only some of them is rejected.
-    fn identity(&mut self) -> Result<Option<Identity>, Refusal> {
+    fn take_identity(&mut self) -> Result<Option<Identity>, Refusal> {
         let names = ["ha_epoch", "ha_observer", "ha_seq", "ha_v"];
         let (epoch, observer, seq, version) = match names.map(|name| self.take(name)) {
             [None, None, None, None] => return Ok(None),
@@ -368,14 +368,15 @@ impl<K: AsRef<str>> Fields<K> {
         }))
     }
 
-    fn text(&mut self, name: &'static str) -> Result<String, Refusal> {
-        self.nullable_text(name)?.ok_or(Refusal::BadField(name))
+    fn take_text(&mut self, name: &'static str) -> Result<String, Refusal> {
+        self.take_nullable_text(name)?
+            .ok_or(Refusal::BadField(name))
     }
 
     /// Reads a nullable string. Numbers are converted to text and booleans to 0 or 1, as a database does for a text
     /// column.
-    fn nullable_text(&mut self, name: &'static str) -> Result<Option<String>, Refusal> {
-        let value = match self.required(name)? {
+    fn take_nullable_text(&mut self, name: &'static str) -> Result<Option<String>, Refusal> {
+        let value = match self.take_required(name)? {
             Value::Null => return Ok(None),
             Value::Text(text) => return Ok(Some(text)),
             Value::Bool(truth) => Value::Int(truth.into()),
@@ -388,8 +389,8 @@ impl<K: AsRef<str>> Fields<K> {
     }
 
     /// Reads a number, null or a numeric string, all of which Ceilometer's database backends accepted.
-    fn volume(&mut self, name: &'static str) -> Result<Option<f64>, Refusal> {
-        let number = match self.required(name)? {
+    fn take_volume(&mut self, name: &'static str) -> Result<Option<f64>, Refusal> {
+        let number = match self.take_required(name)? {
             Value::Null => return Ok(None),
             Value::Text(text) => text.trim().parse().ok(),
             other => other.as_f64(),
@@ -397,8 +398,8 @@ impl<K: AsRef<str>> Fields<K> {
         number.map(Some).ok_or(Refusal::BadField(name))
     }
 
-    fn time(&mut self, name: &'static str) -> Result<Option<UtcTime>, Refusal> {
-        let time = match self.required(name)? {
+    fn take_time(&mut self, name: &'static str) -> Result<Option<UtcTime>, Refusal> {
+        let time = match self.take_required(name)? {
             Value::Null => return Ok(None),
             Value::Text(text) => UtcTime::parse(&text).ok(),
             _ => None,

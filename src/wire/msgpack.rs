@@ -42,7 +42,7 @@ pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
         return vec![Err(Refusal::TooLarge)];
     }
     let mut decoder = Decoder::new(datagram);
-    let count = match decoder.list_header() {
+    let count = match decoder.read_list_header() {
         Ok(None) => 1,
         Ok(Some(count)) if count <= MESSAGES_MAX => count,
         Ok(Some(_)) => return vec![Err(Refusal::TooManyMessages)],
@@ -50,8 +50,10 @@ pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
     };
     let mut messages = Vec::with_capacity(count);
     for _ in 0..count {
-        match decoder.message() {
+        match decoder.read_message() {
+            // The message may be invalid, but its end was found, so decoding continues.
             Ok(message) => messages.push(message),
+            // After a syntax error, the start of the next message is unknown.
             Err(refusal) => {
                 messages.push(Err(refusal));
                 return messages;
@@ -83,7 +85,7 @@ pub fn write(out: &mut ByteBuf, value: &Value) {
             let Ok(()) = encode::write_str(out, text);
         }
         Value::List(items) => {
-            let Ok(_) = encode::write_array_len(out, length(items.len()));
+            let Ok(_) = encode::write_array_len(out, to_u32_length(items.len()));
             for item in items {
                 write(out, item);
             }
@@ -94,7 +96,7 @@ pub fn write(out: &mut ByteBuf, value: &Value) {
 
 /// Appends a map.
 pub fn write_map<K: AsRef<str>>(out: &mut ByteBuf, entries: &[(K, Value)]) {
-    let Ok(_) = encode::write_map_len(out, length(entries.len()));
+    let Ok(_) = encode::write_map_len(out, to_u32_length(entries.len()));
     for (key, value) in entries {
         let Ok(()) = encode::write_str(out, key.as_ref());
         write(out, value);
@@ -104,7 +106,7 @@ pub fn write_map<K: AsRef<str>>(out: &mut ByteBuf, entries: &[(K, Value)]) {
 /// Returns the header of a list of `count` values.
 pub fn list_head(count: usize) -> Vec<u8> {
     let mut head = ByteBuf::new();
-    let Ok(_) = encode::write_array_len(&mut head, length(count));
+    let Ok(_) = encode::write_array_len(&mut head, to_u32_length(count));
     head.into_vec()
 }
 
@@ -119,7 +121,7 @@ fn write_int(out: &mut ByteBuf, number: i128) {
 }
 
 /// Converts a length to msgpack's 32 bits. A longer collection would not fit in a node's memory.
-pub(super) fn length(count: usize) -> u32 {
+pub(super) fn to_u32_length(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
@@ -134,7 +136,9 @@ enum Head<'a> {
     Extension,
 }
 
+/// A cursor over the bytes of a datagram.
 struct Decoder<'a> {
+    /// The bytes that have not been read yet.
     rest: &'a [u8],
     /// The number of values that the current message may still contain.
     entries_left: usize,
@@ -149,9 +153,9 @@ impl<'a> Decoder<'a> {
     }
 
     /// Reads a list header and returns its length. Consumes nothing and returns `None` if the next value is not a list.
-    fn list_header(&mut self) -> Result<Option<usize>, Refusal> {
+    fn read_list_header(&mut self) -> Result<Option<usize>, Refusal> {
         let before = self.rest;
-        if let Head::List(count) = self.head()? {
+        if let Head::List(count) = self.read_head()? {
             return Ok(Some(count));
         }
         self.rest = before;
@@ -160,11 +164,11 @@ impl<'a> Decoder<'a> {
 
     /// Decodes the next message. `Ok(Err(_))` means that the message is invalid and the decoder is now positioned at
     /// the following message. `Err(_)` means that the end of the message cannot be found.
-    fn message(&mut self) -> Result<Result<Message<'a>, Refusal>, Refusal> {
+    fn read_message(&mut self) -> Result<Result<Message<'a>, Refusal>, Refusal> {
         let start = self.rest;
         self.entries_left = ENTRIES_MAX;
-        let message = match self.head()? {
-            Head::Map(count) => self.entries(count, 0),
+        let message = match self.read_head()? {
+            Head::Map(count) => self.read_entries(count, 0),
             _ => Err(Refusal::NotAMap),
         };
         // Decoding stopped somewhere inside the message, so find its end by skipping it from the start.
@@ -180,7 +184,7 @@ impl<'a> Decoder<'a> {
         let mut pending: usize = 1;
         while pending > 0 {
             pending -= 1;
-            pending = match self.head()? {
+            pending = match self.read_head()? {
                 Head::List(count) => pending.saturating_add(count),
                 Head::Map(count) => pending.saturating_add(count.saturating_mul(2)),
                 _ => pending,
@@ -189,37 +193,39 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    fn value(&mut self, depth: usize) -> Result<Value, Refusal> {
-        if let Some(bytes) = self.short_string() {
-            return Ok(Value::Text(text(bytes)?.to_owned()));
+    /// Reads a value of any type. `depth` is the number of lists and maps of the message that enclose the value.
+    fn read_value(&mut self, depth: usize) -> Result<Value, Refusal> {
+        if let Some(bytes) = self.read_short_string() {
+            return Ok(Value::Text(decode_utf8(bytes)?.to_owned()));
         }
-        Ok(match self.head()? {
+        Ok(match self.read_head()? {
             Head::Scalar(value) => value,
-            Head::Bytes(bytes) => Value::Text(text(bytes)?.to_owned()),
-            Head::List(count) => Value::List(self.list(count, depth)?),
-            Head::Map(count) => Value::Map(self.entries(count, depth)?),
+            Head::Bytes(bytes) => Value::Text(decode_utf8(bytes)?.to_owned()),
+            Head::List(count) => Value::List(self.read_list(count, depth)?),
+            Head::Map(count) => Value::Map(self.read_entries(count, depth)?),
             Head::Extension => return Err(Refusal::UnsupportedType),
         })
     }
 
-    fn list(&mut self, count: usize, depth: usize) -> Result<Vec<Value>, Refusal> {
-        self.enter(count, depth)?;
+    fn read_list(&mut self, count: usize, depth: usize) -> Result<Vec<Value>, Refusal> {
+        self.check_limits(count, depth)?;
         let mut items = Vec::with_capacity(count);
         for _ in 0..count {
-            items.push(self.value(depth + 1)?);
+            items.push(self.read_value(depth + 1)?);
         }
         Ok(items)
     }
 
-    fn entries<K>(&mut self, count: usize, depth: usize) -> Result<Vec<(K, Value)>, Refusal>
+    /// Reads the `count` entries of a map whose header has been read. A duplicate key is an error.
+    fn read_entries<K>(&mut self, count: usize, depth: usize) -> Result<Vec<(K, Value)>, Refusal>
     where
         K: From<Cow<'a, str>> + Ord,
     {
-        self.enter(count, depth)?;
+        self.check_limits(count, depth)?;
         let mut entries = Vec::with_capacity(count);
         for _ in 0..count {
-            let key = self.key()?;
-            entries.push((K::from(key), self.value(depth + 1)?));
+            let key = self.read_key()?;
+            entries.push((K::from(key), self.read_value(depth + 1)?));
         }
         if has_duplicate_keys(&entries) {
             return Err(Refusal::DuplicateKey);
@@ -228,7 +234,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Checks a list or map against the depth and entry limits before memory is reserved for it.
-    fn enter(&mut self, count: usize, depth: usize) -> Result<(), Refusal> {
+    fn check_limits(&mut self, count: usize, depth: usize) -> Result<(), Refusal> {
         if depth >= DEPTH_MAX {
             return Err(Refusal::TooDeep);
         }
@@ -244,12 +250,12 @@ impl<'a> Decoder<'a> {
     }
 
     /// Reads a map key. A number, boolean or nil key is converted to its Python `str()`.
-    fn key(&mut self) -> Result<Cow<'a, str>, Refusal> {
-        if let Some(bytes) = self.short_string() {
-            return text(bytes).map(Cow::Borrowed);
+    fn read_key(&mut self) -> Result<Cow<'a, str>, Refusal> {
+        if let Some(bytes) = self.read_short_string() {
+            return decode_utf8(bytes).map(Cow::Borrowed);
         }
-        let scalar = match self.head()? {
-            Head::Bytes(bytes) => return text(bytes).map(Cow::Borrowed),
+        let scalar = match self.read_head()? {
+            Head::Bytes(bytes) => return decode_utf8(bytes).map(Cow::Borrowed),
             Head::Scalar(value) => value,
             Head::List(_) | Head::Map(_) | Head::Extension => return Err(Refusal::UnsupportedType),
         };
@@ -258,9 +264,10 @@ impl<'a> Decoder<'a> {
         Ok(Cow::Owned(key))
     }
 
-    /// Fast path for a string of up to 31 bytes, which covers four out of five keys and values.
+    /// Fast path for a string of up to 31 bytes, which covers four out of five keys and values. For any other value,
+    /// returns `None` and consumes nothing.
     #[inline]
-    fn short_string(&mut self) -> Option<&'a [u8]> {
+    fn read_short_string(&mut self) -> Option<&'a [u8]> {
         // These are the markers of `fixstr`, whose low five bits are the length.
         let (marker @ 0xa0..=0xbf, rest) = self.rest.split_first()? else {
             return None;
@@ -270,32 +277,35 @@ impl<'a> Decoder<'a> {
         Some(taken)
     }
 
-    fn head(&mut self) -> Result<Head<'a>, Refusal> {
+    /// Reads the next value, except for the items of a list or map, which the caller must read or skip.
+    fn read_head(&mut self) -> Result<Head<'a>, Refusal> {
         let marker = *self.rest.first().ok_or(Refusal::NotMsgpack)?;
         let rest = &mut self.rest;
         Ok(match Marker::from_u8(marker) {
             Marker::Null => {
-                read(decode::read_nil(rest))?;
+                or_not_msgpack(decode::read_nil(rest))?;
                 Head::Scalar(Value::Null)
             }
             Marker::True | Marker::False => {
-                Head::Scalar(Value::Bool(read(decode::read_bool(rest))?))
+                Head::Scalar(Value::Bool(or_not_msgpack(decode::read_bool(rest))?))
             }
-            Marker::F32 => Head::Scalar(Value::Float(read(decode::read_f32(rest))?.into())),
-            Marker::F64 => Head::Scalar(Value::Float(read(decode::read_f64(rest))?)),
+            Marker::F32 => {
+                Head::Scalar(Value::Float(or_not_msgpack(decode::read_f32(rest))?.into()))
+            }
+            Marker::F64 => Head::Scalar(Value::Float(or_not_msgpack(decode::read_f64(rest))?)),
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
-                let length = read(decode::read_str_len(rest))?;
-                Head::Bytes(self.take(length)?)
+                let length = or_not_msgpack(decode::read_str_len(rest))?;
+                Head::Bytes(self.take_bytes(length)?)
             }
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => {
-                let length = read(decode::read_bin_len(rest))?;
-                Head::Bytes(self.take(length)?)
+                let length = or_not_msgpack(decode::read_bin_len(rest))?;
+                Head::Bytes(self.take_bytes(length)?)
             }
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
-                Head::List(size(read(decode::read_array_len(rest))?))
+                Head::List(to_usize(or_not_msgpack(decode::read_array_len(rest))?))
             }
             Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => {
-                Head::Map(size(read(decode::read_map_len(rest))?))
+                Head::Map(to_usize(or_not_msgpack(decode::read_map_len(rest))?))
             }
             Marker::FixExt1
             | Marker::FixExt2
@@ -305,18 +315,18 @@ impl<'a> Decoder<'a> {
             | Marker::Ext8
             | Marker::Ext16
             | Marker::Ext32 => {
-                let length = read(decode::read_ext_meta(rest))?.size;
-                self.take(length)?;
+                let length = or_not_msgpack(decode::read_ext_meta(rest))?.size;
+                self.take_bytes(length)?;
                 Head::Extension
             }
-            _ => Head::Scalar(Value::Int(read(decode::read_int(rest))?)),
+            _ => Head::Scalar(Value::Int(or_not_msgpack(decode::read_int(rest))?)),
         })
     }
 
-    fn take(&mut self, length: u32) -> Result<&'a [u8], Refusal> {
+    fn take_bytes(&mut self, length: u32) -> Result<&'a [u8], Refusal> {
         let (taken, rest) = self
             .rest
-            .split_at_checked(size(length))
+            .split_at_checked(to_usize(length))
             .ok_or(Refusal::NotMsgpack)?;
         self.rest = rest;
         Ok(taken)
@@ -324,16 +334,16 @@ impl<'a> Decoder<'a> {
 }
 
 /// Maps any decoder error to `NotMsgpack`.
-fn read<T, E>(outcome: Result<T, E>) -> Result<T, Refusal> {
+fn or_not_msgpack<T, E>(outcome: Result<T, E>) -> Result<T, Refusal> {
     outcome.map_err(|_| Refusal::NotMsgpack)
 }
 
 /// Converts a length, saturating so that an overflow fails the later bounds check.
-fn size(count: u32) -> usize {
+fn to_usize(count: u32) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
-fn text(bytes: &[u8]) -> Result<&str, Refusal> {
+fn decode_utf8(bytes: &[u8]) -> Result<&str, Refusal> {
     std::str::from_utf8(bytes).map_err(|_| Refusal::BadText)
 }
 
@@ -500,7 +510,7 @@ mod tests {
                 rest: head,
                 entries_left: ENTRIES_MAX,
             };
-            assert_eq!(decoder.value(0), Err(Refusal::NotMsgpack));
+            assert_eq!(decoder.read_value(0), Err(Refusal::NotMsgpack));
             assert_eq!(decoder.entries_left, ENTRIES_MAX, "nothing was reserved");
         }
     }

@@ -15,8 +15,8 @@ const TEXT_CHARS_MAX: usize = 255;
 
 /// Parses the notification in an AMQP body. Returns `None` for irrelevant notifications, which are the majority.
 pub fn read(body: &[u8]) -> Result<Option<NovaNotification>, Refusal> {
-    let text = envelope::notification(body)?;
-    let entries = json::message(&text)?;
+    let text = envelope::unwrap_notification(body)?;
+    let entries = json::decode_message(&text)?;
     let payload = entry(&entries, "payload")
         .and_then(Value::as_map)
         .unwrap_or_default();
@@ -24,12 +24,14 @@ pub fn read(body: &[u8]) -> Result<Option<NovaNotification>, Refusal> {
     let fields = entry(payload, "nova_object.data")
         .and_then(Value::as_map)
         .unwrap_or(payload);
-    Ok(relevant_event(&entries, fields).map(NovaNotification::from))
+    Ok(parse_change(&entries, fields).map(NovaNotification::from))
 }
 
-fn relevant_event(notification: &Message<'_>, payload: &[(String, Value)]) -> Option<NovaChange> {
-    let header = |name| text_of(entry(notification, name));
-    let text = |name| text_of(entry(payload, name));
+/// Extracts the change that a notification reports. Returns `None` if the notification is irrelevant or lacks a
+/// required header.
+fn parse_change(notification: &Message<'_>, payload: &[(String, Value)]) -> Option<NovaChange> {
+    let header = |name| non_empty_text(entry(notification, name));
+    let text = |name| non_empty_text(entry(payload, name));
     let event = event_kind(notification, payload)?;
     // The publisher ID is `nova-compute:HOST`, or `compute.HOST` in the unversioned format.
     let publisher = header("publisher_id")?
@@ -77,33 +79,37 @@ fn relevant_event(notification: &Message<'_>, payload: &[(String, Value)]) -> Op
 
 /// Classifies a notification by its event type. Returns `None` if it is irrelevant.
 fn event_kind(notification: &Message<'_>, payload: &[(String, Value)]) -> Option<Kind> {
-    let event_type = text_of(entry(notification, "event_type"))?;
-    if event_type.starts_with("service.") && text_of(entry(payload, "binary"))? != "nova-compute" {
+    let event_type = non_empty_text(entry(notification, "event_type"))?;
+    if event_type.starts_with("service.")
+        && non_empty_text(entry(payload, "binary"))? != "nova-compute"
+    {
         return None;
     }
     if event_type == "service.update" || event_type == "service.create" {
         return Some(service_state(payload));
     }
 
-    let event_type = normalized(&event_type);
+    let event_type = normalize_event_type(&event_type);
     let kind = Kind::ALL
         .into_iter()
-        .find(|kind| normalized(kind.as_str()) == event_type)?;
+        .find(|kind| normalize_event_type(kind.as_str()) == event_type)?;
     // A `create.end` notification with priority ERROR means that the build failed.
-    if kind == Kind::Created && text_of(entry(notification, "priority")).as_deref() == Some("ERROR")
+    if kind == Kind::Created
+        && non_empty_text(entry(notification, "priority")).as_deref() == Some("ERROR")
     {
         return Some(Kind::CreateFailed);
     }
     Some(kind)
 }
 
+/// Classifies a compute service's state by the flags in a `service.update` or `service.create` payload.
 fn service_state(payload: &[(String, Value)]) -> Kind {
-    match (
-        is_true(payload, "forced_down"),
-        is_true(payload, "disabled"),
-    ) {
-        // With a reason, `ForcedDown` is enough, because the reason shows that the service is also disabled.
-        (true, true) if text_of(entry(payload, "disabled_reason")).is_none() => {
+    let is_forced_down = is_true(payload, "forced_down");
+    let is_disabled = is_true(payload, "disabled");
+    match (is_forced_down, is_disabled) {
+        // A service that is forced down and disabled needs its own kind only if it has no `disabled_reason`. Otherwise
+        // `ForcedDown` is enough, because the stored reason shows that the service is also disabled.
+        (true, true) if non_empty_text(entry(payload, "disabled_reason")).is_none() => {
             Kind::ForcedDownAndDisabled
         }
         (true, _) => Kind::ForcedDown,
@@ -119,12 +125,14 @@ fn is_true(payload: &[(String, Value)], name: &str) -> bool {
 /// Normalises an event type so that both formats compare equal. For example,
 /// `compute.instance.live_migration.post.dest.start` matches `instance.live_migration_post_dest.start`. Only versioned
 /// failures end in `.error`.
-fn normalized(name: &str) -> String {
+fn normalize_event_type(name: &str) -> String {
     let name = name.trim_start_matches("compute.");
     name.trim_end_matches(".error").replace(['.', '_'], "")
 }
 
-fn text_of(value: Option<&Value>) -> Option<String> {
+/// Returns a string value, truncated to [`TEXT_CHARS_MAX`] characters. Returns `None` for an empty string or another
+/// type.
+fn non_empty_text(value: Option<&Value>) -> Option<String> {
     let text = value?.as_str()?;
     if text.is_empty() {
         return None;

@@ -22,28 +22,29 @@ pub const KEY: &str = "ha_proof";
 const TYPICAL_BYTES: usize = 768;
 
 /// Computes a message's MAC, formatted as `<key number>:<64 hex digits>`.
-pub(super) fn make<K: AsRef<str>>(message: &[(K, Value)], key: &HostKey) -> String {
-    let sum = digest(message, key.mac()).finalize().into_bytes();
+pub(super) fn compute_entry<K: AsRef<str>>(message: &[(K, Value)], key: &HostKey) -> String {
+    let sum = compute_mac(message, key.mac()).finalize().into_bytes();
     format!("{}:{}", key.number(), base16ct::lower::encode_string(&sum))
 }
 
 /// A parsed, unverified `ha_proof` value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Claimed {
+pub(super) struct ClaimedMac {
     /// The key number.
     pub(super) number: u32,
+    /// The HMAC-SHA256 that the sender computed.
     sum: [u8; 32],
 }
 
-impl Claimed {
-    /// Parses an `ha_proof` value. Returns `None` unless it has exactly the format that [`make`] writes.
+impl ClaimedMac {
+    /// Parses an `ha_proof` value. Returns `None` unless it has exactly the format that [`compute_entry`] writes.
     pub(super) fn read(text: &str) -> Option<Self> {
         let (number, sum) = text.split_once(':')?;
         let number = match number {
             "0" => SHARED,
             number => read_number(number)?,
         };
-        Some(Claimed {
+        Some(ClaimedMac {
             number,
             sum: from_hex(sum)?,
         })
@@ -56,54 +57,59 @@ impl Claimed {
         message: &[(K, Value)],
     ) -> bool {
         // Constant-time comparison.
-        digest(message, key.mac()).verify_slice(&self.sum).is_ok()
+        compute_mac(message, key.mac())
+            .verify_slice(&self.sum)
+            .is_ok()
     }
 
-    /// Like [`Claimed::is_valid_for`], for the MAC format of release 0.1.
+    /// Like [`ClaimedMac::is_valid_for`], for the MAC format of release 0.1.
     pub(super) fn is_valid_legacy_for<K: AsRef<str>>(
         &self,
         key: &HostKey,
         message: &[(K, Value)],
     ) -> bool {
-        let mac = legacy::digest(covered(message), key.mac());
+        let mac = legacy::digest(covered_entries(message), key.mac());
         mac.verify_slice(&self.sum).is_ok()
     }
 }
 
 /// Returns the entries that the MAC covers.
-fn covered<K: AsRef<str>>(message: &[(K, Value)]) -> Vec<(&str, &Value)> {
+fn covered_entries<K: AsRef<str>>(message: &[(K, Value)]) -> Vec<(&str, &Value)> {
     let entries = message.iter().map(|(key, value)| (key.as_ref(), value));
     let mut covered: Vec<(&str, &Value)> = entries.collect();
     covered.retain(|(key, _)| *key != KEY && *key != signature::KEY);
     covered
 }
 
-fn digest<K: AsRef<str>>(message: &[(K, Value)], mut mac: HmacSha256) -> HmacSha256 {
+/// Feeds the covered entries to `mac`, encoded as canonical msgpack.
+fn compute_mac<K: AsRef<str>>(message: &[(K, Value)], mut mac: HmacSha256) -> HmacSha256 {
     let mut encoded = ByteBuf::with_capacity(TYPICAL_BYTES);
-    write_map(&mut encoded, covered(message));
+    write_canonical_map(&mut encoded, covered_entries(message));
     mac.update(encoded.as_slice());
     mac
 }
 
-fn write_map(out: &mut ByteBuf, mut entries: Vec<(&str, &Value)>) {
+/// Appends a map with its keys in sorted order.
+fn write_canonical_map(out: &mut ByteBuf, mut entries: Vec<(&str, &Value)>) {
     entries.sort_unstable_by_key(|(key, _)| *key);
-    let Ok(_) = encode::write_map_len(out, msgpack::length(entries.len()));
+    let Ok(_) = encode::write_map_len(out, msgpack::to_u32_length(entries.len()));
     for (key, value) in entries {
         let Ok(()) = encode::write_str(out, key);
-        write(out, value);
+        write_canonical(out, value);
     }
 }
 
-fn write(out: &mut ByteBuf, value: &Value) {
+/// Appends a value as msgpack, with the keys of all nested maps sorted.
+fn write_canonical(out: &mut ByteBuf, value: &Value) {
     match value {
         Value::Map(entries) => {
             let entries = entries.iter().map(|(key, value)| (key.as_str(), value));
-            write_map(out, entries.collect());
+            write_canonical_map(out, entries.collect());
         }
         Value::List(items) => {
-            let Ok(_) = encode::write_array_len(out, msgpack::length(items.len()));
+            let Ok(_) = encode::write_array_len(out, msgpack::to_u32_length(items.len()));
             for item in items {
-                write(out, item);
+                write_canonical(out, item);
             }
         }
         // Normalise NaN, because JSON does not preserve its bit pattern.
@@ -121,7 +127,7 @@ mod tests {
     }
 
     fn proof(message: &[(&str, Value)]) -> String {
-        make(message, &key())
+        compute_entry(message, &key())
     }
 
     /// A test vector for other implementations, computed with Python's `msgpack` and `hmac`.
@@ -144,7 +150,7 @@ mod tests {
             (signature::KEY, "not covered".into()),
         ];
         assert_eq!(proof(&message), CONTRACT);
-        let legacy = Claimed::read(LEGACY_CONTRACT).unwrap();
+        let legacy = ClaimedMac::read(LEGACY_CONTRACT).unwrap();
         assert!(legacy.is_valid_legacy_for(&key(), &message));
         assert!(!legacy.is_valid_legacy_for(&key(), &message[1..]));
     }
@@ -199,7 +205,11 @@ mod tests {
     fn mac_is_accepted_only_in_canonical_form() {
         let message = [("a", Value::Int(1))];
         let good = proof(&message);
-        assert!(Claimed::read(&good).unwrap().is_valid_for(&key(), &message));
+        assert!(
+            ClaimedMac::read(&good)
+                .unwrap()
+                .is_valid_for(&key(), &message)
+        );
         let sum = good.split_once(':').unwrap().1;
         for wrong in [
             String::new(),
@@ -214,14 +224,14 @@ mod tests {
             format!("7:{sum}0"),
             format!("7:{}", &sum[..62]),
         ] {
-            assert_eq!(Claimed::read(&wrong), None, "{wrong}");
+            assert_eq!(ClaimedMac::read(&wrong), None, "{wrong}");
         }
         for (host_key, expected) in [
             (HostKey::new("n", 7, [9; 32]), true),
             (HostKey::new("n", 7, [8; 32]), false),
         ] {
             assert_eq!(
-                Claimed::read(&good)
+                ClaimedMac::read(&good)
                     .unwrap()
                     .is_valid_for(&host_key, &message),
                 expected

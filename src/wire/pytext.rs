@@ -93,8 +93,8 @@ fn write_int_in_a_list(out: &mut String, number: i128, dialect: Dialect) {
 fn write_int(out: &mut String, number: i128) {
     match i64::try_from(number) {
         // Fast path: an `i64` formats much faster than an `i128`.
-        Ok(short) => write(out, format_args!("{short}")),
-        Err(_) => write(out, format_args!("{number}")),
+        Ok(short) => append_formatted(out, format_args!("{short}")),
+        Err(_) => append_formatted(out, format_args!("{number}")),
     }
 }
 
@@ -121,7 +121,7 @@ fn write_byte_literal(out: &mut String, text: &str, dialect: Dialect) {
                 out.push(quote);
             }
             0x20..=0x7e => out.push(char::from(byte)),
-            other => write(out, format_args!("\\x{other:02x}")),
+            other => append_formatted(out, format_args!("\\x{other:02x}")),
         }
     }
     out.push(quote);
@@ -141,12 +141,12 @@ fn write_float_of_12_digits(out: &mut String, number: f64) {
         write_shortest_float(out, text.parse().unwrap_or(number));
         return;
     }
-    let mantissa = if keeps_zeros(number, exponent) {
+    let mantissa = if keeps_trailing_zeros(number, exponent) {
         mantissa
     } else {
         mantissa.trim_end_matches('0').trim_end_matches('.')
     };
-    write(out, format_args!("{mantissa}e{exponent:+03}"));
+    append_formatted(out, format_args!("{mantissa}e{exponent:+03}"));
 }
 
 /// Appends `repr(float)`, which is the same in both Python versions and equals Python 3's `str(float)`. Rust's `{:?}`
@@ -159,11 +159,11 @@ fn write_shortest_float(out: &mut String, number: f64) {
     // Fast path for whole numbers, such as intervals and loss ratios of 0 or 1. They are the common case, and all
     // Python versions format them identically.
     if let Some(whole) = as_count(number) {
-        write(out, format_args!("{whole}.0"));
+        append_formatted(out, format_args!("{whole}.0"));
         return;
     }
     let start = out.len();
-    write(out, format_args!("{number:?}"));
+    append_formatted(out, format_args!("{number:?}"));
     let is_positional = number == 0.0 || (1e-4..1e16).contains(&number.abs());
     if is_positional || number.is_infinite() {
         return;
@@ -171,7 +171,7 @@ fn write_shortest_float(out: &mut String, number: f64) {
     // Python writes the exponent with a sign and at least two digits.
     let text = out.split_off(start);
     let (mantissa, exponent) = split_scientific(&text);
-    write(out, format_args!("{mantissa}e{exponent:+03}"));
+    append_formatted(out, format_args!("{mantissa}e{exponent:+03}"));
 }
 
 /// Mantissa and exponent of Rust's scientific form, such as `1.25e-7`.
@@ -183,7 +183,7 @@ fn split_scientific(scientific: &str) -> (&str, i32) {
 /// Detects the one case in which CPython's `dtoa.c` keeps trailing zeros. The number is whole, has 13 to 15 digits, and
 /// lies exactly halfway between two 12-digit values. The lower of those values ends in zero, and the number is rounded
 /// down to it. For example, 1923030537105.0 prints as `1.92303053710e+12`.
-fn keeps_zeros(number: f64, exponent: i32) -> bool {
+fn keeps_trailing_zeros(number: f64, exponent: i32) -> bool {
     if !(12..15).contains(&exponent) || number.fract() != 0.0 {
         return false;
     }
@@ -194,7 +194,7 @@ fn keeps_zeros(number: f64, exponent: i32) -> bool {
 }
 
 /// Formats into a `String`, which cannot fail.
-fn write(out: &mut String, text: fmt::Arguments<'_>) {
+fn append_formatted(out: &mut String, text: fmt::Arguments<'_>) {
     let _ = fmt::Write::write_fmt(out, text);
 }
 

@@ -4,8 +4,15 @@
 
 use std::mem::discriminant;
 
-/// Generates the enum from a table of variant names, metric labels and messages. A variant that carries a field name
-/// also specifies the placeholder name that is used in `ALL`.
+/// Generates the enum [`Refusal`] from a table of variant names, metric labels and messages. A variant that carries a
+/// field name also specifies the placeholder name that is used in `ALL`. For example:
+///
+/// ```text
+/// refusals! {
+///     NotAMap, "not_a_map", "the message is not a map";
+///     BadField(&'static str: "…"), "bad_field", "the message's {0} is invalid";
+/// }
+/// ```
 macro_rules! refusals {
     ($($(#[$doc:meta])* $name:ident $(($field:ty: $sample:literal))?, $label:literal, $words:tt;)*) => {
         /// The reason for rejecting a message. Each value stands for one lost message, or for one lost datagram if it

@@ -44,7 +44,7 @@ pub fn sign<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> String {
     let Ok(text) = signed_text(message, Dialect::Current) else {
         return String::new();
     };
-    let Some(mac) = keyed(secret) else {
+    let Some(mac) = keyed_hmac(secret) else {
         return String::new();
     };
     base16ct::lower::encode_string(&mac.chain_update(text).finalize().into_bytes())
@@ -53,8 +53,8 @@ pub fn sign<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> String {
 /// Verifies a message's signature, accepting the formats of both Python 3 and Python 2 senders. If the secret is empty,
 /// every message is rejected, so that unchecked messages never pass as verified.
 pub fn verify<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> Result<(), Refusal> {
-    let claimed = claimed(message)?;
-    let key = keyed(secret).ok_or(Refusal::BadSignature)?;
+    let claimed = parse_signature(message)?;
+    let key = keyed_hmac(secret).ok_or(Refusal::BadSignature)?;
     for dialect in [Dialect::Current, Dialect::Old, Dialect::OldLong] {
         let sum = key.clone().chain_update(signed_text(message, dialect)?);
         // Constant-time comparison.
@@ -66,7 +66,7 @@ pub fn verify<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> Result<
 }
 
 /// Parses the message's unverified signature.
-fn claimed<K: AsRef<str>>(message: &[(K, Value)]) -> Result<[u8; 32], Refusal> {
+fn parse_signature<K: AsRef<str>>(message: &[(K, Value)]) -> Result<[u8; 32], Refusal> {
     match entry(message, KEY) {
         None | Some(Value::Null) => Err(Refusal::NoSignature),
         Some(Value::Text(text)) if text.is_empty() => Err(Refusal::NoSignature),
@@ -76,7 +76,7 @@ fn claimed<K: AsRef<str>>(message: &[(K, Value)]) -> Result<[u8; 32], Refusal> {
 }
 
 /// Returns an HMAC keyed with the secret, or `None` if the secret is empty.
-fn keyed(secret: &Secret) -> Option<HmacSha256> {
+fn keyed_hmac(secret: &Secret) -> Option<HmacSha256> {
     if secret.is_empty() {
         return None;
     }
@@ -85,16 +85,16 @@ fn keyed(secret: &Secret) -> Option<HmacSha256> {
 
 /// Builds the text that the signature covers.
 fn signed_text<K: AsRef<str>>(message: &[(K, Value)], dialect: Dialect) -> Result<String, Refusal> {
-    let limit = SIGNED_BYTES_MAX + SIGNED_TIMES_MAX * bytes_in(message);
+    let limit = SIGNED_BYTES_MAX + SIGNED_TIMES_MAX * entries_size(message);
     let mut text = String::with_capacity(TYPICAL_BYTES);
     let mut path = String::with_capacity(TYPICAL_PATH_BYTES);
-    write(&mut text, message, &mut path, dialect, limit)?;
+    write_entries(&mut text, message, &mut path, dialect, limit)?;
     Ok(text)
 }
 
 /// Appends entries in signing order, and fails if the text exceeds `limit` bytes. `path` holds the names of the parent
 /// keys, each followed by a colon. Sorting by UTF-8 bytes matches Python's order by code points.
-fn write<K: AsRef<str>>(
+fn write_entries<K: AsRef<str>>(
     text: &mut String,
     entries: &[(K, Value)],
     path: &mut String,
@@ -112,7 +112,7 @@ fn write<K: AsRef<str>>(
         match value {
             Value::Map(inner) => {
                 path.push(':');
-                write(text, inner, path, dialect, limit)?;
+                write_entries(text, inner, path, dialect, limit)?;
             }
             // Only the top-level signature is left out, because a nested key has a longer path.
             _ if path == KEY => {}
@@ -130,18 +130,18 @@ fn write<K: AsRef<str>>(
 }
 
 /// Returns the total size of all keys and values in bytes.
-fn bytes_in<K: AsRef<str>>(entries: &[(K, Value)]) -> usize {
+fn entries_size<K: AsRef<str>>(entries: &[(K, Value)]) -> usize {
     entries
         .iter()
-        .map(|(key, value)| key.as_ref().len() + bytes_of(value))
+        .map(|(key, value)| key.as_ref().len() + value_size(value))
         .sum()
 }
 
-fn bytes_of(value: &Value) -> usize {
+fn value_size(value: &Value) -> usize {
     match value {
         Value::Text(text) => text.len(),
-        Value::Map(entries) => bytes_in(entries),
-        Value::List(items) => items.iter().map(bytes_of).sum(),
+        Value::Map(entries) => entries_size(entries),
+        Value::List(items) => items.iter().map(value_size).sum(),
         // The approximate length of a scalar's text.
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) => 8,
     }

@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use super::keys::{self, HostKey, KeyRing};
 use super::legacy::LegacyHosts;
 use super::origin::{self, Via};
-use super::proof::{self, Claimed};
+use super::proof::{self, ClaimedMac};
 use super::{Refusal, entry, signature};
 
 /// Maximum number of cached host keys, at about 500 bytes each. A key is cached only after a MAC has been verified with
@@ -44,10 +44,15 @@ pub struct VerifierRules {
 /// Verifies messages against the shared secrets and a [`VerifierRules`].
 #[derive(Debug, Clone)]
 pub struct Verifier {
+    /// The fleet's shared secret.
     primary: SharedSecret,
+    /// A second shared secret that is also accepted, with the callback that reports its use.
     secondary: Option<(SharedSecret, OnUse)>,
     policy: Arc<VerifierRules>,
+    /// The hosts that are known to have their own key.
     owners: KeyOwners,
+    /// Which hosts may run an agent of release 0.1: all for `Some(true)`, none for `Some(false)`, and those in
+    /// `legacy_hosts` for `None`.
     accept_legacy: Option<bool>,
     legacy_hosts: LegacyHosts,
 }
@@ -101,8 +106,12 @@ impl Verifier {
         }
     }
 
-    /// Returns the secret that signed the message.
-    fn signer<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<&SharedSecret, Refusal> {
+    /// Verifies Ceilometer's signature with the primary secret, and then with the secondary one. Returns the secret
+    /// that signed the message.
+    fn verify_signature<K: AsRef<str>>(
+        &self,
+        message: &[(K, Value)],
+    ) -> Result<&SharedSecret, Refusal> {
         let result = signature::verify(message, &self.primary.secret);
         if result == Err(Refusal::BadSignature)
             && let Some((secondary, on_use)) = &self.secondary
@@ -123,27 +132,27 @@ impl Verifier {
     /// A message that names an observer must also have a MAC, because a signature remains valid if the boundaries
     /// between a message's entries are moved.
     pub(super) fn check<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<Proof, Refusal> {
-        let signer = self.signer(message)?;
+        let signer = self.verify_signature(message)?;
         // A plain Ceilometer message names no observer, and has only the signature.
         let Some(observer) = entry(message, "ha_observer") else {
             return Ok(Proof::SharedSecret);
         };
         let observer = observer.as_str().ok_or(Refusal::BadIdentity)?;
-        let text = entry(message, proof::KEY).and_then(Value::as_str);
-        let Some(text) = text.filter(|text| !text.is_empty()) else {
+        let mac_entry = entry(message, proof::KEY).and_then(Value::as_str);
+        let Some(mac_text) = mac_entry.filter(|text| !text.is_empty()) else {
             // An agent of release 0.1 sends no MAC unless it has a host key.
-            return if self.has_own_key(observer) {
+            return if self.must_use_host_key(observer) {
                 Err(Refusal::NoProof)
             } else {
                 self.admit_legacy(observer)
             };
         };
-        let claimed = Claimed::read(text).ok_or(Refusal::BadProof)?;
+        let claimed = ClaimedMac::read(mac_text).ok_or(Refusal::BadProof)?;
         let is_valid_for = |key: &HostKey| claimed.is_valid_for(key, message);
-        match self.check_claim(signer, observer, claimed.number, is_valid_for) {
+        match self.verify_mac(signer, observer, claimed.number, is_valid_for) {
             Ok(()) => self.admit(observer, claimed.number),
             // The MAC may still be valid in the format of release 0.1.
-            Err(Refusal::BadProof) => self.check_legacy_claim(observer, &claimed, message),
+            Err(Refusal::BadProof) => self.verify_legacy_mac(observer, &claimed, message),
             Err(refusal) => Err(refusal),
         }
     }
@@ -157,7 +166,7 @@ impl Verifier {
         number: u32,
         is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> Result<Proof, Refusal> {
-        let check = |secret| match self.check_claim(secret, observer, number, &is_valid_for) {
+        let check = |secret| match self.verify_mac(secret, observer, number, &is_valid_for) {
             Err(Refusal::BadProof) if number == keys::SHARED => Err(Refusal::BadSignature),
             result => result,
         };
@@ -177,7 +186,7 @@ impl Verifier {
     /// use its own key.
     fn admit(&self, observer: &str, number: u32) -> Result<Proof, Refusal> {
         let proof = match number {
-            keys::SHARED if self.has_own_key(observer) => return Err(Refusal::SharedProof),
+            keys::SHARED if self.must_use_host_key(observer) => return Err(Refusal::SharedProof),
             keys::SHARED => Proof::SharedSecret,
             number => Proof::HostKey(number),
         };
@@ -187,10 +196,10 @@ impl Verifier {
     }
 
     /// Verifies a MAC in the format of release 0.1, which only issued host keys use.
-    fn check_legacy_claim<K: AsRef<str>>(
+    fn verify_legacy_mac<K: AsRef<str>>(
         &self,
         observer: &str,
-        claimed: &Claimed,
+        claimed: &ClaimedMac,
         message: &[(K, Value)],
     ) -> Result<Proof, Refusal> {
         let key = self.policy.keys.find(observer, claimed.number);
@@ -215,7 +224,7 @@ impl Verifier {
     }
 
     /// Verifies a MAC with the observer's key of this number.
-    fn check_claim(
+    fn verify_mac(
         &self,
         signer: &SharedSecret,
         observer: &str,
@@ -251,9 +260,10 @@ impl Verifier {
         Ok(())
     }
 
-    /// Whether an observer has, or may have, its own key. Until the list of key owners is loaded, any host may have
-    /// one.
-    fn has_own_key(&self, observer: &str) -> bool {
+    /// Whether an observer may not authenticate with the shared secret. That is so if host keys are required, or if the
+    /// observer is known to have one. If host keys have been issued but the list of key owners is not loaded yet, it is
+    /// so for every host.
+    fn must_use_host_key(&self, observer: &str) -> bool {
         let policy = &*self.policy;
         let are_owners_unknown = !policy.keys.is_empty() && !self.owners.are_loaded();
         policy.require_proof || are_owners_unknown || self.owners.contains_host(observer)
@@ -275,8 +285,8 @@ impl Verifier {
         if !origin::path_matches(received.path.as_deref(), via, &policy.accept_paths) {
             return Err(Refusal::OtherPath);
         }
-        let checks_hosts = policy.require_proof || !policy.keys.is_empty();
-        if checks_hosts && !origin::may_report(&identity.observer, received, &policy.observers) {
+        let uses_host_keys = policy.require_proof || !policy.keys.is_empty();
+        if uses_host_keys && !origin::may_report(&identity.observer, received, &policy.observers) {
             return Err(Refusal::WrongHost);
         }
         Ok(())
@@ -286,7 +296,8 @@ impl Verifier {
     #[doc(hidden)]
     pub fn is_live(&self, epoch: u64, at: UtcTime, now: UtcTime) -> bool {
         self.policy.clock_tolerance.is_none_or(|tolerance| {
-            !is_ahead(epoch, now, tolerance) && standing(at, now, tolerance) == Standing::Live
+            !is_epoch_in_future(epoch, now, tolerance)
+                && classify_timestamp(at, now, tolerance) == Standing::Live
         })
     }
 
@@ -300,7 +311,7 @@ impl Verifier {
             return Ok(());
         };
         let epoch = received.identity.as_ref().map(|identity| identity.epoch);
-        if is_ahead(epoch.unwrap_or(0), now, tolerance) {
+        if is_epoch_in_future(epoch.unwrap_or(0), now, tolerance) {
             received.evidence.standing = Standing::Future;
             return Err(Refusal::EpochAhead);
         }
@@ -308,7 +319,7 @@ impl Verifier {
             && received.evidence.standing == Standing::Live
             && let Some(at) = received.timestamp
         {
-            received.evidence.standing = standing(at, now, tolerance);
+            received.evidence.standing = classify_timestamp(at, now, tolerance);
         }
         Ok(())
     }
@@ -322,7 +333,8 @@ impl SharedSecret {
         }
     }
 
-    /// Verifies the MAC with a cached key. Returns `None` if the key is not cached.
+    /// Verifies the MAC with a cached key, and returns whether the MAC is valid. Returns `None` if the key is not
+    /// cached.
     fn check_with_cached_key(
         &self,
         observer: &str,
@@ -347,11 +359,12 @@ impl SharedSecret {
 }
 
 /// Whether an epoch, which is the agent's start in Unix milliseconds, is more than `tolerance` in the future.
-fn is_ahead(epoch: u64, now: UtcTime, tolerance: Duration) -> bool {
+fn is_epoch_in_future(epoch: u64, now: UtcTime, tolerance: Duration) -> bool {
     u128::from(epoch.saturating_sub(now.unix_millis())) > tolerance.as_millis()
 }
 
-fn standing(at: UtcTime, now: UtcTime, tolerance: Duration) -> Standing {
+/// Classifies a timestamp as live if it is within `tolerance` of `now`, and otherwise as future or ancient.
+fn classify_timestamp(at: UtcTime, now: UtcTime, tolerance: Duration) -> Standing {
     let offset_micros = at.unix_micros().saturating_sub(now.unix_micros());
     if u128::from(offset_micros.unsigned_abs()) <= tolerance.as_micros() {
         Standing::Live
@@ -416,7 +429,7 @@ mod tests {
 
     fn authenticated(host: &str, number: u32, secret: [u8; 32]) -> Vec<(&'static str, Value)> {
         let mut message = vec![("ha_observer", Value::from(host))];
-        let proof = proof::make(&message, &HostKey::new(host, number, secret));
+        let proof = proof::compute_entry(&message, &HostKey::new(host, number, secret));
         message.push((proof::KEY, proof.into()));
         let signature = signature::sign(&message, &Secret::new("s"));
         message.push((signature::KEY, signature.into()));
@@ -504,7 +517,7 @@ mod tests {
         ] {
             let mut message = vec![("ha_observer", Value::from("a"))];
             let key = HostKey::shared(&Secret::new(mac_secret), "a").unwrap();
-            message.push((proof::KEY, proof::make(&message, &key).into()));
+            message.push((proof::KEY, proof::compute_entry(&message, &key).into()));
             let signature = signature::sign(&message, &Secret::new(signer));
             message.push((signature::KEY, signature.into()));
             assert_eq!(verifier.check(&message), expected, "{signer} {mac_secret}");

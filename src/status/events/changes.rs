@@ -24,11 +24,11 @@ use crate::problems::problem::{Problem, ProblemKind};
 use crate::text::i18n::{Language, tr};
 
 /// Minimum number of hosts that must stop reporting together for the gap to count as a collector outage.
-const HOSTS_MIN: usize = 3;
+const OUTAGE_HOSTS_MIN: usize = 3;
 
 /// Maximum time, in seconds, by which a host's reporting gap may extend beyond a collector outage and still count as
 /// part of that outage. The margin is needed because the readings that waited in the socket buffer are incomplete.
-const EDGE_SECONDS: f64 = 30.0;
+const OUTAGE_MARGIN_SECONDS: f64 = 30.0;
 
 /// An event on one host, before simultaneous events are merged.
 #[derive(Debug, Clone)]
@@ -39,6 +39,7 @@ struct HostEvent<'a> {
     host: &'a str,
     /// The affected resource on the host.
     resource: &'a str,
+    /// The gateway's address or the instance's new state. It is empty for other kinds.
     subject: String,
 }
 
@@ -81,8 +82,15 @@ pub fn events_in<'a>(
             host.is_none() || problem.host.is_none() || problem.host.as_deref() == host
         })
         .collect();
-    let known = known_hosts(view);
-    let mut events = events_from_changes(language, from, to, changes, problems.into_iter(), &known);
+    let known_hosts = index_hosts(view);
+    let mut events = events_from_changes(
+        language,
+        from,
+        to,
+        changes,
+        problems.into_iter(),
+        &known_hosts,
+    );
     let notifications = with_agent_names(view, host, notifications);
     events.extend(nova::events(language, &notifications, host));
     newest_first(events)
@@ -136,11 +144,12 @@ struct KnownHost<'v> {
     last_seen_at: Option<UtcTime>,
 }
 
-fn known_hosts(view: &FleetView) -> KnownHosts<'_> {
+/// Collects each host's gateways and the time of its last heartbeat.
+fn index_hosts(view: &FleetView) -> KnownHosts<'_> {
     view.hosts
         .iter()
         .map(|host| {
-            let known = KnownHost {
+            let known_host = KnownHost {
                 gateways: host
                     .gateways
                     .iter()
@@ -151,7 +160,7 @@ fn known_hosts(view: &FleetView) -> KnownHosts<'_> {
                     .as_ref()
                     .map(|heartbeat| view.now.before(heartbeat.age_seconds)),
             };
-            (host.host.as_str(), known)
+            (host.host.as_str(), known_host)
         })
         .collect()
 }
@@ -161,16 +170,17 @@ fn newest_first(mut events: Vec<Event>) -> Vec<Event> {
     events
 }
 
+/// Builds the events between `from` and `to` from the stored changes and the current problems, newest first.
 fn events_from_changes<'v>(
     language: Language,
     from: UtcTime,
     to: UtcTime,
     changes: &'v [ChangeRow],
     problems: impl Iterator<Item = &'v Problem>,
-    known: &KnownHosts<'_>,
+    known_hosts: &KnownHosts<'_>,
 ) -> Vec<Event> {
-    let mut host_events = host_events_from(from, changes);
-    end_abandoned_events(&mut host_events, known);
+    let mut host_events = pair_failures_with_recoveries(from, changes);
+    end_abandoned_events(&mut host_events, known_hosts);
 
     // A silence is recorded as a change only when it ends, so the ongoing ones come from the current problems.
     let mut events = Vec::new();
@@ -181,7 +191,7 @@ fn events_from_changes<'v>(
         match problem.kind {
             ProblemKind::HostSilent | ProblemKind::HostDead => {
                 if let Some(host) = &problem.host {
-                    host_events.push(ongoing_reporting_gap(host, since, known));
+                    host_events.push(ongoing_reporting_gap(host, since, known_hosts));
                 }
             }
             ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf => {
@@ -199,7 +209,7 @@ fn events_from_changes<'v>(
     }
 
     end_at_reporting_gaps(&mut host_events);
-    let mut outages = extract_collector_outages(language, &mut host_events, changes, known);
+    let mut outages = extract_collector_outages(language, &mut host_events, changes, known_hosts);
     outages.retain(|outage| outage.at < to && outage.until.is_some_and(|until| until >= from));
     events.extend(outages);
 
@@ -211,12 +221,12 @@ fn events_from_changes<'v>(
 
 /// Ends each ongoing event whose end will never be reported, because its host was removed or no longer probes the
 /// gateway. An end that equals the start marks the duration as unknown.
-fn end_abandoned_events(host_events: &mut [HostEvent<'_>], known: &KnownHosts<'_>) {
+fn end_abandoned_events(host_events: &mut [HostEvent<'_>], known_hosts: &KnownHosts<'_>) {
     for host_event in host_events {
         if host_event.until.is_some() || host_event.kind == EventKind::InstanceChanged {
             continue;
         }
-        let is_monitored = match known.get(host_event.host) {
+        let is_monitored = match known_hosts.get(host_event.host) {
             Some(host) if host_event.kind == EventKind::GatewayLost => {
                 host.gateways.contains(host_event.subject.as_str())
             }
@@ -233,10 +243,10 @@ fn end_abandoned_events(host_events: &mut [HostEvent<'_>], known: &KnownHosts<'_
 fn ongoing_reporting_gap<'a>(
     host: &'a str,
     confirmed_at: UtcTime,
-    known: &KnownHosts<'_>,
+    known_hosts: &KnownHosts<'_>,
 ) -> HostEvent<'a> {
     // Start the event at the last heartbeat. The problem starts only when the silence is confirmed, which can be later.
-    let last_seen_at = known.get(host).and_then(|known| known.last_seen_at);
+    let last_seen_at = known_hosts.get(host).and_then(|entry| entry.last_seen_at);
     HostEvent {
         at: last_seen_at.map_or(confirmed_at, |seen_at| seen_at.min(confirmed_at)),
         until: None,
@@ -278,11 +288,12 @@ struct Period {
     end: Option<UtcTime>,
 }
 
-/// Returns the periods in which no host was reporting.
-fn collector_outages(
+/// Returns the start and end of each finished period in which no host was reporting. Returns nothing if fewer than
+/// [`OUTAGE_HOSTS_MIN`] hosts have sent a heartbeat.
+fn find_collector_outages(
     host_events: &[HostEvent<'_>],
     changes: &[ChangeRow],
-    known: &KnownHosts<'_>,
+    known_hosts: &KnownHosts<'_>,
 ) -> Vec<(UtcTime, UtcTime)> {
     let first_heartbeats: BTreeMap<&str, UtcTime> = changes
         .iter()
@@ -292,7 +303,7 @@ fn collector_outages(
     // The first and last time that each host was seen. Between these times, the host was reporting except during its
     // recorded gaps.
     let mut seen_spans = BTreeMap::new();
-    for (&host, known_host) in known {
+    for (&host, known_host) in known_hosts {
         if let Some(last_seen) = known_host.last_seen_at {
             // A host whose first heartbeat is not among the changes counts as reporting from the beginning.
             let first_seen = first_heartbeats
@@ -302,7 +313,7 @@ fn collector_outages(
             seen_spans.insert(host, (first_seen, last_seen));
         }
     }
-    if seen_spans.len() < HOSTS_MIN {
+    if seen_spans.len() < OUTAGE_HOSTS_MIN {
         return Vec::new();
     }
 
@@ -329,7 +340,8 @@ fn collector_outages(
     periods_at_zero(steps)
 }
 
-/// Returns the finished periods in which the running total of the steps is zero.
+/// Returns the start and end of each finished period in which the running total of the steps is zero. A step is a time,
+/// and the amount by which the total changes at that time.
 fn periods_at_zero(mut steps: Vec<(UtcTime, i32)>) -> Vec<(UtcTime, UtcTime)> {
     // Among simultaneous steps, apply the increases first, so that the total does not touch zero in between.
     steps.sort_unstable_by_key(|(at, step)| (*at, Reverse(*step)));
@@ -353,28 +365,28 @@ fn extract_collector_outages(
     language: Language,
     host_events: &mut Vec<HostEvent<'_>>,
     changes: &[ChangeRow],
-    known: &KnownHosts<'_>,
+    known_hosts: &KnownHosts<'_>,
 ) -> Vec<Event> {
-    let mut outages = collector_outages(host_events, changes, known);
+    let mut outages = find_collector_outages(host_events, changes, known_hosts);
     // Handle the longest outage first, so that it absorbs the shorter outages next to its start and end.
     outages.sort_by_key(|(from, until)| Reverse(until.unix_micros() - from.unix_micros()));
     let mut events = Vec::new();
     for (from, until) in outages {
         let length = until.seconds_since(from);
-        let edge = length.min(EDGE_SECONDS);
+        let margin = length.min(OUTAGE_MARGIN_SECONDS);
         let is_part_of_outage = |host_event: &HostEvent<'_>| {
             host_event.kind == EventKind::HostUnheard
-                && from.seconds_since(host_event.at) <= edge
+                && from.seconds_since(host_event.at) <= margin
                 && host_event
                     .until
-                    .is_some_and(|end| end.seconds_since(until) <= edge)
+                    .is_some_and(|end| end.seconds_since(until) <= margin)
         };
         let hosts: BTreeSet<String> = host_events
             .iter()
             .filter(|host_event| is_part_of_outage(host_event))
             .map(|host_event| printable(host_event.host))
             .collect();
-        if hosts.len() < HOSTS_MIN {
+        if hosts.len() < OUTAGE_HOSTS_MIN {
             continue;
         }
         host_events.retain(|host_event| !is_part_of_outage(host_event));
@@ -436,6 +448,7 @@ fn end_at_reporting_gaps(host_events: &mut [HostEvent<'_>]) {
     }
 }
 
+/// Whether two times are less than [`MERGE_WINDOW_SECONDS`] apart.
 fn is_near(a: UtcTime, b: UtcTime) -> bool {
     a.seconds_since(b).abs() < MERGE_WINDOW_SECONDS
 }
@@ -506,7 +519,7 @@ pub fn render_events(events: &[Event], options: &TableOptions) -> String {
 }
 
 /// Pairs each failure with its recovery. A failure whose start is not in `changes` starts at `from`.
-fn host_events_from(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
+fn pair_failures_with_recoveries(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
     let mut events: Vec<HostEvent<'_>> = Vec::new();
     // The index of each ongoing event in `events`, by observer, meter and resource.
     let mut ongoing: BTreeMap<(&str, &str, &str), usize> = BTreeMap::new();
@@ -577,8 +590,8 @@ fn host_events_from(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> 
 /// Returns the kind and subject of the event that this value starts, or `None` if the value is healthy.
 fn event_started_by(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)> {
     let meter = row.meter.as_str();
-    let is_own = row.resource_id == row.observer;
-    if meter == meters::STORAGE_CONNECTIVITY.name && is_own && volume == 0.0 {
+    let is_about_own_host = row.resource_id == row.observer;
+    if meter == meters::STORAGE_CONNECTIVITY.name && is_about_own_host && volume == 0.0 {
         return Some((EventKind::StorageLost, String::new()));
     }
     if meter == meters::HYPERVISOR_CONNECTIVITY.name && volume == 0.0 {
@@ -618,6 +631,7 @@ impl HostEvent<'_> {
         is_alike && !is_repeat && is_near(self.at, next.at)
     }
 
+    /// Whether both events ended at about the same time, or both are ongoing.
     fn ended_with(&self, next: &HostEvent<'_>) -> bool {
         match (self.until, next.until) {
             (Some(a), Some(b)) => is_near(a, b),

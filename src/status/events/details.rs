@@ -78,7 +78,7 @@ fn detail_event(
         for host in &event.hosts {
             let history = histories.get(host.as_str()).unwrap_or(&empty_history);
             failed_probes.extend(history.failed_probes(&event));
-            affected_instances.extend(history.affected(status, host, &event, end));
+            affected_instances.extend(history.affected_instances(status, host, &event, end));
         }
     }
 
@@ -87,7 +87,7 @@ fn detail_event(
         let clause = tr!(language, "event-failed-probes", names = names);
         language.append_clause(&mut event.words, &clause);
     }
-    if let Some(clause) = affected::clause(language, affected_instances.iter()) {
+    if let Some(clause) = affected::describe_instances(language, affected_instances.iter()) {
         language.append_clause(&mut event.words, &clause);
     }
     DetailedEvent {
@@ -108,6 +108,7 @@ struct History<'a> {
     arrivals: BTreeMap<&'a str, Option<UtcTime>>,
 }
 
+/// The new status of a service or path probe.
 #[derive(Clone, Copy)]
 struct ProbeStatus<'a> {
     name: &'a str,
@@ -115,6 +116,7 @@ struct ProbeStatus<'a> {
 }
 
 impl<'a> History<'a> {
+    /// Adds a change if it concerns lost storage, an instance, or a service or path probe.
     fn add(&mut self, row: &'a ChangeRow) {
         if row.meter == LOST_STORAGE {
             self.losses.push((row.since, &row.resource_id));
@@ -137,7 +139,9 @@ impl<'a> History<'a> {
     fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> {
         let start = event.at.before(MERGE_WINDOW_SECONDS);
         let mut failed = BTreeSet::new();
-        for (at, ProbeStatus { name, has_failed }) in between(&self.statuses, start, event.until) {
+        for (at, ProbeStatus { name, has_failed }) in
+            entries_between(&self.statuses, start, event.until)
+        {
             if has_failed {
                 failed.insert(name);
             } else if at <= event.at {
@@ -148,7 +152,7 @@ impl<'a> History<'a> {
     }
 
     /// Returns the instances on `host` that depended on the storage that was lost in the event.
-    fn affected(
+    fn affected_instances(
         &self,
         status: &FleetStatus,
         host: &str,
@@ -158,7 +162,7 @@ impl<'a> History<'a> {
         let Some(details) = status.host_details.get(host) else {
             return Vec::new();
         };
-        let mut lost: Vec<String> = between(&self.losses, event.at, event.until)
+        let mut lost: Vec<String> = entries_between(&self.losses, event.at, event.until)
             .map(|(_, storage)| printable(storage))
             .collect();
         // For an ongoing event, the current state also shows what is lost.
@@ -192,7 +196,8 @@ impl<'a> History<'a> {
             // it.
             None => resident.since < end || event.until.is_none(),
         };
-        // An instance that migrates or is deleted is last reported as shut off.
+        // An instance that migrates or is deleted is last reported as shut off, so that report marks when it left. An
+        // instance that was last reported in another state may have stayed on the host for some time after that report.
         let slack = if resident.is_shut_off {
             0.0
         } else {
@@ -206,7 +211,7 @@ impl<'a> History<'a> {
 }
 
 /// Returns the entries from `from` to `until`, or to the end if `until` is `None`.
-fn between<T: Copy>(
+fn entries_between<T: Copy>(
     entries: &[(UtcTime, T)],
     from: UtcTime,
     until: Option<UtcTime>,

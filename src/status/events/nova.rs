@@ -41,7 +41,7 @@ pub(crate) fn events(
         {
             continue;
         }
-        if is_service(change) {
+        if is_service_update(change) {
             service_updates.push(change);
         } else {
             operations.push(change);
@@ -77,7 +77,7 @@ fn is_superseded(change: &NovaChange, others: &[&NovaChange]) -> bool {
     }
 }
 
-fn is_service(change: &NovaChange) -> bool {
+fn is_service_update(change: &NovaChange) -> bool {
     matches!(
         change.event,
         Kind::Disabled
@@ -97,7 +97,7 @@ struct Service<'a> {
 }
 
 impl<'a> Service<'a> {
-    fn of(update: &'a NovaChange) -> Self {
+    fn from_update(update: &'a NovaChange) -> Self {
         Service {
             is_forced_down: matches!(update.event, Kind::ForcedDown | Kind::ForcedDownAndDisabled),
             is_disabled: matches!(update.event, Kind::Disabled | Kind::ForcedDownAndDisabled)
@@ -107,7 +107,7 @@ impl<'a> Service<'a> {
     }
 
     /// The message keys for the differences from an earlier state.
-    fn changes(self, before: Self) -> Vec<&'static str> {
+    fn change_keys(self, before: Self) -> Vec<&'static str> {
         let forced = match (before.is_forced_down, self.is_forced_down) {
             (false, true) => Some("nova-forced-down"),
             (true, false) => Some("nova-forced-down-cleared"),
@@ -129,15 +129,16 @@ fn service_events(language: Language, updates: &[&NovaChange]) -> Vec<Event> {
     let mut states = HashMap::new();
     let mut events = Vec::new();
     for update in updates {
-        let state = Service::of(update);
+        let state = Service::from_update(update);
         let keys = if update.event == Kind::ServiceDeleted {
             states.remove(&update.host);
             vec!["nova-service-deleted"]
         } else {
-            match states.insert(&update.host, state) {
+            let previous_state = states.insert(&update.host, state);
+            match previous_state {
                 // Without the previous state, it is unknown which flag was cleared.
                 None if state == Service::default() => vec!["nova-in-service"],
-                before => state.changes(before.unwrap_or_default()),
+                before => state.change_keys(before.unwrap_or_default()),
             }
         };
         let host = host_name(language, update.host.as_deref());
@@ -176,7 +177,7 @@ fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
         }
     }
     let count = names.len().max(1);
-    let names = language.short_list(names.into_values(), NAMED_MAX);
+    let name_list = language.short_list(names.into_values(), NAMED_MAX);
     let key = match first.event {
         Kind::ResizeConfirmed => "nova-resize-confirmed",
         Kind::ResizeReverted => "nova-resize-reverted",
@@ -203,7 +204,7 @@ fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
     let words = tr!(
         language,
         key,
-        instances = tr!(language, "nova-instances", count = count, names = names),
+        instances = tr!(language, "nova-instances", count = count, names = name_list),
         count = count,
         host = host_name(language, first.host.as_deref()),
         destination = host_name(language, first.destination.as_deref())

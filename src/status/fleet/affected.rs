@@ -8,7 +8,7 @@ use ha_support::text::printable;
 use serde::Serialize;
 
 use super::instances::{is_shut_off, trouble_of};
-use super::rows::{HostRows, has_answered, is_valid, metadata_text, texts};
+use super::rows::{HostRows, has_answered, is_valid, metadata_text, metadata_texts};
 use super::view::Trouble;
 use crate::events::event::NAMED_MAX;
 use crate::text::i18n::{Language, tr};
@@ -45,8 +45,9 @@ pub struct Resident {
 }
 
 impl Resident {
-    pub(super) fn all(rows: &HostRows<'_>) -> impl Iterator<Item = Resident> {
-        rows.of_meter(&meters::INSTANCE_STATE)
+    /// Returns every instance that the host has reported, including those that have left it.
+    pub(super) fn all_on_host(rows: &HostRows<'_>) -> impl Iterator<Item = Resident> {
+        rows.readings_of_meter(&meters::INSTANCE_STATE)
             .into_iter()
             .map(|row| {
                 let reports_disks = row.metadata.contains_key("disks");
@@ -54,7 +55,7 @@ impl Resident {
                 Resident {
                     uuid: printable(&row.resource_id),
                     name: metadata_text(row, "name"),
-                    disks: reports_disks.then(|| texts(Some(row), "disks")),
+                    disks: reports_disks.then(|| metadata_texts(Some(row), "disks")),
                     since: row.since,
                     is_shut_off: is_shut_off(row),
                     has_io_error: trouble_of(row) == Some(Trouble::IoError),
@@ -96,6 +97,7 @@ impl Resident {
         })
     }
 
+    /// Whether the agent reports no disk list for the instance, or could not identify the storage of one of its disks.
     fn has_unknown_disks(&self) -> bool {
         match &self.disks {
             Some(disks) => disks.iter().any(|disk| disk.starts_with(UNKNOWN_DISK)),
@@ -120,16 +122,17 @@ pub struct Impact {
 impl Impact {
     /// Computes the impact from the last reported instances. Stale reports are used too, because hung storage often
     /// makes libvirt hang as well.
-    pub(super) fn of(rows: &HostRows<'_>) -> Self {
+    pub(super) fn from_rows(rows: &HostRows<'_>) -> Self {
         let mut impact = Impact {
-            lost_storage: lost_storage(rows),
+            lost_storage: find_lost_storage(rows),
             ..Impact::default()
         };
         if impact.lost_storage.is_empty() {
             return impact;
         }
         let host = printable(rows.host);
-        for resident in Resident::all(rows).filter(|resident| resident.gone_after.is_none()) {
+        for resident in Resident::all_on_host(rows).filter(|resident| resident.gone_after.is_none())
+        {
             match resident.affected_by(&host, &impact.lost_storage, None) {
                 Some(affected) => impact.affected_instances.push(affected),
                 None if resident.has_unknown_disks() => {
@@ -146,23 +149,24 @@ impl Impact {
 }
 
 impl DependentInstance {
+    /// Returns the instance's name, or its UUID if it has no name.
     pub(crate) fn label(&self) -> &str {
         self.name.as_deref().unwrap_or(&self.uuid)
     }
 }
 
 /// Returns the storage that a host has lost, as patterns for [`Impact::lost_storage`].
-fn lost_storage(rows: &HostRows<'_>) -> Vec<String> {
+fn find_lost_storage(rows: &HostRows<'_>) -> Vec<String> {
     let down_reading = rows
         .get(&meters::STORAGE_CONNECTIVITY, rows.host)
         .filter(|row| row.verdict == ReadingStatus::Down);
-    let mut lost = texts(down_reading, LOST_STORAGE);
+    let mut lost = metadata_texts(down_reading, LOST_STORAGE);
     // A loss that was detected by pings alone names no storage, so assume that all shared storage is lost.
     if down_reading.is_some() && lost.is_empty() {
         lost.push(ANY_STORAGE.to_owned());
     }
     let failed_probes = rows
-        .of_meter(&meters::GATEWAY_STATUS)
+        .readings_of_meter(&meters::GATEWAY_STATUS)
         .into_iter()
         .filter(|row| is_valid(row) && !has_answered(row))
         .filter_map(|row| rows.part_of(&row.resource_id));
@@ -191,7 +195,7 @@ pub(crate) fn add_storage_of_probes<'a>(
 }
 
 /// Returns a clause that names the first few instances, or `None` if there are none.
-pub(crate) fn clause<'a>(
+pub(crate) fn describe_instances<'a>(
     language: Language,
     instances: impl Iterator<Item = &'a DependentInstance> + Clone,
 ) -> Option<String> {
@@ -202,6 +206,7 @@ pub(crate) fn clause<'a>(
     let mut names = instances
         .map(|instance| instance.label().to_owned())
         .peekable();
+    // Without any instance, there is no clause.
     names.peek()?;
     let names = language.short_list(names, NAMED_MAX);
     if paused == 0 {

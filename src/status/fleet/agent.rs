@@ -27,25 +27,26 @@ pub(super) struct AgentStatus {
 impl AgentStatus {
     /// Builds the status with an instance count, listing only the instances that have a problem.
     pub(super) fn without_instances(rows: &HostRows<'_>) -> Self {
-        let external = ExternalProbes::of(rows);
+        let external = ExternalProbes::from_rows(rows);
         // An agent counts as a compute host unless all that it does is probe other hosts.
         let is_host = external.is_none() || rows.monitors_own_host();
         let probes = external
             .as_ref()
-            .map(ExternalProbes::views)
+            .map(ExternalProbes::target_views)
             .unwrap_or_default();
         AgentStatus {
-            host: is_host.then(|| rows.view(Vec::new())),
+            host: is_host.then(|| rows.host_view(Vec::new())),
             observer: external.map(|external| external.observer_view(is_host, &probes)),
             probes: probes
                 .into_iter()
                 .map(|(target, view)| (target.to_owned(), view))
                 .collect(),
-            details: HostDetails::of(rows),
+            details: HostDetails::from_rows(rows),
             instances: Vec::new(),
         }
     }
 
+    /// Builds the status with a list of all instances and their disks.
     pub(super) fn with_instances(rows: &HostRows<'_>) -> Self {
         let mut agent = AgentStatus::without_instances(rows);
         agent.details.add_instances(rows);
@@ -94,6 +95,7 @@ fn is_host_unsettled(host: &HostView) -> bool {
     has_connectivity_problem || has_libvirt_problem || has_agent_problem
 }
 
+/// Whether the instance list is stale or incomplete, or an instance has a fault.
 fn are_instances_unsettled(instances: &InstancesView) -> bool {
     let is_incomplete = instances
         .round

@@ -12,7 +12,7 @@ use super::claims::{Claim, Duplicates};
 use super::collectors::{Contact, collector_views};
 use super::details::{Details, FleetStatus, HostDetails, set_liveness};
 use super::identity::{AmbiguousHost, match_names};
-use super::rows::{HostRows, by_observer};
+use super::rows::{HostRows, group_by_observer};
 use super::view::{CollectorView, FleetView, HostView, OutsideView, PlacedInstanceView};
 use crate::problems::detection::problems;
 use crate::text::i18n::Language;
@@ -21,7 +21,7 @@ impl FleetStatus {
     /// Builds the status from the current state. `liveness` holds the rows of the SQL view `ha_host`, if the database
     /// has that view.
     pub fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
-        without_problems(fleet, &[]).with_problems(liveness)
+        build_without_problems(fleet, &[]).with_problems(liveness)
     }
 
     /// Resolves a host name given by an operator. Hosts that have no agent and are only probed are also matched.
@@ -96,7 +96,7 @@ pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
         .filter(|instance| instance.two_hosts)
         .map(|instance| (instance.host.as_str(), instance.uuid.as_str()))
         .collect();
-    let updated = without_problems(updates, &duplicates);
+    let updated = build_without_problems(updates, &duplicates);
 
     fleet
         .instances
@@ -150,8 +150,8 @@ fn renewed_details(before: &FleetView, updated: Details) -> Details {
 
 /// Builds the status without liveness and problems. `duplicates` lists the host and UUID of each instance that is
 /// already known to run on two hosts.
-fn without_problems(fleet: &Fleet, duplicates: &[(&str, &str)]) -> FleetStatus {
-    let mut hosts = by_observer(fleet);
+fn build_without_problems(fleet: &Fleet, duplicates: &[(&str, &str)]) -> FleetStatus {
+    let mut hosts = group_by_observer(fleet);
     let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
     let contested = Duplicates::among(claims.iter()).contested;
     for row in &fleet.states {
@@ -170,7 +170,7 @@ fn without_problems(fleet: &Fleet, duplicates: &[(&str, &str)]) -> FleetStatus {
         rows.mark_contested(&contested);
         (name, AgentStatus::with_instances(&rows))
     });
-    let collectors = collector_views(&fleet.collectors, Contact::all(fleet).iter());
+    let collectors = collector_views(&fleet.collectors, Contact::all_in_fleet(fleet).iter());
     assemble(fleet.now, agents, collectors)
 }
 
@@ -232,7 +232,7 @@ pub(super) fn assemble<'a>(
     }
     // The remaining targets have no agent, and are known only from the probes.
     for (host, probes) in outside {
-        view.hosts.push(HostRows::new(now, host).view(probes));
+        view.hosts.push(HostRows::new(now, host).host_view(probes));
     }
     FleetStatus {
         view,

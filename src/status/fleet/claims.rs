@@ -24,14 +24,18 @@ pub(super) type InstanceKeys = BTreeSet<u64>;
 /// A host's report that it runs an instance.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Claim {
+    /// The hash of the instance's UUID.
     pub(crate) key: u64,
+    /// When the host last reported the instance.
     seen_at: UtcTime,
+    /// When the instance entered its current state on the host.
     since: UtcTime,
 }
 
 /// The instances that several hosts claim.
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
+    /// All instances that more than one host claims.
     pub(crate) all: InstanceKeys,
     /// The instances that ran on two hosts at once: each host reported the instance after the other host had started
     /// it. Both copies may write to the same disks.
@@ -56,16 +60,17 @@ impl Duplicates {
         for claim in claims.filter(|claim| all.contains(&claim.key)) {
             rivals.entry(claim.key).or_default().push(claim);
         }
-        rivals.retain(|_, claims| overlap(claims));
+        rivals.retain(|_, claims| any_overlap(claims));
         let contested = rivals.into_keys().collect();
         Duplicates { all, contested }
     }
 }
 
 impl<'a> HostRows<'a> {
+    /// Returns a claim for each instance that may currently write to its disks from this host.
     pub(crate) fn claims(&self) -> impl Iterator<Item = Claim> {
-        self.claimed().map(|row| Claim {
-            key: key_of(row),
+        self.claim_rows().map(|row| Claim {
+            key: instance_key(row),
             seen_at: self.now.before(row.age_seconds),
             since: row.since,
         })
@@ -76,22 +81,22 @@ impl<'a> HostRows<'a> {
         if contested.is_empty() {
             return;
         }
-        for row in self.claimed() {
-            if contested.contains(&key_of(row)) {
+        for row in self.claim_rows() {
+            if contested.contains(&instance_key(row)) {
                 self.on_two_hosts.insert(&row.resource_id);
             }
         }
     }
 
-    fn claimed(&self) -> impl Iterator<Item = &'a StateRow> + use<'a> {
-        self.of_meter(&meters::INSTANCE_STATE)
+    fn claim_rows(&self) -> impl Iterator<Item = &'a StateRow> + use<'a> {
+        self.readings_of_meter(&meters::INSTANCE_STATE)
             .into_iter()
             .filter(|row| is_claim(row))
     }
 }
 
 /// Whether any two of these hosts ran the instance at the same time.
-fn overlap(claims: &[&Claim]) -> bool {
+fn any_overlap(claims: &[&Claim]) -> bool {
     claims.iter().enumerate().any(|(index, claim)| {
         claims.iter().take(index).any(|rival| {
             is_seen_after_start_of(claim, rival) && is_seen_after_start_of(rival, claim)
@@ -99,11 +104,13 @@ fn overlap(claims: &[&Claim]) -> bool {
     })
 }
 
+/// Whether `claim`'s host still reported the instance more than [`TWO_HOSTS_SECONDS`] after the instance entered its
+/// current state on `rival`'s host.
 fn is_seen_after_start_of(claim: &Claim, rival: &Claim) -> bool {
     claim.seen_at.seconds_since(rival.since) > TWO_HOSTS_SECONDS
 }
 
-fn key_of(row: &StateRow) -> u64 {
+fn instance_key(row: &StateRow) -> u64 {
     let mut hasher = DefaultHasher::new();
     row.resource_id.hash(&mut hasher);
     hasher.finish()

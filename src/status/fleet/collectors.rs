@@ -23,21 +23,22 @@ const OVERDUE_GRACE_SECONDS: f64 = 3.0;
 pub(super) struct Contact {
     pub(crate) agent: ObserverRow,
     /// The agent's liveness reading, or `None` if it has no readings.
-    beat: Option<Beat>,
+    liveness: Option<LivenessReading>,
 }
 
 /// The reading that shows whether an agent is still reporting.
 #[derive(Debug, Clone, Copy)]
-struct Beat {
+struct LivenessReading {
+    /// Why the reading is no longer valid, or `None` while it is valid.
     reason: Option<UnknownReason>,
     /// Seconds since the reading expired; negative while it is valid.
     overdue_seconds: f64,
 }
 
-impl Beat {
-    fn of(row: &StateRow) -> Self {
+impl LivenessReading {
+    fn from_row(row: &StateRow) -> Self {
         let interval = row.metadata.get(INTERVAL).and_then(declared_interval);
-        Beat {
+        LivenessReading {
             reason: row.verdict.reason(),
             overdue_seconds: row.age_seconds - believed_for(interval).as_secs_f64(),
         }
@@ -46,7 +47,7 @@ impl Beat {
 
 impl Contact {
     /// Returns one contact per agent record.
-    pub(crate) fn all(fleet: &Fleet) -> Vec<Contact> {
+    pub(crate) fn all_in_fleet(fleet: &Fleet) -> Vec<Contact> {
         let readings = liveness_readings(&fleet.states);
         fleet
             .observers
@@ -54,22 +55,23 @@ impl Contact {
             .filter(|agent| may_be_host(&agent.observer))
             .map(|agent| Contact {
                 agent: agent.clone(),
-                beat: readings
+                liveness: readings
                     .get(agent.observer.as_str())
-                    .map(|row| Beat::of(row)),
+                    .map(|row| LivenessReading::from_row(row)),
             })
             .collect()
     }
 
     /// Whether the agent's heartbeat was valid when it was read.
     pub(super) fn is_current(&self) -> bool {
-        self.beat.is_some_and(|beat| beat.reason.is_none())
+        self.liveness
+            .is_some_and(|liveness| liveness.reason.is_none())
     }
 
     pub(super) fn advance_ages(&mut self, seconds: f64) {
         self.agent.age_seconds += seconds;
-        if let Some(beat) = &mut self.beat {
-            beat.overdue_seconds += seconds;
+        if let Some(liveness) = &mut self.liveness {
+            liveness.overdue_seconds += seconds;
         }
     }
 }
@@ -124,10 +126,10 @@ fn collector_view(row: &CollectorRow, assigned: &[&Contact]) -> CollectorView {
     let mut silence_reasons = Vec::new();
     let mut is_receiving = false;
     for contact in assigned {
-        let Some(beat) = contact.beat else {
+        let Some(liveness) = contact.liveness else {
             continue;
         };
-        match silence_reason(beat) {
+        match silence_reason(liveness) {
             Some(reason) => silence_reasons.push(reason),
             // Readings from the collector's own machine do not prove that the collector can receive from the network.
             None if has_remote_agent && !is_remote(contact) => continue,
@@ -189,13 +191,13 @@ pub(crate) fn is_long_overdue(host: &HostView) -> bool {
 
 /// Returns the reason why a host has stopped reporting, based on its heartbeat. Returns `None` if the host is still
 /// reporting, or might be.
-fn silence_reason(beat: Beat) -> Option<UnknownReason> {
-    let reason = beat.reason?;
+fn silence_reason(liveness: LivenessReading) -> Option<UnknownReason> {
+    let reason = liveness.reason?;
     match reason {
         UnknownReason::Silent | UnknownReason::CollectorSilent => Some(reason),
         // The host is alive and its readings arrive.
         UnknownReason::ClockOff => None,
-        _ if beat.overdue_seconds >= OVERDUE_GRACE_SECONDS => Some(reason),
+        _ if liveness.overdue_seconds >= OVERDUE_GRACE_SECONDS => Some(reason),
         _ => None,
     }
 }
@@ -257,7 +259,7 @@ mod tests {
                 refused: BTreeMap::new(),
             }],
         };
-        collector_views(&fleet.collectors, Contact::all(&fleet).iter())[0].trouble
+        collector_views(&fleet.collectors, Contact::all_in_fleet(&fleet).iter())[0].trouble
     }
 
     #[test]

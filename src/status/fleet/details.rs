@@ -15,7 +15,7 @@ use serde::{Serialize, Serializer};
 
 use super::affected::{self, Impact, Resident};
 use super::legacy_liveness::derived_liveness;
-use super::rows::{HostRows, is_valid, metadata_text, texts};
+use super::rows::{HostRows, is_valid, metadata_text, metadata_texts};
 use super::view::{CollectorView, FleetView, HostView, ObserverView, PlacedInstanceView};
 use crate::problems::codes::CodedProblem;
 use crate::text::i18n::{Language, tr};
@@ -150,11 +150,11 @@ pub(crate) struct MtuFailure {
 impl HostDetails {
     /// Extracts the details from a host's own readings. Instance details are added separately by
     /// [`HostDetails::add_instances`].
-    pub(super) fn of(rows: &HostRows<'_>) -> Self {
+    pub(super) fn from_rows(rows: &HostRows<'_>) -> Self {
         let info = rows.get(&meters::HOST, rows.host);
         let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
         let mtu_failures = rows
-            .of_meter(&meters::GATEWAY_MTU)
+            .readings_of_meter(&meters::GATEWAY_MTU)
             .into_iter()
             .filter(|row| is_valid(row) && row.volume == 0.0)
             .map(|row| MtuFailure {
@@ -164,10 +164,10 @@ impl HostDetails {
             })
             .collect();
         HostDetails {
-            impact: Arc::new(Impact::of(rows)),
+            impact: Arc::new(Impact::from_rows(rows)),
             boot_id: heartbeat.and_then(|row| metadata_text(row, "boot_id")),
             system_uuid: info.and_then(|row| metadata_text(row, "system_uuid")),
-            addresses: texts(info, "addresses"),
+            addresses: metadata_texts(info, "addresses"),
             storage_network_paths: working_storage_network_paths(rows),
             mtu_failures,
             ..HostDetails::default()
@@ -176,7 +176,7 @@ impl HostDetails {
 
     /// Adds the details whose size grows with the number of instances.
     pub(super) fn add_instances(&mut self, rows: &HostRows<'_>) {
-        self.residents = Resident::all(rows).collect();
+        self.residents = Resident::all_on_host(rows).collect();
         self.disks = self
             .residents
             .iter()
@@ -278,7 +278,7 @@ fn working_storage_network_paths(rows: &HostRows<'_>) -> Vec<String> {
     };
     // Only a delivery since the loss began contradicts the loss.
     let max_age_seconds = rows.held_seconds(loss) + SKEW_SECONDS;
-    let mut paths = texts(Some(loss), "storage_network_paths");
+    let mut paths = metadata_texts(Some(loss), "storage_network_paths");
     paths.retain(|path| {
         rows.paths
             .iter()
@@ -312,7 +312,7 @@ pub(crate) fn append_affected(
         .iter()
         .filter_map(|host| details.get(host))
         .flat_map(|details| &details.impact.affected_instances);
-    if let Some(clause) = affected::clause(language, instances) {
+    if let Some(clause) = affected::describe_instances(language, instances) {
         language.append_clause(words, &clause);
     }
 }

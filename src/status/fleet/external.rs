@@ -14,7 +14,7 @@ use ha_support::text::printable;
 
 use super::identity::conflict_view;
 use super::rows::{
-    HostRows, gateway_status, has_answered, is_same_round, is_valid, metadata_text, order,
+    HostRows, gateway_status, has_answered, is_same_round, is_valid, metadata_text, order_key,
 };
 use super::view::{ObserverView, OutsideNetworkView, OutsideView};
 
@@ -37,9 +37,9 @@ pub(super) fn is_external_pollster(pollster: &str) -> bool {
 
 impl<'a> ExternalProbes<'a> {
     /// Collects an observer's probe results. Returns `None` if the agent does not probe other hosts.
-    pub(crate) fn of(rows: &'a HostRows<'a>) -> Option<Self> {
+    pub(crate) fn from_rows(rows: &'a HostRows<'a>) -> Option<Self> {
         let mut readings = network_readings(rows);
-        readings.extend(rows.of_meter(&meters::HOST_CONNECTIVITY));
+        readings.extend(rows.readings_of_meter(&meters::HOST_CONNECTIVITY));
         let mut hosts: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for row in &readings {
             // The resource is `HOST/NETWORK`, or `HOST` for the result across all networks.
@@ -52,14 +52,14 @@ impl<'a> ExternalProbes<'a> {
         hosts.remove(rows.host);
 
         let failures = rows
-            .failures()
+            .failure_rows()
             .into_iter()
             .filter(|(pollster, _)| is_external_pollster(pollster))
             .map(|(_, row)| row);
         let newest_result = readings
             .into_iter()
             .chain(failures)
-            .max_by_key(|row| order(row));
+            .max_by_key(|row| order_key(row));
         // An observer that has no targets yet sends only heartbeats.
         let observer_heartbeat = rows
             .get(&meters::HEARTBEAT, rows.host)
@@ -72,10 +72,10 @@ impl<'a> ExternalProbes<'a> {
     }
 
     /// Returns the probe results by target host.
-    pub(crate) fn views(&self) -> Vec<(&'a str, OutsideView)> {
+    pub(crate) fn target_views(&self) -> Vec<(&'a str, OutsideView)> {
         self.hosts
             .iter()
-            .filter_map(|(host, networks)| Some((*host, self.view(host, networks)?)))
+            .filter_map(|(host, networks)| Some((*host, self.target_view(host, networks)?)))
             .collect()
     }
 
@@ -85,7 +85,8 @@ impl<'a> ExternalProbes<'a> {
         is_host: bool,
         views: &[(&str, OutsideView)],
     ) -> ObserverView {
-        let count = |answers| {
+        // `answers` is `None` for a host without a valid result.
+        let count_hosts = |answers| {
             views
                 .iter()
                 .filter(|(_, view)| view.answers == answers)
@@ -93,17 +94,17 @@ impl<'a> ExternalProbes<'a> {
         };
         let failures = self
             .rows
-            .failures()
+            .failure_rows()
             .into_iter()
-            .filter(|(pollster, row)| self.is_active(pollster, row))
+            .filter(|(pollster, row)| self.is_failure_active(pollster, row))
             .map(|(pollster, row)| self.rows.failure_view(pollster, row))
             .collect();
         ObserverView {
             observer: printable(self.rows.host),
             is_host,
-            hosts_answering: count(Some(true)),
-            hosts_silent: count(Some(false)),
-            hosts_unknown: count(None),
+            hosts_answering: count_hosts(Some(true)),
+            hosts_silent: count_hosts(Some(false)),
+            hosts_unknown: count_hosts(None),
             age_seconds: self.newest.age_seconds,
             stale: !is_valid(self.newest),
             conflict: self.rows.observer.and_then(conflict_view),
@@ -116,7 +117,7 @@ impl<'a> ExternalProbes<'a> {
     }
 
     /// Returns the results for one target host.
-    fn view(&self, host: &str, network_names: &BTreeSet<&str>) -> Option<OutsideView> {
+    fn target_view(&self, host: &str, network_names: &BTreeSet<&str>) -> Option<OutsideView> {
         let networks: Vec<OutsideNetworkView> = network_names
             .iter()
             .filter_map(|network| self.network_view(host, network))
@@ -171,7 +172,7 @@ impl<'a> ExternalProbes<'a> {
     fn is_stale(&self, row: &StateRow, host: &str, networks: &BTreeSet<&str>) -> bool {
         let has_failed_since = |pollster: &str| {
             let failure = self.rows.get_part(&meters::POLLSTER_FAILED, pollster);
-            failure.is_some_and(|failure| is_after(failure, row))
+            failure.is_some_and(|failure| is_from_later_poll(failure, row))
         };
         !is_valid(row)
             || has_failed_since(&meters::HOST_CONNECTIVITY.name)
@@ -183,8 +184,8 @@ impl<'a> ExternalProbes<'a> {
 
     /// Whether a pollster's failure to probe other hosts is still active: its reading has not expired, and no
     /// successful reading has arrived since.
-    fn is_active(&self, pollster: &str, failure: &StateRow) -> bool {
-        let supersedes = |row: &StateRow| is_after(row, failure);
+    fn is_failure_active(&self, pollster: &str, failure: &StateRow) -> bool {
+        let supersedes = |row: &StateRow| is_from_later_poll(row, failure);
         let is_over = match pollster.strip_prefix(NETWORK_POLLSTER) {
             // The whole poll failed, so any later result ends the failure.
             None => supersedes(self.newest),
@@ -207,13 +208,13 @@ impl<'a> ExternalProbes<'a> {
 
 /// Returns all per-network probe readings.
 fn network_readings<'a>(rows: &HostRows<'a>) -> Vec<&'a StateRow> {
-    let mut readings = rows.of_meter(&meters::HOST_NETWORK_CONNECTIVITY);
-    readings.extend(rows.of_meter(&meters::HOST_NETWORK_STATUS));
+    let mut readings = rows.readings_of_meter(&meters::HOST_NETWORK_CONNECTIVITY);
+    readings.extend(rows.readings_of_meter(&meters::HOST_NETWORK_STATUS));
     readings
 }
 
 /// Whether `row` is from a later poll than `other`. Comparing sequence numbers is not enough, because each reading
 /// within a poll has its own number.
-fn is_after(row: &StateRow, other: &StateRow) -> bool {
-    order(row) > order(other) && !is_same_round(row, other)
+fn is_from_later_poll(row: &StateRow, other: &StateRow) -> bool {
+    order_key(row) > order_key(other) && !is_same_round(row, other)
 }

@@ -19,7 +19,7 @@ use super::identity::{conflict_view, conflict_words};
 use super::instances::instances_view;
 use super::probes;
 use super::rows::{
-    HostRows, gateway_status, has_answered, is_same_round, is_valid, metadata_text, order,
+    HostRows, gateway_status, has_answered, is_same_round, is_valid, metadata_text, order_key,
 };
 use super::view::{
     CodeView, FailureView, GatewayView, HeartbeatView, HostView, HypervisorView, OutsideView,
@@ -52,31 +52,31 @@ impl<'a> HostRows<'a> {
         ];
         own_meters.iter().chain(&GATEWAY_METERS).any(|meter| {
             let failure = self.get_part(&meters::POLLSTER_FAILED, &meter.name);
-            failure.is_some() || !self.of_meter(meter).is_empty()
+            failure.is_some() || !self.readings_of_meter(meter).is_empty()
         })
     }
 
     /// Builds the host's view from its own readings and the results of external probes.
-    pub(crate) fn view(&self, outside: Vec<OutsideView>) -> HostView {
-        let newest = self.states.values().max_by_key(|row| order(row));
+    pub(crate) fn host_view(&self, outside: Vec<OutsideView>) -> HostView {
+        let newest = self.states.values().max_by_key(|row| order_key(row));
         let newest_tagged = self
             .states
             .values()
             .filter(|row| row.resource_id == self.host && row.cluster.is_some())
-            .max_by_key(|row| order(row));
+            .max_by_key(|row| order_key(row));
         let mut view = HostView {
             host: printable(self.host),
             cluster: newest_tagged
                 .and_then(|row| row.cluster.as_deref())
                 .map(printable),
-            storage: self.storage(),
+            storage: self.storage_view(),
             conflict: self.observer.and_then(conflict_view),
             clock_behind_seconds: self.clock_behind_seconds(),
             quality: newest.map(|row| printable(&row.quality)),
             heard_seconds: self.observer.map(|row| row.age_seconds),
             heartbeat: self.heartbeat_view(),
-            gateways: self.gateways(),
-            hypervisor: self.hypervisor(),
+            gateways: self.gateway_views(),
+            hypervisor: self.hypervisor_view(),
             instances: instances_view(self),
             outside,
             failures: self.own_failures(),
@@ -86,12 +86,12 @@ impl<'a> HostRows<'a> {
         view
     }
 
-    fn heartbeat(&self) -> Option<&'a StateRow> {
+    fn heartbeat_row(&self) -> Option<&'a StateRow> {
         self.get(&meters::HEARTBEAT, self.host)
     }
 
     pub(super) fn heartbeat_view(&self) -> Option<HeartbeatView> {
-        let row = self.heartbeat()?;
+        let row = self.heartbeat_row()?;
         let reason = row.verdict.reason();
         Some(HeartbeatView {
             epoch: row.epoch,
@@ -115,7 +115,8 @@ impl<'a> HostRows<'a> {
         self.observer.map(|row| row.clock_behind_seconds)
     }
 
-    fn storage(&self) -> StorageView {
+    /// Translates the host's storage reading, or the lack of one, into a verdict.
+    fn storage_view(&self) -> StorageView {
         let row = self.get(&meters::STORAGE_CONNECTIVITY, self.host);
         let (verdict, reason) = match row.map(|row| row.verdict) {
             Some(RowVerdict::Up) => (StorageState::Reachable, None),
@@ -160,7 +161,7 @@ impl<'a> HostRows<'a> {
             ) => None,
             // No readings have arrived from the host.
             Some(_) => {
-                let readings = self.heartbeat().into_iter().chain(row);
+                let readings = self.heartbeat_row().into_iter().chain(row);
                 readings.map(|row| row.age_seconds).reduce(f64::min)
             }
         }
@@ -172,7 +173,7 @@ impl<'a> HostRows<'a> {
             return UnknownReason::NeverReported;
         }
         // A heartbeat of an earlier epoch only shows that the agent has restarted.
-        if let Some(reason) = self.heartbeat().and_then(|row| row.verdict.reason())
+        if let Some(reason) = self.heartbeat_row().and_then(|row| row.verdict.reason())
             && reason != UnknownReason::EarlierLife
         {
             return reason;
@@ -183,10 +184,11 @@ impl<'a> HostRows<'a> {
         }
     }
 
-    fn gateways(&self) -> Vec<GatewayView> {
+    /// Returns the gateways, services and paths that the host probes.
+    fn gateway_views(&self) -> Vec<GatewayView> {
         let mut names: Vec<&str> = GATEWAY_METERS
             .iter()
-            .flat_map(|meter| self.of_meter(meter))
+            .flat_map(|meter| self.readings_of_meter(meter))
             .filter_map(|row| self.part_of(&row.resource_id))
             .collect();
         // Sort addresses numerically, IPv4 before IPv6, followed by names.
@@ -197,33 +199,35 @@ impl<'a> HostRows<'a> {
         names.dedup();
         names
             .into_iter()
-            .filter_map(|name| self.gateway(name))
+            .filter_map(|name| self.gateway_view(name))
             .collect()
     }
 
-    fn gateway(&self, address: &str) -> Option<GatewayView> {
+    /// Returns the result of the last poll of one gateway, service or path. Returns `None` if the host has no reading
+    /// for it, or no longer probes it.
+    fn gateway_view(&self, address: &str) -> Option<GatewayView> {
         let status = self.get_part(&meters::GATEWAY_STATUS, address);
         let loss_ratio = self.get_part(&meters::GATEWAY_LOSS_RATIO, address);
         let rtt = self.get_part(&meters::GATEWAY_RTT, address);
         // The status reading identifies the last evaluated poll. If there is no status reading, use the newest loss or
         // round-trip time reading.
         let figures = loss_ratio.into_iter().chain(rtt);
-        let latest = status.or(figures.max_by_key(|row| order(row)))?;
+        let latest = status.or(figures.max_by_key(|row| order_key(row)))?;
         if self.is_removed_gateway(address, latest) {
             return None;
         }
         // Use only readings of that poll. A poll without replies has no round-trip time, but the database still holds
         // the value from an earlier poll.
-        let of_round = |row: Option<&'a StateRow>| {
+        let if_from_latest_poll = |row: Option<&'a StateRow>| {
             row.filter(|row| is_same_round(row, latest) && row.volume.is_finite())
         };
         // Measure the outage by how long packet loss has been total. The status is unsuitable, because it can change
         // during an outage, for example from silent to unreachable.
-        let total_loss = of_round(loss_ratio).filter(|row| row.volume == 1.0);
+        let total_loss = if_from_latest_poll(loss_ratio).filter(|row| row.volume == 1.0);
         let outage_seconds = total_loss.map_or(0.0, |row| self.held_seconds(row));
         // The API reports a loss ratio only for pings, not for services and paths.
         let packet_loss = if is_ping(address) {
-            of_round(loss_ratio)
+            if_from_latest_poll(loss_ratio)
         } else {
             None
         };
@@ -232,7 +236,7 @@ impl<'a> HostRows<'a> {
             address: printable(address),
             probed: metadata_text(latest, "address"),
             loss_ratio: packet_loss.map(|row| row.volume),
-            rtt_us: of_round(rtt).map(|row| row.volume),
+            rtt_us: if_from_latest_poll(rtt).map(|row| row.volume),
             age_seconds: latest.age_seconds,
             held_seconds: outage_seconds.max(self.held_seconds(latest)),
             stale,
@@ -245,17 +249,17 @@ impl<'a> HostRows<'a> {
     /// `newest`, the gateway's latest reading.
     fn is_removed_gateway(&self, address: &str, newest: &StateRow) -> bool {
         let storage = self.get(&meters::STORAGE_CONNECTIVITY, self.host);
-        let is_older = storage.is_some_and(|storage| {
+        let is_much_older = storage.is_some_and(|storage| {
             is_valid(storage) && newest.age_seconds - storage.age_seconds > GATEWAY_REMOVED_SECONDS
         });
         // A gateway whose pollster keeps failing has no readings either, but is still configured.
-        is_older
+        is_much_older
             && self
                 .active_failure(&format!("{GATEWAY_POLLSTER}{address}"))
                 .is_none()
     }
 
-    fn hypervisor(&self) -> Option<HypervisorView> {
+    fn hypervisor_view(&self) -> Option<HypervisorView> {
         let row = self.get(&meters::HYPERVISOR_CONNECTIVITY, self.host)?;
         let stale = !is_valid(row);
         Some(HypervisorView {
@@ -267,9 +271,10 @@ impl<'a> HostRows<'a> {
         })
     }
 
-    /// Returns the host's failed pollsters, each with its newest failure.
-    pub(crate) fn failures(&self) -> Vec<(&'a str, &'a StateRow)> {
-        self.of_meter(&meters::POLLSTER_FAILED)
+    /// Returns the name and the newest failure reading of each pollster that has failed, even if it has recovered
+    /// since.
+    pub(crate) fn failure_rows(&self) -> Vec<(&'a str, &'a StateRow)> {
+        self.readings_of_meter(&meters::POLLSTER_FAILED)
             .into_iter()
             .filter_map(|row| Some((self.part_of(&row.resource_id)?, row)))
             .collect()
@@ -277,7 +282,7 @@ impl<'a> HostRows<'a> {
 
     /// Returns the current failures of the pollsters that monitor the host itself.
     fn own_failures(&self) -> Vec<FailureView> {
-        self.failures()
+        self.failure_rows()
             .into_iter()
             .filter(|(pollster, _)| !is_external_pollster(pollster))
             .filter_map(|(pollster, _)| {
@@ -296,7 +301,7 @@ impl<'a> HostRows<'a> {
             // Any other pollster is named after the meter that it reports.
             None => self.states.get(&(pollster, self.host)).copied(),
         };
-        let is_superseded = reading.is_some_and(|reading| order(reading) > order(failure));
+        let is_superseded = reading.is_some_and(|reading| order_key(reading) > order_key(failure));
         if is_superseded || !is_valid(failure) {
             return None;
         }
@@ -305,11 +310,11 @@ impl<'a> HostRows<'a> {
 
     pub(super) fn failure_view(&self, pollster: &str, row: &StateRow) -> FailureView {
         let name = metadata_text(row, "reason");
-        let known =
+        let lookup_code =
             |code| FailReason::from_code(code).map(|reason| (reason.as_str(), reason.words()));
         FailureView {
             pollster: printable(pollster),
-            reason: CodeView::new(row.volume, known, name),
+            reason: CodeView::new(row.volume, lookup_code, name),
             detail: metadata_text(row, "detail").or_else(|| metadata_text(row, "error")),
             age_seconds: row.age_seconds,
             held_seconds: self.held_seconds(row),

@@ -69,14 +69,14 @@ impl HostView {
 
     /// Returns the pollster failures. A failed instance poll is omitted if libvirt is already reported as unresponsive.
     pub(crate) fn reportable_failures(&self) -> impl Iterator<Item = &FailureView> {
-        let is_implied = |failure: &&FailureView| {
+        let is_implied_by_libvirt = |failure: &&FailureView| {
             self.dead_hypervisor().is_some()
                 && failure.pollster == meters::INSTANCE_ROUND.name
                 && failure.reason.code == Some(FailReason::HypervisorSilent.code())
         };
         self.failures
             .iter()
-            .filter(move |failure| !is_implied(failure))
+            .filter(move |failure| !is_implied_by_libvirt(failure))
     }
 }
 

@@ -34,8 +34,8 @@ pub(super) fn match_names<'a>(
                 // An agent's probes of its own host are ignored, under any spelling of its name.
                 views.retain(|view| view.observer != agent);
                 outside.entry(agent).or_default().extend(views);
-                let known = details.entry(printable(agent)).or_default();
-                known.aliases.push(printable(name));
+                let agent_details = details.entry(printable(agent)).or_default();
+                agent_details.aliases.push(printable(name));
             }
             Resolved::Ambiguous(agents) => {
                 ambiguous.extend(agents.into_iter().map(|agent| (agent, name)));
@@ -52,8 +52,8 @@ pub(super) fn match_names<'a>(
         }
     }
     for (agent, name) in ambiguous {
-        let known = details.entry(printable(agent)).or_default();
-        known.ambiguous_names.push(printable(name));
+        let agent_details = details.entry(printable(agent)).or_default();
+        agent_details.ambiguous_names.push(printable(name));
     }
 }
 

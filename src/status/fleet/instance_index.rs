@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ha_model::{Place, meters};
 use ha_support::text::printable;
 
-use super::rows::{HostRows, is_valid, metadata_text, texts};
+use super::rows::{HostRows, is_valid, metadata_text, metadata_texts};
 
 /// The instances of all agents.
 #[derive(Debug, Default)]
@@ -23,23 +23,26 @@ pub(super) struct AgentIndex {
     agent: String,
     /// The agent's sanitised name, as in the views.
     host: String,
+    /// The UUIDs of the instances on the host.
     uuids: Box<str>,
     /// The names of the instances on the host, in lower case.
     names: Box<str>,
     /// The UUIDs of the instances that have left the host.
     departed: Box<str>,
+    /// A hash of the disks of the instances on the host.
     disks_digest: u64,
+    /// A hash of the state and placement of all instances, including those that have left.
     states_digest: u64,
 }
 
 impl AgentIndex {
-    pub(crate) fn of(rows: &HostRows<'_>) -> Self {
+    pub(crate) fn from_rows(rows: &HostRows<'_>) -> Self {
         let mut uuids = String::new();
         let mut names = String::new();
         let mut departed = String::new();
         let mut disks_hasher = DefaultHasher::new();
         let mut states_hasher = DefaultHasher::new();
-        for row in rows.of_meter(&meters::INSTANCE_STATE) {
+        for row in rows.readings_of_meter(&meters::INSTANCE_STATE) {
             let uuid = printable(&row.resource_id);
             let is_gone = row.place == Some(Place::Gone);
             // As in the views, a stale reading leaves the place unknown, unless the instance has already left.
@@ -57,7 +60,7 @@ impl AgentIndex {
             if let Some(name) = metadata_text(row, "name") {
                 names.extend([&name.to_lowercase(), "\n"]);
             }
-            let instance_disks = texts(Some(row), "disks");
+            let instance_disks = metadata_texts(Some(row), "disks");
             if !instance_disks.is_empty() {
                 (uuid, instance_disks).hash(&mut disks_hasher);
             }
@@ -92,7 +95,7 @@ impl InstanceIndex {
 
     /// The hosts that have or once had this instance.
     pub fn hosts_of(&self, uuid: &str) -> BTreeSet<&str> {
-        self.hosts_where(|index| index.all_uuids().any(|known| known == uuid))
+        self.hosts_where(|index| index.all_uuids().any(|indexed| indexed == uuid))
     }
 
     /// The hosts of the first `count` instances whose UUIDs sort after `after`.
@@ -131,15 +134,15 @@ impl InstanceIndex {
 
     /// Returns a hash of the disks of all instances.
     pub fn disks_digest(&self) -> u64 {
-        self.digest(|index| index.disks_digest)
+        self.combine_digests(|index| index.disks_digest)
     }
 
     /// Returns a hash of the state and placement of all instances.
     pub fn states_digest(&self) -> u64 {
-        self.digest(|index| index.states_digest)
+        self.combine_digests(|index| index.states_digest)
     }
 
-    fn digest(&self, digest_of: fn(&AgentIndex) -> u64) -> u64 {
+    fn combine_digests(&self, digest_of: fn(&AgentIndex) -> u64) -> u64 {
         let mut hasher = DefaultHasher::new();
         for index in &self.0 {
             digest_of(index).hash(&mut hasher);

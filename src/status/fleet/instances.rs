@@ -5,7 +5,7 @@
 use ha_model::{Place, StateRow, Value, instance_state_name, meters};
 use ha_support::text::printable;
 
-use super::rows::{HostRows, code_of, is_valid, metadata_text, order, tally};
+use super::rows::{HostRows, code_of, is_valid, metadata_text, order_key, tally};
 use super::view::{
     CodeView, CompleteRoundView, InstanceView, InstancesView, PlacedInstanceView, RoundView,
     Trouble,
@@ -13,7 +13,7 @@ use super::view::{
 
 /// Lists every instance that a host has ever reported, with whether it is still on the host.
 pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
-    rows.of_meter(&meters::INSTANCE_STATE)
+    rows.readings_of_meter(&meters::INSTANCE_STATE)
         .into_iter()
         .map(|row| {
             let view = instance_view(rows, row);
@@ -39,11 +39,11 @@ pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
 
 /// Summarizes a host's instances. Returns `None` if the host has never reported an instance or an instance poll.
 pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
-    let instances = rows.of_meter(&meters::INSTANCE_STATE);
+    let instances = rows.readings_of_meter(&meters::INSTANCE_STATE);
     // The reading that determines the summary's age and staleness.
     let latest = rows
         .get(&meters::INSTANCE_ROUND, rows.host)
-        .or_else(|| instances.iter().copied().max_by_key(|row| order(row)))?;
+        .or_else(|| instances.iter().copied().max_by_key(|row| order_key(row)))?;
     let rows_at = |place| -> Vec<&StateRow> {
         instances
             .iter()
@@ -52,11 +52,11 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
             .collect()
     };
 
-    let there = rows_at(Place::There);
-    let states = there
+    let present = rows_at(Place::There);
+    let states = present
         .iter()
         .map(|row| state_name(row.volume).unwrap_or("unknown"));
-    let mut troubled: Vec<InstanceView> = there
+    let mut troubled: Vec<InstanceView> = present
         .iter()
         .filter(|row| fault_of(rows, row).is_some())
         .map(|row| instance_view(rows, row))
@@ -64,15 +64,15 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
     // Sort by fault first, because the problem list groups neighbours with the same fault.
     troubled.sort_by(|a, b| (a.trouble, &a.name, &a.uuid).cmp(&(b.trouble, &b.name, &b.uuid)));
     let mut unconfirmed = rows_at(Place::Unconfirmed);
-    unconfirmed.sort_by_key(|row| std::cmp::Reverse(order(row)));
+    unconfirmed.sort_by_key(|row| std::cmp::Reverse(order_key(row)));
 
     let round = rows
         .rounds
         .iter()
-        .find(|round| (round.epoch, round.seq) == order(latest));
+        .find(|round| (round.epoch, round.seq) == order_key(latest));
     let complete = rows.rounds.iter().rfind(|round| round.missing == 0);
     Some(InstancesView {
-        there: there.len(),
+        there: present.len(),
         by_state: tally(states.map(str::to_owned)),
         troubled,
         unconfirmed: unconfirmed
@@ -93,12 +93,12 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
 }
 
 fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
-    let known = |code| instance_state_name(code).map(|name| (name, name));
+    let lookup_code = |code| instance_state_name(code).map(|name| (name, name));
     InstanceView {
         uuid: printable(&row.resource_id),
         name: metadata_text(row, "name"),
         project: metadata_text(row, "project"),
-        state: CodeView::new(row.volume, known, None),
+        state: CodeView::new(row.volume, lookup_code, None),
         reason: metadata_text(row, "reason"),
         trouble: fault_of(rows, row),
         age_seconds: row.age_seconds,

@@ -45,7 +45,7 @@ impl GatewayView {
 impl HostView {
     /// Finds a service or path probe that responds although pings to the gateway `lost` fail. The probe must be for the
     /// same server. If no ping is answered at all, any responding probe qualifies.
-    pub(crate) fn contradiction(&self, lost: &GatewayView) -> Option<&GatewayView> {
+    pub(crate) fn find_contradicting_probe(&self, lost: &GatewayView) -> Option<&GatewayView> {
         if !lost.is_ping() || !lost.is_lost() || self.storage.verdict != StorageState::Reachable {
             return None;
         }
@@ -63,7 +63,7 @@ impl HostView {
     }
 
     /// Describes the host's failed services and paths, each with its status.
-    pub(crate) fn failed_probes(&self, language: Language) -> Option<String> {
+    pub(crate) fn describe_failed_probes(&self, language: Language) -> Option<String> {
         let descriptions = self
             .gateways
             .iter()

@@ -19,13 +19,17 @@ const SAME_ROUND_SECONDS: f64 = 0.1;
 /// All current rows that one agent reported.
 #[derive(Debug)]
 pub(super) struct HostRows<'a> {
+    /// The agent's name in the database.
     pub(crate) host: &'a str,
+    /// The time that the rows' ages are relative to.
     pub(crate) now: UtcTime,
     /// The latest readings, by meter and resource.
     pub(crate) states: BTreeMap<(&'a str, &'a str), &'a StateRow>,
+    /// The publishers through which the agent's readings have arrived.
     pub(crate) paths: Vec<&'a PathRow>,
     /// The instance polls, oldest first.
     pub(crate) rounds: Vec<&'a RoundRow>,
+    /// The agent's record, which holds its epoch and its latest contact with a collector.
     pub(crate) observer: Option<&'a ObserverRow>,
     /// The UUIDs of the host's instances that are also active on another host.
     pub(super) on_two_hosts: BTreeSet<&'a str>,
@@ -49,9 +53,9 @@ impl<'a> HostRows<'a> {
     /// (epoch, seq).
     pub(crate) fn add(&mut self, row: &'a StateRow) {
         let key = (row.meter.as_str(), row.resource_id.as_str());
-        let kept = self.states.entry(key).or_insert(row);
-        if order(row) > order(kept) {
-            *kept = row;
+        let newest = self.states.entry(key).or_insert(row);
+        if order_key(row) > order_key(newest) {
+            *newest = row;
         }
     }
 
@@ -65,7 +69,7 @@ impl<'a> HostRows<'a> {
     }
 
     /// All readings of one meter, by resource.
-    pub(super) fn of_meter(&self, meter: &Meter) -> Vec<&'a StateRow> {
+    pub(super) fn readings_of_meter(&self, meter: &Meter) -> Vec<&'a StateRow> {
         let name: &str = &meter.name;
         // The keys sort by meter first, so one meter's readings are adjacent.
         let rows = self.states.range((name, "")..);
@@ -76,16 +80,19 @@ impl<'a> HostRows<'a> {
 }
 
 /// Groups the rows by agent. Poll and observer rows are kept only for agents that have states or paths.
-pub(super) fn by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
+pub(super) fn group_by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
     let mut hosts: BTreeMap<&str, HostRows<'_>> = BTreeMap::new();
-    let new = |host| HostRows::new(fleet.now, host);
+    let empty_rows = |host| HostRows::new(fleet.now, host);
     for row in fleet.states.iter().filter(|row| may_be_host(&row.observer)) {
         let host = row.observer.as_str();
-        hosts.entry(host).or_insert_with(|| new(host)).add(row);
+        hosts
+            .entry(host)
+            .or_insert_with(|| empty_rows(host))
+            .add(row);
     }
     for row in fleet.paths.iter().filter(|row| may_be_host(&row.observer)) {
         let host = row.observer.as_str();
-        let rows = hosts.entry(host).or_insert_with(|| new(host));
+        let rows = hosts.entry(host).or_insert_with(|| empty_rows(host));
         rows.paths.push(row);
     }
     for row in &fleet.rounds {
@@ -107,7 +114,7 @@ pub(super) fn is_valid(row: &StateRow) -> bool {
 }
 
 /// Returns the key that orders one agent's readings from oldest to newest.
-pub(crate) fn order(row: &StateRow) -> (u64, u64) {
+pub(crate) fn order_key(row: &StateRow) -> (u64, u64) {
     (row.epoch, row.seq)
 }
 
@@ -124,21 +131,21 @@ pub(super) fn has_answered(status: &StateRow) -> bool {
 
 /// Decodes the value of a status reading.
 pub fn gateway_status(volume: f64) -> CodeView {
-    let known =
+    let lookup_code =
         |code| GatewayStatus::from_code(code).map(|status| (status.as_str(), status.words()));
-    CodeView::new(volume, known, None)
+    CodeView::new(volume, lookup_code, None)
 }
 
 impl CodeView {
-    /// Decodes a status or reason code. `known` returns the name and description of each code that this build knows.
-    /// For any other code, `name` is the name that the agent sent, if any.
+    /// Decodes a status or reason code. `lookup_code` returns the name and description of each code that this build
+    /// knows. For any other code, `name` is the name that the agent sent, if any.
     pub(crate) fn new(
         volume: f64,
-        known: impl Fn(i64) -> Option<(&'static str, &'static str)>,
+        lookup_code: impl Fn(i64) -> Option<(&'static str, &'static str)>,
         name: Option<String>,
     ) -> Self {
         let code = code_of(volume);
-        if let Some((name, words)) = code.and_then(known) {
+        if let Some((name, words)) = code.and_then(lookup_code) {
             return CodeView {
                 code,
                 name: Some(name.to_owned()),
@@ -165,7 +172,7 @@ pub(crate) fn code_of(volume: f64) -> Option<i64> {
 }
 
 /// Formats a metadata string or number for display. An empty string gives `None`.
-fn text_of(value: &Value) -> Option<String> {
+fn display_text(value: &Value) -> Option<String> {
     match value {
         Value::Text(text) if !text.is_empty() => Some(printable(text)),
         Value::Int(number) => Some(number.to_string()),
@@ -176,13 +183,13 @@ fn text_of(value: &Value) -> Option<String> {
 
 /// A string or number from a reading's metadata, formatted for display.
 pub(super) fn metadata_text(row: &StateRow, key: &str) -> Option<String> {
-    row.metadata.get(key).and_then(text_of)
+    row.metadata.get(key).and_then(display_text)
 }
 
 /// A list of strings from a reading's metadata.
-pub(crate) fn texts(row: Option<&StateRow>, key: &str) -> Vec<String> {
+pub(crate) fn metadata_texts(row: Option<&StateRow>, key: &str) -> Vec<String> {
     match row.and_then(|row| row.metadata.get(key)) {
-        Some(Value::List(items)) => items.iter().filter_map(text_of).collect(),
+        Some(Value::List(items)) => items.iter().filter_map(display_text).collect(),
         _ => Vec::new(),
     }
 }

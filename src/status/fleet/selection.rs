@@ -10,7 +10,7 @@ use super::agent::AgentStatus;
 use super::assembly::assemble;
 use super::collectors::{Contact, collector_views};
 use super::details::{FleetStatus, set_liveness};
-use super::rows::by_observer;
+use super::rows::group_by_observer;
 use super::summary::Contested;
 
 /// Accumulates the agents read so far. Each is stored with the time at which it was read, because its ages are relative
@@ -35,12 +35,12 @@ impl Selection {
 
     /// Adds the agents in a chunk. The chunk must hold all rows of those agents.
     pub fn add(&mut self, chunk: &Fleet, contested: &Contested) {
-        for (name, mut rows) in by_observer(chunk) {
+        for (name, mut rows) in group_by_observer(chunk) {
             rows.mark_contested(&contested.0);
             let agent = AgentStatus::with_instances(&rows);
             self.agents.insert(name.to_owned(), (chunk.now, agent));
         }
-        for contact in Contact::all(chunk) {
+        for contact in Contact::all_in_fleet(chunk) {
             self.contacts.push((chunk.now, contact));
         }
         self.now = chunk.now;
@@ -49,7 +49,7 @@ impl Selection {
 
     /// Returns the fleet's status. All agents must have been added.
     pub fn into_fleet(self, liveness: Option<LivenessRows>) -> FleetStatus {
-        self.assembled().with_problems(liveness)
+        self.into_status().with_problems(liveness)
     }
 
     /// Returns the views, details and instances of the named hosts. The agents of these hosts must already have been
@@ -64,17 +64,17 @@ impl Selection {
         for (_, agent) in self.agents.values_mut() {
             agent.probes.clear();
         }
-        let mut status = self.assembled();
+        let mut status = self.into_status();
         let mut fresh_hosts: BTreeMap<_, _> = std::mem::take(&mut status.view.hosts)
             .into_iter()
             .map(|host| (host.host.clone(), host))
             .collect();
-        for known in fleet
+        for earlier_view in fleet
             .hosts
             .iter()
             .filter(|view| names.contains(view.host.as_str()))
         {
-            let mut host = known.clone();
+            let mut host = earlier_view.clone();
             host.advance_ages(status.now.seconds_since(fleet.now));
             if let Some(mut fresh) = fresh_hosts.remove(&host.host) {
                 fresh.outside = host.outside;
@@ -83,9 +83,11 @@ impl Selection {
             status.view.hosts.push(host);
         }
         for (name, details) in &mut status.host_details {
-            if let Some(known) = fleet.host_details.get(name) {
-                details.aliases.clone_from(&known.aliases);
-                details.ambiguous_names.clone_from(&known.ambiguous_names);
+            if let Some(earlier_details) = fleet.host_details.get(name) {
+                details.aliases.clone_from(&earlier_details.aliases);
+                details
+                    .ambiguous_names
+                    .clone_from(&earlier_details.ambiguous_names);
             }
         }
         status.view.observers.clear();
@@ -94,7 +96,8 @@ impl Selection {
         status
     }
 
-    fn assembled(mut self) -> FleetStatus {
+    /// Combines the added agents into a status without liveness and problems.
+    fn into_status(mut self) -> FleetStatus {
         let now = self.now;
         // The chunks were read at different times, so bring all ages to the time of the last one.
         for (at, contact) in &mut self.contacts {

@@ -13,21 +13,24 @@ use super::claims::{Claim, Duplicates, InstanceKeys};
 use super::collectors::{Contact, collector_views};
 use super::details::FleetStatus;
 use super::instance_index::{AgentIndex, InstanceIndex};
-use super::rows::by_observer;
+use super::rows::group_by_observer;
 
 /// The latest summary of every agent, by its name in the database.
 #[derive(Debug, Default)]
 pub struct FleetSummary {
     agents: BTreeMap<String, Box<Summary>>,
+    /// The result of the last call to [`FleetSummary::compare_instances`].
     duplicates: Duplicates,
 }
 
+/// What is kept of one agent between two reads of its rows.
 #[derive(Debug)]
 struct Summary {
     /// The time that the summary's ages are relative to.
     at: UtcTime,
     status: AgentStatus,
     contact: Option<Contact>,
+    /// The instances that may write to their disks from the agent's host.
     claims: Box<[Claim]>,
     index: Arc<AgentIndex>,
 }
@@ -39,7 +42,7 @@ impl FleetSummary {
         for name in names {
             self.agents.remove(name);
         }
-        for (name, mut rows) in by_observer(fleet) {
+        for (name, mut rows) in group_by_observer(fleet) {
             rows.mark_contested(&self.duplicates.contested);
             let claims: Vec<Claim> = rows.claims().collect();
             let summary = Summary {
@@ -47,11 +50,11 @@ impl FleetSummary {
                 status: AgentStatus::without_instances(&rows),
                 contact: None,
                 claims: claims.as_slice().into(),
-                index: Arc::new(AgentIndex::of(&rows)),
+                index: Arc::new(AgentIndex::from_rows(&rows)),
             };
             self.agents.insert(name.to_owned(), Box::new(summary));
         }
-        for contact in Contact::all(fleet) {
+        for contact in Contact::all_in_fleet(fleet) {
             if let Some(summary) = self.agents.get_mut(&contact.agent.observer) {
                 summary.contact = Some(contact);
             }
@@ -89,13 +92,14 @@ impl FleetSummary {
     /// Compares the instances of all agents to find duplicates. Returns the agents that must be read again because one
     /// of their instances has become a duplicate or is no longer one.
     pub fn compare_instances(&mut self) -> Vec<String> {
-        let found = Duplicates::among(self.agents.values().flat_map(|summary| &summary.claims));
-        let changed: InstanceKeys = found
+        let duplicates =
+            Duplicates::among(self.agents.values().flat_map(|summary| &summary.claims));
+        let changed: InstanceKeys = duplicates
             .contested
             .symmetric_difference(&self.duplicates.contested)
             .copied()
             .collect();
-        self.duplicates = found;
+        self.duplicates = duplicates;
         self.agents
             .iter()
             .filter(|(_, summary)| summary.claims_any(&changed))
@@ -153,6 +157,7 @@ impl FleetSummary {
 pub struct Contested(pub(super) InstanceKeys);
 
 impl Summary {
+    /// Advances all ages, so that they are relative to `now`.
     fn advance_to(&mut self, now: UtcTime) {
         let seconds = now.seconds_since(self.at);
         self.at = now;

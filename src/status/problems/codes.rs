@@ -9,8 +9,16 @@ use serde::Serialize;
 use super::problem::{Problem, ProblemKind};
 use crate::text::i18n::{Language, code_name};
 
-/// Generates `ProblemCode`. Each entry has its meaning as the doc comment, and then its kind. It may name the Fluent
-/// keys of a sentence and a remedy that replace those of the kind.
+/// Generates `ProblemCode`. Each entry has its meaning as a one-line doc comment, and then its code and its
+/// [`ProblemKind`]. An entry may name the Fluent keys of a sentence and a remedy that replace those of the kind. For
+/// example:
+///
+/// ```text
+/// catalogue! {
+///     /// A storage path fails on a host that still has its storage.
+///     PathLost: GatewayLost, sentence "problem-probe-lost", remedy "reply-advice-path";
+/// }
+/// ```
 macro_rules! catalogue {
     ($(#[doc = $meaning:literal] $code:ident: $kind:ident $(, sentence $sentence:literal)? $(, remedy $remedy:literal)?;)+) => {
         /// The exact problem. Later releases may add codes; see docs/reference/codes.md.
@@ -28,11 +36,11 @@ macro_rules! catalogue {
             }
 
             // Each arm expands to `None.or(Some(KEY))` if the entry names a key, and to `None` otherwise.
-            fn own_sentence(self) -> Option<&'static str> {
+            fn sentence_override(self) -> Option<&'static str> {
                 match self { $(ProblemCode::$code => None$(.or(Some($sentence)))?),+ }
             }
 
-            fn own_remedy(self) -> Option<&'static str> {
+            fn remedy_override(self) -> Option<&'static str> {
                 match self { $(ProblemCode::$code => None$(.or(Some($remedy)))?),+ }
             }
         }
@@ -105,7 +113,7 @@ catalogue! {
 impl ProblemCode {
     /// Returns the Fluent key of the sentence that describes the problem.
     pub(super) fn sentence_key(self) -> String {
-        match self.own_sentence() {
+        match self.sentence_override() {
             Some(key) => key.to_owned(),
             None => format!("problem-{}", code_name(self.kind())),
         }
@@ -114,7 +122,7 @@ impl ProblemCode {
     /// Returns what the operator should do.
     pub fn remedy(self, language: Language) -> String {
         let kind = self.kind();
-        match self.own_remedy() {
+        match self.remedy_override() {
             Some(key) => language.text(key),
             None => language.code("advice", &code_name(kind), kind.advice()),
         }

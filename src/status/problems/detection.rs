@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_model::{Liveness, UnknownReason, UtcTime, meters};
 
 use super::codes::{CodedProblem, ProblemCode};
-use super::groups::sentence;
+use super::groups::describe_problem;
 use super::problem::{Problem, ProblemKind};
 use crate::fleet::collectors::is_long_overdue;
 use crate::fleet::details::{FleetStatus, HostDetails, append_affected};
@@ -24,8 +24,13 @@ use crate::text::i18n::{Language, code_name, tr};
 /// than that.
 const COLLECTOR_GONE_SECONDS: f64 = 15.0;
 
+/// The `subject` argument for a problem that concerns the host as a whole.
+const NO_SUBJECT: &str = "";
+/// The `evidence` argument for a problem that needs no further explanation.
+const NO_EVIDENCE: &str = "";
+
 /// Collects problems. Each added problem is attributed to the host that is currently set in this struct.
-struct Problems<'a> {
+struct ProblemListBuilder<'a> {
     language: Language,
     now: UtcTime,
     /// The current host or observer, or `None` for a shared component.
@@ -39,13 +44,13 @@ struct Problems<'a> {
     duplicate_seconds: BTreeMap<&'a str, f64>,
     /// Whether a collector problem explains the hosts' unknown states.
     is_collector_blamed: bool,
-    all: Vec<CodedProblem>,
+    problems: Vec<CodedProblem>,
 }
 
 /// Returns all current problems, the most urgent first and, within a kind, the newest first.
 pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
     let no_details = HostDetails::default();
-    let mut problems = Problems {
+    let mut builder = ProblemListBuilder {
         language,
         now: fleet.now,
         host: None,
@@ -60,32 +65,32 @@ pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
             .collectors
             .iter()
             .any(|collector| collector.trouble.is_some()),
-        all: Vec::new(),
+        problems: Vec::new(),
     };
     for collector in &fleet.collectors {
-        problems.add_collector_problems(collector, fleet);
+        builder.add_collector_problems(collector, fleet);
     }
-    let dead_gateways = problems.add_dead_gateways(&fleet.hosts);
+    let dead_gateways = builder.add_dead_gateways(&fleet.hosts);
     for host in &fleet.hosts {
-        problems.host = Some(&host.host);
-        problems.cluster = host.cluster.as_deref();
-        problems.details = fleet.host_details.get(&host.host).unwrap_or(&no_details);
-        problems.add_ambiguous_names();
-        problems.add_host_problems(host, &dead_gateways);
+        builder.host = Some(&host.host);
+        builder.cluster = host.cluster.as_deref();
+        builder.details = fleet.host_details.get(&host.host).unwrap_or(&no_details);
+        builder.add_ambiguous_names();
+        builder.add_host_problems(host, &dead_gateways);
     }
-    problems.cluster = None;
+    builder.cluster = None;
     for observer in &fleet.observers {
-        problems.host = Some(&observer.observer);
-        problems.details = fleet
+        builder.host = Some(&observer.observer);
+        builder.details = fleet
             .host_details
             .get(&observer.observer)
             .unwrap_or(&no_details);
-        problems.add_observer_problems(observer);
+        builder.add_observer_problems(observer);
     }
 
-    let mut problems = problems.all;
+    let mut problems = builder.problems;
     for coded in &mut problems {
-        coded.problem.words = sentence(language, coded, fleet.now);
+        coded.problem.words = describe_problem(language, coded, fleet.now);
         let problem = &mut coded.problem;
         if problem.kind == ProblemKind::StorageLost {
             append_affected(
@@ -106,7 +111,7 @@ pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
     problems
 }
 
-impl Problems<'_> {
+impl ProblemListBuilder<'_> {
     /// Adds a problem that has lasted `held_seconds`, with its kind's default urgency. An empty subject or evidence is
     /// omitted.
     fn add(
@@ -117,7 +122,7 @@ impl Problems<'_> {
         evidence: impl Into<String>,
     ) {
         let since = held_seconds.into().map(|seconds| self.now.before(seconds));
-        self.push(
+        self.add_with_urgency(
             code,
             code.kind().is_urgent(),
             subject,
@@ -128,10 +133,10 @@ impl Problems<'_> {
 
     /// Adds a problem. If the host is in maintenance, the problem is not marked urgent unless it risks disk corruption.
     /// The pieces of `evidence` that are present and not empty are joined into one text.
-    fn push(
+    fn add_with_urgency(
         &mut self,
         code: ProblemCode,
-        urgent: bool,
+        is_urgent: bool,
         subject: &str,
         since: Option<UtcTime>,
         evidence: impl IntoIterator<Item = Option<String>>,
@@ -149,7 +154,7 @@ impl Problems<'_> {
         };
         let problem = Problem {
             kind: code.kind(),
-            urgent: urgent && !is_muted,
+            urgent: is_urgent && !is_muted,
             host: self.host.map(str::to_owned),
             cluster: self.cluster.map(str::to_owned),
             subject: (!subject.is_empty()).then(|| subject.to_owned()),
@@ -158,7 +163,7 @@ impl Problems<'_> {
             words: String::new(),
             evidence,
         };
-        self.all.push(CodedProblem { code, problem });
+        self.problems.push(CodedProblem { code, problem });
     }
 
     fn add_collector_problems(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
@@ -173,8 +178,8 @@ impl Problems<'_> {
                 count = collector.unknown_hosts
             )));
         }
-        // The counts cover the collector's whole run, so they explain its deafness only if no host is known or
-        // some host's messages are unusable now.
+        // The rejection counts cover the collector's whole run, so they may be old. They explain why the collector
+        // receives no readings only if no host is known at all, or if some host's messages are unusable now.
         let rejections_matter = fleet.hosts.is_empty()
             || fleet
                 .host_details
@@ -190,7 +195,7 @@ impl Problems<'_> {
             )));
         }
         let since = held_seconds.map(|seconds| self.now.before(seconds));
-        self.push(
+        self.add_with_urgency(
             code,
             code.kind().is_urgent(),
             &collector.collector,
@@ -202,7 +207,8 @@ impl Problems<'_> {
     /// Adds a problem for each name that could refer to either this host or another host.
     fn add_ambiguous_names(&mut self) {
         for name in &self.details.ambiguous_names {
-            self.push(ProblemCode::NameAmbiguous, false, name, None, []);
+            let is_urgent = false;
+            self.add_with_urgency(ProblemCode::NameAmbiguous, is_urgent, name, None, []);
         }
     }
 
@@ -218,7 +224,7 @@ impl Problems<'_> {
                     continue;
                 }
                 probed.entry(&gateway.address).or_default().push(gateway);
-                if host.contradiction(gateway).is_some() {
+                if host.find_contradicting_probe(gateway).is_some() {
                     contradicted.insert(gateway.address.as_str());
                 }
             }
@@ -253,6 +259,7 @@ impl Problems<'_> {
         probed.into_keys().collect()
     }
 
+    /// Adds all problems of one host. `dead_gateways` are already reported for the whole fleet, and are not repeated.
     fn add_host_problems(&mut self, host: &HostView, dead_gateways: &BTreeSet<&str>) {
         self.add_storage_problem(host);
         // Without usable readings, nothing else is known about the host.
@@ -268,9 +275,10 @@ impl Problems<'_> {
                 .mtu
                 .map_or_else(|| "?".to_owned(), |mtu| mtu.to_string());
             let evidence = tr!(self.language, "evidence-mtu", mtu = mtu);
-            self.push(
+            let is_urgent = false;
+            self.add_with_urgency(
                 ProblemCode::LargePacketsLost,
-                false,
+                is_urgent,
                 &failure.gateway,
                 Some(failure.since),
                 [Some(evidence)],
@@ -278,7 +286,7 @@ impl Problems<'_> {
         }
         if let Some(hypervisor) = host.dead_hypervisor() {
             let held = hypervisor.held_seconds;
-            self.add(ProblemCode::HypervisorSilent, "", held, "");
+            self.add(ProblemCode::HypervisorSilent, NO_SUBJECT, held, NO_EVIDENCE);
         }
         self.add_instance_problems(host);
         self.add_lost_networks(&host.outside);
@@ -298,11 +306,12 @@ impl Problems<'_> {
             }
             let since = Some(self.now.before(gateway.held_seconds));
             let caveat = host
-                .contradiction(gateway)
+                .find_contradicting_probe(gateway)
                 .map(|probe| tr!(self.language, "evidence-ping-vetoed", name = &probe.address));
             let code = ProblemCode::of_lost_gateway(&gateway.address, caveat.is_some());
             let evidence = [Some(gateway.status_words(self.language)), caveat];
-            self.push(code, false, &gateway.address, since, evidence);
+            let is_urgent = false;
+            self.add_with_urgency(code, is_urgent, &gateway.address, since, evidence);
         }
     }
 
@@ -312,7 +321,7 @@ impl Problems<'_> {
         let held = host.storage.verdict_seconds;
         let since = held.map(|seconds| self.now.before(seconds));
         if host.conflict.is_some() {
-            self.add(ProblemCode::IdentityConflict, "", held, "");
+            self.add(ProblemCode::IdentityConflict, NO_SUBJECT, held, NO_EVIDENCE);
         } else if self.details.is_missing() {
             self.add_silent_host(&host.outside, since);
         } else if let Some(reason) = host.storage.reason {
@@ -334,19 +343,22 @@ impl Problems<'_> {
             ))
         };
         let evidence = [
-            host.failed_probes(self.language),
-            Some(lost_gateways(self.language, &host.gateways)),
+            host.describe_failed_probes(self.language),
+            Some(describe_lost_gateways(self.language, &host.gateways)),
             caveat,
         ];
-        self.push(
+        let is_urgent = true;
+        self.add_with_urgency(
             ProblemCode::of_lost_storage(host),
-            true,
-            "",
+            is_urgent,
+            NO_SUBJECT,
             since,
             evidence,
         );
     }
 
+    /// Adds the problem of a host whose storage state is unknown for this reason, unless that is expected or already
+    /// reported.
     fn add_unknown_storage(
         &mut self,
         host: &HostView,
@@ -364,10 +376,11 @@ impl Problems<'_> {
         }
 
         if let Some(evidence) = self.details.unusable_words(self.language) {
-            self.push(
+            let is_urgent = true;
+            self.add_with_urgency(
                 ProblemCode::ReadingsUnusable,
-                true,
-                "",
+                is_urgent,
+                NO_SUBJECT,
                 since,
                 [Some(evidence)],
             );
@@ -378,23 +391,31 @@ impl Problems<'_> {
             return;
         }
 
-        // A host whose readings are all missing or unusable is treated as urgently as a silent host.
-        let evidence = [Some(unknown_evidence(self.language, host, reason))];
+        // An unknown state is as urgent as a silent host in two cases: a clock problem coincides with every host's
+        // state being unknown, or a collector problem has hidden the host for so long that it would otherwise count as
+        // silent.
+        let evidence = [Some(describe_unknown_reason(self.language, host, reason))];
         if matches!(
             reason,
             UnknownReason::ClockOff | UnknownReason::ClockWentBack
         ) {
             let is_urgent = self.is_whole_fleet_unknown;
-            self.push(
+            self.add_with_urgency(
                 ProblemCode::ReadingsMistimed,
                 is_urgent,
-                "",
+                NO_SUBJECT,
                 since,
                 evidence,
             );
         } else {
             let is_urgent = reason.is_of_collector() && is_long_overdue(host);
-            self.push(ProblemCode::StorageUnknown, is_urgent, "", since, evidence);
+            self.add_with_urgency(
+                ProblemCode::StorageUnknown,
+                is_urgent,
+                NO_SUBJECT,
+                since,
+                evidence,
+            );
         }
     }
 
@@ -402,15 +423,15 @@ impl Problems<'_> {
     fn add_silent_host(&mut self, outside: &[OutsideView], last_seen: Option<UtcTime>) {
         let details = self.details;
         let language = self.language;
-        let observers = |answers| -> Vec<&str> {
+        let observers_where = |answers| -> Vec<&str> {
             outside
                 .iter()
                 .filter(|view| view.answers == Some(answers))
                 .map(|view| view.observer.as_str())
                 .collect()
         };
-        let answered = observers(true);
-        let unanswered = observers(false);
+        let answered = observers_where(true);
+        let unanswered = observers_where(false);
         let probes = if !answered.is_empty() {
             Some(tr!(
                 language,
@@ -435,9 +456,11 @@ impl Problems<'_> {
         };
         let evidence = [details.shutdown_words(language), probes];
         let since = details.since.or(last_seen);
-        self.push(code, !details.excused, "", since, evidence);
+        let is_urgent = !details.excused;
+        self.add_with_urgency(code, is_urgent, NO_SUBJECT, since, evidence);
     }
 
+    /// Adds one problem for each kind of fault among the host's instances. Stale instance data is ignored.
     fn add_instance_problems(&mut self, host: &HostView) {
         let Some(instances) = &host.instances else {
             return;
@@ -459,14 +482,16 @@ impl Problems<'_> {
                 })
                 .reduce(f64::max);
             match same_fault.first().and_then(|instance| instance.trouble) {
-                Some(Trouble::TwoHosts) => self.add(ProblemCode::InstanceTwice, "", held, evidence),
+                Some(Trouble::TwoHosts) => {
+                    self.add(ProblemCode::InstanceTwice, NO_SUBJECT, held, evidence);
+                }
                 Some(fault) => {
                     let subject = self
                         .language
                         .code("fault", &code_name(fault), fault.words());
                     self.add(ProblemCode::InstanceTrouble, &subject, held, evidence);
                 }
-                None => self.add(ProblemCode::InstanceTrouble, "", held, evidence),
+                None => self.add(ProblemCode::InstanceTrouble, NO_SUBJECT, held, evidence),
             }
         }
     }
@@ -495,9 +520,10 @@ impl Problems<'_> {
                 .ignores_pings
                 .then(|| self.language.text("evidence-ignores-pings"));
             let since = Some(self.now.before(held));
-            self.push(
+            let is_urgent = false;
+            self.add_with_urgency(
                 ProblemCode::NetworkLost,
-                false,
+                is_urgent,
                 network,
                 since,
                 [Some(evidence), caveat],
@@ -527,18 +553,19 @@ impl Problems<'_> {
                 ProblemCode::PublisherQuiet,
                 &path.path,
                 path.age_seconds,
-                "",
+                NO_EVIDENCE,
             );
         }
     }
 
+    /// Adds the problems of a node that probes other hosts.
     fn add_observer_problems(&mut self, observer: &ObserverView) {
         let age = observer.age_seconds;
         let is_running = observer.heartbeat.as_ref().is_some_and(|beat| beat.fresh);
         // If the observer is also a host, these problems were already added for the host.
         if !observer.is_host {
             if observer.conflict.is_some() {
-                self.add(ProblemCode::IdentityConflict, "", None, "");
+                self.add(ProblemCode::IdentityConflict, NO_SUBJECT, None, NO_EVIDENCE);
                 return;
             }
             self.add_ambiguous_names();
@@ -577,7 +604,8 @@ fn collector_problem(
         None => {}
     }
 
-    // The hosts' readings do not blame this collector. Its absence is then urgent only if no other collector is left.
+    // The hosts' readings show no problem with this collector. A missing collector heartbeat is then urgent only if the
+    // heartbeats of all collectors are missing.
     let is_gone = |collector: &CollectorView| collector.age_seconds > COLLECTOR_GONE_SECONDS;
     if fleet.collectors.iter().all(is_gone) {
         Some((ProblemCode::CollectorSilent, heartbeat_age))
@@ -604,7 +632,7 @@ fn duplicate_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
 
 /// Describes how many pinged gateways are down and why. If their statuses differ, gives a count per status. Returns an
 /// empty string if no gateway is known to be down.
-fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
+fn describe_lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
     let pinged = gateways.iter().filter(|gateway| gateway.is_ping());
     let total = pinged
         .clone()
@@ -634,7 +662,7 @@ fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
 
 /// Describes why the storage state is unknown. The text contains no host-specific numbers, so that hosts with the same
 /// reason can be grouped.
-fn unknown_evidence(language: Language, host: &HostView, reason: UnknownReason) -> String {
+fn describe_unknown_reason(language: Language, host: &HostView, reason: UnknownReason) -> String {
     let key = match reason {
         UnknownReason::ProbeFailed => match host.storage_failure() {
             Some(failure) => return failure.words(language),

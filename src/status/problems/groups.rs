@@ -89,7 +89,7 @@ pub fn problem_groups_in(
 }
 
 /// Describes one problem in a sentence.
-pub(crate) fn sentence(language: Language, problem: &CodedProblem, now: UtcTime) -> String {
+pub(crate) fn describe_problem(language: Language, problem: &CodedProblem, now: UtcTime) -> String {
     let alone = describe_group(language, &[problem], &BTreeMap::new(), now);
     alone.map_or_else(String::new, |coded| coded.group.words)
 }
@@ -148,6 +148,8 @@ fn seconds_apart(newer: Option<UtcTime>, older: Option<UtcTime>) -> f64 {
     }
 }
 
+/// Describes a group of problems with one code in a sentence. `cluster_sizes` holds the number of hosts in each
+/// cluster. Returns `None` for an empty group.
 fn describe_group(
     language: Language,
     problems: &[&CodedProblem],
@@ -160,9 +162,9 @@ fn describe_group(
         .iter()
         .filter_map(|problem| Some((problem.host.as_deref()?, problem.cluster.as_deref())))
         .collect();
-    let host_list = host_list(language, &hosts, cluster_sizes);
-    let summary = summary(language, problems, &host_list, hosts.len(), now)?;
-    let evidence = evidence(language, problems);
+    let host_list = format_host_list(language, &hosts, cluster_sizes);
+    let summary = summarize_group(language, problems, &host_list, hosts.len(), now)?;
+    let evidence = summarize_evidence(language, problems);
     let group = ProblemGroup {
         kind: code.kind(),
         words: if evidence.is_empty() {
@@ -186,7 +188,7 @@ fn describe_group(
 }
 
 /// Describes the problem, the affected hosts and the duration.
-fn summary(
+fn summarize_group(
     language: Language,
     problems: &[&CodedProblem],
     host_list: &str,
@@ -224,7 +226,7 @@ fn summary(
 }
 
 /// Lists the hosts, such as `all 12 hosts of cluster rack-a, node-7 and 3 more`.
-fn host_list(
+fn format_host_list(
     language: Language,
     hosts: &BTreeMap<&str, Option<&str>>,
     cluster_sizes: &BTreeMap<&str, usize>,
@@ -246,7 +248,7 @@ fn host_list(
 
 /// Summarizes the evidence. If the hosts have different evidence, each piece is followed by the number of hosts that it
 /// applies to.
-fn evidence(language: Language, problems: &[&CodedProblem]) -> String {
+fn summarize_evidence(language: Language, problems: &[&CodedProblem]) -> String {
     let pieces = tally(
         problems
             .iter()

@@ -5,7 +5,14 @@
 use ha_model::UtcTime;
 use serde::Serialize;
 
-/// Generates the `ProblemKind` enum from a list of variants and their advice.
+/// Generates the `ProblemKind` enum from a list of variants and their advice. For example:
+///
+/// ```text
+/// kinds! {
+///     /// A pollster failed because of a local error.
+///     ProbeFailed => "run `ceilometer-polling-ha --check` on the host",
+/// }
+/// ```
 macro_rules! kinds {
     ($($(#[$doc:meta])* $variant:ident => $advice:literal,)+) => {
         /// The kind of a problem, most urgent first. The JSON names are stable.

@@ -14,7 +14,9 @@ pub struct Column {
     pub heading: Option<&'static str>,
 }
 
-/// Builds a list of columns. Each is `"name" => "Heading"`, or just `"name"` if tables omit it.
+/// Builds a list of columns. Each is `"name" => "Heading"`, or just `"name"` if tables omit it. For example:
+/// `columns!["unit" => "Unit", "source"]`. The rules that start with `@` are internal, and turn the optional heading
+/// into an `Option`.
 macro_rules! columns {
     ($($name:literal $(=> $heading:literal)?),+ $(,)?) => {
         &[$(Column { name: $name, heading: columns!(@ $($heading)?) }),+]

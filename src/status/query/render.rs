@@ -49,13 +49,13 @@ impl Answer {
     pub fn rows(&mut self, rows: &[Row]) -> String {
         let is_first_page = self.count == 0 && !rows.is_empty();
         let mut text = if is_first_page {
-            self.begin(rows)
+            self.render_header(rows)
         } else {
             String::new()
         };
         for row in rows {
             let line = match self.format {
-                Format::Table => self.line(&self.cells(row)),
+                Format::Table => self.table_line(&self.table_cells(row)),
                 Format::Json if self.count == 0 => format!("\n{}", self.json_row(row)),
                 Format::Json => format!(",\n{}", self.json_row(row)),
                 Format::Csv => self.csv_row(row),
@@ -70,12 +70,12 @@ impl Answer {
     pub fn end(&mut self) -> String {
         // An empty result still needs its header.
         let header = if self.count == 0 {
-            self.begin(&[])
+            self.render_header(&[])
         } else {
             String::new()
         };
         let footer = match self.format {
-            Format::Table => self.rule(),
+            Format::Table => self.table_rule(),
             Format::Json if self.count > 0 => "\n]\n".to_owned(),
             Format::Json => "]\n".to_owned(),
             Format::Csv => String::new(),
@@ -84,7 +84,7 @@ impl Answer {
     }
 
     /// Renders the header, and fits a table's columns to `rows`.
-    fn begin(&mut self, rows: &[Row]) -> String {
+    fn render_header(&mut self, rows: &[Row]) -> String {
         match self.format {
             Format::Table => {
                 let headings: Vec<String> = self
@@ -95,12 +95,16 @@ impl Answer {
                     .collect();
                 self.widths = headings.iter().map(|heading| width_of(heading)).collect();
                 for row in rows {
-                    let cells = self.cells(row);
+                    let cells = self.table_cells(row);
                     for (width, cell) in self.widths.iter_mut().zip(cells) {
                         *width = width_of(&cell).max(*width);
                     }
                 }
-                format!("{rule}{}{rule}", self.line(&headings), rule = self.rule())
+                format!(
+                    "{rule}{}{rule}",
+                    self.table_line(&headings),
+                    rule = self.table_rule()
+                )
             }
             Format::Json => "[".to_owned(),
             Format::Csv => {
@@ -111,16 +115,17 @@ impl Answer {
     }
 
     /// Returns a row's cells for the columns that tables show.
-    fn cells(&self, row: &Row) -> Vec<String> {
+    fn table_cells(&self, row: &Row) -> Vec<String> {
         self.columns
             .iter()
             .zip(row)
             .filter(|(column, _)| column.heading.is_some())
-            .map(|(_, value)| printable(&plain(value)))
+            .map(|(_, value)| printable(&format_value(value)))
             .collect()
     }
 
-    fn rule(&self) -> String {
+    /// Renders a horizontal line of the table, such as `+------+----+`.
+    fn table_rule(&self) -> String {
         let dashes: Vec<String> = self
             .widths
             .iter()
@@ -129,7 +134,8 @@ impl Answer {
         format!("+{}+\n", dashes.join("+"))
     }
 
-    fn line(&self, cells: &[String]) -> String {
+    /// Renders one line of the table, with each cell padded to the width of its column.
+    fn table_line(&self, cells: &[String]) -> String {
         let cells: Vec<String> = cells
             .iter()
             .zip(&self.widths)
@@ -157,23 +163,23 @@ impl Answer {
     fn csv_row(&self, row: &Row) -> String {
         let cells = row.iter().map(|value| match value {
             Value::Null => String::new(),
-            Value::String(text) if self.is_terminal => quoted(&sanitize(text)),
-            Value::String(text) => quoted(text),
-            other => quoted(&escaped(&other.to_string())),
+            Value::String(text) if self.is_terminal => quote_csv(&sanitize(text)),
+            Value::String(text) => quote_csv(text),
+            other => quote_csv(&escaped(&other.to_string())),
         });
         cells.collect::<Vec<_>>().join(",") + "\n"
     }
 }
 
 /// Formats a value as the Ceilometer client does.
-fn plain(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "None".to_owned(),
         Value::String(text) => text.clone(),
         Value::Object(fields) => {
             let fields = fields
                 .iter()
-                .map(|(name, value)| format!("{name}={}", plain(value)));
+                .map(|(name, value)| format!("{name}={}", format_value(value)));
             fields.collect::<Vec<_>>().join(" ")
         }
         other => other.to_string(),
@@ -181,7 +187,7 @@ fn plain(value: &Value) -> String {
 }
 
 /// Quotes a CSV field according to RFC 4180. An empty string is quoted, to distinguish it from null.
-fn quoted(text: &str) -> String {
+fn quote_csv(text: &str) -> String {
     if text.is_empty() || text.contains(['"', ',', '\r', '\n']) {
         format!("\"{}\"", text.replace('"', "\"\""))
     } else {

@@ -100,6 +100,7 @@ impl Language {
         }
     }
 
+    /// Formats a message, or returns `None` if the language's catalogue lacks the key.
     fn lookup(self, key: &str, arguments: Option<&FluentArgs<'_>>) -> Option<String> {
         static ENGLISH: LazyLock<Bundle> = LazyLock::new(|| Language::English.load());
         static CHINESE: LazyLock<Bundle> = LazyLock::new(|| Language::Chinese.load());
@@ -127,6 +128,7 @@ impl Language {
         }
     }
 
+    /// Parses the language's catalogue.
     fn load(self) -> Bundle {
         let locales = self.tag().parse().into_iter().collect();
         let mut bundle = Bundle::new_concurrent(locales);

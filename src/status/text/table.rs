@@ -136,7 +136,7 @@ fn print_problems(
         let sentences = ["fleet-empty", "fleet-empty-advice"].map(|key| English.text(key));
         printer.hanging("", 0, &sentences.join(". "), None);
     } else {
-        printer.line(&caption(view));
+        printer.line(&format_caption(view));
     }
 }
 
@@ -148,7 +148,9 @@ fn urgency_tone(is_urgent: bool) -> Tone {
 struct Table<'p> {
     printer: &'p mut Printer,
     details: &'p Details,
+    /// The width of the column of host names.
     host_columns: usize,
+    /// The width of the column of gateway addresses.
     address_columns: usize,
 }
 
@@ -173,89 +175,91 @@ impl<'p> Table<'p> {
         let heading = format!("{host}  STORAGE    FOR      LAST SEEN    CLUSTER");
         self.printer.line(&heading);
         for host in &view.hosts {
-            self.host(host);
+            self.print_host(host);
         }
         if !view.observers.is_empty() {
             self.printer.line("");
         }
         for observer in &view.observers {
-            self.observer(observer);
+            self.print_observer(observer);
         }
     }
 
-    fn host(&mut self, host: &HostView) {
-        let name = self.name("", &host.host, self.host_columns);
-        let cells = self.host_cells(host);
+    /// Prints a host's line, followed by the indented lines with its details.
+    fn print_host(&mut self, host: &HostView) {
+        let name = self.pad_or_print_name("", &host.host, self.host_columns);
+        let cells = self.format_host_cells(host);
         self.printer.line(&format!("{name}{cells}"));
-        self.notices(&host.host);
+        self.print_notices(&host.host);
         // A failed probe is listed below, with the pollster failures.
         if let Some(words) = &host.storage.words
             && host.storage.reason != Some(UnknownReason::ProbeFailed)
         {
-            self.warning("  ? ", words);
+            self.print_warning("  ? ", words);
         }
-        self.clock(host.clock_behind_seconds);
-        self.failed_external_probes(&host.outside);
+        self.print_clock_skew(host.clock_behind_seconds);
+        self.print_failed_external_probes(&host.outside);
         for gateway in &host.gateways {
-            self.gateway(gateway);
+            self.print_gateway(gateway);
         }
         if host.dead_hypervisor().is_some() {
             let words = "libvirt is not responding: instances cannot be polled";
             self.printer.paragraph("  ! ", words, Some(Tone::Bad));
         }
-        self.failures(host.reportable_failures());
+        self.print_failures(host.reportable_failures());
         let no_impact = Impact::default();
         let impact = self
             .details
             .get(&host.host)
             .map_or(&no_impact, |details| &*details.impact);
-        self.affected(impact);
+        self.print_affected_instances(impact);
         if let Some(instances) = &host.instances {
-            self.instances(instances, impact);
+            self.print_instances(instances, impact);
         }
-        self.successful_external_probes(&host.outside);
-        self.paths(&host.paths);
+        self.print_successful_external_probes(&host.outside);
+        self.print_paths(&host.paths);
         // The shared secret is the default, so only other kinds of authentication are shown.
         if host.quality.as_deref() == Some("host_key") {
             self.printer.line("  authenticated with a per-host key");
         }
         if host.quality.as_deref() == Some("legacy") {
-            self.warning("  ! ", &English.text("host-legacy-agent"));
+            self.print_warning("  ! ", &English.text("host-legacy-agent"));
         }
     }
 
-    fn observer(&mut self, observer: &ObserverView) {
+    fn print_observer(&mut self, observer: &ObserverView) {
         let tone = observer.stale.then_some(Tone::Doubtful);
-        let words = format!("{} {}", observer.observer, observer_words(observer));
+        let words = format!("{} {}", observer.observer, summarize_observer(observer));
         self.printer.paragraph("observer ", &words, tone);
         // For an observer that is also a host, the host's entry already shows these lines.
         if !observer.is_host {
-            self.notices(&observer.observer);
+            self.print_notices(&observer.observer);
             if let Some(conflict) = &observer.conflict {
                 let words = conflict_words(English, conflict);
                 self.printer.paragraph("  ! ", &words, Some(Tone::Bad));
             }
-            self.clock(observer.clock_behind_seconds);
+            self.print_clock_skew(observer.clock_behind_seconds);
         }
-        self.failed_external_probes(&observer.outside);
-        self.failures(observer.failures.iter());
-        self.successful_external_probes(&observer.outside);
+        self.print_failed_external_probes(&observer.outside);
+        self.print_failures(observer.failures.iter());
+        self.print_successful_external_probes(&observer.outside);
         if !observer.is_host {
-            self.paths(&observer.paths);
+            self.print_paths(&observer.paths);
         }
     }
 
     /// Adds a host's maintenance, announced shutdown, refused messages and aliases.
-    fn notices(&mut self, host: &str) {
+    fn print_notices(&mut self, host: &str) {
         let Some(details) = self.details.get(host) else {
             return;
         };
         for words in details.notices(English) {
-            self.warning("  * ", &words);
+            self.print_warning("  * ", &words);
         }
     }
 
-    fn host_cells(&self, host: &HostView) -> String {
+    /// Formats the columns of a host's line that follow its name: STORAGE, FOR, LAST SEEN and CLUSTER.
+    fn format_host_cells(&self, host: &HostView) -> String {
         let (word, tone) = match host.storage.verdict {
             StorageState::Lost => ("LOST", Tone::Bad),
             StorageState::Unknown => ("unknown", Tone::Doubtful),
@@ -263,36 +267,37 @@ impl<'p> Table<'p> {
         };
         let storage = self.printer.paint(&format!("{word:<9}"), Some(tone));
         // Negative ages occur only if the database's clock went backwards; show them as zero.
-        let age = |seconds: Option<f64>| seconds.map(|seconds| age(seconds.max(0.0)));
-        let held = age(host.storage.verdict_seconds).unwrap_or_else(|| "-".to_owned());
-        let last_seen =
-            age(host.heard_seconds).map_or_else(|| "-".to_owned(), |age| format!("{age} ago"));
+        let format_age = |seconds: Option<f64>| seconds.map(|seconds| age(seconds.max(0.0)));
+        let held = format_age(host.storage.verdict_seconds).unwrap_or_else(|| "-".to_owned());
+        let last_seen = format_age(host.heard_seconds)
+            .map_or_else(|| "-".to_owned(), |age| format!("{age} ago"));
         let tone = host.is_silent().then_some(Tone::Doubtful);
         let last_seen = self.printer.paint(&format!("{last_seen:<11}"), tone);
-        let cluster = self.cut_cluster(host.cluster.as_deref().unwrap_or("-"));
+        let cluster = self.truncate_cluster(host.cluster.as_deref().unwrap_or("-"));
         format!("  {storage}  {held:<7}  {last_seen}  {cluster}")
     }
 
     /// Adds a paragraph in the warning colour.
-    fn warning(&mut self, prefix: &str, words: &str) {
+    fn print_warning(&mut self, prefix: &str, words: &str) {
         self.printer.paragraph(prefix, words, Some(Tone::Doubtful));
     }
 
-    fn clock(&mut self, behind_seconds: Option<f64>) {
+    fn print_clock_skew(&mut self, behind_seconds: Option<f64>) {
         if let Some(words) = behind_seconds.and_then(clock_words) {
-            self.warning("  ! ", &words);
+            self.print_warning("  ! ", &words);
         }
     }
 
-    fn gateway(&mut self, gateway: &GatewayView) {
-        let address = self.name("  ", &gateway.address, self.address_columns);
+    /// Prints a gateway's line: its address, packet loss, round-trip time and status.
+    fn print_gateway(&mut self, gateway: &GatewayView) {
+        let address = self.pad_or_print_name("  ", &gateway.address, self.address_columns);
         // The figures of a stale poll are hidden, so that they are not taken for current ones.
         let figure = |value: Option<f64>, format: fn(f64) -> String| match value {
             Some(value) if !gateway.stale => format(value),
             _ => "-".to_owned(),
         };
-        let loss = figure(gateway.loss_ratio, loss_words);
-        let rtt = figure(gateway.rtt_us, rtt_words);
+        let loss = figure(gateway.loss_ratio, format_loss);
+        let rtt = figure(gateway.rtt_us, format_rtt);
         let tone = if gateway.answers {
             None
         } else if gateway.is_lost() {
@@ -302,7 +307,7 @@ impl<'p> Table<'p> {
         };
         let mut words = gateway.status_words(English);
         if gateway.stale {
-            words = format!("{}: {words}", ago_words(gateway.age_seconds));
+            words = format!("{}: {words}", format_stale_age(gateway.age_seconds));
         }
         if let Some(address) = &gateway.probed {
             words += &format!(", at {address}");
@@ -311,18 +316,21 @@ impl<'p> Table<'p> {
         self.printer.paragraph(&prefix, &words, tone);
     }
 
-    fn failures<'a>(&mut self, failures: impl Iterator<Item = &'a FailureView>) {
+    fn print_failures<'a>(&mut self, failures: impl Iterator<Item = &'a FailureView>) {
         for failure in failures {
             let words = format!("{}: {}", failure.pollster, failure.words(English));
-            self.warning("  ! ", &words);
+            self.print_warning("  ! ", &words);
         }
     }
 
-    fn affected(&mut self, impact: &Impact) {
+    fn print_affected_instances(&mut self, impact: &Impact) {
         let affected = &impact.affected_instances;
         for instance in affected.iter().take(INSTANCES_LISTED_MAX) {
-            self.printer
-                .paragraph("  ! affected ", &affected_words(instance), Some(Tone::Bad));
+            self.printer.paragraph(
+                "  ! affected ",
+                &describe_affected_instance(instance),
+                Some(Tone::Bad),
+            );
         }
         if affected.len() > INSTANCES_LISTED_MAX {
             let more = affected.len() - INSTANCES_LISTED_MAX;
@@ -331,30 +339,31 @@ impl<'p> Table<'p> {
         }
         if !impact.possibly_affected.is_empty() {
             let instances = counted(impact.possibly_affected.len(), "instance");
-            self.warning(
+            self.print_warning(
                 "  ? ",
                 &format!("{instances} with unknown disks may be affected"),
             );
         }
     }
 
-    fn instances(&mut self, instances: &InstancesView, impact: &Impact) {
+    /// Prints the host's faulty instances, followed by a summary of all its instances.
+    fn print_instances(&mut self, instances: &InstancesView, impact: &Impact) {
         let tone = if instances.stale {
             Tone::Doubtful
         } else {
             Tone::Bad
         };
         // While storage is lost, instances with I/O errors are already listed as affected.
-        let is_listed = |instance: &InstanceView| {
+        let is_listed_as_affected = |instance: &InstanceView| {
             instance.trouble == Some(Trouble::IoError) && !impact.lost_storage.is_empty()
         };
         let troubled: Vec<&InstanceView> = instances
             .troubled
             .iter()
-            .filter(|instance| !is_listed(instance))
+            .filter(|instance| !is_listed_as_affected(instance))
             .collect();
         for instance in troubled.iter().take(INSTANCES_LISTED_MAX) {
-            let words = instance_words(instance, instances.stale);
+            let words = describe_faulty_instance(instance, instances.stale);
             self.printer.paragraph("  ! instance ", &words, Some(tone));
         }
         if troubled.len() > INSTANCES_LISTED_MAX {
@@ -362,13 +371,13 @@ impl<'p> Table<'p> {
             let words = format!("and {more} more instances, see --format json");
             self.printer.paragraph("  ! ", &words, Some(tone));
         }
-        let (words, is_doubtful) = instances_words(instances);
+        let (words, is_doubtful) = summarize_instances(instances);
         let tone = is_doubtful.then_some(Tone::Doubtful);
         self.printer.paragraph("  instances ", &words, tone);
     }
 
     /// Adds one line per observer whose probes did not all succeed.
-    fn failed_external_probes(&mut self, outside: &[OutsideView]) {
+    fn print_failed_external_probes(&mut self, outside: &[OutsideView]) {
         for view in outside.iter().filter(|view| !is_fully_reachable(view)) {
             let tone = if view.has_problem() {
                 Tone::Bad
@@ -376,30 +385,35 @@ impl<'p> Table<'p> {
                 Tone::Doubtful
             };
             self.printer
-                .paragraph("  probe from ", &external_probe_words(view), Some(tone));
+                .paragraph("  probe from ", &describe_external_probe(view), Some(tone));
         }
     }
 
     /// Lists the observers whose probes all succeeded in one paragraph.
-    fn successful_external_probes(&mut self, outside: &[OutsideView]) {
+    fn print_successful_external_probes(&mut self, outside: &[OutsideView]) {
         let reachable = outside
             .iter()
             .filter(|view| is_fully_reachable(view))
             .map(|view| format!("{} {}", view.observer, age(view.age_seconds)));
-        self.list("  reachable from ", reachable, None);
+        self.print_list("  reachable from ", reachable, None);
     }
 
-    fn paths(&mut self, paths: &[PathView]) {
+    fn print_paths(&mut self, paths: &[PathView]) {
         let words = paths.iter().map(|path| {
             let quiet = if path.fresh { "" } else { "stale " };
             format!("{} {quiet}{}", path.path, age(path.age_seconds))
         });
         let is_doubtful = paths.iter().any(|path| !path.fresh);
-        self.list("  via ", words, is_doubtful.then_some(Tone::Doubtful));
+        self.print_list("  via ", words, is_doubtful.then_some(Tone::Doubtful));
     }
 
     /// Adds the items, if any, as one paragraph. An item is split across lines only if it is longer than a whole line.
-    fn list(&mut self, prefix: &str, items: impl Iterator<Item = String>, tone: Option<Tone>) {
+    fn print_list(
+        &mut self,
+        prefix: &str,
+        items: impl Iterator<Item = String>,
+        tone: Option<Tone>,
+    ) {
         let items: Vec<String> = items.map(|item| unbreakable(&item)).collect();
         let words = items.join(", ");
         if !words.is_empty() {
@@ -409,7 +423,7 @@ impl<'p> Table<'p> {
 
     /// Pads a name to the width of its column. A name is never truncated, because an operator may act on it. A name
     /// that is too long is printed on separate lines, and its column is left blank.
-    fn name(&mut self, indent: &str, name: &str, width: usize) -> String {
+    fn pad_or_print_name(&mut self, indent: &str, name: &str, width: usize) -> String {
         if columns(name) <= width {
             return format!("{indent}{}", pad_right(name, width));
         }
@@ -418,7 +432,7 @@ impl<'p> Table<'p> {
     }
 
     /// Shortens a cluster name to the rest of the line, with an ellipsis if anything was cut.
-    fn cut_cluster(&self, cluster: &str) -> String {
+    fn truncate_cluster(&self, cluster: &str) -> String {
         // Reserve one column for the ellipsis.
         let room = self.printer.width - self.host_columns - FIXED_COLUMNS - 1;
         let mut lines = wrap(cluster, room).into_iter();
@@ -432,7 +446,7 @@ impl<'p> Table<'p> {
 }
 
 /// Returns the caption, such as `5 hosts at 2026-03-01 03:00:00 UTC`.
-fn caption(view: &FleetView) -> String {
+fn format_caption(view: &FleetView) -> String {
     let hosts = counted(view.hosts.len(), "host");
     let now = view.now.to_second_text();
     let suffix = if view.problems.is_empty() {
@@ -444,36 +458,36 @@ fn caption(view: &FleetView) -> String {
 }
 
 /// Describes a faulty instance: its name if it has one, its UUID and the fault.
-fn instance_words(instance: &InstanceView, is_stale: bool) -> String {
-    let named = named(instance.name.as_deref(), &instance.uuid);
+fn describe_faulty_instance(instance: &InstanceView, is_stale: bool) -> String {
+    let named = format_name_and_uuid(instance.name.as_deref(), &instance.uuid);
     let stale = stale_suffix(is_stale, instance.age_seconds);
     let words = instance.trouble.map_or("", Trouble::words);
     format!("{named}{stale}: {words}")
 }
 
 /// Describes an affected instance, such as `web (UUID): rbd:vms, I/O errors`.
-fn affected_words(instance: &DependentInstance) -> String {
+fn describe_affected_instance(instance: &DependentInstance) -> String {
     let mut causes: Vec<&str> = instance.disks.iter().map(String::as_str).collect();
     if instance.io_error {
         causes.push(Trouble::IoError.words());
     }
     format!(
         "{}: {}",
-        named(instance.name.as_deref(), &instance.uuid),
+        format_name_and_uuid(instance.name.as_deref(), &instance.uuid),
         causes.join(", ")
     )
 }
 
-fn named(name: Option<&str>, uuid: &str) -> String {
+fn format_name_and_uuid(name: Option<&str>, uuid: &str) -> String {
     name.map_or_else(|| uuid.to_owned(), |name| format!("{name} ({uuid})"))
 }
 
-/// Summarizes a host's instances, such as `12: 11 running, 1 shutoff`. Also returns whether the data is stale or
+/// Summarizes a host's instances, such as `12: 11 running, 1 shutoff`. The second value is true if the data is stale or
 /// incomplete.
-fn instances_words(instances: &InstancesView) -> (String, bool) {
+fn summarize_instances(instances: &InstancesView) -> (String, bool) {
     let mut states: Vec<_> = instances.by_state.iter().collect();
     states.sort_by_key(|(name, count)| (std::cmp::Reverse(**count), name.as_str()));
-    let states = counts_words(
+    let states = format_counts(
         states
             .into_iter()
             .map(|(name, count)| (*count, name.as_str())),
@@ -505,9 +519,9 @@ fn is_fully_reachable(view: &OutsideView) -> bool {
 }
 
 /// Describes an external probe, such as `controller-1 0.6 s: unreachable: management silent, storage silent`.
-fn external_probe_words(view: &OutsideView) -> String {
+fn describe_external_probe(view: &OutsideView) -> String {
     let when = if view.stale {
-        stale_suffix(true, view.age_seconds)
+        format!(", {}", format_stale_age(view.age_seconds))
     } else {
         format!(" {}", age(view.age_seconds))
     };
@@ -520,14 +534,15 @@ fn external_probe_words(view: &OutsideView) -> String {
     let networks: Vec<String> = view
         .networks
         .iter()
-        .map(|network| network_words(network, !view.stale))
+        .map(|network| describe_network(network, !view.stale))
         .collect();
     let networks = networks.join(", ");
     let colon = if networks.is_empty() { "" } else { ": " };
     format!("{}{when}{answers}{colon}{networks}", view.observer)
 }
 
-fn network_words(view: &OutsideNetworkView, show_stale: bool) -> String {
+/// Describes the probe result on one network. If `show_stale` is set, a stale result is marked with its age.
+fn describe_network(view: &OutsideNetworkView, show_stale: bool) -> String {
     let words = match &view.status {
         Some(status) => status.words.as_str(),
         None if view.answers => "reachable",
@@ -535,7 +550,7 @@ fn network_words(view: &OutsideNetworkView, show_stale: bool) -> String {
         None => "unreachable",
     };
     let stale = if show_stale && view.stale {
-        format!(" ({})", ago_words(view.age_seconds))
+        format!(" ({})", format_stale_age(view.age_seconds))
     } else {
         String::new()
     };
@@ -543,7 +558,7 @@ fn network_words(view: &OutsideNetworkView, show_stale: bool) -> String {
 }
 
 /// Summarizes an observer, such as `0.6 s, 300 hosts: 299 reachable, 1 unreachable`.
-fn observer_words(observer: &ObserverView) -> String {
+fn summarize_observer(observer: &ObserverView) -> String {
     let counts = [
         (observer.hosts_answering, "reachable"),
         (observer.hosts_silent, "unreachable"),
@@ -552,7 +567,7 @@ fn observer_words(observer: &ObserverView) -> String {
     let total: usize = counts.iter().map(|(count, _)| count).sum();
     let hosts = counted(total, "host");
     let when = if observer.stale {
-        ago_words(observer.age_seconds)
+        format_stale_age(observer.age_seconds)
     } else if let Some(heartbeat) = &observer.heartbeat
         && heartbeat.silent
         && !observer.is_host
@@ -561,11 +576,11 @@ fn observer_words(observer: &ObserverView) -> String {
     } else {
         age(observer.age_seconds)
     };
-    format!("{when}, {hosts}{}", counts_words(counts))
+    format!("{when}, {hosts}{}", format_counts(counts))
 }
 
 /// Formats the non-zero counts, such as `: 11 running, 1 shutoff`.
-fn counts_words<'a>(counts: impl IntoIterator<Item = (usize, &'a str)>) -> String {
+fn format_counts<'a>(counts: impl IntoIterator<Item = (usize, &'a str)>) -> String {
     let parts: Vec<String> = counts
         .into_iter()
         .filter(|(count, _)| *count > 0)
@@ -581,20 +596,20 @@ fn counts_words<'a>(counts: impl IntoIterator<Item = (usize, &'a str)>) -> Strin
 /// Returns a suffix such as `, stale, 4 min ago` for stale data, or an empty string.
 fn stale_suffix(stale: bool, age_seconds: f64) -> String {
     if stale {
-        format!(", {}", ago_words(age_seconds))
+        format!(", {}", format_stale_age(age_seconds))
     } else {
         String::new()
     }
 }
 
 /// Formats the age of stale data, such as `stale, 4 min ago`.
-fn ago_words(age_seconds: f64) -> String {
+fn format_stale_age(age_seconds: f64) -> String {
     let direction = if age_seconds < 0.0 { "ahead" } else { "ago" };
     format!("stale, {} {direction}", age(age_seconds.abs()))
 }
 
 /// Formats a loss ratio without rounding a partial loss to `0 %` or `100 %`.
-fn loss_words(ratio: f64) -> String {
+fn format_loss(ratio: f64) -> String {
     if !(0.0..=1.0).contains(&ratio) {
         "?".to_owned()
     } else if ratio > 0.0 && ratio < 0.01 {
@@ -606,7 +621,8 @@ fn loss_words(ratio: f64) -> String {
     }
 }
 
-fn rtt_words(microseconds: f64) -> String {
+/// Formats a round-trip time in milliseconds, with two decimals for times below about 10 ms.
+fn format_rtt(microseconds: f64) -> String {
     let milliseconds = microseconds / 1000.0;
     match microseconds {
         0.0..9_950.0 => format!("{milliseconds:.2} ms"),

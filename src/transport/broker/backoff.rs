@@ -7,15 +7,19 @@ use std::hash::BuildHasher;
 use std::time::Duration;
 
 /// The initial delay. It doubles after each failure, up to the maximum.
-const FIRST: Duration = Duration::from_millis(200);
+const INITIAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Reconnection delays that grow with each failure. Each delay has random jitter, so that the hosts of a fleet don't
 /// all reconnect at once to a broker that has just started.
 #[derive(Debug)]
 pub struct Backoff {
+    /// The maximum delay.
     longest: Duration,
+    /// The next delay, before jitter is applied.
     next: Duration,
+    /// The source of the jitter.
     random: RandomState,
+    /// The number of delays returned so far. It is hashed to get a different jitter each time.
     tries: u64,
 }
 
@@ -25,7 +29,7 @@ impl Backoff {
     pub fn up_to(longest: Duration) -> Self {
         Backoff {
             longest,
-            next: FIRST,
+            next: INITIAL_DELAY,
             random: RandomState::new(),
             tries: 0,
         }
@@ -44,7 +48,7 @@ impl Backoff {
 
     /// Resets the delay to its initial value after a success.
     pub fn worked(&mut self) {
-        self.next = FIRST;
+        self.next = INITIAL_DELAY;
     }
 }
 
@@ -56,7 +60,7 @@ mod tests {
     fn delays_double_up_to_the_limit_with_at_most_half_jitter() {
         for longest in [5, 10].map(Duration::from_secs) {
             let mut backoff = Backoff::up_to(longest);
-            let mut step = FIRST;
+            let mut step = INITIAL_DELAY;
             for _ in 0..100 {
                 let pause = backoff.pause();
                 assert!((step / 2..=step).contains(&pause), "{pause:?} of {step:?}");
@@ -64,7 +68,7 @@ mod tests {
             }
             assert_eq!(step, longest);
             backoff.worked();
-            assert!(backoff.pause() <= FIRST);
+            assert!(backoff.pause() <= INITIAL_DELAY);
         }
     }
 }

@@ -44,6 +44,7 @@ pub struct Broker {
 #[derive(Debug)]
 pub struct Link {
     connection: Connection,
+    /// The address of the cluster node, formatted for messages.
     member: String,
     pub(super) refuses_transient_queues: Arc<AtomicBool>,
     /// Set while Ceilometer's exchange is missing and the fallback exchange is used instead.
@@ -84,6 +85,7 @@ impl Broker {
         connected
     }
 
+    /// Opens a stream to one cluster node and logs in. Both steps together may take [`CONNECT_LIMIT`].
     async fn connect_to(&self, member: &BrokerMember) -> Result<Link, BrokerError> {
         let deadline = clock::now() + CONNECT_LIMIT;
         let timed_out = |doing: &str| BrokerError::TooLate {
@@ -116,24 +118,30 @@ impl Broker {
     ) -> Result<Connection, BrokerError> {
         let properties =
             ConnectionProperties::default().with_connection_name(self.name.as_str().into());
-        let failed = |error| self.login_error(member, error);
-        // lapin requests the stream only once, because its reconnection is not used.
+        // lapin gets its stream from a callback, which it could call again to reconnect. We don't use lapin's
+        // reconnection, so the callback returns the open stream once and fails after that.
         let stream = Mutex::new(Some(stream));
-        let hand_over = async move |_, _| {
+        let take_stream = async move |_, _| {
             let stream = stream.lock().take();
             stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected).into())
         };
-        Connection::connector(self.uri(member), reactor::runtime(), hand_over, properties)
-            .await
-            .map_err(failed)
+        Connection::connector(
+            self.build_uri(member),
+            reactor::runtime(),
+            take_stream,
+            properties,
+        )
+        .await
+        .map_err(|error| self.login_error(member, error))
     }
 
     /// Classifies a failed login by the broker's reply.
     fn login_error(&self, member: &BrokerMember, source: lapin::Error) -> BrokerError {
         let user = member.user.clone();
         let member_name = member.to_string();
-        let mut tls_reason = tls::reason(&source, &member.host);
-        // A plain disconnect points to the client certificate only if TLS is in use.
+        let mut tls_reason = tls::explain_error(&source, &member.host);
+        // If TLS is in use, a disconnect without a TLS error probably means that the server rejected the client
+        // certificate.
         if tls_reason.is_none() && self.settings.tls.is_some() {
             tls_reason = tls::explain_disconnect(&source);
         }
@@ -161,7 +169,8 @@ impl Broker {
         }
     }
 
-    fn uri(&self, member: &BrokerMember) -> AMQPUri {
+    /// Builds the URI from which lapin takes the credentials, the virtual host and the heartbeat interval.
+    fn build_uri(&self, member: &BrokerMember) -> AMQPUri {
         // In AMQP, a heartbeat interval of 0 disables heartbeats.
         let heartbeat = self.settings.heartbeat.map_or(0, |time| time.as_secs());
         AMQPUri {

@@ -102,6 +102,7 @@ impl Link {
         queues: &[Queue],
     ) -> Result<Vec<String>, BrokerError> {
         let outcomes = self.ensure_queues(declared, queues).await?;
+        // Whether the exchange may be created with oslo.messaging's default properties.
         let has_defaults = !declared.durable
             && !declared.auto_delete
             && outcomes
@@ -134,6 +135,7 @@ impl Link {
         Ok(differing)
     }
 
+    /// Declares the queues, and returns their outcomes in the same order.
     async fn ensure_queues(
         &self,
         declared: &Declared,
@@ -146,6 +148,8 @@ impl Link {
         Ok(outcomes)
     }
 
+    /// Declares one queue. If the broker accepts none of the suitable declarations because the queue exists with other
+    /// properties, the queue is used unchanged.
     async fn ensure_queue(
         &self,
         declared: &Declared,
@@ -156,11 +160,12 @@ impl Link {
             .clone()
             .unwrap_or_else(|| configured_properties(declared));
         let is_transient = !options.durable && !options.exclusive;
-        let is_refused = is_transient && self.refuses_transient_queues.load(Ordering::Relaxed);
+        let needs_replacement =
+            is_transient && self.refuses_transient_queues.load(Ordering::Relaxed);
         let configured = (Outcome::AsConfigured, (options, arguments.clone()));
         let replaced = (Outcome::Replaced, as_quorum(arguments));
         // The declarations to try, in order of preference.
-        let candidates = if is_refused {
+        let candidates = if needs_replacement {
             vec![replaced]
         } else if !is_transient || queue.own.is_none() {
             vec![configured]
@@ -187,7 +192,8 @@ impl Link {
         Ok(Outcome::Different)
     }
 
-    /// Returns false if the queue exists with different properties.
+    /// Sends one queue declaration. Returns true if the broker accepted it, and false if the queue exists with
+    /// different properties.
     async fn try_declare(
         &self,
         queue: &Queue,
@@ -196,7 +202,7 @@ impl Link {
     ) -> Result<bool, BrokerError> {
         // Set the delivery limit only on our own queues. oslo.messaging may also declare a topic's queue, and its
         // declaration would fail if the queue had an extra argument.
-        if queue.own.is_some() && arguments.inner().get("x-queue-type") == Some(&quorum()) {
+        if queue.own.is_some() && arguments.inner().get("x-queue-type") == Some(&quorum_type()) {
             arguments.insert(
                 "x-delivery-limit".into(),
                 AMQPValue::LongInt(DELIVERY_LIMIT),
@@ -220,6 +226,7 @@ impl Link {
         Ok(unless_refused(PRECONDITION_FAILED, result)?.is_some())
     }
 
+    /// Binds each queue that has a routing key to `exchange`.
     async fn bind_queues(&self, exchange: &str, queues: &[Queue]) -> Result<(), BrokerError> {
         for queue in queues {
             let Some(key) = &queue.routing_key else {
@@ -240,6 +247,7 @@ impl Link {
     }
 }
 
+/// Returns the names of the queues that already existed with other properties.
 fn differing_queues(queues: &[Queue], outcomes: &[Outcome]) -> Vec<String> {
     queues
         .iter()
@@ -253,7 +261,7 @@ fn differing_queues(queues: &[Queue], outcomes: &[Outcome]) -> Vec<String> {
 /// it cannot be used or declared again while its node is down. Since RabbitMQ 4.2, transient queues have the same
 /// limitation.
 fn as_quorum(mut arguments: FieldTable) -> Properties {
-    arguments.insert("x-queue-type".into(), quorum());
+    arguments.insert("x-queue-type".into(), quorum_type());
     let options = QueueDeclareOptions {
         durable: true,
         ..QueueDeclareOptions::default()
@@ -261,7 +269,8 @@ fn as_quorum(mut arguments: FieldTable) -> Properties {
     (options, arguments)
 }
 
-fn quorum() -> AMQPValue {
+/// Returns the value of the argument `x-queue-type` that selects a quorum queue.
+fn quorum_type() -> AMQPValue {
     AMQPValue::LongString("quorum".into())
 }
 
@@ -288,7 +297,7 @@ fn configured_properties(declared: &Declared) -> Properties {
         arguments.insert("x-ha-policy".into(), all);
     }
     if declared.quorum {
-        arguments.insert("x-queue-type".into(), quorum());
+        arguments.insert("x-queue-type".into(), quorum_type());
     }
     let options = QueueDeclareOptions {
         durable: declared.durable,

@@ -78,7 +78,8 @@ impl Link {
         Ok(false)
     }
 
-    /// Returns whether the exchange already exists with different properties.
+    /// Declares the configured exchange with the configured properties. Returns true if the exchange already exists
+    /// with different properties.
     async fn declare_configured(&self, declared: &Declared) -> Result<bool, BrokerError> {
         let options = ExchangeDeclareOptions {
             durable: declared.durable,
@@ -89,6 +90,7 @@ impl Link {
         Ok(unless_refused(PRECONDITION_FAILED, declaring.await)?.is_none())
     }
 
+    /// Declares the exchanges [`FALLBACK`] and [`FORWARD`], and binds them so that messages flow on to [`SHARED`].
     async fn declare_fallback(&self) -> Result<(), BrokerError> {
         let durable = ExchangeDeclareOptions {
             durable: true,
@@ -132,6 +134,7 @@ impl Link {
         .await
     }
 
+    /// Makes the exchange `from` forward messages with this routing key to the exchange `to`.
     async fn bind_exchange(&self, from: &str, to: &str, key: &str) -> Result<(), BrokerError> {
         let channel = self.channel().await?;
         let options = ExchangeBindOptions::default();

@@ -15,7 +15,7 @@ use super::error::{BrokerError, NOT_FOUND, unless_refused};
 const UNROUTABLE_KEY: &str = "ceilometer-ha.is-anybody-there";
 
 /// Timeout for the broker to return an unroutable message, which normally takes milliseconds.
-const HANDED_BACK_LIMIT: Duration = Duration::from_secs(3);
+const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state of an existing queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,8 +37,8 @@ impl Link {
         };
         let declaring = channel.queue_declare(name.into(), options, FieldTable::default());
         let doing = format!("failed to inspect queue {name}");
-        let found = in_time(doing, REPLY_LIMIT, declaring).await;
-        Ok(unless_refused(NOT_FOUND, found)?.map(|queue| QueueState {
+        let reply = in_time(doing, REPLY_LIMIT, declaring).await;
+        Ok(unless_refused(NOT_FOUND, reply)?.map(|queue| QueueState {
             messages: queue.message_count(),
             consumers: queue.consumer_count(),
         }))
@@ -84,7 +84,5 @@ async fn publish_unroutable(channel: &Channel) -> Result<(), BrokerError> {
         confirm.await
     };
     let doing = "failed to publish a test message";
-    in_time(doing, HANDED_BACK_LIMIT, publishing)
-        .await
-        .map(drop)
+    in_time(doing, RETURN_TIMEOUT, publishing).await.map(drop)
 }

@@ -35,7 +35,7 @@ pub(super) async fn open(
     settings: Option<&BrokerTls>,
     limit: Duration,
 ) -> Result<(Stream, ShutdownGuard), BrokerError> {
-    let connector = connector(settings).await?;
+    let connector = load_tls_connector(settings).await?;
     let failed = |source: io::Error| BrokerError::Unreachable {
         member: member.to_string(),
         source,
@@ -49,7 +49,7 @@ pub(super) async fn open(
         return Ok((Stream::Plain(Box::new(plain)), guard));
     };
     let handshake = connector.connect_async(&member.host, plain).await;
-    let secured = handshake.map_err(|error| match tls::reason(&error, &member.host) {
+    let secured = handshake.map_err(|error| match tls::explain_error(&error, &member.host) {
         Some(why) => BrokerError::Tls {
             member: member.to_string(),
             why,
@@ -63,11 +63,13 @@ pub(super) async fn open(
 
 /// Builds the TLS connector, or returns `None` if TLS is disabled. The files are read on a blocking thread, so a hung
 /// disk doesn't stall the runtime.
-async fn connector(settings: Option<&BrokerTls>) -> Result<Option<RustlsConnector>, BrokerError> {
+async fn load_tls_connector(
+    settings: Option<&BrokerTls>,
+) -> Result<Option<RustlsConnector>, BrokerError> {
     let Some(settings) = settings.cloned() else {
         return Ok(None);
     };
-    let reading = tokio::task::spawn_blocking(move || tls::connector(&settings));
+    let reading = tokio::task::spawn_blocking(move || tls::build_connector(&settings));
     let connector = reading.await.map_err(|error| BrokerError::File {
         path: "the TLS certificate and key files".to_owned(),
         source: error.into(),
@@ -75,9 +77,10 @@ async fn connector(settings: Option<&BrokerTls>) -> Result<Option<RustlsConnecto
     connector.map(Some)
 }
 
+/// Resolves the node's host name and tries its addresses in turn. If all of them fail, returns the last error.
 async fn connect_tcp(member: &BrokerMember, limit: Duration) -> io::Result<TcpStream> {
-    let found = lookup_host((member.host.as_str(), member.port)).await?;
-    let addresses: Vec<SocketAddr> = found.collect();
+    let resolved = lookup_host((member.host.as_str(), member.port)).await?;
+    let addresses: Vec<SocketAddr> = resolved.collect();
     let limit_per_address = limit / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     let mut last_error = io::Error::new(
         io::ErrorKind::NotFound,

@@ -20,10 +20,10 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Builds a TLS connector from the settings. The files are read on each call, so renewed certificates apply from the
 /// next connection.
-pub(super) fn connector(tls: &BrokerTls) -> Result<RustlsConnector, BrokerError> {
+pub(super) fn build_connector(tls: &BrokerTls) -> Result<RustlsConnector, BrokerError> {
     let trusted = match &tls.ca {
         Some(path) => {
-            RustlsConnectorConfig::default().with_parsable_certificates(certificates(path)?)
+            RustlsConnectorConfig::default().with_parsable_certificates(read_certificates(path)?)
         }
         None => {
             RustlsConnectorConfig::new_with_native_certs().map_err(|source| BrokerError::File {
@@ -33,20 +33,21 @@ pub(super) fn connector(tls: &BrokerTls) -> Result<RustlsConnector, BrokerError>
         }
     };
     let Some((certificate, key)) = &tls.identity else {
-        return trusted
-            .connector_with_no_client_auth()
-            .map_err(|error| unusable(tls.ca.as_deref().unwrap_or(Path::new("")), error));
+        return trusted.connector_with_no_client_auth().map_err(|error| {
+            invalid_file_error(tls.ca.as_deref().unwrap_or(Path::new("")), error)
+        });
     };
-    let chain = certificates(certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| unusable(key, error))?;
+    let chain = read_certificates(certificate)?;
+    let key = PrivateKeyDer::from_pem_slice(&read_pem_file(key)?)
+        .map_err(|error| invalid_file_error(key, error))?;
     trusted
         .connector_with_single_cert(chain, key)
-        .map_err(|error| unusable(certificate, error))
+        .map_err(|error| invalid_file_error(certificate, error))
 }
 
 /// Returns a readable explanation of a TLS error, naming the broker's host or the option to check. Returns `None` for
 /// errors unrelated to TLS.
-pub(super) fn reason(error: &(dyn Error + 'static), host: &str) -> Option<String> {
+pub(super) fn explain_error(error: &(dyn Error + 'static), host: &str) -> Option<String> {
     let tls_error = causes(error).find_map(|error| error.downcast_ref::<TlsError>())?;
     let reason = match tls_error {
         TlsError::InvalidCertificate(problem) => match problem {
@@ -100,6 +101,7 @@ fn is_disconnect(error: &io::Error) -> bool {
     )
 }
 
+/// Whether a server may send this TLS alert when the client's certificate is missing or rejected.
 fn is_client_certificate_alert(alert: AlertDescription) -> bool {
     matches!(
         alert,
@@ -128,18 +130,23 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
     })
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, BrokerError> {
-    let pem = read(path)?;
+/// Reads all certificates in a PEM file. A file without a certificate is an error.
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, BrokerError> {
+    let pem = read_pem_file(path)?;
     let certificates = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| unusable(path, error))?;
+        .map_err(|error| invalid_file_error(path, error))?;
     if certificates.is_empty() {
-        return Err(unusable(path, "the file contains no PEM certificate"));
+        return Err(invalid_file_error(
+            path,
+            "the file contains no PEM certificate",
+        ));
     }
     Ok(certificates)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, BrokerError> {
+/// Reads a certificate or key file, and removes a leading byte order mark.
+fn read_pem_file(path: &Path) -> Result<Vec<u8>, BrokerError> {
     let bytes = File::open(path)
         .and_then(|file| read_whole(file, FILE_BYTES_MAX))
         .map_err(|source| BrokerError::File {
@@ -153,7 +160,7 @@ fn read(path: &Path) -> Result<Vec<u8>, BrokerError> {
         .to_vec())
 }
 
-fn unusable(path: &Path, why: impl Into<Box<dyn Error + Send + Sync>>) -> BrokerError {
+fn invalid_file_error(path: &Path, why: impl Into<Box<dyn Error + Send + Sync>>) -> BrokerError {
     BrokerError::File {
         path: path.display().to_string(),
         source: io::Error::new(io::ErrorKind::InvalidData, why),

@@ -64,14 +64,25 @@ impl Outcome {
         }
         SENT_BYTES.add(&[publisher], self.bytes);
         if let Some(error) = &self.error
-            && let Some(kept_back) = now_and_then("failed", publisher, now)
+            && let Some(suppressed) = now_and_then("failed", publisher, now)
         {
-            tracing::warn!(publisher, readings = self.failed, %error, kept_back, "failed to send readings over UDP");
+            tracing::warn!(
+                publisher,
+                readings = self.failed,
+                %error,
+                kept_back = suppressed,
+                "failed to send readings over UDP"
+            );
         }
         if let Some(error) = &self.refused {
             REFUSED.inc(&[publisher]);
-            if let Some(kept_back) = now_and_then("refused", publisher, now) {
-                tracing::warn!(publisher, %error, kept_back, "UDP destination unreachable; check that the collector is running");
+            if let Some(suppressed) = now_and_then("refused", publisher, now) {
+                tracing::warn!(
+                    publisher,
+                    %error,
+                    kept_back = suppressed,
+                    "UDP destination unreachable; check that the collector is running"
+                );
             }
         }
     }
@@ -81,15 +92,21 @@ impl Outcome {
 pub struct UdpPublisher {
     host: String,
     port: u16,
+    /// The publisher's URL, as included in messages.
     path: String,
     signing: Shared<Signing>,
+    /// Whether readings are sent as compact frames instead of in Ceilometer's format.
     is_compact: bool,
+    /// The simulated source address, which [`UdpPublisher::pretend`] sets.
     source: Option<Ipv4Addr>,
+    /// The open socket, or `None` if the next datagram must open one.
     connection: Option<Connection>,
 }
 
+/// A UDP socket that is connected to the collector.
 struct Connection {
     socket: UdpSocket,
+    /// Maximum payload of a datagram to this destination, in bytes.
     payload_max: usize,
     /// Whether the destination is an IPv4 loopback address.
     is_loopback_v4: bool,
@@ -145,7 +162,7 @@ impl UdpPublisher {
     }
 
     /// Returns the connection, opening it first if necessary.
-    fn connection(&mut self) -> io::Result<&Connection> {
+    fn ensure_connection(&mut self) -> io::Result<&Connection> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => Connection::open(&self.host, self.port)?,
@@ -154,16 +171,18 @@ impl UdpPublisher {
     }
 
     /// Sends one datagram, and retries once on a new socket if that fails. A connected socket can fail because it
-    /// reports an error caused by an earlier datagram, or because its source address has been removed. Returns the
-    /// first error if the retry succeeded.
+    /// reports an error caused by an earlier datagram, or because its source address has been removed.
+    ///
+    /// Returns `Ok(None)` if the first attempt succeeded, and `Ok(Some(error))` with the first attempt's error if the
+    /// retry succeeded.
     fn send(&mut self, datagram: &[u8]) -> io::Result<Option<io::Error>> {
         let source = self.source;
-        let Err(reported) = self.connection()?.send(datagram, source) else {
+        let Err(first_error) = self.ensure_connection()?.send(datagram, source) else {
             return Ok(None);
         };
         self.connection = None;
-        self.connection()?.send(datagram, source)?;
-        Ok(Some(reported))
+        self.ensure_connection()?.send(datagram, source)?;
+        Ok(Some(first_error))
     }
 
     /// Sends readings, and continues after errors. The call may block, but not indefinitely.
@@ -175,7 +194,7 @@ impl UdpPublisher {
     #[doc(hidden)]
     pub fn publish_polls(&mut self, polls: &[impl AsRef<[Reading]>]) -> Outcome {
         let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
-        let payload_max = match self.connection() {
+        let payload_max = match self.ensure_connection() {
             Ok(connection) => connection.payload_max,
             Err(error) => {
                 return Outcome {
@@ -185,7 +204,7 @@ impl UdpPublisher {
                 };
             }
         };
-        self.send_all(self.datagrams(&polls, payload_max))
+        self.send_all(self.encode_datagrams(&polls, payload_max))
     }
 
     /// Encodes these polls as compact frames. Returns `None` for Ceilometer's format, and while no socket is open.
@@ -196,7 +215,7 @@ impl UdpPublisher {
         }
         let limit = self.connection.as_ref()?.payload_max;
         let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
-        Some(self.datagrams(&polls, limit))
+        Some(self.encode_datagrams(&polls, limit))
     }
 
     #[doc(hidden)]
@@ -204,11 +223,11 @@ impl UdpPublisher {
         let mut outcome = Outcome::default();
         for Datagram { bytes, messages } in datagrams {
             match self.send(&bytes) {
-                Ok(reported) => {
+                Ok(first_error) => {
                     outcome.sent += messages;
                     outcome.datagrams += 1;
                     outcome.bytes += u64::try_from(bytes.len()).unwrap_or_default();
-                    outcome.refused = reported.or(outcome.refused);
+                    outcome.refused = first_error.or(outcome.refused);
                 }
                 Err(error) => {
                     outcome.failed += messages;
@@ -219,7 +238,8 @@ impl UdpPublisher {
         outcome
     }
 
-    fn datagrams(&self, polls: &[&[Reading]], limit: usize) -> Vec<Datagram> {
+    /// Encodes polls in the configured format, and packs them into datagrams of up to `limit` bytes.
+    fn encode_datagrams(&self, polls: &[&[Reading]], limit: usize) -> Vec<Datagram> {
         let signing = self.signing.get();
         let mut datagrams = Vec::new();
         if self.is_compact {
@@ -244,6 +264,7 @@ impl UdpPublisher {
     }
 }
 
+/// Returns the polling interval that the poll's first reading declares in its metadata.
 fn interval_of(poll: &[Reading]) -> Option<f64> {
     poll.first()?.sample.metadata.get(INTERVAL)?.as_f64()
 }
@@ -259,13 +280,14 @@ fn rank_in_frame(poll: &[Reading]) -> u8 {
 }
 
 impl Connection {
+    /// Resolves `host`, and connects to the first of its addresses for which that succeeds.
     fn open(host: &str, port: u16) -> io::Result<Self> {
         let mut last_error = io::Error::new(
             io::ErrorKind::NotFound,
             format!("{host} resolves to no address"),
         );
         for address in (host, port).to_socket_addrs()? {
-            match Connection::to(address) {
+            match Connection::open_address(address) {
                 Ok(connection) => return Ok(connection),
                 Err(error) => last_error = error,
             }
@@ -273,7 +295,7 @@ impl Connection {
         Err(last_error)
     }
 
-    fn to(address: SocketAddr) -> io::Result<Self> {
+    fn open_address(address: SocketAddr) -> io::Result<Self> {
         let socket = connected(address)?;
         socket.set_nonblocking(true)?;
         Ok(Connection {

@@ -9,7 +9,9 @@ use hmac::Mac;
 
 use super::input::Input;
 use super::layout::LayoutReader;
-use super::{MAC_BYTES, MALFORMED, MARKER, READINGS_MAX, VERSION, mac, step, time_base};
+use super::{
+    MAC_BYTES, MALFORMED, MARKER, READINGS_MAX, VERSION, compute_mac, measurement_flag, time_base,
+};
 use crate::msgpack::DATAGRAM_BYTES_MAX;
 use crate::{Refusal, Verifier, Via};
 
@@ -45,12 +47,12 @@ impl<'a> Frame<'a> {
             return Err(Refusal::NotMsgpack);
         };
         let mut input = Input(rest);
-        let key_number = input.number()?.try_into().map_err(|_| MALFORMED)?;
-        let observer = input.literal()?;
-        let epoch = input.number()?;
-        let path = input.literal()?;
-        let layout_length = input.number()?;
-        let layout = input.bytes(layout_length)?;
+        let key_number = input.read_number()?.try_into().map_err(|_| MALFORMED)?;
+        let observer = input.read_literal()?;
+        let epoch = input.read_number()?;
+        let path = input.read_literal()?;
+        let layout_length = input.read_number()?;
+        let layout = input.read_bytes(layout_length)?;
         Ok(Frame {
             observer,
             epoch,
@@ -74,7 +76,7 @@ impl<'a> Frame<'a> {
     pub fn authenticate(&self, verifier: &Verifier) -> Result<Proof, Refusal> {
         verifier.check_frame(self.observer, self.key_number, |key| {
             // Constant-time comparison.
-            let sum = mac(key, self.covered);
+            let sum = compute_mac(key, self.covered);
             sum.verify_truncated_left(self.mac).is_ok()
         })
     }
@@ -110,15 +112,15 @@ impl<'a> Frame<'a> {
         let mut micros = time_base(self.epoch);
         let mut measurements = Vec::with_capacity(16);
         while !input.0.is_empty() {
-            let [flags] = input.fixed()?;
-            if flags & !(step::SEQ | step::TIMESTAMP) != 0 {
+            let [flags] = input.read_array()?;
+            if flags & !(measurement_flag::SEQ | measurement_flag::TIMESTAMP) != 0 {
                 return Err(MALFORMED);
             }
             if measurements.len() == READINGS_MAX {
                 return Err(Refusal::TooManyMessages);
             }
-            seq = if flags & step::SEQ != 0 {
-                input.number()?
+            seq = if flags & measurement_flag::SEQ != 0 {
+                input.read_number()?
             } else {
                 seq.wrapping_add(1)
             };
@@ -126,11 +128,11 @@ impl<'a> Frame<'a> {
             if seq == 0 {
                 return Err(Refusal::BadIdentity);
             }
-            if flags & step::TIMESTAMP != 0 {
-                micros = micros.wrapping_add(from_zigzag(input.number()?));
+            if flags & measurement_flag::TIMESTAMP != 0 {
+                micros = micros.wrapping_add(from_zigzag(input.read_number()?));
             }
-            let head = input.head()?;
-            let volume = input.scalar(head)?.and_then(|volume| volume.as_f64());
+            let head = input.read_head()?;
+            let volume = input.read_scalar(head)?.and_then(|volume| volume.as_f64());
             measurements.push(Measurement {
                 seq,
                 observed_at: UtcTime::from_unix_micros(micros),

@@ -9,10 +9,11 @@ use hmac::Mac;
 
 use super::output::{Output, Position};
 use super::tags::{self, WORDS, special};
-use super::{MAC_BYTES, MARKER, READINGS_MAX, VERSION, field, mac};
+use super::{MAC_BYTES, MARKER, READINGS_MAX, VERSION, compute_mac, field};
 use crate::keys::{HostKey, SHARED};
 use crate::message::{Datagram, Signing};
 
+/// The integers that fit an `i64` or a `u64`.
 const FITS_64_BITS: RangeInclusive<i128> = i64::MIN as i128..=u64::MAX as i128;
 
 /// Maximum encoded size of a layout's length field.
@@ -20,7 +21,7 @@ const LENGTH_BYTES_MAX: usize = 3;
 
 /// Maximum encoded size of the first measurement. The actual size varies with the timestamp. Always reserving the
 /// maximum ensures that an unchanged poll is split into the same frames every time.
-const FIRST_STEP_BYTES_MAX: usize = 30;
+const FIRST_MEASUREMENT_BYTES_MAX: usize = 30;
 
 /// Packs readings, in order, into frames of at most `limit` bytes. A reading that exceeds the limit gets a frame to
 /// itself. Floats are rounded as in Ceilometer's format, so both formats store the same values.
@@ -60,7 +61,7 @@ pub fn with_measurements(
     let mut messages = 0;
     out.0.extend(frame.before_measurements());
     for (position, volume) in measurements {
-        out.measurement(frame.epoch, previous, position, volume);
+        out.write_measurement(frame.epoch, previous, position, volume);
         previous = Some(position);
         messages += 1;
     }
@@ -71,7 +72,7 @@ pub fn with_measurements(
 
 /// Appends the truncated MAC of `bytes`, or zeros if there is no key.
 fn append_mac(bytes: &mut Vec<u8>, key: Option<&HostKey>) {
-    let sum = key.map(|key| mac(key, bytes).finalize().into_bytes());
+    let sum = key.map(|key| compute_mac(key, bytes).finalize().into_bytes());
     bytes.extend(sum.unwrap_or_default().iter().take(MAC_BYTES));
 }
 
@@ -82,10 +83,12 @@ struct FrameWriter<'a> {
     measurements: Output,
     /// The identity of the first reading, whose observer and epoch all readings of the frame share.
     first: &'a Identity,
+    /// The reading that was written last. The next reading is encoded relative to it.
     previous: Option<&'a Reading>,
+    /// The number of readings in the frame.
     readings: usize,
-    /// The actual size of the first measurement; see [`FIRST_STEP_BYTES_MAX`].
-    first_step_bytes: usize,
+    /// The actual size of the first measurement; see [`FIRST_MEASUREMENT_BYTES_MAX`].
+    first_measurement_bytes: usize,
     /// The strings and metadata entries written so far, for back-references.
     texts: Vec<&'a str>,
     entries: Vec<(&'a str, &'a Value)>,
@@ -95,10 +98,10 @@ impl<'a> FrameWriter<'a> {
     fn new(first: &'a Identity, key: Option<&HostKey>, path: &str, source: &'a str) -> Self {
         let mut header = Output(Vec::with_capacity(512));
         header.0.extend([MARKER, VERSION]);
-        header.number(key.map_or(SHARED, HostKey::number).into());
-        header.literal(&first.observer);
-        header.number(first.epoch);
-        header.literal(path);
+        header.write_number(key.map_or(SHARED, HostKey::number).into());
+        header.write_literal(&first.observer);
+        header.write_number(first.epoch);
+        header.write_literal(path);
         let mut frame = FrameWriter {
             header,
             layout: Output(Vec::with_capacity(512)),
@@ -106,7 +109,7 @@ impl<'a> FrameWriter<'a> {
             first,
             previous: None,
             readings: 0,
-            first_step_bytes: 0,
+            first_measurement_bytes: 0,
             texts: Vec::with_capacity(32),
             entries: Vec::with_capacity(32),
         };
@@ -129,7 +132,8 @@ impl<'a> FrameWriter<'a> {
         let layout_length = self.layout.0.len();
         let measurements_length = self.measurements.0.len();
         self.write_reading(reading);
-        let varying = self.measurements.0.len() - self.first_step_bytes + FIRST_STEP_BYTES_MAX;
+        let varying =
+            self.measurements.0.len() - self.first_measurement_bytes + FIRST_MEASUREMENT_BYTES_MAX;
         let fixed = self.header.0.len() + LENGTH_BYTES_MAX + self.layout.0.len() + MAC_BYTES;
         let fits = fixed + varying <= limit;
         if !fits {
@@ -140,9 +144,10 @@ impl<'a> FrameWriter<'a> {
         fits
     }
 
+    /// Joins the three parts and appends the MAC.
     fn seal(self, key: Option<&HostKey>) -> Datagram {
         let mut frame = self.header;
-        frame.number(self.layout.0.len() as u64);
+        frame.write_number(self.layout.0.len() as u64);
         let mut bytes = frame.0;
         bytes.extend(self.layout.0);
         bytes.extend(self.measurements.0);
@@ -156,14 +161,14 @@ impl<'a> FrameWriter<'a> {
     fn write_reading(&mut self, reading: &'a Reading) {
         let previous = self.previous.replace(reading);
         self.write_series(reading, previous.map(|previous| &previous.sample));
-        self.measurements.measurement(
+        self.measurements.write_measurement(
             self.first.epoch,
             previous.map(position_of),
             position_of(reading),
             reading.sample.volume,
         );
         if previous.is_none() {
-            self.first_step_bytes = self.measurements.0.len();
+            self.first_measurement_bytes = self.measurements.0.len();
         }
         self.readings += 1;
     }
@@ -223,7 +228,7 @@ impl<'a> FrameWriter<'a> {
             self.write_optional_text(project_id.as_deref());
         }
         if has(field::METADATA) {
-            self.layout.count(tags::MAP, metadata.len());
+            self.layout.write_count(tags::MAP, metadata.len());
             for (key, value) in metadata {
                 self.write_entry(key, value);
             }
@@ -233,45 +238,50 @@ impl<'a> FrameWriter<'a> {
         }
     }
 
+    /// Writes a top-level metadata entry, as a back-reference if the frame already has an equal entry.
     fn write_entry(&mut self, key: &'a str, value: &'a Value) {
-        match self.entries.iter().position(|known| *known == (key, value)) {
-            Some(index) => self.layout.count(tags::KNOWN_ENTRY, index),
+        match self.entries.iter().position(|entry| *entry == (key, value)) {
+            Some(index) => self.layout.write_count(tags::KNOWN_ENTRY, index),
             None => {
                 self.write_text(key);
-                self.write_value(value, true);
+                let rounds_floats = true;
+                self.write_value(value, rounds_floats);
                 self.entries.push((key, value));
             }
         }
     }
 
-    /// Writes a metadata value. `rounds` is false inside lists, where Ceilometer's format does not round floats.
-    fn write_value(&mut self, value: &'a Value, rounds: bool) {
+    /// Writes a metadata value. `rounds_floats` is false inside lists, where Ceilometer's format does not round floats.
+    fn write_value(&mut self, value: &'a Value, rounds_floats: bool) {
         match value {
-            Value::Null => self.layout.head(tags::SPECIAL, special::NULL),
-            Value::Bool(false) => self.layout.head(tags::SPECIAL, special::FALSE),
-            Value::Bool(true) => self.layout.head(tags::SPECIAL, special::TRUE),
-            Value::Int(number) if FITS_64_BITS.contains(number) => self.layout.integer(*number),
+            Value::Null => self.layout.write_head(tags::SPECIAL, special::NULL),
+            Value::Bool(false) => self.layout.write_head(tags::SPECIAL, special::FALSE),
+            Value::Bool(true) => self.layout.write_head(tags::SPECIAL, special::TRUE),
+            Value::Int(number) if FITS_64_BITS.contains(number) => {
+                self.layout.write_integer(*number);
+            }
             // An integer that needs more than 64 bits is sent as text, as in msgpack. The receiver adds that text to
             // its string table, so an empty placeholder is added here to keep the indexes aligned. The placeholder
             // never matches a lookup.
             Value::Int(number) => {
-                self.layout.literal(&number.to_string());
+                self.layout.write_literal(&number.to_string());
                 self.texts.push("");
             }
-            Value::Float(number) if rounds => self.layout.rounded(*number),
-            Value::Float(number) => self.layout.float(*number),
+            Value::Float(number) if rounds_floats => self.layout.write_rounded_float(*number),
+            Value::Float(number) => self.layout.write_float(*number),
             Value::Text(text) => self.write_text(text),
             Value::List(items) => {
-                self.layout.count(tags::LIST, items.len());
+                self.layout.write_count(tags::LIST, items.len());
+                let rounds_item_floats = false;
                 for item in items {
-                    self.write_value(item, false);
+                    self.write_value(item, rounds_item_floats);
                 }
             }
             Value::Map(entries) => {
-                self.layout.count(tags::MAP, entries.len());
+                self.layout.write_count(tags::MAP, entries.len());
                 for (key, value) in entries {
                     self.write_text(key);
-                    self.write_value(value, rounds);
+                    self.write_value(value, rounds_floats);
                 }
             }
         }
@@ -280,27 +290,29 @@ impl<'a> FrameWriter<'a> {
     fn write_optional_text(&mut self, text: Option<&'a str>) {
         match text {
             Some(text) => self.write_text(text),
-            None => self.layout.head(tags::SPECIAL, special::NULL),
+            None => self.layout.write_head(tags::SPECIAL, special::NULL),
         }
     }
 
     /// Writes a string in its shortest form. The receiver builds the same string table, so each new string is added.
     fn write_text(&mut self, text: &'a str) {
-        let mut known = WORDS.iter().chain(&self.texts);
-        if let Some(index) = known.position(|known| *known == text) {
-            self.layout.count(tags::KNOWN_TEXT, index);
+        let mut table = WORDS.iter().chain(&self.texts);
+        if let Some(index) = table.position(|entry| *entry == text) {
+            self.layout.write_count(tags::KNOWN_TEXT, index);
             return;
         }
         if let Some(rest) = text.strip_prefix(self.first.observer.as_str())
             && let Some(rest) = rest.strip_prefix('/')
         {
-            self.layout.head(tags::SPECIAL, special::BELOW_OBSERVER);
-            self.layout.literal(rest);
+            self.layout
+                .write_head(tags::SPECIAL, special::BELOW_OBSERVER);
+            self.layout.write_literal(rest);
             self.texts.push(rest);
-        } else if let Some(bits) = uuid_bits(text) {
-            self.layout.fixed(special::UUID, &bits.to_be_bytes());
+        } else if let Some(bits) = parse_uuid(text) {
+            self.layout
+                .write_special(special::UUID, &bits.to_be_bytes());
         } else {
-            self.layout.literal(text);
+            self.layout.write_literal(text);
         }
         self.texts.push(text);
     }
@@ -311,7 +323,7 @@ fn position_of(reading: &Reading) -> Position {
 }
 
 /// Parses a UUID in canonical form. Returns `None` for any other string.
-fn uuid_bits(text: &str) -> Option<u128> {
+fn parse_uuid(text: &str) -> Option<u128> {
     if text.len() != 36 {
         return None;
     }

@@ -85,7 +85,7 @@ impl<'a> LayoutReader<'a> {
             metadata_bytes: 0,
             header_bytes: observer.len() + path.len(),
         };
-        reader.previous.source = reader.text()?;
+        reader.previous.source = reader.read_text()?;
         Ok(reader)
     }
 
@@ -95,7 +95,7 @@ impl<'a> LayoutReader<'a> {
 
     /// Reads the next reading's layout entry, and its message ID if the frame includes one.
     pub(super) fn next_series(&mut self) -> Result<(Series, Option<String>), Refusal> {
-        let [fields] = self.input.fixed()?;
+        let [fields] = self.input.read_array()?;
         let has = |field: u8| fields & field != 0;
         // The first reading has no meter to inherit.
         let lacks_meter = self.previous.meter.kind.is_none() && !has(field::METER);
@@ -104,25 +104,25 @@ impl<'a> LayoutReader<'a> {
         }
         if has(field::METER) {
             self.previous.meter = ReceivedMeter {
-                name: self.text()?,
-                kind: Some(self.text()?),
-                unit: Some(self.text()?),
+                name: self.read_text()?,
+                kind: Some(self.read_text()?),
+                unit: Some(self.read_text()?),
             };
         }
         if has(field::RESOURCE) {
-            self.previous.resource_id = self.text()?;
+            self.previous.resource_id = self.read_text()?;
         }
         if has(field::OWNER) {
-            self.previous.user_id = self.optional_text()?;
-            self.previous.project_id = self.optional_text()?;
+            self.previous.user_id = self.read_optional_text()?;
+            self.previous.project_id = self.read_optional_text()?;
         }
         if has(field::METADATA) {
             let before = self.charged;
-            self.previous.metadata = Arc::new(self.metadata()?);
+            self.previous.metadata = Arc::new(self.read_metadata()?);
             self.metadata_bytes = self.charged - before;
         }
         let message_id = if has(field::MESSAGE_ID) {
-            Some(self.text()?)
+            Some(self.read_text()?)
         } else {
             None
         };
@@ -132,16 +132,17 @@ impl<'a> LayoutReader<'a> {
         Ok((self.previous.clone(), message_id))
     }
 
-    fn metadata(&mut self) -> Result<Value, Refusal> {
-        let (tags::MAP, count) = self.input.head()? else {
+    /// Reads a reading's metadata, which must be a map.
+    fn read_metadata(&mut self) -> Result<Value, Refusal> {
+        let (tags::MAP, count) = self.input.read_head()? else {
             return Err(Refusal::BadField("resource_metadata"));
         };
-        self.map(count, Self::metadata_entry)
+        self.read_map(count, Self::read_metadata_entry)
     }
 
     /// Reads a top-level metadata entry, which may refer to an earlier one.
-    fn metadata_entry(&mut self) -> Result<(String, Value), Refusal> {
-        match self.input.head()? {
+    fn read_metadata_entry(&mut self) -> Result<(String, Value), Refusal> {
+        match self.input.read_head()? {
             (tags::KNOWN_ENTRY, index) => {
                 let index = usize::try_from(index).map_err(|_| MALFORMED)?;
                 let (entry, bytes) = self.entries.get(index).cloned().ok_or(MALFORMED)?;
@@ -150,9 +151,9 @@ impl<'a> LayoutReader<'a> {
             }
             head => {
                 let before = self.charged;
-                let key = self.text_after(head)?;
+                let key = self.read_text_after(head)?;
                 // As in msgpack, the message and its metadata map count as two levels.
-                let value = self.value(DEPTH_MAX - 2)?;
+                let value = self.read_value(DEPTH_MAX - 2)?;
                 let entry = (key, value);
                 self.entries.push((entry.clone(), self.charged - before));
                 Ok(entry)
@@ -160,7 +161,8 @@ impl<'a> LayoutReader<'a> {
         }
     }
 
-    fn map(
+    /// Reads the `count` entries of a map with `read_entry`. A duplicate key is an error.
+    fn read_map(
         &mut self,
         count: u64,
         mut read_entry: impl FnMut(&mut Self) -> Result<(String, Value), Refusal>,
@@ -177,60 +179,60 @@ impl<'a> LayoutReader<'a> {
     }
 
     /// Reads a value that may contain `depth` levels of lists and maps.
-    fn value(&mut self, depth: usize) -> Result<Value, Refusal> {
-        let head = self.input.head()?;
-        if let Some(scalar) = self.input.scalar(head)? {
+    fn read_value(&mut self, depth: usize) -> Result<Value, Refusal> {
+        let head = self.input.read_head()?;
+        if let Some(scalar) = self.input.read_scalar(head)? {
             return Ok(scalar);
         }
         Ok(match head {
             (tags::LIST, count) => {
                 let inner_depth = depth.checked_sub(1).ok_or(Refusal::TooDeep)?;
                 let count = self.reserve(count, size_of::<Value>())?;
-                let items = (0..count).map(|_| self.value(inner_depth));
+                let items = (0..count).map(|_| self.read_value(inner_depth));
                 Value::List(items.collect::<Result<_, _>>()?)
             }
             (tags::MAP, count) => {
                 let inner_depth = depth.checked_sub(1).ok_or(Refusal::TooDeep)?;
-                self.map(count, |reader| {
-                    Ok((reader.text()?, reader.value(inner_depth)?))
+                self.read_map(count, |reader| {
+                    Ok((reader.read_text()?, reader.read_value(inner_depth)?))
                 })?
             }
-            head => Value::Text(self.text_after(head)?),
+            head => Value::Text(self.read_text_after(head)?),
         })
     }
 
-    fn optional_text(&mut self) -> Result<Option<String>, Refusal> {
-        match self.input.head()? {
+    fn read_optional_text(&mut self) -> Result<Option<String>, Refusal> {
+        match self.input.read_head()? {
             (tags::SPECIAL, special::NULL) => Ok(None),
-            head => self.text_after(head).map(Some),
+            head => self.read_text_after(head).map(Some),
         }
     }
 
-    fn text(&mut self) -> Result<String, Refusal> {
-        let head = self.input.head()?;
-        self.text_after(head)
+    fn read_text(&mut self) -> Result<String, Refusal> {
+        let head = self.input.read_head()?;
+        self.read_text_after(head)
     }
 
     /// Reads the string that begins with `head`, and adds a new string to the table.
-    fn text_after(&mut self, head: (u64, u64)) -> Result<String, Refusal> {
+    fn read_text_after(&mut self, head: (u64, u64)) -> Result<String, Refusal> {
         let literal_text: Cow<'a, str> = match head {
             (tags::KNOWN_TEXT, index) => {
                 let index = usize::try_from(index).map_err(|_| MALFORMED)?;
-                let known = match index.checked_sub(WORDS.len()) {
+                let table_text = match index.checked_sub(WORDS.len()) {
                     Some(index) => self.texts.get(index).map(AsRef::as_ref),
                     None => WORDS.get(index).copied(),
                 };
-                let text = known.ok_or(MALFORMED)?.to_owned();
+                let text = table_text.ok_or(MALFORMED)?.to_owned();
                 self.charge(text.len())?;
                 return Ok(text);
             }
-            (tags::TEXT, length) => self.input.utf8(length)?.into(),
+            (tags::TEXT, length) => self.input.read_utf8(length)?.into(),
             (tags::SPECIAL, special::UUID) => {
-                hyphenated(u128::from_be_bytes(self.input.fixed()?)).into()
+                hyphenated(u128::from_be_bytes(self.input.read_array()?)).into()
             }
             (tags::SPECIAL, special::BELOW_OBSERVER) => {
-                let rest = self.input.literal()?;
-                // The inner text takes an index of its own, before the whole text does.
+                let rest = self.input.read_literal()?;
+                // Two strings enter the table: first the part after the slash, here, and then the whole text, below.
                 self.texts.push(rest.into());
                 [self.observer, rest].join("/").into()
             }
@@ -244,7 +246,7 @@ impl<'a> LayoutReader<'a> {
 
     /// Charges the memory budget for the items of a list or map, and returns their count.
     fn reserve(&mut self, count: u64, bytes_each: usize) -> Result<usize, Refusal> {
-        let count = self.input.count(count)?;
+        let count = self.input.check_count(count)?;
         if count > ENTRIES_MAX {
             return Err(Refusal::TooManyEntries);
         }
@@ -252,6 +254,7 @@ impl<'a> LayoutReader<'a> {
         Ok(count)
     }
 
+    /// Adds `bytes` to the memory used by this frame, and fails if the total exceeds [`DECODED_BYTES_MAX`].
     fn charge(&mut self, bytes: usize) -> Result<(), Refusal> {
         self.charged += bytes;
         if self.charged <= DECODED_BYTES_MAX {

@@ -58,7 +58,7 @@ mod field {
 }
 
 /// The bits of a measurement's first byte.
-mod step {
+mod measurement_flag {
     /// An explicit sequence number follows. Without this flag, the sequence number is the previous number plus one.
     pub(super) const SEQ: u8 = 1;
     /// A timestamp delta follows.
@@ -71,7 +71,8 @@ pub fn is_frame(datagram: &[u8]) -> bool {
     datagram.starts_with(&[MARKER, VERSION])
 }
 
-fn mac(key: &HostKey, covered: &[u8]) -> HmacSha256 {
+/// Returns the HMAC state after `covered`, which the caller can finalize or compare with a received MAC.
+fn compute_mac(key: &HostKey, covered: &[u8]) -> HmacSha256 {
     key.mac().chain_update(covered)
 }
 

@@ -5,7 +5,7 @@
 use ha_model::{UtcTime, Value, Volume, as_count, leb128};
 
 use super::tags::{self, TAG_BITS, special};
-use super::{step, time_base};
+use super::{measurement_flag, time_base};
 use crate::message::portable_float;
 
 /// The bytes written so far.
@@ -16,7 +16,7 @@ pub(crate) type Position = (u64, UtcTime);
 
 impl Output {
     /// Writes a measurement, relative to the previous one if there is one.
-    pub(super) fn measurement(
+    pub(super) fn write_measurement(
         &mut self,
         epoch: u64,
         previous: Option<Position>,
@@ -34,75 +34,79 @@ impl Output {
 
         let mut flags = 0;
         if is_seq_explicit {
-            flags |= step::SEQ;
+            flags |= measurement_flag::SEQ;
         }
         if delta_micros != 0 {
-            flags |= step::TIMESTAMP;
+            flags |= measurement_flag::TIMESTAMP;
         }
         self.0.push(flags);
         if is_seq_explicit {
-            self.number(seq);
+            self.write_number(seq);
         }
         if delta_micros != 0 {
             // Zigzag encoding keeps small negative deltas short.
-            self.number(((delta_micros << 1) ^ (delta_micros >> 63)).cast_unsigned());
+            self.write_number(((delta_micros << 1) ^ (delta_micros >> 63)).cast_unsigned());
         }
         match volume {
-            Volume::Int(number) => self.integer(number.into()),
-            Volume::Float(number) => self.rounded(number),
+            Volume::Int(number) => self.write_integer(number.into()),
+            Volume::Float(number) => self.write_rounded_float(number),
         }
     }
 
     /// Writes a float, rounded as in Ceilometer's format.
-    pub(super) fn rounded(&mut self, number: f64) {
+    pub(super) fn write_rounded_float(&mut self, number: f64) {
         match portable_float(number) {
-            Value::Int(whole) => self.integer(whole),
-            other => self.float(other.as_f64().unwrap_or(number)),
+            Value::Int(whole) => self.write_integer(whole),
+            other => self.write_float(other.as_f64().unwrap_or(number)),
         }
     }
 
-    pub(super) fn float(&mut self, number: f64) {
+    /// Writes a float without rounding it. A small whole number is stored in the head, and any other takes eight more
+    /// bytes.
+    pub(super) fn write_float(&mut self, number: f64) {
         match as_count(number) {
-            Some(whole) => self.head(tags::WHOLE_FLOAT, whole.into()),
-            None => self.fixed(special::FLOAT, &number.to_be_bytes()),
+            Some(whole) => self.write_head(tags::WHOLE_FLOAT, whole.into()),
+            None => self.write_special(special::FLOAT, &number.to_be_bytes()),
         }
     }
 
     /// Writes an integer that fits 64 bits, signed or unsigned.
-    pub(super) fn integer(&mut self, number: i128) {
+    pub(super) fn write_integer(&mut self, number: i128) {
         match u64::try_from(number) {
             // A number that leaves room for the tag is stored in the head itself.
-            Ok(small) if small.leading_zeros() >= TAG_BITS => self.head(tags::INTEGER, small),
-            Ok(large) => self.fixed(special::UNSIGNED, &large.to_be_bytes()),
+            Ok(small) if small.leading_zeros() >= TAG_BITS => self.write_head(tags::INTEGER, small),
+            Ok(large) => self.write_special(special::UNSIGNED, &large.to_be_bytes()),
             Err(_) => {
                 let negative = i64::try_from(number).unwrap_or_default();
-                self.fixed(special::SIGNED, &negative.to_be_bytes());
+                self.write_special(special::SIGNED, &negative.to_be_bytes());
             }
         }
     }
 
     /// Writes a string in full, as opposed to a back-reference.
-    pub(super) fn literal(&mut self, text: &str) {
-        self.count(tags::TEXT, text.len());
+    pub(super) fn write_literal(&mut self, text: &str) {
+        self.write_count(tags::TEXT, text.len());
         self.0.extend_from_slice(text.as_bytes());
     }
 
     /// Writes one of the [`special`] values that are followed by a fixed number of bytes.
-    pub(super) fn fixed(&mut self, kind: u64, bytes: &[u8]) {
-        self.head(tags::SPECIAL, kind);
+    pub(super) fn write_special(&mut self, kind: u64, bytes: &[u8]) {
+        self.write_head(tags::SPECIAL, kind);
         self.0.extend_from_slice(bytes);
     }
 
-    pub(super) fn count(&mut self, tag: u64, count: usize) {
-        self.head(tag, count as u64);
+    /// Writes a tag whose argument is a length or an index.
+    pub(super) fn write_count(&mut self, tag: u64, count: usize) {
+        self.write_head(tag, count as u64);
     }
 
     /// Writes a value's tag and argument.
-    pub(super) fn head(&mut self, tag: u64, argument: u64) {
-        self.number((argument << TAG_BITS) | tag);
+    pub(super) fn write_head(&mut self, tag: u64, argument: u64) {
+        self.write_number((argument << TAG_BITS) | tag);
     }
 
-    pub(super) fn number(&mut self, number: u64) {
+    /// Writes an unsigned LEB128 number.
+    pub(super) fn write_number(&mut self, number: u64) {
         leb128::write(&mut self.0, number);
     }
 }

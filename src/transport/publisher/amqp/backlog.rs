@@ -56,10 +56,13 @@ pub trait Backlog: Send {
 /// A bounded in-memory backlog that drops the oldest rounds first.
 #[derive(Debug)]
 pub struct Memory {
+    /// The rounds with their numbers, oldest first.
     rounds: VecDeque<(u64, Undelivered)>,
     /// The number assigned to the newest round.
-    last: u64,
+    last_number: u64,
+    /// Maximum number of rounds.
     rounds_max: usize,
+    /// Maximum number of delivery attempts per round, or `None` for no limit.
     tries_max: Option<u32>,
 }
 
@@ -68,7 +71,7 @@ impl Memory {
     pub fn new(rounds_max: usize, tries_max: Option<u32>) -> Self {
         Memory {
             rounds: VecDeque::new(),
-            last: 0,
+            last_number: 0,
             rounds_max,
             tries_max,
         }
@@ -93,8 +96,8 @@ impl Memory {
 
 impl Backlog for Memory {
     fn put(&mut self, round: Undelivered, _: Instant) -> usize {
-        self.last += 1;
-        self.rounds.push_back((self.last, round));
+        self.last_number += 1;
+        self.rounds.push_back((self.last_number, round));
         self.enforce_limits()
     }
 

@@ -46,7 +46,7 @@ impl BodyEncoder<'_> {
         let mut pending = vec![Batch::clone(batch)];
         while let Some(batch) = pending.pop() {
             if batch.len() <= READINGS_MAX
-                && let Some(bodies) = self.bodies(&batch, at)
+                && let Some(bodies) = self.encode_bodies(&batch, at)
             {
                 batches.push(EncodedBatch { batch, bodies });
             } else if batch.len() == 1 {
@@ -63,22 +63,24 @@ impl BodyEncoder<'_> {
     }
 
     /// Encodes readings as one body, plus one for each meter if configured. Returns `None` if a body is too large.
-    fn bodies(&self, readings: &[Reading], at: UtcTime) -> Option<Vec<Vec<u8>>> {
+    fn encode_bodies(&self, readings: &[Reading], at: UtcTime) -> Option<Vec<Vec<u8>>> {
         let sign = |reading| ha_wire::signed(reading, &self.target.path, self.signing);
         let mut messages: Vec<Message> = readings.iter().map(sign).collect();
-        let mut bodies = vec![self.body(&self.target.topic, &messages, at)?];
+        let mut bodies = vec![self.encode_body(&self.target.topic, &messages, at)?];
         if self.target.per_meter {
-            messages.sort_by_cached_key(meter);
-            for of_meter in messages.chunk_by(|a, b| meter(a) == meter(b)) {
-                let name = of_meter.first().map(meter).unwrap_or_default();
+            messages.sort_by_cached_key(meter_name);
+            for same_meter in messages.chunk_by(|a, b| meter_name(a) == meter_name(b)) {
+                let name = same_meter.first().map(meter_name).unwrap_or_default();
                 let topic = format!("{}.{name}", self.target.topic);
-                bodies.push(self.body(&topic, of_meter, at)?);
+                bodies.push(self.encode_body(&topic, same_meter, at)?);
             }
         }
         Some(bodies)
     }
 
-    fn body(&self, event_type: &str, messages: &[Message], at: UtcTime) -> Option<Vec<u8>> {
+    /// Encodes messages as one notification. Returns `None` if the body exceeds [`BODY_BYTES_MAX`], or if a message
+    /// cannot be represented in JSON.
+    fn encode_body(&self, event_type: &str, messages: &[Message], at: UtcTime) -> Option<Vec<u8>> {
         // Each `RandomState` has different keys, so each call yields 64 new bits.
         let random = || u128::from(RandomState::new().hash_one(0));
         let notification = Notification {
@@ -92,7 +94,7 @@ impl BodyEncoder<'_> {
     }
 }
 
-fn meter(message: &Message) -> String {
+fn meter_name(message: &Message) -> String {
     let name = ha_wire::entry(message, METER).and_then(Value::as_str);
     name.unwrap_or_default().to_owned()
 }

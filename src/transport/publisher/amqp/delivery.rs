@@ -95,7 +95,8 @@ impl Delivery<'_> {
             Delivery::Disconnected { why } => {
                 CONNECTED.set(&[publisher], false);
                 BLOCKED.set(&[publisher], false);
-                match swap_connected(publisher, false) {
+                let was_connected = swap_connected(publisher, false);
+                match was_connected {
                     // During an outage, log repeated attempts only at debug level.
                     Some(false) => {
                         tracing::debug!(publisher, why, "RabbitMQ is still unavailable");
@@ -135,12 +136,12 @@ impl Delivery<'_> {
             }
             Delivery::Undelivered { reason, readings } => {
                 UNDELIVERED.add(&[publisher, reason.as_str()], *readings);
-                if let Some(kept_back) = now_and_then(reason.as_str(), publisher, now) {
+                if let Some(suppressed) = now_and_then(reason.as_str(), publisher, now) {
                     let why = reason.words();
                     tracing::warn!(
                         publisher,
                         readings,
-                        kept_back,
+                        kept_back = suppressed,
                         "failed to deliver readings to RabbitMQ: {why}"
                     );
                 }
@@ -151,7 +152,8 @@ impl Delivery<'_> {
     }
 }
 
-/// Records a publisher's connection state and returns the previous one, if any.
+/// Records whether a publisher is connected, and returns whether it was connected before. Returns `None` if this is the
+/// first state that is recorded for the publisher.
 fn swap_connected(publisher: &str, is_connected: bool) -> Option<bool> {
     static STATES: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
     let mut states = STATES.lock();

@@ -126,14 +126,15 @@ impl NotifierPublisher {
         while let Err(ConnectionLost { why, .. }) = self.run_connection(pause) {
             (self.on_event)(&Delivery::Disconnected { why: &why });
             self.count_failed_attempt();
-            if self.shutdown_since().is_some() {
+            if self.poll_shutdown().is_some() {
                 break;
             }
             pause = self.backoff.pause();
         }
         // Pass the unsent rounds to the backlog, which either persists them or counts them as lost.
         while let Some(batch) = self.queue.take() {
-            self.move_to_backlog(batch, Undeliverable::Disconnected, 0);
+            let tries = 0;
+            self.move_to_backlog(batch, Undeliverable::Disconnected, tries);
         }
         let lost = self.backlog.close();
         self.report_lost(lost);
@@ -164,13 +165,14 @@ impl NotifierPublisher {
             let declared = &broker.settings().declared;
             broker.connect_and_declare(declared, &queues).await
         };
-        let Some(link) = self.wait_for(connecting).await else {
+        let Some(connect_result) = self.wait_for(connecting).await else {
+            // Shutdown completed while the publisher was still connecting.
             return Ok(());
         };
-        let link = link?;
+        let link = connect_result?;
         let member = link.member();
         (self.on_event)(&Delivery::Connected { member });
-        Session::open(self, &link).await?;
+        Session::open_and_run(self, &link).await?;
         // The connection is abandoned anyway, so a timeout doesn't matter.
         let _ = timeout(CLOSE_LIMIT, link.close()).await;
         Ok(())
@@ -191,8 +193,9 @@ impl NotifierPublisher {
         }
     }
 
-    /// Returns when shutdown was first noticed, or `None` while the queue is open.
-    fn shutdown_since(&mut self) -> Option<Instant> {
+    /// Checks whether the queue has been closed, which starts the shutdown. Returns the time at which this function
+    /// first noticed that, or `None` while the queue is open.
+    fn poll_shutdown(&mut self) -> Option<Instant> {
         if self.queue.is_closed() {
             self.shutdown_since.get_or_insert_with(clock::now);
         }
@@ -205,11 +208,11 @@ impl NotifierPublisher {
         // A persistent backlog survives the shutdown, so it need not be sent first.
         let is_drained =
             self.queue.is_empty() && (self.backlog.is_empty() || self.backlog.is_kept());
-        self.shutdown_since().is_some() && (is_drained || self.is_past_drain_limit())
+        self.poll_shutdown().is_some() && (is_drained || self.is_past_drain_limit())
     }
 
     fn is_past_drain_limit(&mut self) -> bool {
-        self.shutdown_since()
+        self.poll_shutdown()
             .is_some_and(|since| clock::now() >= since + DRAIN_LIMIT)
     }
 
@@ -219,11 +222,13 @@ impl NotifierPublisher {
             return;
         };
         while let Some(batch) = self.queue.take_older(since) {
-            self.move_to_backlog(batch, Undeliverable::Late, 0);
+            let tries = 0;
+            self.move_to_backlog(batch, Undeliverable::Late, tries);
         }
     }
 
-    /// Passes an undelivered round to the backlog, which keeps or drops it according to the policy.
+    /// Passes an undelivered round to the backlog, which keeps or drops it according to the policy. `tries` is the
+    /// number of delivery attempts so far.
     fn move_to_backlog(&mut self, batch: Batch, reason: Undeliverable, tries: u32) {
         let readings = batch.len();
         (self.on_event)(&Delivery::Undelivered { reason, readings });
@@ -245,6 +250,7 @@ impl NotifierPublisher {
         }
     }
 
+    /// Reports the backlog's size if it has changed since the last report.
     fn report_backlog(&mut self) {
         let rounds = self.backlog.len();
         if self.reported_backlog != rounds {
@@ -265,7 +271,12 @@ impl NotifierPublisher {
     }
 }
 
-async fn declare(broker: &Broker, link: &Link, topic: &str) -> Result<Vec<String>, BrokerError> {
+/// Declares a topic's queue and the exchange on an open connection, and binds them.
+async fn declare_topic_queue(
+    broker: &Broker,
+    link: &Link,
+    topic: &str,
+) -> Result<Vec<String>, BrokerError> {
     let queues = [broker::Queue::of_topic(topic)];
     link.declare(&broker.settings().declared, &queues).await
 }

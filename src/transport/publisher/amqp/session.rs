@@ -17,7 +17,7 @@ use lapin::{BasicProperties, Channel, Event};
 use super::backlog::Undelivered;
 use super::body::EncodedBatch;
 use super::delivery::{Delivery, Undeliverable};
-use super::{ConnectionLost, NotifierPublisher, POLL_INTERVAL, declare};
+use super::{ConnectionLost, NotifierPublisher, POLL_INTERVAL, declare_topic_queue};
 use crate::broker::{Link, Queue};
 
 /// The number of encoded batches at which a group is full. The last round added is never split, so a group may exceed
@@ -36,12 +36,14 @@ pub(super) struct Session<'a> {
     channel: Channel,
     /// The earliest time to retry the backlog.
     retry_backlog_at: Instant,
+    /// Whether the broker currently blocks publishing on this connection.
     is_blocked: bool,
 }
 
 /// An encoded batch that is being sent.
 struct InFlight {
     encoded: EncodedBatch,
+    /// The number of earlier delivery attempts.
     tries: u32,
     /// Whether the batch is sent as current state, as opposed to coming from the backlog.
     is_live: bool,
@@ -65,7 +67,7 @@ struct Unconfirmed {
 
 impl<'a> Session<'a> {
     /// Publishes until the connection is lost or shutdown is complete.
-    pub(super) async fn open(
+    pub(super) async fn open_and_run(
         publisher: &'a mut NotifierPublisher,
         link: &'a Link,
     ) -> Result<(), ConnectionLost> {
@@ -95,7 +97,7 @@ impl<'a> Session<'a> {
                 continue;
             }
             if let Err(lost) = self.deliver(&mut group, &mut events).await {
-                self.give_up(group, lost.reason);
+                self.abandon_group(group, lost.reason);
                 return Err(lost);
             }
             if let Some(number) = last_backlog_round {
@@ -106,8 +108,9 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Builds the next group: fresh rounds first, then backlog rounds. Also returns the number of the last backlog
-    /// round.
+    /// Builds the next group: fresh rounds first, then backlog rounds. The second value is the round number of the last
+    /// backlog round that was taken, if any. After delivery, the caller removes the rounds up to that number from the
+    /// backlog.
     fn next_group(&mut self) -> (Vec<InFlight>, Option<u64>) {
         if self.is_blocked {
             return (Vec::new(), None);
@@ -116,14 +119,16 @@ impl<'a> Session<'a> {
         while group.len() < GROUP_MAX
             && let Some(batch) = self.publisher.queue.take()
         {
-            self.add(&mut group, &Undelivered { batch, tries: 0 }, true);
+            let is_live = true;
+            self.add_round(&mut group, &Undelivered { batch, tries: 0 }, is_live);
         }
         let mut last_backlog_round = None;
         let now = clock::now();
         if now >= self.retry_backlog_at {
             let room = GROUP_MAX.saturating_sub(group.len());
             for (number, round) in self.publisher.backlog.peek(room, now) {
-                self.add(&mut group, &round, false);
+                let is_live = false;
+                self.add_round(&mut group, &round, is_live);
                 last_backlog_round = Some(number);
             }
         }
@@ -131,7 +136,7 @@ impl<'a> Session<'a> {
     }
 
     /// Encodes a round and adds its batches to the group.
-    fn add(&self, group: &mut Vec<InFlight>, round: &Undelivered, is_live: bool) {
+    fn add_round(&self, group: &mut Vec<InFlight>, round: &Undelivered, is_live: bool) {
         for encoded in self.publisher.encode_batches(&round.batch) {
             if encoded.bodies.is_empty() {
                 // The reading is too large, so retrying is pointless.
@@ -156,14 +161,14 @@ impl<'a> Session<'a> {
         group: &mut Vec<InFlight>,
         events: &mut (impl Stream<Item = Event> + Unpin),
     ) -> Result<(), ConnectionLost> {
-        self.send(group, events).await?;
+        self.send_once(group, events).await?;
         if group.is_empty() {
             return Ok(());
         }
         // The remaining batches were unroutable, which means that the queue was deleted. Declare it again.
         let topic = &self.publisher.target.topic;
-        declare(&self.publisher.broker, self.link, topic).await?;
-        self.send(group, events).await?;
+        declare_topic_queue(&self.publisher.broker, self.link, topic).await?;
+        self.send_once(group, events).await?;
         if group.is_empty() {
             return Ok(());
         }
@@ -177,7 +182,7 @@ impl<'a> Session<'a> {
     }
 
     /// Sends a group once. Only unroutable batches remain in `group`.
-    async fn send(
+    async fn send_once(
         &mut self,
         group: &mut Vec<InFlight>,
         events: &mut (impl Stream<Item = Event> + Unpin),
@@ -246,6 +251,7 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Reports a batch that the broker has confirmed, and resets the reconnection backoff.
     fn report_confirmed(&mut self, encoded: &EncodedBatch) {
         self.publisher.backoff.worked();
         let EncodedBatch { batch, bodies } = encoded;
@@ -258,11 +264,12 @@ impl<'a> Session<'a> {
     }
 
     /// Abandons a group after a connection error. Fresh rounds go to the backlog, and backlog rounds stay there.
-    fn give_up(&mut self, group: Vec<InFlight>, reason: Undeliverable) {
+    fn abandon_group(&mut self, group: Vec<InFlight>, reason: Undeliverable) {
         for flight in group {
             let batch = flight.encoded.batch;
             if flight.is_live {
-                self.publisher.move_to_backlog(batch, reason, 1);
+                let tries = 1;
+                self.publisher.move_to_backlog(batch, reason, tries);
             } else {
                 let readings = batch.len();
                 (self.publisher.on_event)(&Delivery::Undelivered { reason, readings });
@@ -270,6 +277,8 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Handles an event of the connection. `None` means that the event stream has ended because the connection was
+    /// closed.
     fn handle_event(&mut self, event: Option<Event>) -> Result<(), ConnectionLost> {
         match event {
             Some(Event::ConnectionBlocked(why)) => {
@@ -307,8 +316,13 @@ async fn publish(
         // current state.
         let exchange = if flight.is_live { exchange } else { "" };
         for body in &flight.encoded.bodies {
-            let publishing =
-                channel.basic_publish(exchange.into(), queue.into(), options, body, properties());
+            let publishing = channel.basic_publish(
+                exchange.into(),
+                queue.into(),
+                options,
+                body,
+                message_properties(),
+            );
             sent.push((body, publishing.await?));
         }
     }
@@ -326,7 +340,7 @@ async fn publish(
 }
 
 /// The AMQP properties that oslo.messaging sets on a message.
-fn properties() -> BasicProperties {
+fn message_properties() -> BasicProperties {
     BasicProperties::default()
         .with_content_type(envelope::CONTENT_TYPE.into())
         .with_content_encoding(envelope::CONTENT_ENCODING.into())

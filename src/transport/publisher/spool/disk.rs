@@ -18,7 +18,7 @@ use super::version;
 
 /// Maximum number of damaged segments kept for inspection. They do not count towards the spool's size limit. If there
 /// are more, the oldest are deleted.
-const SET_ASIDE_MAX: usize = 4;
+const QUARANTINED_MAX: usize = 4;
 
 /// Maximum length of the readable part of a spool directory's name. The rest of the name is a digest.
 const NAME_CHARS_MAX: usize = 64;
@@ -65,7 +65,7 @@ pub fn used(dir: &Path) -> io::Result<Used> {
         let path = entry?.path();
         match path.extension().and_then(OsStr::to_str) {
             // The segment may have been sent and deleted in the meantime.
-            Some(SEGMENT) => used.bytes += fs::metadata(&path).map_or(0, |found| found.len()),
+            Some(SEGMENT) => used.bytes += fs::metadata(&path).map_or(0, |metadata| metadata.len()),
             Some(DAMAGED) => used.damaged += 1,
             _ => {}
         }
@@ -79,8 +79,9 @@ pub struct DiskFolder {
     path: PathBuf,
     /// Held for as long as the directory is in use.
     _lock: Flock<File>,
+    /// The file that records the position up to which records have been sent.
     progress: File,
-    /// The segment that is being written.
+    /// The number and the open file of the segment that is being written.
     writing: Option<(u64, File)>,
 }
 
@@ -120,12 +121,12 @@ impl DiskFolder {
         })
     }
 
-    fn file_of(&self, segment: u64, file_extension: &str) -> PathBuf {
+    fn segment_path(&self, segment: u64, file_extension: &str) -> PathBuf {
         self.path.join(format!("{segment:020}.{file_extension}"))
     }
 
     /// The sorted segment numbers of the files with this extension.
-    fn numbers(&self, file_extension: &str) -> io::Result<Vec<u64>> {
+    fn list_segment_numbers(&self, file_extension: &str) -> io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let name = entry?.file_name();
@@ -148,17 +149,17 @@ impl DiskFolder {
             .create(true)
             .truncate(true)
             .mode(0o600)
-            .open(self.file_of(segment, SEGMENT))
+            .open(self.segment_path(segment, SEGMENT))
     }
 }
 
 impl Folder for DiskFolder {
     fn segments(&mut self) -> io::Result<Vec<u64>> {
-        self.numbers(SEGMENT)
+        self.list_segment_numbers(SEGMENT)
     }
 
     fn read(&mut self, from: Position, most: usize) -> io::Result<Vec<u8>> {
-        let mut file = File::open(self.file_of(from.segment, SEGMENT))?;
+        let mut file = File::open(self.segment_path(from.segment, SEGMENT))?;
         file.seek(SeekFrom::Start(to_u64(from.offset)))?;
         let mut bytes = Vec::new();
         file.take(to_u64(most)).read_to_end(&mut bytes)?;
@@ -193,23 +194,23 @@ impl Folder for DiskFolder {
     }
 
     fn remove(&mut self, segment: u64) -> io::Result<()> {
-        match fs::remove_file(self.file_of(segment, SEGMENT)) {
+        match fs::remove_file(self.segment_path(segment, SEGMENT)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
         }
     }
 
     fn set_aside(&mut self, segment: u64) -> io::Result<()> {
-        let from = self.file_of(segment, SEGMENT);
-        let to = self.file_of(segment, DAMAGED);
+        let from = self.segment_path(segment, SEGMENT);
+        let to = self.segment_path(segment, DAMAGED);
         match fs::rename(from, to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other?,
         }
-        let kept = self.numbers(DAMAGED)?;
-        let surplus = kept.len().saturating_sub(SET_ASIDE_MAX);
-        for number in kept.into_iter().take(surplus) {
-            fs::remove_file(self.file_of(number, DAMAGED))?;
+        let quarantined = self.list_segment_numbers(DAMAGED)?;
+        let surplus = quarantined.len().saturating_sub(QUARANTINED_MAX);
+        for number in quarantined.into_iter().take(surplus) {
+            fs::remove_file(self.segment_path(number, DAMAGED))?;
         }
         Ok(())
     }

@@ -61,14 +61,14 @@ impl SpoolEvent {
             SpoolEvent::Lost(loss, readings) => {
                 let reason = loss.as_str();
                 LOST.add(&[publisher, reason], *readings);
-                if let Some(kept_back) =
+                if let Some(suppressed) =
                     now_and_then("spool_lost", &format!("{publisher} {reason}"), now)
                 {
                     tracing::warn!(
                         publisher,
                         readings,
                         reason,
-                        kept_back,
+                        kept_back = suppressed,
                         "the disk spool discarded undelivered readings"
                     );
                 }

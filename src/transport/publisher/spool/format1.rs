@@ -17,6 +17,7 @@ use super::record::{Decoded, Position};
 
 /// Marks the start of a record. Its first byte is invalid in UTF-8, so it never occurs in format 2, which is text.
 const RECORD_MAGIC: &[u8] = b"\xf5HR\x01";
+/// Marks the start of the progress file.
 const PROGRESS_MAGIC: &[u8] = b"HAPROGR\x01";
 const HEADER_BYTES: usize = 28;
 
@@ -29,7 +30,7 @@ pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
     while let Some(rest) = bytes.get(offset..)
         && !rest.is_empty()
     {
-        let record = record(rest, from.after(offset));
+        let record = decode_record(rest, from.after(offset));
         offset += match &record {
             Some(record) => record.end.offset - record.begin.offset,
             None => corrupt_length(rest),
@@ -55,19 +56,25 @@ pub(super) fn read_progress(bytes: &[u8]) -> Option<Position> {
     let (content, sum) = bytes.split_last_chunk()?;
     let mut fields = content.strip_prefix(PROGRESS_MAGIC)?;
     let position = Position {
-        segment: u64::from_le_bytes(take(&mut fields)?),
-        offset: u64::from_le_bytes(take(&mut fields)?).try_into().ok()?,
+        segment: u64::from_le_bytes(take_bytes(&mut fields)?),
+        offset: u64::from_le_bytes(take_bytes(&mut fields)?)
+            .try_into()
+            .ok()?,
     };
     (CRC.checksum(content).to_le_bytes() == *sum).then_some(position)
 }
 
-fn record(bytes: &[u8], begin: Position) -> Option<Decoded> {
+/// Decodes the record at the start of `bytes`, which was read from position `begin`. Returns `None` if the record is
+/// truncated or corrupt.
+fn decode_record(bytes: &[u8], begin: Position) -> Option<Decoded> {
     let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
     let (header, header_sum) = header.split_last_chunk()?;
     let mut fields = header.strip_prefix(RECORD_MAGIC)?;
-    let length: usize = u32::from_le_bytes(take(&mut fields)?).try_into().ok()?;
-    let _count: [u8; 4] = take(&mut fields)?;
-    let at = UtcTime::from_unix_micros(i64::from_le_bytes(take(&mut fields)?));
+    let length: usize = u32::from_le_bytes(take_bytes(&mut fields)?)
+        .try_into()
+        .ok()?;
+    let _count: [u8; 4] = take_bytes(&mut fields)?;
+    let at = UtcTime::from_unix_micros(i64::from_le_bytes(take_bytes(&mut fields)?));
     let body_sum = fields;
     let body = rest.get(..length)?;
     if checksum(begin, header) != *header_sum || checksum(begin, body) != body_sum {
@@ -75,7 +82,7 @@ fn record(bytes: &[u8], begin: Position) -> Option<Decoded> {
     }
     let readings = msgpack::messages(body)
         .into_iter()
-        .map(|message| reading(message.ok()?))
+        .map(|message| decode_reading(message.ok()?))
         .collect::<Option<_>>()?;
     Some(Decoded {
         begin,
@@ -85,7 +92,9 @@ fn record(bytes: &[u8], begin: Position) -> Option<Decoded> {
     })
 }
 
-fn reading(message: msgpack::Message<'_>) -> Option<Reading> {
+/// Converts a msgpack map, whose keys are single letters, to a reading. Returns `None` if a required field is missing
+/// or has the wrong type.
+fn decode_reading(message: msgpack::Message<'_>) -> Option<Reading> {
     let fields: BTreeMap<_, _> = message.into_iter().collect();
     let text = |key: &str| match fields.get(key)? {
         Value::Text(text) => Some(text.clone()),
@@ -124,6 +133,7 @@ fn reading(message: msgpack::Message<'_>) -> Option<Reading> {
     })
 }
 
+/// Returns the CRC-32C of a record's position followed by `bytes`.
 fn checksum(position: Position, bytes: &[u8]) -> [u8; 4] {
     let mut digest = CRC.digest();
     digest.update(&position.segment.to_le_bytes());

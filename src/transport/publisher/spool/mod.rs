@@ -42,31 +42,35 @@ pub type Tell = Box<dyn Fn(SpoolEvent) + Send + Sync>;
 /// One publisher's spool.
 pub struct Spool {
     state: Mutex<State>,
+    /// Wakes the worker when `state` changes.
     changed: Condvar,
     /// Maximum number of rounds held only in memory.
     rounds_max: usize,
     on_event: Tell,
 }
 
+/// The state that the publisher and the worker share.
 #[derive(Default)]
 struct State {
     /// Rounds that are only in memory, oldest first.
     waiting: VecDeque<Batch>,
     /// How many of the oldest rounds in `waiting` the worker is writing.
     writing: usize,
-    /// Rounds read ahead from disk that the publisher has not requested yet, oldest first.
+    /// Rounds read ahead from disk that the publisher has not requested yet, oldest first. Each comes with the end
+    /// position of its record.
     ready: VecDeque<(Position, Batch)>,
     /// Rounds handed to the publisher and not yet confirmed as sent, in order.
-    given: VecDeque<Given>,
-    /// The number assigned to the last round in `given`. Numbering starts at 1.
-    last_given: u64,
+    handed_out: VecDeque<HandedOut>,
+    /// The number assigned to the last round in `handed_out`. Numbering starts at 1.
+    last_round_number: u64,
     /// All records before this position have been sent. The worker resets this field to `None` when it takes the value.
     sent: Option<Position>,
+    /// The size and contents of the store on disk.
     stats: Stats,
     /// When the worker last accessed the disk, and the age of the oldest record at that time.
     oldest: Option<(Instant, Duration)>,
     /// Whether the disk worked when the worker last used it.
-    works: bool,
+    is_disk_working: bool,
     /// When the worker began its current task.
     busy_since: Option<Instant>,
     /// Whether the current disk failure has been reported.
@@ -75,7 +79,8 @@ struct State {
 }
 
 /// A round that was handed to the publisher.
-struct Given {
+struct HandedOut {
+    /// The round number, which the publisher passes to [`Backlog::sent`].
     number: u64,
     /// The record's end position on disk, or `None` if the round is only in memory.
     end: Option<Position>,
@@ -89,7 +94,7 @@ struct Task {
     /// All records before this position have been sent and may be deleted.
     sent: Option<Position>,
     /// The number of rounds to read ahead.
-    wanted: usize,
+    rounds_to_read: usize,
     /// Whether to attempt writing. After a failure, this is true only when a retry is due.
     may_write: bool,
     /// Whether the spool is closed.
@@ -121,7 +126,7 @@ impl Spool {
             bytes: state.stats.bytes,
             readings: state.stats.readings,
             oldest,
-            waiting: state.in_memory(),
+            waiting: state.unwritten_rounds(),
             works: state.is_usable(now),
         }
     }
@@ -135,7 +140,7 @@ impl Spool {
             let time_left = due.saturating_duration_since(now);
             let is_due = time_left.is_zero() || state.is_closed;
             // After a failure, writing waits until the retry is due.
-            let can_write = state.works && !state.waiting.is_empty();
+            let can_write = state.is_disk_working && !state.waiting.is_empty();
             let can_read_ahead = has_unread && state.ready.len() <= READY_MAX / 2;
             let has_work = can_write || can_read_ahead || state.deletable_until().is_some();
             if is_due || has_work {
@@ -145,10 +150,11 @@ impl Spool {
         }
     }
 
-    /// Records whether the disk is usable, and emits an event if that changed.
-    fn report(&self, failure: Option<String>) {
+    /// Records whether the disk is usable, and emits an event if that changed. `failure` is the error message, or
+    /// `None` if the disk works.
+    fn report_disk_state(&self, failure: Option<String>) {
         let mut state = self.state.lock();
-        state.works = failure.is_none();
+        state.is_disk_working = failure.is_none();
         let has_changed = state.failure_is_reported != failure.is_some();
         state.failure_is_reported = failure.is_some();
         drop(state);
@@ -158,7 +164,7 @@ impl Spool {
     }
 
     /// Wakes the worker, and reports a hung disk once if the worker has been busy for too long.
-    fn notice_hang(&self, mut state: MutexGuard<'_, State>, now: Instant) {
+    fn wake_worker_and_check_hang(&self, mut state: MutexGuard<'_, State>, now: Instant) {
         let is_new_hang = state.is_hung(now) && !state.failure_is_reported;
         if is_new_hang {
             state.failure_is_reported = true;
@@ -179,12 +185,15 @@ impl Backlog for Arc<Spool> {
         let mut state = self.state.lock();
         state.waiting.push_back(round.batch);
         let mut dropped = 0;
-        if state.in_memory() > self.rounds_max {
+        if state.unwritten_rounds() > self.rounds_max {
             // Don't drop a round that is being written, because it may be on disk in a moment.
-            let first = state.writing;
-            dropped = state.waiting.remove(first).map_or(0, |batch| batch.len());
+            let after_writing = state.writing;
+            dropped = state
+                .waiting
+                .remove(after_writing)
+                .map_or(0, |batch| batch.len());
         }
-        self.notice_hang(state, now);
+        self.wake_worker_and_check_hang(state, now);
         if dropped > 0 {
             (self.on_event)(SpoolEvent::Lost(SpoolLoss::Disk, dropped));
         }
@@ -194,39 +203,41 @@ impl Backlog for Arc<Spool> {
     fn peek(&mut self, most: usize, now: Instant) -> Vec<(u64, Undelivered)> {
         let mut state = self.state.lock();
         // Rounds that were handed out but not yet sent are returned again, so fetch only the difference.
-        for _ in state.given.len()..most {
+        for _ in state.handed_out.len()..most {
             let Some((end, batch)) = state.next_round(now) else {
                 break;
             };
-            state.last_given += 1;
-            let number = state.last_given;
-            state.given.push_back(Given { number, end, batch });
+            state.last_round_number += 1;
+            let number = state.last_round_number;
+            state.handed_out.push_back(HandedOut { number, end, batch });
         }
         let rounds = state
-            .given
+            .handed_out
             .iter()
             .take(most)
-            .map(|given| {
-                let batch = given.batch.clone();
-                (given.number, Undelivered { batch, tries: 0 })
+            .map(|round| {
+                let batch = round.batch.clone();
+                (round.number, Undelivered { batch, tries: 0 })
             })
             .collect();
         // Wake the worker, because the read-ahead buffer has room again.
-        self.notice_hang(state, now);
+        self.wake_worker_and_check_hang(state, now);
         rounds
     }
 
     fn sent(&mut self, number: u64) {
         let state = &mut *self.state.lock();
-        let count = state.given.partition_point(|given| given.number <= number);
-        for given in state.given.drain(..count) {
+        let count = state
+            .handed_out
+            .partition_point(|round| round.number <= number);
+        for round in state.handed_out.drain(..count) {
             // A round that was sent from memory has no record to delete.
-            if given.end.is_none() {
+            if round.end.is_none() {
                 continue;
             }
-            state.sent = state.sent.max(given.end);
+            state.sent = state.sent.max(round.end);
             state.stats.records = state.stats.records.saturating_sub(1);
-            state.stats.readings = state.stats.readings.saturating_sub(given.batch.len());
+            state.stats.readings = state.stats.readings.saturating_sub(round.batch.len());
         }
         self.changed.notify_all();
     }
@@ -237,7 +248,7 @@ impl Backlog for Arc<Spool> {
 
     fn len(&self) -> usize {
         let state = self.state.lock();
-        state.stats.records + state.in_memory()
+        state.stats.records + state.unwritten_rounds()
     }
 
     fn is_kept(&self) -> bool {
@@ -247,12 +258,12 @@ impl Backlog for Arc<Spool> {
     /// Always returns 0: the worker writes the remaining rounds and reports any losses itself.
     fn close(&mut self) -> usize {
         let mut state = self.state.lock();
-        // Rounds in `given` that are not on disk are older than the rounds in `waiting`, so insert them at the front of
-        // `waiting`.
-        let first = state.writing;
-        for given in std::mem::take(&mut state.given).into_iter().rev() {
-            if given.end.is_none() {
-                state.waiting.insert(first, given.batch);
+        // Rounds in `handed_out` that are not on disk are older than the rounds in `waiting`. Insert them at the front
+        // of `waiting`, behind only the rounds that the worker is writing.
+        let after_writing = state.writing;
+        for round in std::mem::take(&mut state.handed_out).into_iter().rev() {
+            if round.end.is_none() {
+                state.waiting.insert(after_writing, round.batch);
             }
         }
         state.is_closed = true;
@@ -263,9 +274,9 @@ impl Backlog for Arc<Spool> {
 
 impl State {
     /// Returns the number of rounds that are not on disk.
-    fn in_memory(&self) -> usize {
-        let given = self.given.iter().filter(|given| given.end.is_none());
-        self.waiting.len() + given.count()
+    fn unwritten_rounds(&self) -> usize {
+        let unwritten = self.handed_out.iter().filter(|round| round.end.is_none());
+        self.waiting.len() + unwritten.count()
     }
 
     /// Returns the next round for the publisher, with its end position on disk. A round that is not on disk yet is
@@ -282,21 +293,24 @@ impl State {
         Some((None, batch))
     }
 
-    /// Returns the position up to which records may be deleted. Nothing may be deleted until all rounds in memory have
-    /// been written to disk. The reason is that a record whose delivery failed is marked as sent and queued again in
-    /// memory.
+    /// Returns the position up to which records may be deleted, or `None` if nothing may be deleted now.
+    ///
+    /// Nothing may be deleted while any round is only in memory. When the broker rejects a round from disk, the
+    /// publisher marks its record as sent and appends the round to the backlog again. Until that copy has been written,
+    /// the old record is the only one that would survive a crash.
     fn deletable_until(&self) -> Option<Position> {
         let sent = self.sent?;
-        if self.in_memory() == 0 {
+        if self.unwritten_rounds() == 0 {
             Some(sent)
         } else {
             None
         }
     }
 
-    /// Builds the worker's next task and marks it as started.
+    /// Builds the worker's next task and marks it as started. `is_due` allows writing even if the disk failed last
+    /// time.
     fn begin_task(&mut self, is_due: bool, now: Instant) -> Task {
-        let may_write = is_due || self.works;
+        let may_write = is_due || self.is_disk_working;
         let group = if may_write {
             self.next_group()
         } else {
@@ -311,7 +325,7 @@ impl State {
         Task {
             group,
             sent,
-            wanted: READY_MAX.saturating_sub(self.ready.len()),
+            rounds_to_read: READY_MAX.saturating_sub(self.ready.len()),
             may_write,
             is_closed: self.is_closed,
         }
@@ -337,12 +351,13 @@ impl State {
         self.busy_since = None;
     }
 
+    /// Whether the worker's current task has taken longer than [`HANG_LIMIT`].
     fn is_hung(&self, now: Instant) -> bool {
         self.busy_since
             .is_some_and(|since| now.saturating_duration_since(since) > HANG_LIMIT)
     }
 
     fn is_usable(&self, now: Instant) -> bool {
-        self.works && !self.is_hung(now)
+        self.is_disk_working && !self.is_hung(now)
     }
 }

@@ -151,13 +151,15 @@ pub fn read_progress(text: &[u8]) -> Option<Position> {
     })
 }
 
+/// Prefixes `text` with its checksum and a space.
 fn with_checksum(position: Position, text: &str) -> String {
     format!("{} {text}", checksum(position, text))
 }
 
+/// Returns the text after the checksum, or `None` if the checksum does not match.
 fn verify_checksum(line: &[u8], position: Position) -> Option<&str> {
-    let (found, text) = std::str::from_utf8(line).ok()?.split_once(' ')?;
-    (found == checksum(position, text)).then_some(text)
+    let (stored_checksum, text) = std::str::from_utf8(line).ok()?.split_once(' ')?;
+    (stored_checksum == checksum(position, text)).then_some(text)
 }
 
 /// The first 16 hex digits of the SHA-256 of the position and text.

@@ -99,22 +99,24 @@ pub struct Store<F> {
     /// The segments, oldest first.
     segments: VecDeque<Segment>,
     /// Whether the last segment may be appended to.
-    is_open: bool,
+    can_append: bool,
     /// The next segment's number. Numbers are never reused.
-    next: u64,
+    next_segment: u64,
     /// The unsent records, oldest first.
     records: VecDeque<IndexEntry>,
     /// How many of the oldest `records` have been read.
-    read: usize,
+    read_count: usize,
     /// The progress that was last saved.
-    saved: Position,
+    saved_progress: Position,
     losses: Losses,
 }
 
+/// A segment file.
 #[derive(Debug)]
 struct Segment {
     number: u64,
     bytes: usize,
+    /// Whether the segment has a corrupt or unreadable record. Such a segment is quarantined instead of deleted.
     is_damaged: bool,
 }
 
@@ -124,6 +126,7 @@ struct IndexEntry {
     begin: Position,
     end: Position,
     readings: usize,
+    /// When the record was written.
     at: UtcTime,
 }
 
@@ -131,7 +134,7 @@ impl<F: Folder> Store<F> {
     /// Opens a store of at most `bytes_max` bytes, and recovers the records that earlier runs left.
     pub fn open(mut dir: F, bytes_max: u64) -> io::Result<Self> {
         let progress = dir.progress()?;
-        let done = record::read_progress(&progress)
+        let sent_until = record::read_progress(&progress)
             .or_else(|| format1::read_progress(&progress))
             .unwrap_or_default();
         let mut numbers = dir.segments()?;
@@ -141,26 +144,26 @@ impl<F: Folder> Store<F> {
             dir,
             bytes_max,
             segments: VecDeque::new(),
-            is_open: false,
+            can_append: false,
             // The progress may name a segment that no longer exists, whose number must not be reused.
-            next: last.max(done.segment).saturating_add(1),
+            next_segment: last.max(sent_until.segment).saturating_add(1),
             records: VecDeque::new(),
-            read: 0,
-            saved: done,
+            read_count: 0,
+            saved_progress: sent_until,
             losses: Losses::default(),
         };
         for number in numbers {
-            store.recover_segment(number, done);
+            store.recover_segment(number, sent_until);
         }
-        store.delete_done();
+        store.delete_finished_segments();
         store.make_room(0);
         Ok(store)
     }
 
     /// Restores the read position after the store has been reopened. All records before `read` count as already read.
     pub fn resume(&mut self, read: Position) {
-        self.read = self.records.partition_point(|record| record.end <= read);
-        self.next = self.next.max(read.segment.saturating_add(1));
+        self.read_count = self.records.partition_point(|record| record.end <= read);
+        self.next_segment = self.next_segment.max(read.segment.saturating_add(1));
     }
 
     /// Appends and syncs records, and returns how many were written. If the segment fills up, only some of the records
@@ -175,24 +178,24 @@ impl<F: Folder> Store<F> {
         }
         let segment_bytes_max = self.segment_bytes_max();
         let begin = match self.segments.back() {
-            Some(last) if self.is_open && last.bytes + first_bytes <= segment_bytes_max => {
+            Some(last) if self.can_append && last.bytes + first_bytes <= segment_bytes_max => {
                 Position {
                     segment: last.number,
                     offset: last.bytes,
                 }
             }
             _ => Position {
-                segment: self.next,
+                segment: self.next_segment,
                 offset: 0,
             },
         };
 
         let mut text = String::new();
-        let mut taken = Vec::new();
+        let mut new_entries = Vec::new();
         for record in records {
             let new_length = text.len() + record.bytes();
             // The first record is always taken, because room was made for it above.
-            if !taken.is_empty() {
+            if !new_entries.is_empty() {
                 let fits =
                     begin.offset + new_length <= segment_bytes_max && self.has_room(new_length);
                 if !fits {
@@ -201,7 +204,7 @@ impl<F: Folder> Store<F> {
             }
             let record_begin = begin.after(text.len());
             text.push_str(&record.line(record_begin, at));
-            taken.push(IndexEntry {
+            new_entries.push(IndexEntry {
                 begin: record_begin,
                 end: begin.after(text.len()),
                 readings: record.readings,
@@ -210,11 +213,11 @@ impl<F: Folder> Store<F> {
         }
 
         // If the write fails, the segment stays closed, because it may end in a partial record.
-        self.is_open = false;
+        self.can_append = false;
         self.dir.append(begin, text.as_bytes())?;
-        self.is_open = true;
+        self.can_append = true;
         if begin.offset == 0 {
-            self.next = begin.segment.saturating_add(1);
+            self.next_segment = begin.segment.saturating_add(1);
             self.segments.push_back(Segment {
                 number: begin.segment,
                 bytes: 0,
@@ -224,20 +227,20 @@ impl<F: Folder> Store<F> {
         if let Some(last) = self.segments.back_mut() {
             last.bytes += text.len();
         }
-        self.records.extend(&taken);
-        Ok(taken.len())
+        self.records.extend(&new_entries);
+        Ok(new_entries.len())
     }
 
     /// Reads up to `most` of the next records in order, dropping those older than [`AGE_MAX`].
     pub fn read(&mut self, most: usize, now: UtcTime) -> io::Result<Vec<Stored>> {
         let mut stored = Vec::new();
         while stored.len() < most
-            && let Some(&record) = self.records.get(self.read)
+            && let Some(&record) = self.records.get(self.read_count)
         {
             let IndexEntry { begin, end, .. } = record;
             if is_too_old(&record, now) {
                 self.losses.too_old += record.readings;
-                self.records.remove(self.read);
+                self.records.remove(self.read_count);
                 continue;
             }
             let bytes = match self.dir.read(begin, end.offset - begin.offset) {
@@ -248,21 +251,21 @@ impl<F: Folder> Store<F> {
             };
             let decoded = decode(&bytes, begin).into_iter().next().flatten();
             if let Some(Decoded { readings, .. }) = decoded {
-                self.read += 1;
+                self.read_count += 1;
                 stored.push(Stored { readings, end });
             } else {
                 self.losses.damaged += record.readings;
-                self.records.remove(self.read);
+                self.records.remove(self.read_count);
                 self.mark_damaged(begin.segment);
             }
         }
-        self.delete_done();
+        self.delete_finished_segments();
         Ok(stored)
     }
 
     /// Whether there are records that have not been read.
     pub fn has_unread(&self) -> bool {
-        self.read < self.records.len()
+        self.read_count < self.records.len()
     }
 
     /// Marks all records before `end` as sent. `end` is the end position of a record that was read. After an error, the
@@ -270,31 +273,31 @@ impl<F: Folder> Store<F> {
     pub fn sent(&mut self, end: Position) -> io::Result<()> {
         let sent = self.records.partition_point(|record| record.end <= end);
         self.records.drain(..sent);
-        self.read = self.read.saturating_sub(sent);
-        self.delete_done();
-        let done = match self.records.front() {
+        self.read_count = self.read_count.saturating_sub(sent);
+        self.delete_finished_segments();
+        let sent_until = match self.records.front() {
             Some(oldest) => oldest.begin,
             None => Position {
-                segment: self.next,
+                segment: self.next_segment,
                 offset: 0,
             },
         };
-        if done != self.saved {
-            self.dir.set_progress(&record::progress(done))?;
-            self.saved = done;
+        if sent_until != self.saved_progress {
+            self.dir.set_progress(&record::progress(sent_until))?;
+            self.saved_progress = sent_until;
         }
         Ok(())
     }
 
     /// Drops expired records. Records that have already been read are kept and will still be sent.
     pub fn expire(&mut self, now: UtcTime) {
-        while let Some(record) = self.records.get(self.read)
+        while let Some(record) = self.records.get(self.read_count)
             && is_too_old(record, now)
         {
             self.losses.too_old += record.readings;
-            self.records.remove(self.read);
+            self.records.remove(self.read_count);
         }
-        self.delete_done();
+        self.delete_finished_segments();
     }
 
     /// Returns and resets the loss counts.
@@ -305,7 +308,7 @@ impl<F: Folder> Store<F> {
     /// The store's current size and contents.
     pub fn stats(&self) -> Stats {
         Stats {
-            bytes: self.bytes(),
+            bytes: self.total_bytes(),
             records: self.records.len(),
             readings: self.records.iter().map(|record| record.readings).sum(),
             oldest: self.records.iter().map(|record| record.at).min(),
@@ -317,12 +320,13 @@ impl<F: Folder> Store<F> {
         self.dir
     }
 
-    /// Recovers the unsent records that an earlier run left in a segment.
-    fn recover_segment(&mut self, number: u64, done: Position) {
+    /// Recovers the unsent records that an earlier run left in a segment. That run sent all records before
+    /// `sent_until`.
+    fn recover_segment(&mut self, number: u64, sent_until: Position) {
         let from = Position {
             segment: number,
-            offset: if number == done.segment {
-                done.offset
+            offset: if number == sent_until.segment {
+                sent_until.offset
             } else {
                 0
             },
@@ -332,8 +336,9 @@ impl<F: Folder> Store<F> {
             bytes: from.offset,
             is_damaged: false,
         };
-        // An earlier segment was sent completely, and only waits to be deleted.
-        if number >= done.segment {
+        // A segment before `sent_until` was sent completely. It is not read, and is listed only so that it gets
+        // deleted.
+        if number >= sent_until.segment {
             match self.dir.read(from, SEGMENT_BYTES_MAX) {
                 Ok(bytes) => {
                     segment.bytes += bytes.len();
@@ -373,11 +378,11 @@ impl<F: Folder> Store<F> {
             let count = self
                 .records
                 .partition_point(|record| record.begin.segment <= oldest);
-            let unread = self.records.drain(..count).skip(self.read);
+            let unread = self.records.drain(..count).skip(self.read_count);
             self.losses.full += unread.map(|record| record.readings).sum::<usize>();
-            self.read = self.read.saturating_sub(count);
+            self.read_count = self.read_count.saturating_sub(count);
             let segments_before = self.segments.len();
-            self.delete_done();
+            self.delete_finished_segments();
             // If nothing could be deleted, dropping more records would not free any space.
             if self.segments.len() == segments_before {
                 return;
@@ -386,14 +391,14 @@ impl<F: Folder> Store<F> {
     }
 
     /// Deletes the oldest segments that have no unsent records. A failed deletion is retried later.
-    fn delete_done(&mut self) {
+    fn delete_finished_segments(&mut self) {
         let oldest = self.records.front().map(|record| record.begin.segment);
         while let Some(segment) = self.segments.front()
             && oldest.is_none_or(|oldest| segment.number < oldest)
         {
             // The segment that is being written is about to be deleted, so the next record needs a new one.
             if self.segments.len() == 1 {
-                self.is_open = false;
+                self.can_append = false;
             }
             let deleted = if segment.is_damaged {
                 self.dir.set_aside(segment.number)
@@ -425,10 +430,10 @@ impl<F: Folder> Store<F> {
 
     fn has_room(&self, bytes: usize) -> bool {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        self.bytes().saturating_add(bytes) <= self.bytes_max
+        self.total_bytes().saturating_add(bytes) <= self.bytes_max
     }
 
-    fn bytes(&self) -> u64 {
+    fn total_bytes(&self) -> u64 {
         let bytes: usize = self.segments.iter().map(|segment| segment.bytes).sum();
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }

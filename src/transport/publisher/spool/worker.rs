@@ -28,8 +28,8 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         bytes_max,
         open,
         store: None,
-        read: Position::default(),
-        sent: Position::default(),
+        read_until: Position::default(),
+        sent_until: Position::default(),
         started_utc: clock::utc(),
         started: clock::now(),
     };
@@ -39,19 +39,19 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
     loop {
         let has_unread = worker.store.as_ref().is_some_and(Store::has_unread);
         let task = spool.next_task(due, has_unread);
-        let result = worker.attempt(&task);
+        let result = worker.run_task(&task);
         spool.state.lock().finish_task();
         match result {
             // This task was not allowed to write, so its success doesn't prove that the disk has recovered.
             Ok(()) if !task.may_write => {}
             Ok(()) => {
-                spool.report(None);
+                spool.report_disk_state(None);
                 pause = PAUSE_FIRST;
                 due = clock::now() + EXPIRE_PERIOD;
             }
             Err(error) => {
                 worker.reset_after_error(&error);
-                spool.report(Some(error.to_string()));
+                spool.report_disk_state(Some(error.to_string()));
                 due = clock::now() + pause;
                 pause = (pause * 2).min(PAUSE_LIMIT);
             }
@@ -59,7 +59,7 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         let mut state = spool.state.lock();
         let has_work = !state.waiting.is_empty() || state.deletable_until().is_some();
         // After closing, go on only while the disk works and something remains to be written or deleted.
-        let can_continue = state.works && has_work;
+        let can_continue = state.is_disk_working && has_work;
         if task.is_closed && !can_continue {
             let waiting = std::mem::take(&mut state.waiting);
             drop(state);
@@ -70,17 +70,19 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
     }
 }
 
+/// The state of the spool's I/O thread.
 struct Worker<'a, F, O> {
     spool: &'a Spool,
     bytes_max: u64,
+    /// Opens the spool directory. It is called again after a disk error has closed the store.
     open: O,
     /// `None` until the store has been opened successfully.
     store: Option<Store<F>>,
     /// This run has read all records before this position. The position is kept here so that it survives reopening the
     /// store.
-    read: Position,
+    read_until: Position,
     /// Everything before this position was sent.
-    sent: Position,
+    sent_until: Position,
     /// The wall-clock and monotonic times at startup. Record ages are computed from these times, so that a jump of the
     /// wall clock does not expire any record.
     started_utc: UtcTime,
@@ -89,22 +91,22 @@ struct Worker<'a, F, O> {
 
 impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
     /// Performs a task, opening the store first if necessary, and passes the results to the spool.
-    fn attempt(&mut self, task: &Task) -> io::Result<()> {
-        self.sent = self.sent.max(task.sent.unwrap_or_default());
+    fn run_task(&mut self, task: &Task) -> io::Result<()> {
+        self.sent_until = self.sent_until.max(task.sent.unwrap_or_default());
         let now = self.now();
         let mut store = match self.store.take() {
             Some(store) => store,
             None => {
                 let mut store = Store::open((self.open)()?, self.bytes_max)?;
-                store.resume(self.read);
+                store.resume(self.read_until);
                 store
             }
         };
         store.expire(now);
         // Reading and deleting records must continue even if writing fails on a full disk.
-        let sent = store.sent(self.sent);
-        let written = self.write(&mut store, &task.group, now);
-        let read = store.read(task.wanted, now);
+        let delete_result = store.sent(self.sent_until);
+        let write_result = self.write_group(&mut store, &task.group, now);
+        let read_result = store.read(task.rounds_to_read, now);
         let Losses {
             full,
             too_old,
@@ -117,22 +119,22 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         self.store = Some(store);
 
         let state = &mut *self.spool.state.lock();
-        if written.is_ok() {
+        if write_result.is_ok() {
             state.waiting.drain(..state.writing);
             state.writing = 0;
         }
         let age = stats.oldest.map_or(0.0, |oldest| now.seconds_since(oldest));
         state.oldest = Some((clock::now(), Duration::from_secs_f64(age.max(0.0))));
         state.stats = stats;
-        for Stored { readings, end } in read? {
-            self.read = end;
+        for Stored { readings, end } in read_result? {
+            self.read_until = end;
             state.ready.push_back((end, readings.into()));
         }
-        written.and(sent)
+        write_result.and(delete_result)
     }
 
     /// Writes a group of rounds, with a single sync if it fits in one segment.
-    fn write(&self, store: &mut Store<F>, group: &[Batch], now: UtcTime) -> io::Result<()> {
+    fn write_group(&self, store: &mut Store<F>, group: &[Batch], now: UtcTime) -> io::Result<()> {
         let mut records = Vec::new();
         let mut too_large = 0;
         for batch in group {
@@ -176,6 +178,7 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         }
     }
 
+    /// Returns the wall-clock time at startup plus the monotonic time that has passed since.
     fn now(&self) -> UtcTime {
         let elapsed = clock::now().saturating_duration_since(self.started);
         let micros = i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX);
