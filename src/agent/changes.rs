@@ -26,11 +26,14 @@ pub(super) struct Change {
 /// Tracks the last value of each meter and resource.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
+    /// Keyed by meter name and resource ID.
     last: BTreeMap<(String, String), Last>,
 }
 
+/// The last known state of one meter of one resource.
 #[derive(Debug, Clone, Default)]
 struct Last {
+    /// The volume of the last sample, which is a state or reason code.
     code: i64,
     /// Fault codes already logged since the resource was last healthy. The status of a dead on-link gateway alternates
     /// between silent and unreachable, and logging each change would flood the log every second.
@@ -72,11 +75,12 @@ impl Changes {
     pub(super) fn of_events(&mut self, samples: &[Sample]) -> Vec<Change> {
         samples
             .iter()
-            .filter_map(|sample| self.change(sample))
+            .filter_map(|sample| self.record_sample(sample))
             .collect()
     }
 
-    fn change(&mut self, sample: &Sample) -> Option<Change> {
+    /// Records the state in `sample`. Returns a change if that state should be logged.
+    fn record_sample(&mut self, sample: &Sample) -> Option<Change> {
         let Volume::Int(code) = sample.volume else {
             return None;
         };
@@ -132,11 +136,14 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
         "host.connectivity" => one_or_zero("reachable", "unreachable on every network"),
         meter @ ("storage_gateway.status" | "host_network.status") => {
             let status = GatewayStatus::from_code(code)?;
-            let at = match text("address") {
+            let address_suffix = match text("address") {
                 Some(address) if meter == "storage_gateway.status" => format!(", at {address}"),
                 _ => String::new(),
             };
-            let description = format!("{}{at}", text("error").unwrap_or(status.words()));
+            let description = format!(
+                "{}{address_suffix}",
+                text("error").unwrap_or(status.words())
+            );
             Some((description, status != GatewayStatus::Answered))
         }
         "instance.state" => {

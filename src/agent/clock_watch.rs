@@ -13,6 +13,7 @@ use super::state;
 /// Detects clock steps larger than the collectors' clock tolerance, if one is configured.
 pub(super) struct ClockWatch {
     tolerance: Option<Duration>,
+    /// The offset of the wall clock from the monotonic clock, at startup or after the last detected step.
     offset: Mutex<Duration>,
 }
 
@@ -20,7 +21,7 @@ impl ClockWatch {
     pub(super) fn new(tolerance: Option<Duration>) -> Self {
         ClockWatch {
             tolerance,
-            offset: Mutex::new(offset()),
+            offset: Mutex::new(wall_clock_offset()),
         }
     }
 
@@ -34,7 +35,7 @@ impl ClockWatch {
             return;
         };
         let mut last_offset = self.offset.lock();
-        let new_offset = offset();
+        let new_offset = wall_clock_offset();
         let step = new_offset.abs_diff(*last_offset);
         if step > tolerance {
             let epoch = state::next_epoch(emitter.epoch(), clock::utc(), Some(tolerance));
@@ -56,6 +57,6 @@ impl ClockWatch {
 }
 
 /// Offset of the wall clock from the monotonic clock. Slow corrections also change it, but are not steps.
-fn offset() -> Duration {
+fn wall_clock_offset() -> Duration {
     clock::wall().saturating_sub(clock::monotonic())
 }

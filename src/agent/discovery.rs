@@ -26,8 +26,9 @@ const INTERVAL_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Discovery {
     /// The agent's saved state, which has the Ceph clusters of its guests.
     memory: SharedMemory,
-    /// The guests' disks at the last successful search. They stay while libvirt fails, as it may in a storage outage.
-    of_guests: Disks,
+    /// The guests' disks at the last successful search. They are kept while libvirt fails, as it may in a storage
+    /// outage.
+    guest_disks: Disks,
     /// The connection and its settings. It is kept, because it limits the threads that a hung libvirt can block.
     libvirt: Option<(LibvirtSettings, LibvirtLink)>,
 }
@@ -36,7 +37,7 @@ impl Discovery {
     pub(crate) fn new(memory: SharedMemory) -> Self {
         Discovery {
             memory,
-            of_guests: Disks::new(),
+            guest_disks: Disks::new(),
             libvirt: None,
         }
     }
@@ -50,30 +51,30 @@ impl Discovery {
             return Search::default();
         }
         if interval_of(instances::NAME, configuration).is_some() {
-            let wanted = &settings.libvirt;
+            let libvirt_settings = &settings.libvirt;
             // A reload may have changed the libvirt settings, which needs a new connection.
             if self
                 .libvirt
                 .as_ref()
-                .is_some_and(|(used, _)| used != wanted)
+                .is_some_and(|(used, _)| used != libvirt_settings)
             {
                 self.libvirt = None;
             }
             let (_, link) = self.libvirt.get_or_insert_with(|| {
                 let link = LibvirtLink::new(
-                    wanted.uri(),
-                    wanted.libvirt_timeout,
+                    libvirt_settings.uri(),
+                    libvirt_settings.libvirt_timeout,
                     SharedMemory::default(),
                 );
-                (wanted.clone(), link)
+                (libvirt_settings.clone(), link)
             });
             let mounts = &settings.storage_probes.container_mounts;
             let clusters = KnownClusters::read(Some(&settings.directory), mounts, &self.memory);
-            if let Ok(found) = disks::of_guests(link, mounts, &clusters) {
-                self.of_guests = found;
+            if let Ok(current_disks) = disks::of_guests(link, mounts, &clusters) {
+                self.guest_disks = current_disks;
             }
         }
-        discover(&self.of_guests, settings)
+        discover(&self.guest_disks, settings)
     }
 }
 
@@ -91,7 +92,8 @@ fn interval_of(name: &str, configuration: &Configuration) -> Option<Duration> {
         .min()
 }
 
-/// Returns the configuration with these services added. A scheme that the operator has listed gets none.
+/// Returns the configuration with the discovered `services` added to `storage_server_address`. If the operator has
+/// listed a service of some kind, such as a Ceph monitor, no discovered service of that kind is added.
 pub(crate) fn with_services(configuration: &Configuration, services: &Services) -> Configuration {
     let mut configuration = configuration.clone();
     if configuration.settings.storage_probes.storage_discovery {

@@ -28,11 +28,11 @@ pub(super) struct AgentHealth {
     metrics: &'static [Metrics],
     readiness: Mutex<Readiness>,
     /// Running publishers, keyed by publisher URL. A URL has several publishers if several sinks use it.
-    publishers: Mutex<BTreeMap<String, Vec<Running>>>,
+    publishers: Mutex<BTreeMap<String, Vec<PublisherBuffers>>>,
 }
 
 /// The queue and spool that feed a running publisher.
-struct Running {
+struct PublisherBuffers {
     queue: Arc<Queue>,
     spool: Option<Arc<Spool>>,
 }
@@ -71,7 +71,7 @@ impl AgentHealth {
     ) {
         let mut publishers = self.publishers.lock();
         let running = publishers.entry(path.to_owned()).or_default();
-        running.push(Running { queue, spool });
+        running.push(PublisherBuffers { queue, spool });
     }
 
     /// Unregisters the publisher that read from `queue`. If no other publisher uses the same URL, also drops the
@@ -88,7 +88,8 @@ impl AgentHealth {
         }
     }
 
-    fn measure(&self, is_ready: bool, now: Instant) {
+    /// Sets the metrics that are sampled at scrape time: those of the process, the queues and the spools.
+    fn update_gauges(&self, is_ready: bool, now: Instant) {
         process_metrics::measure(is_ready);
         for (path, running) in self.publishers.lock().iter() {
             let waiting: usize = running.iter().map(|publisher| publisher.queue.len()).sum();
@@ -112,6 +113,6 @@ impl Health for AgentHealth {
 
     fn metrics(&self, is_ready: bool) -> String {
         let now = clock::now();
-        metrics::render(self.metrics, now, || self.measure(is_ready, now))
+        metrics::render(self.metrics, now, || self.update_gauges(is_ready, now))
     }
 }

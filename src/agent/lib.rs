@@ -121,10 +121,14 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
-        let found = discovery::once(&configuration);
-        return plan::print(&found.settings, &found.pipeline, &found.options);
+        let with_discovered = discovery::once(&configuration);
+        return plan::print(
+            &with_discovered.settings,
+            &with_discovered.pipeline,
+            &with_discovered.options,
+        );
     }
-    let end = ShutdownSignals::listen(&runtime)?;
+    let shutdown_signals = ShutdownSignals::listen(&runtime)?;
     let log = Arc::new(process::begin(
         &settings,
         None,
@@ -141,7 +145,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         reloads.watch(agent.health()),
     ));
     runtime.spawn(reloads.at(hangups));
-    runtime.block_on(end.wait());
+    runtime.block_on(shutdown_signals.wait());
     service.stopping();
     agent.stop();
     runtime.shutdown_background();
@@ -162,9 +166,10 @@ struct Common {
     clock_watch: ClockWatch,
     memory: SharedMemory,
     signing: Shared<Signing>,
-    /// The gateways that are configured by host name, and the flag that wakes their resolver thread.
+    /// The gateways that are configured by host name.
     names: Shared<Vec<String>>,
-    wake_flag: AtomicBool,
+    /// The flag that wakes the name resolver thread after `names` has changed.
+    resolver_flag: AtomicBool,
     /// The flag that wakes the discovery thread after a reload.
     discovery_flag: AtomicBool,
     /// The URL and endpoints of every UDP publisher.
@@ -177,11 +182,13 @@ struct Common {
 
 /// The threads and queues that run for the current configuration.
 struct Running {
-    /// The configuration as it was loaded, and the storage services that were discovered for it.
+    /// The configuration as it was loaded, without the discovered services.
     configuration: Configuration,
+    /// The storage services that discovery has found.
     services: Services,
     tasks: BTreeMap<TaskKey, TaskHandle>,
     publisher_handles: PublisherMap,
+    /// What to send when the agent shuts down.
     announcement: Announcement,
     pollsters: Workers,
     publishers: Publishers,
@@ -221,7 +228,7 @@ impl Agent {
             memory: state.memory,
             signing: Shared::new(signing(configuration, secret)),
             names: Shared::new(Vec::new()),
-            wake_flag: AtomicBool::new(false),
+            resolver_flag: AtomicBool::new(false),
             discovery_flag: AtomicBool::new(false),
             udp_publishers: Shared::new(Vec::new()),
             running_instances: Mutex::default(),
@@ -279,8 +286,12 @@ impl Agent {
                 }
             }
             drop(running);
-            let again = clock::now() + discovery::interval(&configuration);
-            if common.stop.wait_until_or(again, &common.discovery_flag) == Woken::Stop {
+            let next_search = clock::now() + discovery::interval(&configuration);
+            if common
+                .stop
+                .wait_until_or(next_search, &common.discovery_flag)
+                == Woken::Stop
+            {
                 return;
             }
         }
@@ -299,27 +310,27 @@ impl Agent {
             self_fencing.end();
         }
         let mut running = self.running.lock();
-        let left = || deadline.saturating_duration_since(clock::now());
-        // Nothing is sent on this channel. Dropping `polling` tells the announcer that the pollsters have stopped.
-        let (polling, polls) = mpsc::channel();
+        let time_left = || deadline.saturating_duration_since(clock::now());
+        // Nothing is sent on this channel. Dropping the sender tells the announcer that the pollsters have stopped.
+        let (pollsters_running, pollsters_stopped) = mpsc::channel();
         let announcement = std::mem::take(&mut running.announcement);
         let common = Arc::clone(&self.common);
         let host = running.publishers.settings.host.clone();
         // Announce from a separate thread, so that a hung pollster cannot delay the announcement.
         let mut announcer = Workers::default();
-        let announce = move || announcement.send(&host, &common, &polls);
+        let announce = move || announcement.send(&host, &common, &pollsters_stopped);
         if let Err(error) = announcer.spawn("shutdown".into(), announce) {
             tracing::warn!(%error, "failed to announce the shutdown");
         }
-        let mut busy = std::mem::take(&mut running.pollsters).join(left());
-        drop(polling);
-        busy.extend(announcer.join(left()));
+        let mut busy = std::mem::take(&mut running.pollsters).join(time_left());
+        drop(pollsters_running);
+        busy.extend(announcer.join(time_left()));
         // Close the queues only now, so that the last polls and the announcement are still published.
         for publisher_handle in running.publisher_handles.values() {
             publisher_handle.queue.close();
         }
-        busy.extend(std::mem::take(&mut running.publishers.workers).join(left()));
-        busy.extend(std::mem::take(&mut running.savers).join(left()));
+        busy.extend(std::mem::take(&mut running.publishers.workers).join(time_left()));
+        busy.extend(std::mem::take(&mut running.savers).join(time_left()));
         if busy.is_empty() {
             tracing::info!("agent stopped");
         } else {
@@ -348,13 +359,13 @@ impl Agent {
         let by_name = names::names_in(&configuration.settings.compute.storage_server_address);
         if *common.names.get() != by_name {
             common.names.set(by_name);
-            common.stop.ring(&common.wake_flag);
+            common.stop.ring(&common.resolver_flag);
         }
         let reconciled = publishers.reconcile(publisher_handles, &configuration.pipeline)?;
         let mut retained = BTreeSet::new();
         for (source, pollster) in wanted(configuration) {
             let key = (source.name.clone(), pollster.name().to_owned());
-            let task_config = task_config(source, pollster, &reconciled, configuration);
+            let task_config = build_task_config(source, pollster, &reconciled, configuration);
             // Reuse a task that was asked to stop but has not yet exited.
             if let Some(handle) = tasks.get_mut(&key)
                 && handle.mailbox.cancel_stop()
@@ -405,6 +416,7 @@ impl Agent {
         handle.mailbox.change(task_config, new_pollster);
     }
 
+    /// Builds a pollster and starts the thread that runs it.
     fn start_task(
         &self,
         pollsters: &mut Workers,
@@ -459,7 +471,7 @@ impl Agent {
         configuration: &Configuration,
     ) -> Context {
         Context {
-            bell: mailbox.bell(),
+            bell: mailbox.waker(),
             self_fencing: self.self_fencing.as_ref().map(|fencing| fencing.total),
             ..context(
                 configuration,
@@ -511,8 +523,12 @@ fn spawn_name_resolver(common: &Arc<Common>) -> Result<(), DaemonError> {
     let common = Arc::clone(common);
     Workers::default().spawn("names".into(), move || {
         loop {
-            let again = clock::now() + names::refresh(&common.names.get(), &common.memory);
-            if common.stop.wait_until_or(again, &common.wake_flag) == Woken::Stop {
+            let next_refresh = clock::now() + names::refresh(&common.names.get(), &common.memory);
+            if common
+                .stop
+                .wait_until_or(next_refresh, &common.resolver_flag)
+                == Woken::Stop
+            {
                 return;
             }
         }
@@ -545,6 +561,7 @@ fn comma_separated(names: &BTreeSet<String>) -> String {
     names.join(", ")
 }
 
+/// Returns what signs this agent's messages: the telemetry secret and, if there is one, the host key.
 fn signing(configuration: &Configuration, secret: &Secret) -> Signing {
     let source = &configuration.settings.sample_source;
     Signing::new(source, secret.clone()).proving(configuration.keys.own.clone())
@@ -584,7 +601,8 @@ fn plan_announcement(
     }
 }
 
-fn task_config(
+/// Returns a task's interval and meters, and the publishers of its source's sinks.
+fn build_task_config(
     source: &Source,
     pollster: PollsterEntry<'_>,
     publisher_handles: &PublisherMap,

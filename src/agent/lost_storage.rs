@@ -27,7 +27,10 @@ impl NfsServers {
         {
             self.0.clear();
         }
-        for disk in samples.iter().flat_map(|sample| texts(sample, "disks")) {
+        for disk in samples
+            .iter()
+            .flat_map(|sample| metadata_strings(sample, "disks"))
+        {
             if let Some(source) = disk.strip_prefix(NFS)
                 && let Some((server, _export)) = source.split_once(":/")
             {
@@ -42,7 +45,7 @@ impl NfsServers {
         for sample in samples {
             // An entry for a single server has the form `nfs:SERVER:`.
             let (lost_servers, mut lost): (BTreeSet<&str>, BTreeSet<&str>) =
-                texts(sample, LOST_STORAGE)
+                metadata_strings(sample, LOST_STORAGE)
                     .partition(|entry| entry.starts_with(NFS) && entry.ends_with(':'));
             let is_comparable = |server: &String| {
                 let bare = server.trim_matches(['[', ']']);
@@ -59,7 +62,8 @@ impl NfsServers {
     }
 }
 
-fn texts<'a>(sample: &'a Sample, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+/// Returns the strings in the sample's metadata list `key`, or nothing if there is no such list.
+fn metadata_strings<'a>(sample: &'a Sample, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let list = match sample.metadata.get(key) {
         Some(Value::List(list)) => &list[..],
         _ => &[],
@@ -95,7 +99,7 @@ mod tests {
             ]);
             let mut verdict = [sample(meters::STORAGE_CONNECTIVITY, LOST_STORAGE, lost)];
             servers.widen(&mut verdict);
-            let widened: Vec<_> = texts(&verdict[0], LOST_STORAGE).collect();
+            let widened: Vec<_> = metadata_strings(&verdict[0], LOST_STORAGE).collect();
             assert_eq!(widened.join(" "), expected, "{disks}");
         }
     }

@@ -169,30 +169,34 @@ fn poll_all(
             _ => pollster.build_with(&context, settings),
         };
         let meters = source.meters.clone();
-        let answer = begin("poll", move || {
+        let report_receiver = begin("poll", move || {
             let begun = clock::now();
             let (mut samples, log) = logging::capture_logs(|| built.poll(begun));
             let took = clock::now() - begun;
             samples.retain(|sample| wants(&meters, sample));
-            RoundReport::of(samples, took, log)
+            RoundReport::from_samples(samples, took, log)
         });
         let failed = |error| DaemonError::failed("starting a polling thread", error);
-        pending.push((source, pollster, answer.map_err(failed)?));
+        pending.push((source, pollster, report_receiver.map_err(failed)?));
     }
     let deadline = clock::now() + limit.min(ROUND_LIMIT);
     let reports = pending
         .into_iter()
-        .map(|(source, pollster, answer)| RoundReport {
+        .map(|(source, pollster, report_receiver)| RoundReport {
             source: source.name.clone(),
             pollster: pollster.name().to_owned(),
             interval: pollster.interval(source),
-            ..wait(&answer, deadline, stop).unwrap_or_default()
+            ..wait_for_report(&report_receiver, deadline, stop).unwrap_or_default()
         });
     Ok(reports.collect())
 }
 
 /// Waits for a round's report. Returns `None` at the deadline or after a termination signal.
-fn wait(answer: &Receiver<RoundReport>, deadline: Instant, stop: &Stop) -> Option<RoundReport> {
+fn wait_for_report(
+    answer: &Receiver<RoundReport>,
+    deadline: Instant,
+    stop: &Stop,
+) -> Option<RoundReport> {
     loop {
         match answer.recv_timeout(STOP_CHECK_INTERVAL) {
             Err(RecvTimeoutError::Timeout) if !stop.is_set() && clock::now() < deadline => {}
@@ -202,7 +206,7 @@ fn wait(answer: &Receiver<RoundReport>, deadline: Instant, stop: &Stop) -> Optio
 }
 
 impl RoundReport {
-    fn of(samples: Vec<Sample>, took: Duration, log: Vec<String>) -> Self {
+    fn from_samples(samples: Vec<Sample>, took: Duration, log: Vec<String>) -> Self {
         let has_failed = |sample: &Sample| sample.meter == meters::POLLSTER_FAILED;
         let outcome = if samples.is_empty() {
             Outcome::Nothing
@@ -214,7 +218,7 @@ impl RoundReport {
         RoundReport {
             outcome,
             seconds: Some(took.as_secs_f64()),
-            readings: samples.iter().map(ReadingReport::of).collect(),
+            readings: samples.iter().map(ReadingReport::from_sample).collect(),
             log,
             samples,
             ..RoundReport::default()
@@ -234,7 +238,7 @@ impl RoundReport {
 }
 
 impl ReadingReport {
-    fn of(sample: &Sample) -> Self {
+    fn from_sample(sample: &Sample) -> Self {
         let reason = if sample.meter == meters::POLLSTER_FAILED {
             sample.metadata.get("reason").and_then(Value::as_str)
         } else {

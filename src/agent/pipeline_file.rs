@@ -76,12 +76,12 @@ fn add_hosts(settings: &Settings, pipeline: &mut Pipeline) -> Result<Vec<Problem
             &source.resources,
         ));
         source.resources = list.targets().map(HostAddress::to_string).collect();
-        let of = format!("of source {} (addresses", source.name);
+        let subject = format!("of source {} (addresses", source.name);
         let count = source.resources.len();
         problems.extend(too_many_probes(
             settings,
             count,
-            &of,
+            &subject,
             "[compute] ping_count",
         ));
     }
@@ -115,12 +115,12 @@ fn probes_hosts(source: &Source, settings: &Settings) -> bool {
     pollsters_of(source, settings).any(|entry| entry.name() == NAME)
 }
 
-/// Returns an error for `option` if polling this many addresses would exceed `PROBES_MAX`. `of` names the addresses in
-/// the message, and opens the parenthesis that the message closes.
+/// Returns an error for `option` if polling this many addresses would exceed `PROBES_MAX`. `subject` names the
+/// addresses in the message, and opens the parenthesis that the message closes, as in `(gateways`.
 fn too_many_probes(
     settings: &Settings,
     addresses: usize,
-    of: &str,
+    subject: &str,
     option: &str,
 ) -> Option<Problem> {
     let probes = addresses * usize::from(settings.compute.ping_count);
@@ -128,7 +128,7 @@ fn too_many_probes(
         return None;
     }
     let message = format!(
-        "found {probes} probes per round {of} times ping_count), expected at most {PROBES_MAX}"
+        "found {probes} probes per round {subject} times ping_count), expected at most {PROBES_MAX}"
     );
     Some(Problem::new(Severity::Error, message).about(option))
 }

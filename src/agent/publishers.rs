@@ -106,7 +106,7 @@ impl Publishers {
         });
         let publisher_metrics = [ha_transport::publisher::METRICS, METRICS];
         metrics::begin(&publisher_metrics, &[("publisher", &path)]);
-        let (work, spool) = self.work(publisher, Arc::clone(&queue), endpoints)?;
+        let (work, spool) = self.build_thread_body(publisher, Arc::clone(&queue), endpoints)?;
         let common = Arc::clone(&self.common);
         common
             .health
@@ -124,7 +124,7 @@ impl Publishers {
 
     /// Builds the body of a publisher thread. Also registers the publisher's metrics and readiness state, before the
     /// thread can update them.
-    fn work(
+    fn build_thread_body(
         &self,
         publisher: &Publisher,
         queue: Arc<Queue>,
@@ -151,7 +151,7 @@ impl Publishers {
                     health.readiness().delivery(&path, event, now);
                 };
                 let mut spooling = Workers::default();
-                let (backlog, spool) = self.backlog(target, &mut spooling)?;
+                let (backlog, spool) = self.create_backlog(target, &mut spooling)?;
                 let broker = Arc::new(self.settings.broker.clone());
                 let publisher = NotifierPublisher::new(
                     target,
@@ -172,7 +172,7 @@ impl Publishers {
     }
 
     /// Creates the backlog for a notifier's undelivered rounds.
-    fn backlog(
+    fn create_backlog(
         &self,
         target: &NotifierTarget,
         spooling: &mut Workers,
@@ -195,6 +195,7 @@ impl Publishers {
     }
 }
 
+/// The body of a UDP publisher's thread: sends the queued polls until the queue is closed.
 fn publish_loop(
     mut publisher: UdpPublisher,
     path: &str,

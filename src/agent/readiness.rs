@@ -14,7 +14,7 @@ use ha_transport::publisher::udp::Outcome;
 use self::PublisherTrouble::{Blocked, Disconnected, Full, Refused, Unsent};
 
 /// Number of intervals without a completed round after which a pollster counts as stuck.
-const STUCK_AFTER: u32 = 3;
+const STUCK_AFTER_INTERVALS: u32 = 3;
 /// Minimum time before a pollster counts as stuck.
 const STUCK_MIN: Duration = Duration::from_secs(5);
 
@@ -34,22 +34,22 @@ const FULL_FOR: Duration = Duration::from_secs(60);
 /// Readiness state of all the agent's components.
 #[derive(Debug, Default)]
 pub struct Readiness {
-    pollsters: BTreeMap<(String, String), PollsterFacts>,
-    publishers: BTreeMap<String, PublisherFacts>,
-    save_failure: Option<Since>,
+    pollsters: BTreeMap<(String, String), PollsterStatus>,
+    publishers: BTreeMap<String, PublisherStatus>,
+    save_failure: Option<Failure>,
     /// Why self-fencing is unavailable although it is configured.
     self_fencing_obstacle: Option<String>,
 }
 
 /// The start time and cause of a failure.
 #[derive(Debug, Clone)]
-struct Since {
+struct Failure {
     at: Instant,
     why: String,
 }
 
 #[derive(Debug)]
-struct PollsterFacts {
+struct PollsterStatus {
     started: Instant,
     interval: Duration,
     /// When the last round ended or the interval was set.
@@ -58,16 +58,19 @@ struct PollsterFacts {
     failing: BTreeMap<FailReason, Failing>,
 }
 
+/// One reason for which a pollster keeps failing.
 #[derive(Debug, Clone, Copy)]
 struct Failing {
     since: Instant,
+    /// The number of consecutive rounds with this failure.
     rounds: u32,
+    /// The number of failures with this reason in the last round.
     readings: usize,
 }
 
 /// A publisher's current failures, each with the time when it was last seen.
 #[derive(Debug, Default)]
-struct PublisherFacts(BTreeMap<PublisherTrouble, (Since, Instant)>);
+struct PublisherStatus(BTreeMap<PublisherTrouble, (Failure, Instant)>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum PublisherTrouble {
@@ -91,7 +94,7 @@ impl Readiness {
         interval: Duration,
         now: Instant,
     ) {
-        let facts = PollsterFacts {
+        let status = PollsterStatus {
             started: now,
             interval,
             last_progress: now,
@@ -99,14 +102,14 @@ impl Readiness {
             failing: BTreeMap::new(),
         };
         self.pollsters
-            .insert((source.to_owned(), pollster.to_owned()), facts);
+            .insert((source.to_owned(), pollster.to_owned()), status);
     }
 
     /// Changes a pollster's expected interval, starting at `now`.
     pub fn retimed(&mut self, labels: [&str; 2], interval: Duration, now: Instant) {
-        if let Some(facts) = self.pollsters.get_mut(&labels.map(str::to_owned).into()) {
-            facts.interval = interval;
-            facts.last_progress = now;
+        if let Some(status) = self.pollsters.get_mut(&labels.map(str::to_owned).into()) {
+            status.interval = interval;
+            status.last_progress = now;
         }
     }
 
@@ -122,19 +125,19 @@ impl Readiness {
         failures: impl Iterator<Item = FailReason>,
         now: Instant,
     ) {
-        let Some(facts) = self.pollsters.get_mut(&labels.map(str::to_owned).into()) else {
+        let Some(status) = self.pollsters.get_mut(&labels.map(str::to_owned).into()) else {
             return;
         };
-        facts.has_ended_a_round = true;
-        facts.last_progress = now;
+        status.has_ended_a_round = true;
+        status.last_progress = now;
         // A reason that is absent from this round is forgotten, so only consecutive rounds count.
-        let before = std::mem::take(&mut facts.failing);
+        let before = std::mem::take(&mut status.failing);
         for reason in failures.filter(|reason| makes_unready(*reason)) {
             let (since, earlier_rounds) = match before.get(&reason) {
                 Some(earlier) => (earlier.since, earlier.rounds),
                 None => (now, 0),
             };
-            let failing = facts.failing.entry(reason).or_insert(Failing {
+            let failing = status.failing.entry(reason).or_insert(Failing {
                 since,
                 rounds: earlier_rounds.saturating_add(1),
                 readings: 0,
@@ -150,8 +153,8 @@ impl Readiness {
 
     /// Registers a publisher that needs a message broker, initially as disconnected.
     pub fn expect_notifier(&mut self, path: &str, now: Instant) {
-        let facts = self.publishers.entry(path.to_owned()).or_default();
-        facts.begin(Disconnected, "not connected yet", now);
+        let status = self.publishers.entry(path.to_owned()).or_default();
+        status.begin(Disconnected, "not connected yet", now);
     }
 
     /// Removes a stopped publisher.
@@ -161,47 +164,47 @@ impl Readiness {
 
     /// Records the outcome of a UDP send.
     pub fn published(&mut self, path: &str, outcome: &Outcome, now: Instant) {
-        let Some(facts) = self.publishers.get_mut(path) else {
+        let Some(status) = self.publishers.get_mut(path) else {
             return;
         };
         if outcome.sent > 0 {
-            facts.end(Unsent);
+            status.end(Unsent);
         } else if let Some(error) = &outcome.error {
-            facts.begin(Unsent, error, now);
+            status.begin(Unsent, error, now);
         }
         if let Some(error) = &outcome.refused {
-            facts.begin(Refused, error, now);
-        } else if let Some((_, last)) = facts.0.get(&Refused)
+            status.begin(Refused, error, now);
+        } else if let Some((_, last)) = status.0.get(&Refused)
             && outcome.sent > 0
             && now.saturating_duration_since(*last) >= REFUSED_FOR
         {
-            facts.end(Refused);
+            status.end(Refused);
         }
     }
 
     /// Records a publisher's message broker event.
     pub fn delivery(&mut self, path: &str, delivery: &Delivery<'_>, now: Instant) {
-        let Some(facts) = self.publishers.get_mut(path) else {
+        let Some(status) = self.publishers.get_mut(path) else {
             return;
         };
         match delivery {
-            Delivery::Connected { .. } => facts.end(Disconnected),
+            Delivery::Connected { .. } => status.end(Disconnected),
             Delivery::Disconnected { why } => {
-                facts.end(Blocked);
-                facts.begin(Disconnected, why, now);
+                status.end(Blocked);
+                status.begin(Disconnected, why, now);
             }
-            Delivery::Blocked { why } => facts.begin(Blocked, why, now),
-            Delivery::Unblocked => facts.end(Blocked),
-            Delivery::Confirmed { .. } => facts.end(Unsent),
-            Delivery::Undelivered { reason, .. } => facts.begin(Unsent, reason.words(), now),
+            Delivery::Blocked { why } => status.begin(Blocked, why, now),
+            Delivery::Unblocked => status.end(Blocked),
+            Delivery::Confirmed { .. } => status.end(Unsent),
+            Delivery::Undelivered { reason, .. } => status.begin(Unsent, reason.words(), now),
             Delivery::Lost { .. } | Delivery::Backlog { .. } => {}
         }
     }
 
     /// Whether the publisher is disconnected from its message broker.
     pub fn is_away(&self, path: &str) -> bool {
-        let facts = self.publishers.get(path);
-        facts.is_some_and(|facts| facts.0.contains_key(&Disconnected))
+        let status = self.publishers.get(path);
+        status.is_some_and(|status| status.0.contains_key(&Disconnected))
     }
 
     /// Records why self-fencing is unavailable although it is configured; `None` if it is available.
@@ -211,8 +214,8 @@ impl Readiness {
 
     /// Records an overflow of a publisher's queue.
     pub fn queue_full(&mut self, path: &str, now: Instant) {
-        if let Some(facts) = self.publishers.get_mut(path) {
-            facts.begin(Full, "", now);
+        if let Some(status) = self.publishers.get_mut(path) {
+            status.begin(Full, "", now);
         }
     }
 
@@ -221,7 +224,7 @@ impl Readiness {
         match result {
             Ok(()) => self.save_failure = None,
             Err(why) => {
-                self.save_failure.get_or_insert(Since { at: now, why });
+                self.save_failure.get_or_insert(Failure { at: now, why });
             }
         }
     }
@@ -229,9 +232,9 @@ impl Readiness {
     /// Returns one message for each pollster that has stopped completing rounds.
     pub fn stuck(&self, now: Instant) -> Vec<String> {
         let mut messages = Vec::new();
-        for ((source, name), facts) in &self.pollsters {
-            let silent = now.saturating_duration_since(facts.last_progress);
-            if silent > (facts.interval * STUCK_AFTER).max(STUCK_MIN) {
+        for ((source, name), status) in &self.pollsters {
+            let silent = now.saturating_duration_since(status.last_progress);
+            if silent > (status.interval * STUCK_AFTER_INTERVALS).max(STUCK_MIN) {
                 let seconds = silent.as_secs();
                 messages.push(format!(
                     "{name} of source {source} has not completed a poll for {seconds} s"
@@ -244,15 +247,15 @@ impl Readiness {
     /// Returns one message for each readiness failure, with its cause and duration.
     pub fn troubles(&self, now: Instant) -> Vec<String> {
         let mut troubles = Vec::new();
-        for ((source, pollster), facts) in &self.pollsters {
+        for ((source, pollster), status) in &self.pollsters {
             let name = format!("{pollster} of source {source}");
-            facts.report(&name, now, &mut troubles);
+            status.add_troubles(&name, now, &mut troubles);
         }
-        for (path, facts) in &self.publishers {
-            facts.report(path, now, &mut troubles);
+        for (path, status) in &self.publishers {
+            status.add_troubles(path, now, &mut troubles);
         }
-        if let Some(Since { at, why }) = &self.save_failure {
-            let lasted = secs(now, *at);
+        if let Some(Failure { at, why }) = &self.save_failure {
+            let lasted = seconds_since(now, *at);
             troubles.push(format!(
                 "unable to save the agent state for {lasted} s: {why}"
             ));
@@ -264,17 +267,17 @@ impl Readiness {
     }
 }
 
-impl PollsterFacts {
-    fn report(&self, name: &str, now: Instant, troubles: &mut Vec<String>) {
+impl PollsterStatus {
+    fn add_troubles(&self, name: &str, now: Instant, troubles: &mut Vec<String>) {
         if !self.has_ended_a_round {
-            let waited = secs(now, self.started);
+            let waited = seconds_since(now, self.started);
             troubles.push(format!(
                 "{name} has not completed its first poll after {waited} s"
             ));
         }
         for (reason, failing) in &self.failing {
             if failing.rounds >= FAILED_ROUNDS {
-                let lasted = secs(now, failing.since);
+                let lasted = seconds_since(now, failing.since);
                 let missing = failing.readings;
                 let words = reason.words();
                 troubles.push(format!(
@@ -285,22 +288,22 @@ impl PollsterFacts {
     }
 }
 
-impl PublisherFacts {
+impl PublisherStatus {
     /// Records a failure. A repeated failure keeps its start time and updates its cause.
     fn begin(&mut self, trouble: PublisherTrouble, why: &(impl ToString + ?Sized), now: Instant) {
         let why = why.to_string();
         let before = self.0.get(&trouble);
         let at = before.map_or(now, |(since, _)| since.at);
-        self.0.insert(trouble, (Since { at, why }, now));
+        self.0.insert(trouble, (Failure { at, why }, now));
     }
 
     fn end(&mut self, trouble: PublisherTrouble) {
         self.0.remove(&trouble);
     }
 
-    fn report(&self, path: &str, now: Instant, troubles: &mut Vec<String>) {
-        for (trouble, (Since { at, why }, last)) in &self.0 {
-            let lasted = secs(now, *at);
+    fn add_troubles(&self, path: &str, now: Instant, troubles: &mut Vec<String>) {
+        for (trouble, (Failure { at, why }, last)) in &self.0 {
+            let lasted = seconds_since(now, *at);
             let what = match trouble {
                 Disconnected => format!("{path} has no connection to the message broker"),
                 Blocked => format!("the message broker has blocked {path}"),
@@ -308,7 +311,7 @@ impl PublisherFacts {
                 Refused => format!("destination {path} has been unreachable"),
                 Full => {
                     // An overflow has no end, so it is reported for a fixed time after the latest one.
-                    let ago = secs(now, *last);
+                    let ago = seconds_since(now, *last);
                     if ago < FULL_FOR.as_secs() {
                         troubles.push(format!(
                             "the queue of publisher {path} overflowed {ago} s ago: readings were dropped"
@@ -337,7 +340,7 @@ pub fn makes_unready(reason: FailReason) -> bool {
     )
 }
 
-fn secs(now: Instant, since: Instant) -> u64 {
+fn seconds_since(now: Instant, since: Instant) -> u64 {
     now.saturating_duration_since(since).as_secs()
 }
 

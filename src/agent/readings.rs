@@ -86,6 +86,7 @@ fn instances_by_state(samples: &[Sample]) -> Vec<(&'static str, f64)> {
         .collect()
 }
 
+/// Counts the externally probed hosts that answer, and those that are silent.
 fn hosts_by_state(samples: &[Sample]) -> Vec<(&'static str, f64)> {
     let count = |volume| {
         samples_of(samples, meters::HOST_CONNECTIVITY)

@@ -84,9 +84,9 @@ impl Rounds {
             samples = samples.len(),
             "polling round completed"
         );
-        self.count(samples);
+        self.count_samples(samples);
         let changes = self.changes.of_round(samples);
-        self.log(changes);
+        self.log_changes(changes);
     }
 
     /// Records event-driven samples, which arrive between rounds.
@@ -98,9 +98,9 @@ impl Rounds {
             samples = samples.len(),
             "pollster reported an event"
         );
-        self.count(samples);
+        self.count_samples(samples);
         let changes = self.changes.of_events(samples);
-        self.log(changes);
+        self.log_changes(changes);
     }
 
     /// Records skipped rounds.
@@ -115,7 +115,7 @@ impl Rounds {
         );
     }
 
-    fn count(&self, samples: &[Sample]) {
+    fn count_samples(&self, samples: &[Sample]) {
         let labels @ [source, pollster] = self.labels();
         SAMPLES.add(&labels, samples.len());
         for reason in failures(samples) {
@@ -123,7 +123,7 @@ impl Rounds {
         }
     }
 
-    fn log(&self, changes: Vec<Change>) {
+    fn log_changes(&self, changes: Vec<Change>) {
         for change in changes {
             let source = &self.source;
             let Change {

@@ -54,7 +54,7 @@ pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
     let now = clock::utc();
     let on_disk = path.clone();
     let loaded = within("state-load", DISK_LIMIT, move || {
-        load_and_mark(&on_disk, now, tolerance)
+        load_and_advance_epoch(&on_disk, now, tolerance)
     });
     match loaded.flatten() {
         Ok(Saved { epoch, gateways }) => Start {
@@ -82,8 +82,8 @@ pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
 /// Loads the saved state without writing anything. Returns empty state on a read error or timeout.
 pub(crate) fn peek(state_path: &Path) -> SharedMemory {
     let path = state_path.join(FILE);
-    let found = within("state-peek", DISK_LIMIT, move || read(&path));
-    let saved = match found.flatten() {
+    let loaded = within("state-peek", DISK_LIMIT, move || read_state_file(&path));
+    let saved = match loaded.flatten() {
         Ok(Some(saved)) => saved,
         Ok(None) | Err(_) => Saved::default(),
     };
@@ -93,7 +93,7 @@ pub(crate) fn peek(state_path: &Path) -> SharedMemory {
 /// Returns the state file's path, and a summary of its contents or the read error. Blocks if the disk hangs.
 pub(crate) fn check(state_path: &Path) -> (PathBuf, io::Result<String>) {
     let path = state_path.join(FILE);
-    let summary = read(&path).map(|saved| match saved {
+    let summary = read_state_file(&path).map(|saved| match saved {
         None => format!("{FILE} does not exist yet; the agent creates it at startup"),
         Some(Saved { gateways, .. }) => {
             let count = gateways.memory.routes.len() + gateways.legacy_interfaces.len();
@@ -112,16 +112,16 @@ pub(super) fn save_changes(
     on_saved: impl Fn(Result<(), String>),
 ) {
     let mut saved_version = 0;
-    let mut known_epoch = epoch();
+    let mut last_epoch = epoch();
     let mut is_stopping = false;
     while !is_stopping {
         // After a stop request, the rest of the loop still runs once and saves the last changes.
         is_stopping = stop.wait_until(clock::now() + SAVE_PERIOD);
         let epoch = epoch();
-        if epoch != known_epoch {
+        if epoch != last_epoch {
             // No snapshot has this version, so the whole state is rewritten.
             saved_version = u64::MAX;
-            known_epoch = epoch;
+            last_epoch = epoch;
         }
         let Some((version, gateways)) = memory.snapshot_since(saved_version) else {
             continue;
@@ -135,8 +135,8 @@ pub(super) fn save_changes(
             }
             Err(why) => {
                 SAVES.inc(&["failed"]);
-                if let Some(kept_back) = now_and_then("saving_failed", "", clock::now()) {
-                    tracing::warn!(kept_back, "{why}");
+                if let Some(suppressed) = now_and_then("saving_failed", "", clock::now()) {
+                    tracing::warn!(kept_back = suppressed, "{why}");
                 }
             }
         }
@@ -144,11 +144,16 @@ pub(super) fn save_changes(
     }
 }
 
-fn load_and_mark(path: &Path, now: UtcTime, tolerance: Option<Duration>) -> io::Result<Saved> {
+/// Loads the saved state, advances its epoch, and saves it again.
+fn load_and_advance_epoch(
+    path: &Path,
+    now: UtcTime,
+    tolerance: Option<Duration>,
+) -> io::Result<Saved> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    let last = load(path)?;
+    let last = read_or_quarantine(path)?;
     let saved = Saved {
         epoch: next_epoch(last.epoch, now, tolerance),
         gateways: last.gateways,
@@ -173,7 +178,7 @@ pub(super) fn next_epoch(last: u64, now: UtcTime, tolerance: Option<Duration>) -
 }
 
 /// Reads the state file; `None` if it does not exist.
-fn read(path: &Path) -> io::Result<Option<Saved>> {
+fn read_state_file(path: &Path) -> io::Result<Option<Saved>> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -183,9 +188,9 @@ fn read(path: &Path) -> io::Result<Option<Saved>> {
     Saved::decode(&text).map(Some)
 }
 
-/// Like [`read`], but renames a corrupt file and falls back to empty state.
-fn load(path: &Path) -> io::Result<Saved> {
-    match read(path) {
+/// Like [`read_state_file`], but renames a corrupt file and falls back to empty state.
+fn read_or_quarantine(path: &Path) -> io::Result<Saved> {
+    match read_state_file(path) {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             let aside = path.with_extension("json.bad");
             tracing::error!(file = %path.display(), %error, aside = %aside.display(), "the state file is corrupt; renaming it and starting with empty state");
@@ -228,12 +233,20 @@ mod tests {
         let noon = UtcTime::from_unix_micros(1_000_000_000_000);
         let minutes =
             |minutes: i64| UtcTime::from_unix_micros(noon.unix_micros() + minutes * 60_000_000);
-        let first = load_and_mark(&path, noon, TOLERANCE).unwrap().epoch;
+        let first = load_and_advance_epoch(&path, noon, TOLERANCE)
+            .unwrap()
+            .epoch;
         assert_eq!(first, noon.unix_millis());
-        let second = load_and_mark(&path, minutes(-5), TOLERANCE).unwrap().epoch;
+        let second = load_and_advance_epoch(&path, minutes(-5), TOLERANCE)
+            .unwrap()
+            .epoch;
         assert_eq!(second, first + 1, "although the clock was set back");
-        let ahead = load_and_mark(&path, minutes(60), TOLERANCE).unwrap().epoch;
-        let right = load_and_mark(&path, minutes(1), TOLERANCE).unwrap().epoch;
+        let ahead = load_and_advance_epoch(&path, minutes(60), TOLERANCE)
+            .unwrap()
+            .epoch;
+        let right = load_and_advance_epoch(&path, minutes(1), TOLERANCE)
+            .unwrap()
+            .epoch;
         assert_eq!(
             (ahead, right),
             (minutes(60).unix_millis(), minutes(1).unix_millis()),
@@ -241,7 +254,10 @@ mod tests {
         );
         fs::remove_file(&path).unwrap();
         assert!(
-            load_and_mark(&path, minutes(2), TOLERANCE).unwrap().epoch > right,
+            load_and_advance_epoch(&path, minutes(2), TOLERANCE)
+                .unwrap()
+                .epoch
+                > right,
             "although the file was lost"
         );
     }
@@ -251,7 +267,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(FILE);
         fs::write(&path, "{\"epoch\": 1, \"gateways\":").unwrap();
-        assert_eq!(load(&path).unwrap(), Saved::default());
+        assert_eq!(read_or_quarantine(&path).unwrap(), Saved::default());
         assert!(path.with_extension("json.bad").exists());
     }
 
@@ -282,7 +298,7 @@ mod tests {
         let path = directory.path().join(FILE);
         fs::write(&path, text).unwrap();
         for _ in 0..2 {
-            load_and_mark(&path, UtcTime::from_unix_micros(0), None).unwrap();
+            load_and_advance_epoch(&path, UtcTime::from_unix_micros(0), None).unwrap();
         }
         serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
     }

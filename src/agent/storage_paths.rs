@@ -63,13 +63,13 @@ pub(super) fn annotate(
 
 /// If the sample reports a gateway as lost while the local end of its route is intact, returns the gateway's address.
 fn unanswered_gateway(sample: &Sample) -> Option<IpAddr> {
-    let others = [
+    let excluded_statuses = [
         GatewayStatus::Answered,
         GatewayStatus::LocalPathLost,
         GatewayStatus::CameAround,
     ];
-    let is_other = |status: &GatewayStatus| sample.volume == Volume::Int(status.code());
-    if sample.meter != meters::GATEWAY_STATUS || others.iter().any(is_other) {
+    let has_status = |status: &GatewayStatus| sample.volume == Volume::Int(status.code());
+    if sample.meter != meters::GATEWAY_STATUS || excluded_statuses.iter().any(has_status) {
         return None;
     }
     if !is_ping(sample.metadata.get("gateway")?.as_str()?) {

@@ -45,16 +45,19 @@ pub(super) struct Mailbox {
     stop: Stop,
 }
 
+/// The updates that the task has not taken yet, and the state of a stop request.
 #[derive(Default)]
 struct Slot {
     task_config: Option<TaskConfig>,
     pollster: Option<Box<dyn Pollster>>,
+    /// Whether a reload has asked the task to stop.
     is_ending: bool,
+    /// Whether the task has accepted the stop request, which can then no longer be withdrawn.
     is_closed: bool,
 }
 
 /// A pending update: optionally a new task configuration and a new pollster.
-type Mail = (Option<TaskConfig>, Option<Box<dyn Pollster>>);
+type PendingUpdate = (Option<TaskConfig>, Option<Box<dyn Pollster>>);
 
 impl Mailbox {
     pub(super) fn new(stop: &Stop) -> Arc<Self> {
@@ -66,9 +69,9 @@ impl Mailbox {
     }
 
     /// Returns a callback that wakes the task.
-    pub(super) fn bell(self: &Arc<Self>) -> Bell {
+    pub(super) fn waker(self: &Arc<Self>) -> Bell {
         let mailbox = Arc::clone(self);
-        Arc::new(move || mailbox.ring())
+        Arc::new(move || mailbox.wake())
     }
 
     /// Posts a new configuration, which applies between rounds, and optionally a new pollster for the next round.
@@ -78,7 +81,7 @@ impl Mailbox {
         // An update without a pollster must not discard one that is still pending.
         slot.pollster = pollster.or(slot.pollster.take());
         drop(slot);
-        self.ring();
+        self.wake();
     }
 
     /// Asks the task to stop after its current round. Returns false if it has already exited.
@@ -87,7 +90,7 @@ impl Mailbox {
         slot.is_ending = true;
         let is_running = !slot.is_closed;
         drop(slot);
-        self.ring();
+        self.wake();
         is_running
     }
 
@@ -100,7 +103,7 @@ impl Mailbox {
 
     /// Takes the pending update; `None` if the task must stop. In that case `on_exit` runs before a replacement task
     /// can start.
-    fn take(&self, on_exit: impl FnOnce()) -> Option<Mail> {
+    fn take(&self, on_exit: impl FnOnce()) -> Option<PendingUpdate> {
         let mut slot = self.slot.lock();
         if slot.is_ending {
             on_exit();
@@ -110,7 +113,7 @@ impl Mailbox {
         Some((slot.task_config.take(), slot.pollster.take()))
     }
 
-    fn ring(&self) {
+    fn wake(&self) {
         self.stop.ring(&self.wake_flag);
     }
 }
@@ -139,7 +142,7 @@ impl Task {
             };
             next_pollster = pollster.or(next_pollster);
             if let Some(task_config) = task_config {
-                self.apply(task_config, last_due);
+                self.apply_config(task_config, last_due);
             }
             match self.wait() {
                 Woken::Stop => return,
@@ -160,7 +163,7 @@ impl Task {
                 self_fencing.storage_targets_changed();
             }
             let due = self.schedule.due;
-            self.round(due);
+            self.run_round(due);
             last_due = Some(due);
             let missed = self.schedule.advance(clock::now());
             if missed > 0 {
@@ -173,7 +176,7 @@ impl Task {
     }
 
     /// Applies a new configuration. The next round is never postponed.
-    fn apply(&mut self, task_config: TaskConfig, last_due: Option<Instant>) {
+    fn apply_config(&mut self, task_config: TaskConfig, last_due: Option<Instant>) {
         let interval = task_config.interval;
         let now = clock::now();
         if interval != self.task_config.interval {
@@ -200,7 +203,8 @@ impl Task {
         }
     }
 
-    fn round(&mut self, due: Instant) {
+    /// Polls once, records the result for metrics, readiness and self-fencing, and publishes the samples.
+    fn run_round(&mut self, due: Instant) {
         let started = clock::now();
         let late = started.saturating_duration_since(due);
         let samples = self.pollster.poll(due);
@@ -212,9 +216,9 @@ impl Task {
         self.rounds.ended(took, late, &samples, ended);
         self.pollster.record(self.rounds.labels());
         // With discovery, an empty node may have no storage to probe yet.
-        let discovers = self.task_config.settings.storage_probes.storage_discovery;
-        let faults =
-            failures(&samples).filter(|reason| !discovers || *reason != FailReason::NotConfigured);
+        let is_discovery_enabled = self.task_config.settings.storage_probes.storage_discovery;
+        let faults = failures(&samples)
+            .filter(|reason| !is_discovery_enabled || *reason != FailReason::NotConfigured);
         self.common
             .health
             .readiness()
@@ -222,6 +226,7 @@ impl Task {
         self.deliver(samples);
     }
 
+    /// Publishes the pollster's event-driven samples, if it has any.
     fn deliver_events(&mut self) {
         let samples = self.pollster.news();
         if samples.is_empty() {
@@ -231,6 +236,8 @@ impl Task {
         self.deliver(samples);
     }
 
+    /// Adds what depends on other pollsters or publishers to the samples. Then numbers those that the source selects,
+    /// and queues them for every publisher.
     fn deliver(&self, mut samples: Vec<Sample>) {
         let common = &self.common;
         let [_source, pollster] = self.rounds.labels();

@@ -24,11 +24,15 @@ const REPLY_BYTES: usize = 768;
 
 /// Runs the agent checks.
 pub(super) fn check(node: &Node, findings: &Findings) {
-    findings.extend(readiness(node));
-    let addresses = pinged(node);
+    findings.extend(check_readiness(node));
+    let addresses = pinged_addresses(node);
     let families: BTreeSet<Family> = addresses.iter().copied().map(Family::of).collect();
-    findings.extend(families.into_iter().map(|family| permission(node, family)));
-    findings.extend(buffer(node, addresses.len()));
+    findings.extend(
+        families
+            .into_iter()
+            .map(|family| check_icmp_permission(node, family)),
+    );
+    findings.extend(check_receive_buffer(node, addresses.len()));
     if let Some(plan) = self_fencing::plan(&node.configuration.pipeline, node.settings()) {
         findings.add(match plan {
             Ok(plan) => Code::self_fencing_ok.found(plan),
@@ -39,13 +43,16 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 
 /// Returns one finding per problem in the agent's `/readyz`. If there are no such problems, returns a single finding
 /// that reports whether the agent is running.
-fn readiness(node: &Node) -> Vec<Diagnosis> {
+fn check_readiness(node: &Node) -> Vec<Diagnosis> {
     let listen_address = node.settings().agent.http_listen;
     let response = listen_address.map(|address| (address, ready::readiness_problems(address)));
     let user = node.user(Check::Agent);
     let diagnosis = match response {
         Some((_, Ok(problems))) if !problems.is_empty() => {
-            return problems.iter().map(|line| unready(line)).collect();
+            return problems
+                .iter()
+                .map(|line| diagnose_readyz_line(line))
+                .collect();
         }
         Some((address, Ok(_))) => match user {
             Ok(user) if user.pid.is_none() => Code::agent_elsewhere.found(format!(
@@ -78,7 +85,7 @@ fn not_running() -> Diagnosis {
 }
 
 /// Reports a line of `/readyz`. If the line has the documented field with a reason code, that code gives the advice.
-fn unready(line: &str) -> Diagnosis {
+fn diagnose_readyz_line(line: &str) -> Diagnosis {
     let diagnosis = Code::agent_unready.found(line);
     let field = line
         .split_once(": ")
@@ -93,7 +100,7 @@ fn unready(line: &str) -> Diagnosis {
 }
 
 /// Every address that the agent pings.
-fn pinged(node: &Node) -> Vec<IpAddr> {
+fn pinged_addresses(node: &Node) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     if node.source_of(&[VERDICT]).is_some() {
         for gateway in &node.settings().compute.storage_server_address {
@@ -110,8 +117,12 @@ fn pinged(node: &Node) -> Vec<IpAddr> {
     addresses
 }
 
-fn permission(node: &Node, family: Family) -> Diagnosis {
-    let diagnosis = match node.user(Check::Icmp).map(|user| (user, kind_for(user))) {
+/// Checks that the agent's user may open an ICMP socket for this address family.
+fn check_icmp_permission(node: &Node, family: Family) -> Diagnosis {
+    let diagnosis = match node
+        .user(Check::Icmp)
+        .map(|user| (user, permitted_socket_kind(user)))
+    {
         Err(unchecked) => *unchecked,
         Ok((user, Some(SocketKind::Datagram))) => Code::icmp_permitted.found(format!(
             "net.ipv4.ping_group_range allows unprivileged ICMP for {user}"
@@ -135,11 +146,11 @@ fn permission(node: &Node, family: Family) -> Diagnosis {
 }
 
 /// Returns the kind of ICMP socket that the agent may open. The rules are the same for IPv4 and IPv6.
-fn kind_for(user: &AgentUser) -> Option<SocketKind> {
+fn permitted_socket_kind(user: &AgentUser) -> Option<SocketKind> {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ping_group_range").unwrap_or_default();
-    let mut ends = range.split_whitespace().filter_map(|end| end.parse().ok());
-    if let Some(first) = ends.next()
-        && let Some(last) = ends.next()
+    let mut bounds = range.split_whitespace().filter_map(|end| end.parse().ok());
+    if let Some(first) = bounds.next()
+        && let Some(last) = bounds.next()
         && user.is_in_group(first..=last)
     {
         return Some(SocketKind::Datagram);
@@ -149,8 +160,8 @@ fn kind_for(user: &AgentUser) -> Option<SocketKind> {
 
 /// Checks that the receive buffer can hold all replies of one poll, even if the agent reads none of them during the
 /// poll.
-fn buffer(node: &Node, addresses: usize) -> Option<Diagnosis> {
-    let replies = addresses * usize::from(node.settings().compute.ping_count);
+fn check_receive_buffer(node: &Node, address_count: usize) -> Option<Diagnosis> {
+    let replies = address_count * usize::from(node.settings().compute.ping_count);
 
     if replies == 0 {
         return None;
@@ -163,7 +174,7 @@ fn buffer(node: &Node, addresses: usize) -> Option<Diagnosis> {
     let granted = if user.has(NET_ADMIN) {
         Ok(RECEIVE_BUFFER * 2)
     } else {
-        granted()
+        unprivileged_buffer_bytes()
     };
     Some(match granted {
         Err(error) => Code::icmp_buffer_unchecked
@@ -171,15 +182,15 @@ fn buffer(node: &Node, addresses: usize) -> Option<Diagnosis> {
             .advising(FailReason::NoBuffers.advice()),
         Ok(bytes) => {
             let capacity = bytes / REPLY_BYTES;
-            let found = format!(
+            let message = format!(
                 "the ICMP receive buffer of {user} is {bytes} bytes: room for {capacity} replies, one poll needs {replies}"
             );
             if replies > capacity {
                 Code::icmp_buffer_small
-                    .found(found)
+                    .found(message)
                     .advising(FailReason::ReceiveOverflow.advice())
             } else {
-                Code::icmp_buffer_ok.found(found)
+                Code::icmp_buffer_ok.found(message)
             }
         }
     })
@@ -187,7 +198,7 @@ fn buffer(node: &Node, addresses: usize) -> Option<Diagnosis> {
 
 /// Returns the receive buffer size that an ICMP socket gets without `CAP_NET_ADMIN`: the requested size, capped by
 /// `net.core.rmem_max` and doubled by the kernel.
-fn granted() -> io::Result<usize> {
+fn unprivileged_buffer_bytes() -> io::Result<usize> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
     Ok(getsockopt(&socket, sockopt::RcvBuf)?)

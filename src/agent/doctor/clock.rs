@@ -25,7 +25,7 @@ const HOSTS_MAX: usize = 8;
 pub(super) fn check(node: &Node, findings: &Findings) {
     findings.add(check_ntp());
     let tolerance = node.settings().collector.trust.clock_tolerance;
-    let hosts = collectors(node);
+    let hosts = collector_addresses(node);
     let mut is_measured = false;
     for host in &hosts {
         if let Ok(Some(behind_ms)) = remote_clock::behind_ms(*host, RESPONSE_TIMEOUT) {
@@ -44,7 +44,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 }
 
 /// Returns the IPv4 addresses of the UDP destinations, except loopback. ICMPv6 has no timestamp request.
-fn collectors(node: &Node) -> BTreeSet<Ipv4Addr> {
+fn collector_addresses(node: &Node) -> BTreeSet<Ipv4Addr> {
     node.publishers()
         .into_iter()
         .filter_map(remote_ipv4_address)

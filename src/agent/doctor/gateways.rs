@@ -49,9 +49,11 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     } else {
         format!("by pings, services and paths (storage_quorum = {quorum})")
     };
-    let discovers = node.configuration.settings.storage_probes.storage_discovery;
+    let is_discovery_enabled = node.configuration.settings.storage_probes.storage_discovery;
     findings.add(match verdict {
-        Err(FailReason::NotConfigured) if discovers => nothing_found(&node.discovery_misses),
+        Err(FailReason::NotConfigured) if is_discovery_enabled => {
+            nothing_found(&node.discovery_misses)
+        }
         _ => storage_finding(&verdict, &rule),
     });
 }
@@ -94,20 +96,20 @@ fn gateway_finding(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) ->
             return code.found(reason.words()).advising(advice);
         }
     };
-    let mut found = match gateway_verdict.address {
+    let mut message = match gateway_verdict.address {
         Some(address) if address.to_string() != name => format!("at {address}, "),
         _ => String::new(),
     };
     let count = f64::from(node.settings().compute.ping_count);
     let answered = (1.0 - result.loss_ratio) * count;
-    found += &format!("{answered:.0} of {count} probes answered");
+    message += &format!("{answered:.0} of {count} probes answered");
     if let Some(rtt) = result.rtt {
-        found += &format!(" in {:.2} ms", rtt.as_secs_f64() * 1000.0);
+        message += &format!(" in {:.2} ms", rtt.as_secs_f64() * 1000.0);
     }
     match result.status {
-        GatewayStatus::Answered if result.loss_ratio == 0.0 => Code::gateway_ok.found(found),
+        GatewayStatus::Answered if result.loss_ratio == 0.0 => Code::gateway_ok.found(message),
         GatewayStatus::Answered => Code::gateway_lossy.found(format!(
-            "{found}: some packet loss, within the accepted threshold"
+            "{message}: some packet loss, within the accepted threshold"
         )),
         other => {
             let path = gateway_verdict
@@ -116,14 +118,15 @@ fn gateway_finding(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) ->
             let interface = path.and_then(interface_name);
             let interface = interface.unwrap_or("INTERFACE".to_owned());
             let advice = other.advice().replace("INTERFACE", &interface);
-            let found = format!("{}: {found}", other.words());
+            let message = format!("{}: {message}", other.words());
             Code::gateway_down
-                .found(found)
+                .found(message)
                 .advising(advice.replace("GATEWAY", name))
         }
     }
 }
 
+/// Describes the quorum, such as "2 of 3 gateways must answer".
 fn quorum_rule(gateways: &[GatewayVerdict], quorum: Quorum) -> String {
     // A gateway that has never answered is excluded from the quorum.
     let known = gateways
@@ -134,6 +137,7 @@ fn quorum_rule(gateways: &[GatewayVerdict], quorum: Quorum) -> String {
     format!("{needed} of {known} gateways must answer (storage_quorum = {quorum})")
 }
 
+/// Returns the finding for the overall storage verdict. `rule` describes how the verdict was reached.
 fn storage_finding(verdict: &Result<Storage, FailReason>, rule: &str) -> Diagnosis {
     match verdict {
         Ok(Storage::Reachable) => Code::storage_reachable.found(format!("reachable: {rule}")),
@@ -149,9 +153,9 @@ fn storage_finding(verdict: &Result<Storage, FailReason>, rule: &str) -> Diagnos
 
 /// Compares the route to a gateway with the best route seen so far.
 fn route_finding(node: &Node, gateway: IpAddr) -> Diagnosis {
-    let found = storage::check_route(gateway, &node.settings().compute, &node.memory);
-    let (path, best) = match found {
-        Ok(found) => found,
+    let lookup = storage::check_route(gateway, &node.settings().compute, &node.memory);
+    let (path, best) = match lookup {
+        Ok(path_and_best) => path_and_best,
         Err(error) => {
             return Code::route_unchecked
                 .found(error.to_string())
@@ -160,7 +164,7 @@ fn route_finding(node: &Node, gateway: IpAddr) -> Diagnosis {
     };
     let interface = interface_name(path).unwrap_or("none".to_owned());
     let is_legacy = node.memory.legacy_interface(gateway).is_some();
-    let before = match best {
+    let history = match best {
         Some(best) => format!(
             "it previously answered {}, from {}",
             best.directness.words(),
@@ -189,12 +193,12 @@ fn route_finding(node: &Node, gateway: IpAddr) -> Diagnosis {
         (_, None) if !is_legacy => (Code::route_never_seen, FailReason::PathNeverSeen.advice()),
         _ => (Code::route_lost, GatewayStatus::LocalPathLost.advice()),
     };
-    let diagnosis = code.found(format!("{problem}; {before}"));
+    let diagnosis = code.found(format!("{problem}; {history}"));
     diagnosis.advising(advice).filling("GATEWAY", gateway)
 }
 
 /// Looks up the route to a gateway.
 pub(super) fn path_to(node: &Node, gateway: IpAddr) -> Option<LocalPath> {
-    let found = storage::check_route(gateway, &node.settings().compute, &node.memory);
-    found.ok().map(|(path, ..)| path)
+    let lookup = storage::check_route(gateway, &node.settings().compute, &node.memory);
+    lookup.ok().map(|(path, ..)| path)
 }

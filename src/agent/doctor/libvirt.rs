@@ -23,16 +23,17 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     // the agent can connect.
     if let Ok(user) = &node.user
         && user
-            .run_as(|| connect(node, &user.to_string(), findings))
+            .run_as(|| check_connection(node, &user.to_string(), findings))
             .is_ok()
     {
         return;
     }
     // The agent's user is unknown, or this process may not switch to it.
-    connect(node, "the current user", findings);
+    check_connection(node, "the current user", findings);
 }
 
-fn connect(node: &Node, user: &str, findings: &Findings) {
+/// Connects to libvirt with the calling thread's identity, and adds the findings. `user` names that identity in them.
+fn check_connection(node: &Node, user: &str, findings: &Findings) {
     let settings = &node.settings().libvirt;
     let memory = node.memory.clone();
     let mut link = LibvirtLink::new(settings.uri(), settings.libvirt_timeout, memory);

@@ -30,7 +30,7 @@ struct Target {
 
 /// Checks the MTU of the routes to all remote gateways, collectors and brokers.
 pub(super) fn check(node: &Node, findings: &Findings) {
-    let targets = targets(node);
+    let targets = collect_targets(node);
     let answering = match pings::answering(probe_targets(&targets)) {
         Ok(answering) => answering,
         Err(reason) => {
@@ -61,7 +61,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
             let sizes = largest_sizes(batch, *mtu);
             findings.extend(batch.iter().map(|target| {
                 let largest = sizes.get(&target.address).copied();
-                finding(target, largest).about(&target.name)
+                diagnose_mtu(target, largest).about(&target.name)
             }));
         }
     }
@@ -69,7 +69,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 
 /// Returns the largest packet size that reaches each target: `mtu`, or a common size below it.
 fn largest_sizes(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
-    let passed = passing(targets, mtu);
+    let passed = answering_at_size(targets, mtu);
     let has_failures = passed.len() < targets.len();
     // Smaller sizes are tried only if the full MTU has failed for some target.
     let sizes = COMMON_MTUS
@@ -78,7 +78,7 @@ fn largest_sizes(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
         .filter(|size| has_failures && *size < mtu);
     std::thread::scope(|scope| {
         let threads: Vec<_> = sizes
-            .map(|size| scope.spawn(move || (size, passing(targets, size))))
+            .map(|size| scope.spawn(move || (size, answering_at_size(targets, size))))
             .collect();
         let mut largest = BTreeMap::new();
         // Insert in ascending order of size, so that the largest one wins.
@@ -94,7 +94,8 @@ fn largest_sizes(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
     })
 }
 
-fn finding(target: &Target, largest: Option<u32>) -> Diagnosis {
+/// Returns the finding for one target. `largest` is the largest packet size that the target answered, if any.
+fn diagnose_mtu(target: &Target, largest: Option<u32>) -> Diagnosis {
     let Target { address, mtu, .. } = *target;
     let interface = &target.interface_name;
     let Some(largest) = largest else {
@@ -109,11 +110,11 @@ fn finding(target: &Target, largest: Option<u32>) -> Diagnosis {
         ));
     }
     // If a router reported "packet too big", the kernel has lowered the path MTU and large packets are no longer lost.
-    let learnt = path_to(address).and_then(|path| path.mtu);
-    match learnt.filter(|learnt| *learnt < mtu && *learnt <= largest) {
-        Some(learnt) => Code::mtu_lowered.found(format!(
+    let path_mtu = path_to(address).and_then(|path| path.mtu);
+    match path_mtu.filter(|path_mtu| *path_mtu < mtu && *path_mtu <= largest) {
+        Some(path_mtu) => Code::mtu_lowered.found(format!(
             "packets of {mtu} bytes are too large via {interface}; path MTU discovery lowered the MTU to \
-             {learnt}"
+             {path_mtu}"
         )),
         None => Code::mtu_mismatch.found(
             format!(
@@ -126,7 +127,7 @@ fn finding(target: &Target, largest: Option<u32>) -> Diagnosis {
 
 /// Returns the targets that answer pings of `packet_bytes`. A send failure counts as no answer, because the earlier
 /// small pings have already shown that this process may ping.
-fn passing(targets: &[Target], packet_bytes: u32) -> BTreeSet<IpAddr> {
+fn answering_at_size(targets: &[Target], packet_bytes: u32) -> BTreeSet<IpAddr> {
     let answers = answers(Some(packet_bytes), pings::PLAN, probe_targets(targets), &[]);
     targets
         .iter()
@@ -147,7 +148,7 @@ fn probe_targets(targets: &[Target]) -> Vec<ProbeTarget> {
 
 /// Returns the gateways, collectors and brokers, deduplicated by address. Local addresses are skipped, since no network
 /// is involved.
-fn targets(node: &Node) -> Vec<Target> {
+fn collect_targets(node: &Node) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     let mut add = |name: &str, address: IpAddr, path: Option<LocalPath>| {
         let is_new = targets.iter().all(|target| target.address != address);

@@ -12,14 +12,15 @@ pub(super) fn check(_: &Node, findings: &Findings) {
     findings.extend(examine(Path::new("/sys")));
 }
 
-/// Returns None for a machine without an IPMI interface.
+/// Checks the kernel's panic settings in the sysfs tree at `sys`. Returns `None` for a machine without an IPMI
+/// interface.
 fn examine(sys: &Path) -> Option<Diagnosis> {
     let read = |name: &str| {
         fs::read_to_string(sys.join(name))
             .map(|text| text.trim().to_owned())
             .ok()
     };
-    // The first appears when the driver has found a BMC. The second is the firmware's record of one.
+    // `ipmi_bmc.0` appears when the driver has found a BMC. DMI entry 38 is the firmware's record of a BMC.
     let has_driver = sys.join("bus/platform/devices/ipmi_bmc.0").exists();
     if !has_driver && !sys.join("firmware/dmi/entries/38-0").exists() {
         return None;

@@ -42,10 +42,11 @@ pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
 
 /// The finding for one service or path.
 pub(super) fn finding(probe: &ProbeReport) -> Diagnosis {
-    judge(probe).about(&probe.name)
+    diagnose_probe(probe).about(&probe.name)
 }
 
-fn judge(probe: &ProbeReport) -> Diagnosis {
+/// Chooses the code, message and advice for a probe's result.
+fn diagnose_probe(probe: &ProbeReport) -> Diagnosis {
     let is_path = ProbeKind::of(&probe.name) == ProbeKind::Path;
     let error = probe.error.as_deref().unwrap_or_default();
     let outage = if is_path {

@@ -67,8 +67,8 @@ fn check_destinations(
         let mut threads = Vec::new();
         for publisher in publishers {
             threads.push(scope.spawn(move || match publisher {
-                Publisher::Udp(target) => udp(target),
-                Publisher::Notifier(target) => notifier(node, target, link),
+                Publisher::Udp(target) => check_udp(target),
+                Publisher::Notifier(target) => check_notifier(node, target, link),
             }));
         }
         let mut routes = Vec::new();
@@ -87,7 +87,7 @@ fn check_destinations(
 type DestinationResult = (BTreeSet<String>, Vec<Diagnosis>);
 
 /// Checks a UDP destination.
-fn udp(target: &UdpTarget) -> DestinationResult {
+fn check_udp(target: &UdpTarget) -> DestinationResult {
     let name = target.without_options();
     let unreached = |diagnosis: Diagnosis| (BTreeSet::new(), vec![diagnosis.about(name)]);
     let unresolved = |found: &str| unreached(Code::publisher_unresolved.found(found));
@@ -95,18 +95,19 @@ fn udp(target: &UdpTarget) -> DestinationResult {
         Ok(addresses) => addresses,
         Err(error) => return unresolved(&format!("failed to resolve the host name: {error}")),
     };
-    let Some(to) = addresses.first().copied() else {
+    let Some(destination) = addresses.first().copied() else {
         return unresolved("the host name resolves to no address");
     };
-    let path = path_to(to.ip());
-    let Some((path, by)) = path.and_then(|path| Some((path, interface_name(path)?))) else {
+    let path = path_to(destination.ip());
+    let Some((path, interface)) = path.and_then(|path| Some((path, interface_name(path)?))) else {
         let diagnosis = Code::publisher_no_route.found("no route to the destination");
-        return unreached(diagnosis.filling("ADDRESS", to.ip()));
+        return unreached(diagnosis.filling("ADDRESS", destination.ip()));
     };
-    let sent = format!("a test datagram sent via {by} was not rejected");
-    let diagnosis = match send_test_datagram(to, path) {
+    let sent = format!("a test datagram sent via {interface} was not rejected");
+    // The outer result is whether the datagram was rejected. The inner result is whether the host answers pings.
+    let diagnosis = match send_test_datagram(destination, path) {
         Ok(Ok(true)) => Code::publisher_ok.found(format!(
-            "via {by}; the host answers pings and did not reject a test datagram"
+            "via {interface}; the host answers pings and did not reject a test datagram"
         )),
         Ok(Ok(false)) => {
             Code::publisher_unchecked.found(format!("{sent}, but the host does not answer pings"))
@@ -114,24 +115,25 @@ fn udp(target: &UdpTarget) -> DestinationResult {
         Ok(Err(reason)) => Code::publisher_unchecked
             .found(format!("{sent}; {}", reason.words()))
             .advising(pings::advice(reason)),
-        Err(error) => refused(to, &by, &error),
+        Err(error) => diagnose_send_error(destination, &interface, &error),
     };
-    ([by].into(), vec![diagnosis.about(name)])
+    ([interface].into(), vec![diagnosis.about(name)])
 }
 
-fn refused(to: SocketAddr, by: &str, error: &io::Error) -> Diagnosis {
+/// Returns the finding for a test datagram that could not be sent, or that caused an ICMP error.
+fn diagnose_send_error(destination: SocketAddr, interface: &str, error: &io::Error) -> Diagnosis {
     match error.kind() {
         ErrorKind::PermissionDenied => Code::publisher_blocked
             .found("the local firewall blocks this destination")
-            .filling("ADDRESS", to),
+            .filling("ADDRESS", destination),
         ErrorKind::ConnectionRefused => Code::publisher_refused.found(format!(
-            "via {by}; port unreachable: no collector is listening there"
+            "via {interface}; port unreachable: no collector is listening there"
         )),
         _ => Code::publisher_failed
             .found(format!(
-                "via {by}; failed to deliver a test datagram: {error}"
+                "via {interface}; failed to deliver a test datagram: {error}"
             ))
-            .filling("ADDRESS", to.ip()),
+            .filling("ADDRESS", destination.ip()),
     }
 }
 
@@ -139,7 +141,7 @@ fn refused(to: SocketAddr, by: &str, error: &io::Error) -> Diagnosis {
 /// it could not be pinged.
 fn send_test_datagram(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool, FailReason>> {
     let socket = connected(to)?;
-    let sent = clock::now();
+    let sent_at = clock::now();
     // An empty message list, which every collector accepts and ignores.
     socket.send(&msgpack::list_head(0))?;
     let probe_target = ProbeTarget {
@@ -147,13 +149,13 @@ fn send_test_datagram(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool
         interface: path.interface.unwrap_or_default(),
         is_well: true,
     };
-    let answers = pings::answering(vec![probe_target]).map(|answering| !answering.is_empty());
-    let until = match answers {
+    let answers_pings = pings::answering(vec![probe_target]).map(|answering| !answering.is_empty());
+    let until = match answers_pings {
         Ok(true) => clock::now() + ICMP_ERROR_TIMEOUT_AFTER_PING,
-        _ => sent + ICMP_ERROR_TIMEOUT,
+        _ => sent_at + ICMP_ERROR_TIMEOUT,
     };
     await_icmp_error(&socket, until)?;
-    Ok(answers)
+    Ok(answers_pings)
 }
 
 /// Waits for an ICMP error. A collector never replies, so a timeout counts as success. Any reply also counts as
@@ -169,7 +171,11 @@ fn await_icmp_error(socket: &UdpSocket, until: Instant) -> io::Result<()> {
 }
 
 /// Checks a RabbitMQ publisher and its topic's queue.
-fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> DestinationResult {
+fn check_notifier(
+    node: &Node,
+    target: &NotifierTarget,
+    link: Option<&BrokerLink>,
+) -> DestinationResult {
     let addresses = node.settings().broker.members.iter().filter_map(|member| {
         let addresses = resolve(&member.host, member.port).ok()?;
         addresses.first().copied()
@@ -184,14 +190,17 @@ fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> 
         return (interfaces, vec![finding]);
     };
     let names = interfaces.iter().cloned().collect::<Vec<_>>().join(", ");
-    let by = format!("via {names} to {}", link.member());
+    let route_text = format!("via {names} to {}", link.member());
     let pending = broker::check_queue(link, &target.topic);
 
     // A queue problem is not this node's fault, so it is at most a warning.
     let queue = node.runtime.block_on(pending).tolerated_if(true);
     (
         interfaces,
-        vec![Code::publisher_ok.found(by).about(&target.path), queue],
+        vec![
+            Code::publisher_ok.found(route_text).about(&target.path),
+            queue,
+        ],
     )
 }
 
@@ -205,13 +214,15 @@ fn physical_devices(routes: &[PublisherRoute]) -> BTreeMap<String, BTreeSet<Stri
     let mut by_interface = BTreeMap::new();
     for name in routes.iter().flat_map(|route| &route.interfaces) {
         let mut devices = BTreeSet::new();
-        devices_below(name, DEVICE_DEPTH_MAX, &mut devices);
+        collect_devices_below(name, DEVICE_DEPTH_MAX, &mut devices);
         by_interface.insert(name.clone(), devices);
     }
     by_interface
 }
 
-fn devices_below(name: &str, depth: usize, devices: &mut BTreeSet<String>) {
+/// Adds the physical devices below the interface `name` to `devices`, descending at most `depth` levels. An interface
+/// with nothing below it is itself a physical device.
+fn collect_devices_below(name: &str, depth: usize, devices: &mut BTreeSet<String>) {
     // In sysfs, a stacked interface has a link `lower_NAME` to each device directly below it.
     let entries = fs::read_dir(Path::new("/sys/class/net").join(name));
     let lower: Vec<String> = entries
@@ -225,7 +236,7 @@ fn devices_below(name: &str, depth: usize, devices: &mut BTreeSet<String>) {
         return;
     }
     for device in lower {
-        devices_below(&device, depth - 1, devices);
+        collect_devices_below(&device, depth - 1, devices);
     }
 }
 

@@ -9,7 +9,7 @@ use ha_doctor::{Code, Diagnosis, some_of};
 /// The loopback interface, whose traffic never leaves this machine.
 const LOOPBACK: &str = "lo";
 /// Maximum number of publishers named in the finding. `--check` lists each one separately anyway.
-const NAMED: usize = 4;
+const NAMED_PUBLISHERS_MAX: usize = 4;
 
 /// The outgoing interfaces of one publisher.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(super) fn check_redundancy(
     if paths.is_empty() {
         return None;
     }
-    let paths = some_of(&paths, NAMED);
+    let paths = some_of(&paths, NAMED_PUBLISHERS_MAX);
     let interfaces: BTreeSet<&str> = routes
         .iter()
         .flat_map(|route| &route.interfaces)
@@ -56,13 +56,13 @@ pub(super) fn check_redundancy(
             return Some(Code::links_local_only.found(found));
         }
         ([only], _) => {
-            let too = if storage.contains(*only) {
+            let storage_note = if storage.contains(*only) {
                 ", which also carries storage traffic"
             } else {
                 ""
             };
             format!(
-                "all readings are sent via {only}{too}: if that link fails, this node cannot report ({paths})"
+                "all readings are sent via {only}{storage_note}: if that link fails, this node cannot report ({paths})"
             )
         }
         (_, Some(device)) => {

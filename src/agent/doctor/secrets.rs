@@ -14,13 +14,13 @@ use crate::pollsters::ping::routes::LOOPBACK;
 
 /// Runs the secret and host key checks.
 pub(super) fn check(node: &Node, findings: &Findings) {
-    findings.add(secret(node));
+    findings.add(check_secret(node));
     findings.extend(secrets::check_files(&node.configuration.options));
-    findings.add(key(node));
+    findings.add(check_host_key(node));
 }
 
 /// Checks that the collectors can verify the secret that this node signs with.
-fn secret(node: &Node) -> Diagnosis {
+fn check_secret(node: &Node) -> Diagnosis {
     if node.settings().publisher.telemetry_secret.is_some() {
         return Code::secret_set.found("[publisher] telemetry_secret is set");
     }
@@ -28,12 +28,14 @@ fn secret(node: &Node) -> Diagnosis {
         .publishers()
         .into_iter()
         .find(|publisher| !is_local(publisher));
-    let own =
+    let problem =
         "[publisher] telemetry_secret is not set: this host signs with a locally generated secret";
     match remote {
-        None => Code::secret_local.found(format!("{own} and publishes only to itself")),
-        Some(publisher) => Code::secret_unverifiable
-            .found(format!("{own}, which {} cannot verify", publisher.path())),
+        None => Code::secret_local.found(format!("{problem} and publishes only to itself")),
+        Some(publisher) => Code::secret_unverifiable.found(format!(
+            "{problem}, which {} cannot verify",
+            publisher.path()
+        )),
     }
 }
 
@@ -42,14 +44,14 @@ fn is_local(publisher: &Publisher) -> bool {
     let Publisher::Udp(target) = publisher else {
         return false;
     };
-    let found = resolve(&target.host, target.port).unwrap_or_default();
-    let path = found.first().and_then(|address| path_to(address.ip()));
+    let addresses = resolve(&target.host, target.port).unwrap_or_default();
+    let path = addresses.first().and_then(|address| path_to(address.ip()));
     path.is_some_and(|path| path.interface == Some(LOOPBACK))
 }
 
 /// Checks that the agent's user can read the host key. Loading the configuration has already verified that the key is
 /// this host's.
-fn key(node: &Node) -> Diagnosis {
+fn check_host_key(node: &Node) -> Diagnosis {
     let (Some(path), Some(key)) = (
         &node.settings().publisher.host_key_file,
         &node.configuration.keys.own,

@@ -51,9 +51,11 @@ pub(super) fn check(node: &Node, findings: &Findings) {
             .into_iter()
             .map(|diagnosis| diagnosis.about(&name)),
     );
-    findings.extend(spools(node));
+    findings.extend(check_spools(node));
 }
 
+/// Checks the state directory's permissions, free space, file system and state file. Without `user`, permissions are
+/// not checked. This may block on a hung disk.
 fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis> {
     let metadata = match fs::metadata(directory) {
         Ok(metadata) => metadata,
@@ -74,16 +76,16 @@ fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis>
         });
     }
     findings.push(match system {
-        Ok(system) => free_space(&system),
+        Ok(system) => check_free_space(&system),
         Err(error) => Code::state_unchecked.found(format!("the free space is unknown: {error}")),
     });
-    findings.extend(network(directory));
-    findings.push(file(directory, user));
+    findings.extend(check_network_mount(directory));
+    findings.push(check_state_file(directory, user));
     findings
 }
 
 /// Checks that the agent can read and parse its state file.
-fn file(directory: &Path, user: Option<&AgentUser>) -> Diagnosis {
+fn check_state_file(directory: &Path, user: Option<&AgentUser>) -> Diagnosis {
     let (path, saved) = state::check(directory);
     if let Ok(metadata) = fs::metadata(&path)
         && let Some(user) = user
@@ -104,7 +106,7 @@ fn file(directory: &Path, user: Option<&AgentUser>) -> Diagnosis {
     code.found(error.to_string())
 }
 
-fn free_space(system: &Statvfs) -> Diagnosis {
+fn check_free_space(system: &Statvfs) -> Diagnosis {
     let free = system.blocks_available() * system.fragment_size();
     let found = match free {
         ..MIB => "less than 1 MiB is free".to_owned(),
@@ -118,7 +120,7 @@ fn free_space(system: &Statvfs) -> Diagnosis {
 }
 
 /// Warns if the state directory is on a network file system.
-fn network(directory: &Path) -> Option<Diagnosis> {
+fn check_network_mount(directory: &Path) -> Option<Diagnosis> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let directory = fs::canonicalize(directory).ok()?;
     let mount = Mount::of(&directory, &mounts).filter(Mount::is_over_a_network)?;
@@ -129,7 +131,7 @@ fn network(directory: &Path) -> Option<Diagnosis> {
 }
 
 /// Checks the disk spool of each RabbitMQ publisher that has the `queue` delivery policy.
-fn spools(node: &Node) -> Vec<Diagnosis> {
+fn check_spools(node: &Node) -> Vec<Diagnosis> {
     let capacity = node.settings().publisher_notifier.spool_bytes();
     if capacity == 0 {
         return Vec::new();
@@ -145,11 +147,13 @@ fn spools(node: &Node) -> Vec<Diagnosis> {
         });
     let state_path = &node.settings().state_path;
     spooled
-        .map(|path| spool(folder_of(state_path, path), capacity).about(path))
+        .map(|path| check_spool(folder_of(state_path, path), capacity).about(path))
         .collect()
 }
 
-fn spool(directory: PathBuf, capacity: u64) -> Diagnosis {
+/// Checks how full the spool in `directory` is, and whether it has corrupt segments. `capacity` is in bytes.
+fn check_spool(directory: PathBuf, capacity: u64) -> Diagnosis {
+    // The outer error means that the disk did not respond in time. The inner error comes from reading the spool.
     let Used { bytes, damaged } = match within("spool", DISK_TIMEOUT, move || used(&directory)) {
         Ok(Ok(used)) => used,
         Ok(Err(error)) if error.kind() == io::ErrorKind::Unsupported => {

@@ -21,7 +21,7 @@ pub(super) fn suggest(
     let mut findings = Vec::new();
     for (disk, servers) in disks {
         if !on_paths.contains(disk)
-            && let Some(advice) = advice(disk, servers, configured)
+            && let Some(advice) = probe_advice(disk, servers, configured)
         {
             let found =
                 "instances use this storage, but no service or path probe would detect a hang";
@@ -37,7 +37,7 @@ pub(super) fn suggest(
 }
 
 /// Returns how to add a probe for this storage, or `None` if it has one or none can be suggested.
-fn advice(disk: &str, servers: &BTreeSet<String>, configured: &[String]) -> Option<String> {
+fn probe_advice(disk: &str, servers: &BTreeSet<String>, configured: &[String]) -> Option<String> {
     let (scheme, source) = disk.split_once(':')?;
     let export_host = source.split_once(":/").map(|(host, _)| host);
     let is_unknown_kind = disk.starts_with(UNKNOWN_DISK) && !UNTRACED.contains(&disk);

@@ -45,11 +45,12 @@ impl AgentUser {
     /// Finds the agent's user through its lock file. The error explains why that failed.
     pub(super) fn find(settings: &Settings) -> Result<Self, String> {
         let state_path = settings.state_path.clone();
-        let found = within("user", LOOKUP_TIMEOUT, move || {
+        let lookup = within("user", LOOKUP_TIMEOUT, move || {
             AgentUser::of_lock_holder(&state_path)
         });
-        let found = found.flatten();
-        found.map_err(|error| format!("failed to determine the agent's user: {error}"))
+        lookup
+            .flatten()
+            .map_err(|error| format!("failed to determine the agent's user: {error}"))
     }
 
     fn of_lock_holder(state_path: &Path) -> io::Result<Self> {
@@ -87,7 +88,7 @@ impl AgentUser {
         }
         // These calls affect only the new thread and any threads that it starts. The other checks keep their
         // privileges.
-        let switched = || {
+        let switch_user_and_run = || {
             let uid = thread::Uid::from_raw(self.uid);
             let gid = Gid::from_raw(self.gid);
             let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
@@ -97,7 +98,7 @@ impl AgentUser {
             thread::set_thread_res_uid(uid, uid, uid)?;
             Ok(task())
         };
-        let joined = std::thread::scope(|scope| scope.spawn(switched).join());
+        let joined = std::thread::scope(|scope| scope.spawn(switch_user_and_run).join());
         joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 

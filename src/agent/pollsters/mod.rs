@@ -348,14 +348,14 @@ pub(crate) fn active<'a>(
         |source| pollsters_of(source, settings).any(|pollster| pollster.name() == hosts::NAME);
     let is_observer = !settings.polling_namespaces.contains(&Namespace::Compute)
         && pipeline.sources.iter().any(probes_hosts);
-    let own = TABLE
+    let self_reporting = TABLE
         .iter()
         .filter(move |entry| {
             is_observer && [heartbeat::NAME, host_info::NAME].contains(&entry.name)
         })
         .map(PollsterEntry::BuiltIn)
         .filter(|pollster| pollster.is_wanted_by(&source.meters));
-    own.chain(pollsters_of(source, settings))
+    self_reporting.chain(pollsters_of(source, settings))
 }
 
 #[cfg(test)]

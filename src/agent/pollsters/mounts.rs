@@ -34,7 +34,7 @@ impl Mount {
 
     /// Every mount in the table.
     pub(crate) fn all(mountinfo: &str) -> Vec<Self> {
-        mountinfo.lines().filter_map(Mount::read).collect()
+        mountinfo.lines().filter_map(Mount::parse_line).collect()
     }
 
     /// Like [`Mount::of`], for a parsed table.
@@ -67,17 +67,18 @@ impl Mount {
         }
     }
 
-    fn read(line: &str) -> Option<Self> {
+    /// Parses one line of mountinfo.
+    fn parse_line(line: &str) -> Option<Self> {
         // The format is `ID PARENT DEVICE ROOT POINT OPTIONS [TAG...] - TYPE SOURCE OPTIONS`.
-        let (of_mount, of_system) = line.split_once(" - ")?;
-        let mut system = of_system.split(' ');
+        let (mount_fields, file_system_fields) = line.split_once(" - ")?;
+        let mut system = file_system_fields.split(' ');
         Some(Mount {
             kind: system.next()?.to_owned(),
             source: unescaped(system.next()?),
             options: system.next().unwrap_or_default().to_owned(),
-            device: of_mount.split(' ').nth(2)?.to_owned(),
-            root: unescaped(of_mount.split(' ').nth(3)?).into(),
-            point: unescaped(of_mount.split(' ').nth(4)?).into(),
+            device: mount_fields.split(' ').nth(2)?.to_owned(),
+            root: unescaped(mount_fields.split(' ').nth(3)?).into(),
+            point: unescaped(mount_fields.split(' ').nth(4)?).into(),
         })
     }
 }
@@ -125,7 +126,7 @@ mod tests {
             );
         }
         assert_eq!(Mount::of(Path::new("/x"), "nonsense"), None);
-        let nfs = Mount::read(MOUNTS.lines().nth(1).unwrap()).unwrap();
+        let nfs = Mount::parse_line(MOUNTS.lines().nth(1).unwrap()).unwrap();
         assert!(nfs.is_over_a_network() && nfs.source == "10.0.0.1:/nova");
         assert_eq!(nfs.option("vers"), Some("4.2"));
         assert_eq!(nfs.option("ver"), None);

@@ -146,6 +146,7 @@ struct VersionedMemory {
     legacy_interfaces: BTreeMap<IpAddr, String>,
     paths: BTreeMap<String, PathLocation>,
     ceph_fsids: CephFsids,
+    /// Incremented at every change, so that the saving thread can tell whether there is anything to save.
     version: u64,
 }
 
@@ -213,13 +214,13 @@ impl SharedMemory {
     /// Records the addresses of a resolved name. An empty list keeps the previous ones.
     pub fn resolved(&self, name: &str, addresses: &[IpAddr]) {
         let all: BTreeSet<IpAddr> = addresses.iter().copied().collect();
-        let found: BTreeSet<IpAddr> = all.into_iter().take(ADDRESSES_MAX).collect();
+        let kept: BTreeSet<IpAddr> = all.into_iter().take(ADDRESSES_MAX).collect();
         self.change(|memory| {
-            if found.is_empty() {
+            if kept.is_empty() {
                 return false;
             }
-            let previous = memory.addresses.insert(name.to_owned(), found.clone());
-            previous != Some(found)
+            let previous = memory.addresses.insert(name.to_owned(), kept.clone());
+            previous != Some(kept)
         });
     }
 

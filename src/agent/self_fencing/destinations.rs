@@ -68,6 +68,7 @@ pub(super) fn destinations(pipeline: &Pipeline, settings: &Settings) -> Vec<Repo
 #[derive(Debug, Default)]
 pub(super) struct ReportHosts {
     addresses: BTreeMap<String, Vec<IpAddr>>,
+    /// When each address last answered a ping.
     answered: BTreeMap<IpAddr, Instant>,
 }
 
@@ -82,9 +83,9 @@ impl ReportHosts {
         self.addresses.retain(|host, _| hosts.contains(host));
         for host in hosts {
             // A name that no longer resolves keeps its previous addresses.
-            if let Ok(found) = (host.as_str(), 0).to_socket_addrs() {
-                let found = found.map(|address| address.ip()).collect();
-                self.addresses.insert(host.clone(), found);
+            if let Ok(resolved) = (host.as_str(), 0).to_socket_addrs() {
+                let addresses = resolved.map(|address| address.ip()).collect();
+                self.addresses.insert(host.clone(), addresses);
             }
         }
         let now = clock::now();
@@ -133,12 +134,12 @@ impl ReportHosts {
         let is_local = |path: LocalPath| path.interface == Some(LOOPBACK);
         let (local, mut remote): (Vec<_>, Vec<_>) =
             attempts.partition(|attempt| attempt.path.is_ok_and(is_local));
-        let void = probe(
+        let void_reason = probe(
             &mut remote,
             |_| true,
             |targets| prober::probe(PLAN, targets, &[]),
         );
-        if void.is_some() {
+        if void_reason.is_some() {
             return BTreeMap::new();
         }
         let now = clock::now();

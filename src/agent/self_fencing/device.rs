@@ -33,7 +33,7 @@ pub(super) struct WatchdogInfo {
 }
 
 /// Inspects a watchdog for later use, or explains why it cannot be used.
-pub(super) fn usable(device: &Path) -> Result<WatchdogInfo, String> {
+pub(super) fn check_usable(device: &Path) -> Result<WatchdogInfo, String> {
     let shown = device.display();
     if !device.try_exists().unwrap_or(true) {
         return Err(format!(
@@ -71,6 +71,7 @@ pub(super) fn stop(mut file: File, device: &Path) -> bool {
     is_written && !inspect(device).is_ok_and(|info| info.is_running || !info.can_be_stopped)
 }
 
+/// Reads a watchdog's properties without opening it. The error is a phrase that follows the device's path in a message.
 fn inspect(device: &Path) -> Result<WatchdogInfo, &'static str> {
     let file = fs::metadata(device).map_err(|_| "is not accessible")?;
     if !file.file_type().is_char_device() {
@@ -79,15 +80,16 @@ fn inspect(device: &Path) -> Result<WatchdogInfo, &'static str> {
     describe(Path::new("/sys"), (major(file.rdev()), minor(file.rdev())))
 }
 
+/// Reads the properties of the watchdog with this major and minor device number from sysfs.
 fn describe(sysfs: &Path, number: (u64, u64)) -> Result<WatchdogInfo, &'static str> {
     let first = sysfs.join("class/watchdog/watchdog0");
     let ipmi = sysfs.join("module/ipmi_watchdog");
     let info = if number != LEGACY_DEVICE {
-        describe_core(&sysfs.join(format!("dev/char/{}:{}", number.0, number.1)))
+        describe_core_driver(&sysfs.join(format!("dev/char/{}:{}", number.0, number.1)))
     } else if first.exists() {
         // The kernel's watchdog core creates `watchdog0` only for the driver that also owns `/dev/watchdog`.
-        describe_core(&first)
-    } else if attribute(&ipmi, "parameters/action").as_deref() == Some("none") {
+        describe_core_driver(&first)
+    } else if read_attribute(&ipmi, "parameters/action").as_deref() == Some("none") {
         return Err("would not reset the node: ipmi_watchdog has action=none; set action=reset");
     } else {
         describe_ipmi(&ipmi)
@@ -95,36 +97,38 @@ fn describe(sysfs: &Path, number: (u64, u64)) -> Result<WatchdogInfo, &'static s
     info.ok_or("is not a watchdog, or its driver reports no timeout in sysfs")
 }
 
-fn describe_core(directory: &Path) -> Option<WatchdogInfo> {
+/// Reads the properties of a driver that is built on the kernel's watchdog core.
+fn describe_core_driver(directory: &Path) -> Option<WatchdogInfo> {
     const WDIOF_CARDRESET: u32 = 0x20;
     Some(WatchdogInfo {
-        timeout: Duration::from_secs(number(directory, "timeout")?.into()),
-        can_be_stopped: number(directory, "nowayout") == Some(0),
-        is_running: attribute(directory, "state")? == "active",
-        driver: attribute(directory, "identity").unwrap_or_default(),
-        has_reset: number(directory, "bootstatus")
+        timeout: Duration::from_secs(read_number(directory, "timeout")?.into()),
+        can_be_stopped: read_number(directory, "nowayout") == Some(0),
+        is_running: read_attribute(directory, "state")? == "active",
+        driver: read_attribute(directory, "identity").unwrap_or_default(),
+        has_reset: read_number(directory, "bootstatus")
             .is_some_and(|status| status & WDIOF_CARDRESET != 0),
     })
 }
 
+/// Reads the properties of `ipmi_watchdog` from its module directory.
 fn describe_ipmi(module: &Path) -> Option<WatchdogInfo> {
     Some(WatchdogInfo {
-        timeout: Duration::from_secs(number(module, "parameters/timeout")?.into()),
-        can_be_stopped: attribute(module, "parameters/nowayout")? == "N",
+        timeout: Duration::from_secs(read_number(module, "parameters/timeout")?.into()),
+        can_be_stopped: read_attribute(module, "parameters/nowayout")? == "N",
         // An open device holds a reference to the module.
-        is_running: number(module, "refcnt").is_some_and(|count| count > 0),
+        is_running: read_number(module, "refcnt").is_some_and(|count| count > 0),
         driver: "IPMI".to_owned(),
         has_reset: false,
     })
 }
 
-fn attribute(directory: &Path, name: &str) -> Option<String> {
+fn read_attribute(directory: &Path, name: &str) -> Option<String> {
     let text = fs::read_to_string(directory.join(name)).ok()?;
     Some(text.trim().to_owned())
 }
 
-fn number(directory: &Path, name: &str) -> Option<u32> {
-    attribute(directory, name)?.parse().ok()
+fn read_number(directory: &Path, name: &str) -> Option<u32> {
+    read_attribute(directory, name)?.parse().ok()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 /// Maximum time between the last successful storage probe and the loss of the publishers. If the publishers fail later
 /// than this, the node has been reporting its storage outage for a long time, and does not reset itself.
-const APART_MAX: Duration = Duration::from_secs(600);
+const LOSS_GAP_MAX: Duration = Duration::from_secs(600);
 
 /// The result of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,9 +51,12 @@ pub(super) enum Step {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum FencingState {
+    /// The node is not known to be isolated.
     #[default]
     Watching,
+    /// The node is isolated, but not yet for `reset_after`.
     Counting,
+    /// The watchdog is running.
     CountingDown,
 }
 
@@ -62,8 +65,10 @@ enum FencingState {
 pub(super) struct Judge {
     reset_after: Duration,
     state: FencingState,
+    /// The ongoing loss of storage, if any.
     storage: Option<Loss>,
     storage_last_reachable: Option<Instant>,
+    /// The ongoing loss of all publisher destinations, if any.
     publishers: Option<Loss>,
 }
 
@@ -85,7 +90,12 @@ impl Judge {
     }
 
     /// Records a storage probe result, which expires after `valid_for`.
-    pub(super) fn storage(&mut self, finding: Observation, now: Instant, valid_for: Duration) {
+    pub(super) fn record_storage(
+        &mut self,
+        finding: Observation,
+        now: Instant,
+        valid_for: Duration,
+    ) {
         if finding == Observation::Reachable {
             self.storage_last_reachable = Some(now);
         }
@@ -98,7 +108,12 @@ impl Judge {
     }
 
     /// Records a publisher probe result, which expires after `valid_for`. `Lost` means that all publishers are lost.
-    pub(super) fn publishers(&mut self, finding: Observation, now: Instant, valid_for: Duration) {
+    pub(super) fn record_publishers(
+        &mut self,
+        finding: Observation,
+        now: Instant,
+        valid_for: Duration,
+    ) {
         self.publishers = loss_after(self.publishers, finding, now, valid_for);
     }
 
@@ -139,7 +154,7 @@ impl Judge {
         // Storage that was never reachable with the current settings may just be misconfigured.
         let storage_reachable_at = self.storage_last_reachable?;
         // A node that has reported its storage outage for this long was deliberately left running.
-        if publishers_lost_at.saturating_duration_since(storage_reachable_at) > APART_MAX {
+        if publishers_lost_at.saturating_duration_since(storage_reachable_at) > LOSS_GAP_MAX {
             return None;
         }
         Some(storage_lost_at.max(publishers_lost_at))
@@ -193,7 +208,7 @@ mod tests {
                 judge: Judge::new(RESET_AFTER),
                 now: clock::now(),
             };
-            case.judge.storage(Reachable, case.now, VALID_FOR);
+            case.judge.record_storage(Reachable, case.now, VALID_FOR);
             case
         }
 
@@ -206,8 +221,9 @@ mod tests {
         ) -> Vec<(u32, Step)> {
             let second = |at| {
                 self.now += Duration::from_secs(1);
-                self.judge.storage(storage, self.now, VALID_FOR);
-                self.judge.publishers(publishers, self.now, VALID_FOR);
+                self.judge.record_storage(storage, self.now, VALID_FOR);
+                self.judge
+                    .record_publishers(publishers, self.now, VALID_FOR);
                 Some((at, self.judge.decide(self.now)?))
             };
             (1..=seconds).filter_map(second).collect()
@@ -275,7 +291,7 @@ mod tests {
         case.pass(599, Lost, Reachable);
         let steps = case.pass(60, Lost, Lost);
         assert_eq!(steps, [(1, Step::Count), (11, Step::Open)]);
-        // An inconclusive round does not restart the `APART_MAX` period.
+        // An inconclusive round does not restart the `LOSS_GAP_MAX` period.
         let mut case = Case::new();
         case.pass(590, Lost, Reachable);
         case.pass(10, Unknown, Reachable);
@@ -342,11 +358,11 @@ mod tests {
                     Event::Storage(finding) => {
                         was_reachable |= finding == Reachable;
                         storage.push((now, finding));
-                        judge.storage(finding, now, VALID_FOR);
+                        judge.record_storage(finding, now, VALID_FOR);
                     }
                     Event::Publishers(finding) => {
                         publishers.push((now, finding));
-                        judge.publishers(finding, now, VALID_FOR);
+                        judge.record_publishers(finding, now, VALID_FOR);
                     }
                     Event::TargetsChanged => {
                         was_reachable = false;

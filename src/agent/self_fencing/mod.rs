@@ -102,10 +102,10 @@ impl SelfFencing {
         let Some(device) = &settings.watchdog_device else {
             return Ok(None);
         };
-        let watchdog_info = match device::usable(device) {
+        let watchdog_info = match device::check_usable(device) {
             Ok(watchdog_info) => watchdog_info,
             Err(why) => {
-                unusable(why, &common.health);
+                report_unavailable(why, &common.health);
                 return Ok(None);
             }
         };
@@ -142,12 +142,12 @@ impl SelfFencing {
 
     /// Applies a new configuration.
     pub(super) fn reconcile(&self, pipeline: &Pipeline, settings: &Settings) {
-        let obstacle = obstacle(pipeline, settings);
+        let obstacle = find_obstacle(pipeline, settings);
         self.update_conditions(|conditions| {
             conditions.configuration_permits_reset = obstacle.is_none();
         });
         match obstacle {
-            Some(why) => unusable(why, &self.common.health),
+            Some(why) => report_unavailable(why, &self.common.health),
             None => self.common.health.readiness().self_fencing(None),
         }
         let destinations = destinations(pipeline, settings);
@@ -165,7 +165,7 @@ impl SelfFencing {
         let was_alarmed = judge.is_alarmed(now);
         // Keep the result valid for two intervals, because the next round starts after one interval and may take
         // another.
-        judge.storage(finding, now, interval.min(INTERVAL_MAX) * 2);
+        judge.record_storage(finding, now, interval.min(INTERVAL_MAX) * 2);
         let has_changed = judge.is_alarmed(now) != was_alarmed;
         drop(judge);
         if has_changed {
@@ -187,7 +187,7 @@ impl SelfFencing {
 
     /// Disarms the watchdog for an orderly shutdown, which must not reset the node.
     pub(super) fn end(&self) {
-        self.close(Watchdog::Done);
+        self.stop_watchdog(Watchdog::Done);
     }
 
     /// Probes the destinations and acts on the results until the agent stops.
@@ -196,7 +196,7 @@ impl SelfFencing {
         let mut unmonitored: Option<Vec<String>> = None;
         loop {
             // Run the pending action first, because resolving and probing can block.
-            self.act();
+            self.run_next_step();
             let now = clock::now();
             let is_alarmed = self.judge.lock().is_alarmed(now);
             let destinations = self.destinations.get();
@@ -209,11 +209,11 @@ impl SelfFencing {
             let finding = reachability::any_of(&reaches).unwrap_or(Observation::Unknown);
             self.judge
                 .lock()
-                .publishers(finding, clock::now(), PROBE_VALID_FOR);
+                .record_publishers(finding, clock::now(), PROBE_VALID_FOR);
             if !is_alarmed {
                 self.log_unmonitored(&destinations, &reaches, &mut unmonitored);
             }
-            self.act();
+            self.run_next_step();
             let has_unmonitored = unmonitored
                 .as_ref()
                 .is_some_and(|unmonitored| !unmonitored.is_empty());
@@ -236,7 +236,7 @@ impl SelfFencing {
     }
 
     /// Executes the state machine's next action, if any.
-    fn act(&self) {
+    fn run_next_step(&self) {
         let step = self.judge.lock().decide(clock::now());
         match step {
             None => {}
@@ -248,19 +248,20 @@ impl SelfFencing {
                      watchdog starts after reset_after"
                 );
             }
-            Some(Step::Open) => self.open(),
+            Some(Step::Open) => self.start_watchdog(),
             Some(Step::Cancel { was_open }) => {
                 STAGE.set(&[], 0_u32);
                 tracing::warn!(
                     was_open,
                     "self-fencing cancelled: connectivity is restored or its loss is no longer certain"
                 );
-                self.close(Watchdog::Closed);
+                self.stop_watchdog(Watchdog::Closed);
             }
         }
     }
 
-    fn open(&self) {
+    /// Starts the watchdog, unless it is already running or the agent is shutting down.
+    fn start_watchdog(&self) {
         let mut watchdog = self.watchdog.lock();
         if !matches!(*watchdog, Watchdog::Closed) {
             return;
@@ -279,15 +280,18 @@ impl SelfFencing {
                 // Make the next decision retry opening the watchdog. This happens every second.
                 self.judge.lock().not_opened();
                 STAGE.set(&[], 1_u32);
-                if let Some(kept_back) = now_and_then("watchdog", "", clock::now()) {
-                    tracing::error!(%error, kept_back, "failed to start the watchdog for self-fencing; retrying");
+                if let Some(suppressed) = now_and_then("watchdog", "", clock::now()) {
+                    tracing::error!(
+                        %error, kept_back = suppressed,
+                        "failed to start the watchdog for self-fencing; retrying"
+                    );
                 }
             }
         }
     }
 
     /// Stops the watchdog if it is open, and moves to state `next`. Does nothing after shutdown has begun.
-    fn close(&self, next: Watchdog) {
+    fn stop_watchdog(&self, next: Watchdog) {
         let mut watchdog = self.watchdog.lock();
         if let Watchdog::Done = *watchdog {
             return;
@@ -338,6 +342,7 @@ impl SelfFencing {
         }
     }
 
+    /// Applies `change` to the conditions, and updates the metric that reports whether self-fencing is ready.
     fn update_conditions(&self, change: impl FnOnce(&mut ReadyConditions)) {
         let mut conditions = self.conditions.lock();
         change(&mut conditions);
@@ -348,20 +353,20 @@ impl SelfFencing {
 }
 
 /// Reports that self-fencing is configured but unavailable.
-fn unusable(why: String, health: &AgentHealth) {
+fn report_unavailable(why: String, health: &AgentHealth) {
     READY.set(&[], false);
     tracing::error!("self-fencing is unavailable: {why}");
     health.readiness().self_fencing(Some(why));
 }
 
 /// Returns the reason why this configuration could never trigger a reset, if there is one.
-fn obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
+fn find_obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
     let is_polled = pipeline.sources.iter().any(|source| {
         let is_storage = |listed: PollsterEntry<'_>| listed.name() == VERDICT;
         let compute = &settings.compute;
         let sending = compute.ping_interval * u32::from(compute.ping_count.saturating_sub(1));
-        let round = sending + effective_timeout(source.interval, compute);
-        (round..=INTERVAL_MAX).contains(&source.interval)
+        let round_duration = sending + effective_timeout(source.interval, compute);
+        (round_duration..=INTERVAL_MAX).contains(&source.interval)
             && pollsters_of(source, settings).any(is_storage)
     });
     if !is_polled {
@@ -386,22 +391,22 @@ pub(crate) fn plan(pipeline: &Pipeline, settings: &Settings) -> Option<Result<St
         reset_after,
     } = &settings.self_fencing;
     let device = watchdog_device.as_ref()?;
-    let watchdog_info = match device::usable(device) {
+    let watchdog_info = match device::check_usable(device) {
         Ok(watchdog_info) => watchdog_info,
         Err(why) => return Some(Err(format!("self-fencing is unavailable: {why}"))),
     };
-    if let Some(why) = obstacle(pipeline, settings) {
+    if let Some(why) = find_obstacle(pipeline, settings) {
         return Some(Err(format!("self-fencing would never trigger: {why}")));
     }
     let total = *reset_after + watchdog_info.timeout;
-    let stopped = if watchdog_info.can_be_stopped {
+    let nowayout_note = if watchdog_info.can_be_stopped {
         ""
     } else {
         ", which cannot be stopped once started"
     };
     Some(Ok(format!(
         "self-fencing resets this node {total:?} after it loses storage and all publisher destinations: \
-         {reset_after:?} of reset_after plus the {:?} timeout of {} ({}){stopped}",
+         {reset_after:?} of reset_after plus the {:?} timeout of {} ({}){nowayout_note}",
         watchdog_info.timeout,
         device.display(),
         watchdog_info.driver

@@ -8,13 +8,13 @@ pub(crate) fn log_stderr(
     command: &str,
     errors: &str,
     failure: Option<FailReason>,
-    before: Option<FailReason>,
+    previous_failure: Option<FailReason>,
 ) {
     if errors.is_empty() {
         return;
     }
     if let Some(reason) = failure
-        && failure != before
+        && failure != previous_failure
     {
         tracing::warn!(command, %reason, errors, "pollster command failed");
     } else {

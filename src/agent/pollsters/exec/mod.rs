@@ -37,8 +37,9 @@ const ERRORS_BYTES_MAX: usize = 1 << 20;
 /// Maximum sleep while supervising a command. Output wakes the thread at once, but an exit must be polled for.
 const EXIT_POLL_MAX: Duration = Duration::from_millis(10);
 
-/// Bytes per read. `CHUNKS_AT_ONCE` is the number of reads between deadline checks.
+/// Bytes per read from a pipe.
 const CHUNK: usize = 8192;
+/// Maximum number of reads from a pipe between two checks of the deadline.
 const CHUNKS_AT_ONCE: usize = 32;
 
 /// The command's `PATH`. The only other environment variable is `LANG=C`.
@@ -120,7 +121,7 @@ pub struct CommandReport {
 pub fn run(order: &CommandOrder<'_>, ending: &AtomicBool) -> CommandReport {
     let deadline = clock::now() + order.limits.time;
     let report = match RunningCommand::start(order) {
-        Ok(running) => running.watch(deadline, ending),
+        Ok(running) => running.supervise(deadline, ending),
         Err(error) => CommandReport {
             end: CommandEnd::NotStarted,
             output: Vec::new(),
@@ -138,6 +139,7 @@ pub fn run(order: &CommandOrder<'_>, ending: &AtomicBool) -> CommandReport {
     report
 }
 
+/// A started command, and the pipes of its stdout and stderr.
 struct RunningCommand {
     pid: Pid,
     output: Pipe<ChildStdout>,
@@ -146,7 +148,8 @@ struct RunningCommand {
 
 impl RunningCommand {
     fn start(order: &CommandOrder<'_>) -> io::Result<Self> {
-        let prefix = wrap::command_prefix(privileges(order.user)?, order.limits.memory_bytes);
+        let prefix =
+            wrap::command_prefix(resolve_privileges(order.user)?, order.limits.memory_bytes);
         let (first, others) = prefix.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let arguments = order.command.arguments.iter().map(Secret::expose);
         let (mut child, pid) = orphans::start(
@@ -174,26 +177,27 @@ impl RunningCommand {
         })
     }
 
-    fn watch(mut self, deadline: Instant, ending: &AtomicBool) -> CommandReport {
+    /// Collects the output until the command exits, exceeds a limit, or `ending` is set. Then kills all its processes.
+    fn supervise(mut self, deadline: Instant, ending: &AtomicBool) -> CommandReport {
         let end = loop {
             self.read();
             let now = clock::now();
-            if self.is_flood() {
+            if self.exceeds_output_limit() {
                 break CommandEnd::Flooded;
-            } else if let Some(end) = self.ended() {
+            } else if let Some(end) = self.check_exit() {
                 break end;
             } else if now >= deadline {
                 break CommandEnd::TimedOut;
             } else if ending.load(Ordering::Relaxed) {
                 break CommandEnd::Ended;
             }
-            self.wait(deadline.saturating_duration_since(now));
+            self.wait_for_output(deadline.saturating_duration_since(now));
         };
         let is_clean = orphans::end(self.pid);
         // All writers have exited, but output may remain in the pipes.
         self.read();
         let end = match end {
-            CommandEnd::Exited(_) if self.is_flood() => CommandEnd::Flooded,
+            CommandEnd::Exited(_) if self.exceeds_output_limit() => CommandEnd::Flooded,
             CommandEnd::Exited(status) if NOT_STARTED.contains(&status) => CommandEnd::NotStarted,
             other => other,
         };
@@ -214,13 +218,13 @@ impl RunningCommand {
     }
 
     /// Whether the command has exceeded an output limit.
-    fn is_flood(&self) -> bool {
+    fn exceeds_output_limit(&self) -> bool {
         self.output.bytes >= self.output.kept_max || self.errors.bytes > ERRORS_BYTES_MAX
     }
 
     /// Returns how the command ended, or `None` if it is still running. The process is not reaped, so that its pid
     /// cannot be reused before its group is killed.
-    fn ended(&self) -> Option<CommandEnd> {
+    fn check_exit(&self) -> Option<CommandEnd> {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         match waitid(Id::Pid(self.pid), flags) {
             Ok(WaitStatus::Exited(_, status)) => Some(CommandEnd::Exited(status)),
@@ -232,7 +236,7 @@ impl RunningCommand {
     }
 
     /// Sleeps until output is available, or for at most [`EXIT_POLL_MAX`].
-    fn wait(&self, left: Duration) {
+    fn wait_for_output(&self, left: Duration) {
         let output = self.output.pipe.as_ref().map(AsFd::as_fd);
         let errors = self.errors.pipe.as_ref().map(AsFd::as_fd);
         let open = output.into_iter().chain(errors);
@@ -287,20 +291,21 @@ impl<R: Read + AsFd> Pipe<R> {
     }
 }
 
-fn privileges(user: Option<&str>) -> io::Result<Privileges> {
+/// Returns the privileges for a command that should run as `user`; see [`CommandOrder::user`].
+fn resolve_privileges(user: Option<&str>) -> io::Result<Privileges> {
     let Some(user) = user else {
         return Ok(Privileges::Kept);
     };
     if !geteuid().is_root() {
         return Ok(Privileges::WithoutCapabilities);
     }
-    let found = User::from_name(user)?;
-    let found = found.ok_or_else(|| io::Error::other(format!("user {user} does not exist")))?;
-    if found.uid.is_root() {
+    let account = User::from_name(user)?;
+    let account = account.ok_or_else(|| io::Error::other(format!("user {user} does not exist")))?;
+    if account.uid.is_root() {
         let message = format!("user {user} has uid 0; expected an unprivileged user");
         return Err(io::Error::other(message));
     }
-    Ok(Privileges::Of(found.uid.as_raw(), found.gid.as_raw()))
+    Ok(Privileges::Of(account.uid.as_raw(), account.gid.as_raw()))
 }
 
 /// Converts output to a single line without control characters.

@@ -72,20 +72,20 @@ fn reap(killed: Pid, deadline: Instant) -> bool {
 
 /// Kills and reaps all orphans. Returns false if some remain at the deadline.
 fn sweep(deadline: Instant) -> bool {
-    let mut before = None;
+    let mut previous_scan = None;
     loop {
         let running = RUNNING.lock();
-        let found = orphans(&running);
-        for (pid, group) in &found {
+        let orphans = find_orphans(&running);
+        for (pid, group) in &orphans {
             // Kill the whole group at once, in case two processes keep restarting each other.
             let _ = killpg(*group, Signal::SIGKILL);
             let _ = kill(*pid, Signal::SIGKILL);
             let _ = waitpid(*pid, Some(WaitPidFlag::WNOHANG));
         }
         drop(running);
-        let is_same = before.as_ref() == Some(&found);
+        let is_same = previous_scan.as_ref() == Some(&orphans);
         // Require two empty scans, because a scan can miss a process while the list changes.
-        if found.is_empty() && is_same {
+        if orphans.is_empty() && is_same {
             return true;
         }
         if clock::now() >= deadline {
@@ -96,15 +96,15 @@ fn sweep(deadline: Instant) -> bool {
         if is_same {
             pause();
         }
-        before = Some(found);
+        previous_scan = Some(orphans);
     }
 }
 
 /// Returns the pid and process group of each orphan. An orphan is a child that belongs neither to the agent's session
 /// nor to the session of a running command.
-fn orphans(running: &BTreeSet<i32>) -> Vec<(Pid, Pid)> {
+fn find_orphans(running: &BTreeSet<i32>) -> Vec<(Pid, Pid)> {
     let is_running = |pid: Pid| running.contains(&pid.as_raw());
-    children()
+    list_children()
         .into_iter()
         .filter_map(|pid| {
             let session = getsid(Some(pid)).ok()?;
@@ -119,7 +119,7 @@ fn orphans(running: &BTreeSet<i32>) -> Vec<(Pid, Pid)> {
 }
 
 /// Returns the children of all threads of the agent.
-fn children() -> Vec<Pid> {
+fn list_children() -> Vec<Pid> {
     let Ok(tasks) = fs::read_dir("/proc/self/task") else {
         return Vec::new();
     };

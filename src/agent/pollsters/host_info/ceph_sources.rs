@@ -9,34 +9,39 @@ use crate::pollsters::ping::netlink::KernelAddress;
 use crate::pollsters::ping::path::Directness;
 use crate::pollsters::ping::routes::Routes;
 
-/// The source address of each monitor, and the route that has shown it.
+/// The last known source address for each monitor, keyed by the address of the monitor.
 #[derive(Default)]
 pub(super) struct CephSources(BTreeMap<IpAddr, Source>);
 
+/// The local address from which one monitor is reached.
 #[derive(Clone, Copy)]
 struct Source {
     address: KernelAddress,
+    /// How direct the route was that selected this address.
     directness: Directness,
     /// Whether the address neither changes by itself nor can move to another machine.
     is_fixed: bool,
 }
 
 impl CephSources {
-    /// Returns the source of each monitor that has a route, or nothing if one is not fixed. `all` are the host's addresses.
+    /// Returns the source address for each monitor that has a route. Returns an empty map if any of these addresses
+    /// could change or move to another machine. `host_addresses` lists all addresses of this host.
     pub(super) fn read(
         &mut self,
         routes: &mut Routes,
         monitors: &[IpAddr],
-        all: &[KernelAddress],
+        host_addresses: &[KernelAddress],
     ) -> io::Result<BTreeMap<IpAddr, KernelAddress>> {
         let mut sources = BTreeMap::new();
         for monitor in monitors {
-            let mut source = look_up(routes, *monitor, all)?;
+            let mut source = look_up_source(routes, *monitor, host_addresses)?;
             // A client keeps its address while the storage network is down and the default route applies.
             if let Some(old) = self.0.get(monitor)
                 && source.is_none_or(|new| new.directness < old.directness)
             {
-                let is_assigned = all.iter().any(|local| local.address == old.address.address);
+                let is_assigned = host_addresses
+                    .iter()
+                    .any(|local| local.address == old.address.address);
                 if is_assigned || routes.lacks_carrier(old.address.interface)? {
                     source = Some(*old);
                 }
@@ -57,27 +62,33 @@ impl CephSources {
     }
 }
 
-/// Asks the kernel as QEMU's connection would, without the agent's own choice of a source or an interface.
-fn look_up(
+/// Returns the source address that the kernel would choose for QEMU's connection to `monitor`. The agent's own options
+/// for a source address or an interface are not applied, since QEMU does not use them.
+fn look_up_source(
     routes: &mut Routes,
     monitor: IpAddr,
-    all: &[KernelAddress],
+    host_addresses: &[KernelAddress],
 ) -> io::Result<Option<Source>> {
     let route = routes.path_and_route(monitor, None, None)?.route;
     let from = routes.egress(monitor, None, None).map(|(_, from)| from);
-    let Some(address) = all.iter().find(|local| Some(local.address) == from) else {
+    let Some(address) = host_addresses
+        .iter()
+        .find(|local| Some(local.address) == from)
+    else {
         return Ok(None);
     };
-    let is_beside = |other: &&KernelAddress| {
+    let is_on_same_interface = |other: &&KernelAddress| {
         is_own(other)
             && other.interface == address.interface
             && other.address.is_ipv4() == monitor.is_ipv4()
     };
-    // A virtual IP is added beside an interface's own address, unlike the /32 of a routed host.
-    let is_alone = is_own(address) && all.iter().filter(is_beside).count() == 1;
+    // A /32 address may be a virtual IP, or the real address of a routed host. A virtual IP is added next to the
+    // interface's own address, so an address that is alone on its interface counts as fixed.
+    let is_only_address =
+        is_own(address) && host_addresses.iter().filter(is_on_same_interface).count() == 1;
     Ok(Some(Source {
         address: *address,
         directness: route.map_or(Directness::DefaultRoute, |route| route.directness),
-        is_fixed: is_stable(address) || is_alone,
+        is_fixed: is_stable(address) || is_only_address,
     }))
 }

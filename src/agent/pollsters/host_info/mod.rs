@@ -89,8 +89,8 @@ impl HostInfo {
             // The addresses changed while they were being listed. The next check reads them again.
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => false,
             Err(error) => {
-                if let Some(kept_back) = ha_support::log::now_and_then("addresses", NAME, now) {
-                    tracing::warn!(%error, kept_back, "failed to list the host's addresses");
+                if let Some(suppressed) = ha_support::log::now_and_then("addresses", NAME, now) {
+                    tracing::warn!(%error, kept_back = suppressed, "failed to list the host's addresses");
                 }
                 false
             }

@@ -92,7 +92,7 @@ impl HostAddress {
                 quoted(host)
             ));
         }
-        if !is_network(network) {
+        if !is_valid_network_name(network) {
             errors.push(format!(
                 "invalid network name {}: expected at most {NAME_CHARS_MAX} letters, digits, '-', '_' and '.'",
                 quoted(network)
@@ -136,20 +136,20 @@ impl List {
     /// Parses the text of a hosts file. `path` is used only in messages.
     pub fn read_file(&mut self, path: &Path, text: &str) -> Vec<Problem> {
         let problem = |line, severity, message| Problem::new(severity, message).in_file(path, line);
-        let found = text.len();
-        if found > FILE_BYTES_MAX {
+        let length = text.len();
+        if length > FILE_BYTES_MAX {
             let message = format!(
-                "the hosts file is too large: {found} bytes, the limit is {FILE_BYTES_MAX}"
+                "the hosts file is too large: {length} bytes, the limit is {FILE_BYTES_MAX}"
             );
             return vec![problem(None, Severity::Error, message)];
         }
         let targets = (1..).zip(text.lines()).filter_map(|(number, line)| {
             let content = line.split('#').next()?.trim();
             let origin = format!("line {number} of {}", path.display());
-            let found = line.len();
-            let target = if found > LINE_BYTES_MAX {
+            let length = line.len();
+            let target = if length > LINE_BYTES_MAX {
                 Err(vec![format!(
-                    "line too long: {found} bytes, the limit is {LINE_BYTES_MAX}"
+                    "line too long: {length} bytes, the limit is {LINE_BYTES_MAX}"
                 )])
             } else if content.is_empty() {
                 return None;
@@ -192,7 +192,7 @@ impl List {
         let mut problems: Vec<Problem> = Vec::new();
         for (line, origin, target) in targets {
             match target {
-                Ok(target) => match self.conflict(&target) {
+                Ok(target) => match self.find_conflict(&target) {
                     Some((severity, message)) => problems.push(problem(line, severity, message)),
                     None => self.0.push((target, origin)),
                 },
@@ -213,7 +213,7 @@ impl List {
     }
 
     /// Returns the conflict between `new` and the existing entries, if any.
-    fn conflict(&self, new: &HostAddress) -> Option<(Severity, String)> {
+    fn find_conflict(&self, new: &HostAddress) -> Option<(Severity, String)> {
         let HostAddress {
             host,
             network,
@@ -261,7 +261,7 @@ impl List {
     }
 }
 
-fn is_network(name: &str) -> bool {
+fn is_valid_network_name(name: &str) -> bool {
     (1..=NAME_CHARS_MAX).contains(&name.len())
         && name
             .chars()

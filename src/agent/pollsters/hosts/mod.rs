@@ -41,11 +41,13 @@ const NETWORK: &str = "host_network";
 
 /// Probes other hosts.
 pub struct HostsPollster {
+    /// The name of this host, which sends the probes.
     observer: String,
     plan: Plan,
     interval: Duration,
     watcher: Watcher,
     networks: Networks,
+    /// The last round's probe counts, until `record` adds them to the metrics.
     probes: attempt::Probes,
 }
 
@@ -84,7 +86,8 @@ impl HostsPollster {
         }
     }
 
-    fn samples(&self, networks: &BTreeMap<&str, Vec<Finding>>, at: UtcTime) -> Vec<Sample> {
+    /// Converts a round's findings, keyed by network name, into the samples for each host and each of its networks.
+    fn build_samples(&self, networks: &BTreeMap<&str, Vec<Finding>>, at: UtcTime) -> Vec<Sample> {
         let mut hosts: BTreeMap<&str, Vec<PingVerdict>> = BTreeMap::new();
         for finding in networks.values().flatten() {
             // An undecided network counts as unknown, which keeps the host from being reported as down.
@@ -108,12 +111,13 @@ impl HostsPollster {
                     samples.extend(network_samples(network, finding, result, at));
                 }
             }
-            samples.extend(self.failures(network, findings, at));
+            samples.extend(self.failure_samples(network, findings, at));
         }
         samples
     }
 
-    fn failures(&self, network: &str, findings: &[Finding], at: UtcTime) -> Vec<Sample> {
+    /// Returns the `pollster.failed` samples that explain why hosts on this network have no reading.
+    fn failure_samples(&self, network: &str, findings: &[Finding], at: UtcTime) -> Vec<Sample> {
         let (hosts, verdicts): (Vec<_>, Vec<_>) = findings
             .iter()
             .filter_map(|finding| Some((&finding.host, finding.verdict?)))
@@ -138,20 +142,20 @@ impl HostsPollster {
 impl Pollster for HostsPollster {
     fn poll(&mut self, due: Instant) -> Vec<Sample> {
         let list = self.watcher.list.get();
-        let mut attempts = attempts(self.networks.due(&list.targets, due));
+        let mut attempts = plan_attempts(self.networks.due(&list.targets, due));
         if attempts.is_empty() && !list.is_learning {
             return self.round_failed(FailReason::NoHosts);
         }
-        let void = probe(
+        let void_reason = probe(
             &mut attempts,
             |address| self.networks.is_lossless(address),
             |probe_targets| prober::probe(self.plan, probe_targets, &[]),
         );
         let tallies = attempts.iter().map(|attempt| attempt.tally);
-        self.probes = count_probes(self.plan.count, tallies, void.is_some());
+        self.probes = count_probes(self.plan.count, tallies, void_reason.is_some());
         // A void (inconclusive) round does not reset the count of silent rounds. An overloaded observer may have a void
         // round every few seconds, and would otherwise never report a real loss.
-        if let Some(reason) = void {
+        if let Some(reason) = void_reason {
             self.networks.void_round(&attempts);
             return self.round_failed(reason);
         }
@@ -162,7 +166,7 @@ impl Pollster for HostsPollster {
         let findings = self
             .networks
             .round(&attempts, self.plan.count, self.interval);
-        let samples = self.samples(&findings, clock::utc());
+        let samples = self.build_samples(&findings, clock::utc());
         if samples.is_empty()
             && let Some(reason) = self.networks.unreachable()
         {
@@ -178,7 +182,7 @@ impl Pollster for HostsPollster {
 
 /// Looks up the route to each target. Skips the observer's own addresses, so that all observers can use the same host
 /// list.
-fn attempts(targets: Vec<&Target>) -> Vec<Attempt<&Target>> {
+fn plan_attempts(targets: Vec<&Target>) -> Vec<Attempt<&Target>> {
     let mut routes = Routes::open();
     let attempts = targets.into_iter().map(|target| {
         let path = path_to(&mut routes, target);
@@ -190,6 +194,7 @@ fn attempts(targets: Vec<&Target>) -> Vec<Attempt<&Target>> {
         .collect()
 }
 
+/// Returns the connectivity and status samples of one host on one network.
 fn network_samples(
     network: &str,
     finding: &Finding,

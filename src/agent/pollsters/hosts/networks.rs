@@ -25,7 +25,7 @@ use super::targets::Target;
 const RETRY_EVERY: Duration = Duration::from_secs(30);
 /// Minimum number of addresses in a network for probing to stop at an address's first reply. In a smaller network,
 /// every address gets all `ping_count` probes in every round, so that packet loss can be measured.
-const SPARING_ADDRESSES_MIN: usize = 16;
+const EARLY_STOP_ADDRESSES_MIN: usize = 16;
 
 /// One host's result on one network.
 #[derive(Debug)]
@@ -52,30 +52,34 @@ struct Network {
     probed: Option<(Instant, Instant)>,
     /// Up to two machines that have replied. `None` stands for a router or storage gateway.
     responders: BTreeSet<Option<String>>,
+    /// The recent rounds, keyed by the index of the interface through which the probes were sent.
     by_interface: BTreeMap<Option<u32>, SilenceTracker>,
 }
 
 impl Networks {
     /// The targets to probe in the round that is due `now`.
     pub(super) fn due<'t>(&mut self, targets: &'t [Target], now: Instant) -> Vec<&'t Target> {
-        let mut listed: BTreeMap<&String, bool> = targets
+        // Start with every network that has a target, and whether it is configured. Forget the networks that no longer
+        // have one, and then keep only those that are due.
+        let mut due_networks: BTreeMap<&String, bool> = targets
             .iter()
             .map(|target| (&target.network, target.is_configured))
             .collect();
-        self.networks.retain(|name, _| listed.contains_key(name));
-        listed.retain(|name, is_configured| {
+        self.networks
+            .retain(|name, _| due_networks.contains_key(name));
+        due_networks.retain(|name, is_configured| {
             let network = self.networks.entry((*name).clone()).or_default();
-            let (first, last) = network.probed.get_or_insert((now, now));
+            let (first_probed, last_probed) = network.probed.get_or_insert((now, now));
             let is_expected_to_reply = *is_configured || !network.responders.is_empty();
-            let is_new = now.saturating_duration_since(*first) <= SETTLE;
-            let is_retry_due = now.saturating_duration_since(*last) >= RETRY_EVERY;
+            let is_new = now.saturating_duration_since(*first_probed) <= SETTLE;
+            let is_retry_due = now.saturating_duration_since(*last_probed) >= RETRY_EVERY;
             let is_due = is_expected_to_reply || is_new || is_retry_due;
             if is_due {
-                *last = now;
+                *last_probed = now;
             }
             is_due
         });
-        let is_due = |target: &&Target| listed.contains_key(&target.network);
+        let is_due = |target: &&Target| due_networks.contains_key(&target.network);
         targets.iter().filter(is_due).collect()
     }
 
@@ -111,7 +115,7 @@ impl Networks {
         self.lossless.clear();
         let mut findings = BTreeMap::new();
         for (name, attempts) in grouped {
-            if attempts.len() >= SPARING_ADDRESSES_MIN {
+            if attempts.len() >= EARLY_STOP_ADDRESSES_MIN {
                 let lossless = attempts.iter().filter(|attempt| !attempt.has_loss());
                 self.lossless
                     .extend(lossless.map(|attempt| attempt.address));
@@ -123,7 +127,7 @@ impl Networks {
                     .iter()
                     .find_map(|(_, verdict)| verdict.and_then(Result::err));
             }
-            findings.insert(name, network.findings(verdicts));
+            findings.insert(name, network.best_finding_per_host(verdicts));
         }
         findings
     }
@@ -141,6 +145,8 @@ impl Networks {
     }
 }
 
+/// The verdict for each target of a network. It is `None` while the target has not been silent long enough to count as
+/// down.
 type Verdicts<'t> = Vec<(&'t Target, Option<PingVerdict>)>;
 
 impl Network {
@@ -179,10 +185,12 @@ impl Network {
     }
 
     /// Returns one finding per host, using the best verdict among its addresses.
-    fn findings(&self, verdicts: Verdicts<'_>) -> Vec<Finding> {
+    fn best_finding_per_host(&self, verdicts: Verdicts<'_>) -> Vec<Finding> {
         let mut best: BTreeMap<&String, (IpAddr, Option<PingVerdict>)> = BTreeMap::new();
         for (target, verdict) in verdicts {
             let Some(host) = &target.host else { continue };
+            // A witness is another machine that has replied on this network, and so has shown that the observer can
+            // reach it.
             let has_witness = self.responders.iter().any(|other| *other != target.host);
             let has_local_fault = !self.responders.is_empty()
                 && matches!(verdict, Some(Err(reason)) if reason != FailReason::NoWitness);

@@ -21,14 +21,15 @@ use super::settle::SETTLE;
 
 /// Significance level. Missing replies count as an outage once the probability that packet loss alone caused them is at
 /// most this value.
-const CHANCE: f64 = 1e-6;
+const SIGNIFICANCE_LEVEL: f64 = 1e-6;
 /// Minimum number of silent rounds before an address counts as down. One round is not enough, because an outage of the
 /// observer can begin or end in the middle of a round.
 const ROUNDS_MIN: u32 = 2;
-/// Weights of the latest round in the packet loss estimate: `RISE` if the loss increased, otherwise `FALL`. The
-/// estimate rises quickly and falls slowly, so that it tends to be too high rather than too low.
-const RISE: f64 = 0.5;
-const FALL: f64 = 0.1;
+/// Weight of the latest round in the packet loss estimate if the loss increased. The estimate rises quickly and falls
+/// slowly, so that it tends to be too high rather than too low.
+const RISING_LOSS_WEIGHT: f64 = 0.5;
+/// Weight of the latest round in the packet loss estimate if the loss did not increase.
+const FALLING_LOSS_WEIGHT: f64 = 0.1;
 /// Minimum packet loss that is assumed when no witness replies. This lets a single witness miss a round when packet
 /// loss begins, without the network counting as unreachable.
 const WITNESS_LOSS_MIN: f64 = 0.2;
@@ -57,12 +58,15 @@ pub(super) struct SilenceTracker {
     witnesses: u32,
     /// Number of unanswered probes to the witnesses since the most recent round with replies.
     missed_by_witnesses: u32,
+    /// The addresses that are currently not replying.
     silent: BTreeMap<IpAddr, Silence>,
 }
 
+/// How long one address has gone without replying. Only rounds in which another address replied are counted.
 #[derive(Debug, Clone, Copy, Default)]
 struct Silence {
     rounds: u32,
+    /// The number of unanswered probes in those rounds.
     probes: u32,
     is_down: bool,
 }
@@ -75,29 +79,32 @@ impl SilenceTracker {
         interval: Duration,
     ) -> Vec<Option<PingVerdict>> {
         let is_witnessed = self.measure_witnesses(observations);
-        let before = std::mem::take(&mut self.silent);
+        let previous_silences = std::mem::take(&mut self.silent);
         observations
             .iter()
-            .map(|seen| {
+            .map(|observation| {
                 // A reply or a local fault is reported at once, and ends the address's silence.
-                let is_silent = seen.verdict.is_ok_and(|result| !result.is_up());
+                let is_silent = observation.verdict.is_ok_and(|result| !result.is_up());
                 if !is_silent {
-                    return Some(seen.verdict);
+                    return Some(observation.verdict);
                 }
                 if self.witnesses == 0 {
                     return Some(Err(FailReason::NoWitness));
                 }
-                let mut silence = before.get(&seen.address).copied().unwrap_or_default();
+                let mut silence = previous_silences
+                    .get(&observation.address)
+                    .copied()
+                    .unwrap_or_default();
                 // A round in which nothing replied neither extends the silence nor ends it.
                 if is_witnessed && !silence.is_down {
                     silence.rounds = silence.rounds.saturating_add(1);
-                    silence.probes = silence.probes.saturating_add(seen.tally.sent);
+                    silence.probes = silence.probes.saturating_add(observation.tally.sent);
                     silence.is_down = silence.rounds >= ROUNDS_MIN
                         && interval.saturating_mul(silence.rounds) >= SETTLE
                         && is_significant(silence.probes, self.loss);
                 }
-                self.silent.insert(seen.address, silence);
-                silence.is_down.then_some(seen.verdict)
+                self.silent.insert(observation.address, silence);
+                silence.is_down.then_some(observation.verdict)
             })
             .collect()
     }
@@ -112,14 +119,20 @@ impl SilenceTracker {
         let mut witnesses = 0;
         let mut sent = 0;
         let mut answered = 0;
-        for seen in observations.iter().filter(|seen| seen.has_reply()) {
+        for observation in observations
+            .iter()
+            .filter(|observation| observation.has_reply())
+        {
             witnesses += 1;
-            sent += seen.tally.sent;
-            answered += seen.tally.answered + seen.tally.too_late;
+            sent += observation.tally.sent;
+            answered += observation.tally.answered + observation.tally.too_late;
         }
         if witnesses == 0 {
             // The previous witnesses count until packet loss can no longer explain their silence.
-            let probes_per_address = observations.iter().map(|seen| seen.tally.sent).max();
+            let probes_per_address = observations
+                .iter()
+                .map(|observation| observation.tally.sent)
+                .max();
             self.missed_by_witnesses += self.witnesses * probes_per_address.unwrap_or(0);
             if is_significant(self.missed_by_witnesses, self.loss.max(WITNESS_LOSS_MIN)) {
                 self.witnesses = 0;
@@ -127,7 +140,11 @@ impl SilenceTracker {
             return false;
         }
         let loss = 1.0 - f64::from(answered) / f64::from(sent.max(1));
-        let weight = if loss > self.loss { RISE } else { FALL };
+        let weight = if loss > self.loss {
+            RISING_LOSS_WEIGHT
+        } else {
+            FALLING_LOSS_WEIGHT
+        };
         self.loss += weight * (loss - self.loss);
         self.witnesses = witnesses;
         self.missed_by_witnesses = 0;
@@ -137,7 +154,7 @@ impl SilenceTracker {
 
 /// Whether this many consecutive lost probes are too unlikely at a packet loss of `loss`.
 fn is_significant(lost_probes: u32, loss: f64) -> bool {
-    loss.powf(f64::from(lost_probes)) <= CHANCE
+    loss.powf(f64::from(lost_probes)) <= SIGNIFICANCE_LEVEL
 }
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ pub(super) fn select(
         .saturating_sub(targets.len())
         .min(LEARNED_ADDRESSES_MAX);
     let mut learned = Vec::new();
-    for (host, addresses) in candidates(observer, reported, is_local) {
+    for (host, addresses) in candidate_hosts(observer, reported, is_local) {
         if let Some(why) = reason_to_skip(host, addresses.len(), room) {
             skipped.push((host.to_owned(), why));
             continue;
@@ -95,22 +95,24 @@ pub(super) fn select(
 
     // Add the witnesses that are in a reported subnet and not yet probed, as far as there is room.
     let subnets: BTreeSet<IpNet> = learned.iter().filter_map(|target| target.subnet).collect();
-    let known: BTreeSet<IpAddr> = learned
+    let probed_addresses: BTreeSet<IpAddr> = learned
         .iter()
         .map(|target| target.address)
         .chain(targets.iter().map(|target| target.address))
         .collect();
-    let witnesses = witnesses.difference(&known).filter_map(|&address| {
-        let subnet = narrowest_subnet(&subnets, address)?;
-        Some(Learned {
-            host: None,
-            address,
-            subnet: Some(subnet),
-        })
-    });
+    let witnesses = witnesses
+        .difference(&probed_addresses)
+        .filter_map(|&address| {
+            let subnet = narrowest_subnet(&subnets, address)?;
+            Some(Learned {
+                host: None,
+                address,
+                subnet: Some(subnet),
+            })
+        });
     learned.extend(witnesses.take(room));
 
-    let mut names = BTreeMap::new();
+    let mut network_names = BTreeMap::new();
     for Learned {
         host,
         address,
@@ -119,7 +121,7 @@ pub(super) fn select(
     {
         // An address without a shared subnet of its own, such as a /32, joins a reported subnet that contains it.
         let subnet = subnet.or_else(|| narrowest_subnet(&subnets, address));
-        let (network, is_configured) = names
+        let (network, is_configured) = network_names
             .entry((subnet, address.is_ipv4()))
             .or_insert_with(|| network_name(subnet, address, &observer.configured))
             .clone();
@@ -156,17 +158,20 @@ fn narrowest_subnet(subnets: &BTreeSet<IpNet>, address: IpAddr) -> Option<IpNet>
 
 /// Returns the reported hosts that are neither configured nor the observer itself, each with the addresses that belong
 /// only to that host.
-fn candidates<'a>(
+fn candidate_hosts<'a>(
     observer: &Observer,
     reported: &'a BTreeMap<String, Vec<String>>,
     mut is_local: impl FnMut(IpAddr) -> bool,
 ) -> Vec<(&'a str, Vec<Reported>)> {
-    let mut owners: BTreeMap<IpAddr, usize> = BTreeMap::new();
+    let mut owner_counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
     let mut hosts = Vec::new();
     for (host, texts) in reported {
-        let addresses: BTreeMap<_, _> = texts.iter().filter_map(|text| parse(text)).collect();
+        let addresses: BTreeMap<_, _> = texts
+            .iter()
+            .filter_map(|text| parse_reported_address(text))
+            .collect();
         for address in addresses.keys() {
-            *owners.entry(*address).or_default() += 1;
+            *owner_counts.entry(*address).or_default() += 1;
         }
         hosts.push((host.as_str(), addresses));
     }
@@ -182,7 +187,7 @@ fn candidates<'a>(
     let mut candidates = Vec::new();
     for (host, mut addresses) in hosts {
         // A reply from an address that another machine also has would not show that this host is alive.
-        addresses.retain(|address, _| owners.get(address) == Some(&1) && !is_local(*address));
+        addresses.retain(|address, _| owner_counts.get(address) == Some(&1) && !is_local(*address));
         let is_covered = covered_names.contains(&host.to_ascii_lowercase())
             || addresses
                 .keys()
@@ -194,7 +199,8 @@ fn candidates<'a>(
     candidates
 }
 
-fn parse(text: &str) -> Option<Reported> {
+/// Parses a reported address such as `10.0.0.21/24`. Returns `None` if it is malformed or cannot be probed.
+fn parse_reported_address(text: &str) -> Option<Reported> {
     let (address, prefix) = text.split_once('/')?;
     let subnet = IpNet::new(usable(address).ok()?, prefix.parse().ok()?).ok()?;
     let is_shared = subnet.max_prefix_len() - subnet.prefix_len() >= HOST_BITS_MIN;

@@ -16,13 +16,14 @@ use ha_support::log::now_and_then;
 use super::super::ping::routes::Routes;
 use super::targets::{Observer, Target, select};
 
+/// Interval between two reads of the targets file.
 const READ_EVERY: Duration = Duration::from_secs(1);
 /// Maximum time that startup waits for the first read of the file, so that the first round normally has all targets.
 const FIRST_READ_WAIT: Duration = Duration::from_millis(500);
 /// Maximum size of the targets file, ample for ten thousand hosts. A longer file is reported as invalid.
 const TARGETS_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum number of skipped hosts that are listed by name in the log.
-const NAMED: usize = 10;
+const LOGGED_HOSTS_MAX: usize = 10;
 
 /// The current targets.
 #[derive(Debug)]
@@ -56,13 +57,13 @@ impl Watcher {
             last: None,
         };
         // Nothing is sent on these channels. Each signals by disconnecting when its sender is dropped.
-        let (running, dropped) = mpsc::channel();
+        let (running, watcher_dropped) = mpsc::channel();
         let (first_read, first_read_done) = mpsc::channel::<()>();
         let thread = std::thread::Builder::new().name("probe-targets".to_owned());
         let spawned = thread.spawn(move || {
             reader.refresh();
             drop(first_read);
-            while dropped.recv_timeout(READ_EVERY) == Err(RecvTimeoutError::Timeout) {
+            while watcher_dropped.recv_timeout(READ_EVERY) == Err(RecvTimeoutError::Timeout) {
                 reader.refresh();
             }
         });
@@ -77,6 +78,7 @@ impl Watcher {
     }
 }
 
+/// The state of the watcher thread.
 struct Reader {
     observer: Observer,
     path: PathBuf,
@@ -89,27 +91,31 @@ struct Reader {
 impl Reader {
     fn refresh(&mut self) {
         if let Err(error) = self.try_refresh()
-            && let Some(kept_back) = now_and_then("probe_targets_unreadable", "", clock::now())
+            && let Some(suppressed) = now_and_then("probe_targets_unreadable", "", clock::now())
         {
             let file = self.path.display();
-            tracing::warn!(kept_back, %file, %error, "failed to read the probe targets; keeping the previous ones");
+            tracing::warn!(
+                kept_back = suppressed, %file, %error,
+                "failed to read the probe targets; keeping the previous ones"
+            );
         }
     }
 
+    /// Reads the targets file and the routing table, and rebuilds the target list if either has changed.
     fn try_refresh(&mut self) -> io::Result<()> {
         let text = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             file => Some(io::read_to_string(file?.take(TARGETS_BYTES_MAX))?),
         };
         let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
-        let witnesses = routers(&table).chain(self.gateways.iter().copied());
+        let witnesses = parse_routers(&table).chain(self.gateways.iter().copied());
         let inputs = (text, witnesses.collect());
         if self.last.as_ref() == Some(&inputs) {
             return Ok(());
         }
         let (text, witnesses) = &inputs;
         let hosts = match text {
-            Some(text) => decode(text)?,
+            Some(text) => parse_targets_file(text)?,
             None => BTreeMap::new(),
         };
         let mut routes = Routes::open()?;
@@ -119,7 +125,7 @@ impl Reader {
             let named: Vec<_> = selection
                 .skipped
                 .iter()
-                .take(NAMED)
+                .take(LOGGED_HOSTS_MAX)
                 .map(|(host, why)| format!("{host} ({why})"))
                 .collect();
             let count = selection.skipped.len();
@@ -139,7 +145,8 @@ impl Reader {
     }
 }
 
-fn decode(text: &str) -> io::Result<BTreeMap<String, Vec<String>>> {
+/// Parses the targets file, and returns the reported addresses of each host.
+fn parse_targets_file(text: &str) -> io::Result<BTreeMap<String, Vec<String>>> {
     let ProbeTargets { version, hosts } = serde_json::from_str(text)?;
     if version != ProbeTargets::VERSION {
         let message = format!("unsupported version {version}; upgrade the agent");
@@ -149,7 +156,7 @@ fn decode(text: &str) -> io::Result<BTreeMap<String, Vec<String>>> {
 }
 
 /// The next hops in the text of `/proc/net/route`.
-fn routers(table: &str) -> impl Iterator<Item = IpAddr> {
+fn parse_routers(table: &str) -> impl Iterator<Item = IpAddr> {
     table.lines().filter_map(|line| {
         // The third column is the router in hexadecimal, or 0 for a route without one.
         let router = u32::from_str_radix(line.split_whitespace().nth(2)?, 16).ok()?;

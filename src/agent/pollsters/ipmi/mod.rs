@@ -35,10 +35,12 @@ const NO_DEVICE: &str = "Could not open device";
 pub struct Ipmi {
     host: String,
     settings: IpmiSettings,
+    /// The time limit for both ipmitool runs of a round together.
     time: Duration,
+    /// Set when the agent shuts down.
     ending: Arc<AtomicBool>,
     /// The previous round's failure, so that each failure is logged only once.
-    last: Option<FailReason>,
+    last_failure: Option<FailReason>,
 }
 
 /// The failure reason (`None` on agent shutdown) and ipmitool's stderr output.
@@ -53,28 +55,28 @@ impl Ipmi {
             settings: settings.clone(),
             time: settings.timeout.min(context.interval),
             ending: Arc::clone(&context.ending),
-            last: None,
+            last_failure: None,
         }
     }
 
     /// Queries chassis power and then the sensors, under one shared deadline. Samples collected before a failure are
     /// kept.
     fn query(&mut self, deadline: Instant, samples: &mut Vec<Sample>) -> Result<(), IpmiFailure> {
-        let power = self.ipmitool(&["chassis", "power", "status"], deadline);
+        let power = self.run_ipmitool(&["chassis", "power", "status"], deadline);
         let is_on = parse_report(&power, read::power)?;
         let now = clock::utc();
         let meter = meters::IPMI_CHASSIS_POWER;
         samples.push(Sample::of_host(meter, is_on.into(), &self.host, now));
-        let sensors = self.ipmitool(&["sdr", "elist", "full"], deadline);
+        let sensors = self.run_ipmitool(&["sdr", "elist", "full"], deadline);
         let list = parse_report(&sensors, read::sensors)?;
         let now = clock::utc();
         let measured = list.measured.into_iter();
-        samples.extend(measured.map(|sensor| self.sensor(sensor, now)));
+        samples.extend(measured.map(|sensor| self.sensor_sample(sensor, now)));
         tracing::debug!(left_out = ?list.left_out, "read the BMC sensors");
         Ok(())
     }
 
-    fn ipmitool(&self, arguments: &[&str], deadline: Instant) -> CommandReport {
+    fn run_ipmitool(&self, arguments: &[&str], deadline: Instant) -> CommandReport {
         let order = CommandOrder {
             command: &self.settings.command,
             more: arguments,
@@ -88,7 +90,7 @@ impl Ipmi {
         exec::run(&order, &self.ending)
     }
 
-    fn sensor(&self, sensor: Sensor, timestamp: UtcTime) -> Sample {
+    fn sensor_sample(&self, sensor: Sensor, timestamp: UtcTime) -> Sample {
         let resource = format!("{}-{}", self.host, sensor.id);
         let metadata = metadata([
             ("node", self.host.as_str().into()),
@@ -103,7 +105,7 @@ impl Pollster for Ipmi {
         let mut samples = Vec::new();
         let result = self.query(clock::now() + self.time, &mut samples);
         let (failure, errors) = result.err().unwrap_or_default();
-        if is_absent(&errors) {
+        if is_device_absent(&errors) {
             static LOGGED: Once = Once::new();
             LOGGED.call_once(|| {
                 tracing::info!(
@@ -113,8 +115,8 @@ impl Pollster for Ipmi {
             });
             return samples;
         }
-        log::log_stderr(NAME, &errors, failure, self.last);
-        self.last = failure;
+        log::log_stderr(NAME, &errors, failure, self.last_failure);
+        self.last_failure = failure;
         if let Some(reason) = failure {
             samples.push(failed(&self.host, NAME, reason, clock::utc()));
         }
@@ -151,6 +153,6 @@ fn parse_report<T>(
 }
 
 /// Whether the node has no IPMI device. A device that exists but cannot be opened is a failure instead.
-fn is_absent(errors: &str) -> bool {
+fn is_device_absent(errors: &str) -> bool {
     errors.contains(NO_DEVICE) && !DEVICES.iter().any(|device| Path::new(device).exists())
 }

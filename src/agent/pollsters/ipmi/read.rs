@@ -26,7 +26,8 @@ pub(super) struct Sensor {
     pub(super) volume: Volume,
 }
 
-/// Parses the output of `ipmitool chassis power status`.
+/// Parses the output of `ipmitool chassis power status`. Returns whether the power is on, or `None` if the output
+/// reports neither state or both.
 pub(super) fn power(text: &str) -> Option<bool> {
     let has_line = |expected_line: &str| text.lines().any(|line| line.trim() == expected_line);
     match (
@@ -51,8 +52,8 @@ pub(super) struct Sensors {
 /// Parses the output of `ipmitool sdr elist full`, whose lines are `name | number | status | entity | reading`.
 /// Disabled and discrete sensors are ignored. Returns `None` for non-empty output without any sensor line.
 pub(super) fn sensors(text: &str) -> Option<Sensors> {
-    let mut is_list = text.trim().is_empty();
-    let mut seen = BTreeSet::new();
+    let mut is_sensor_list = text.trim().is_empty();
+    let mut seen_ids = BTreeSet::new();
     let mut sensors = Sensors::default();
     for line in text.lines() {
         // Split from the right, because a name may contain `|`.
@@ -60,17 +61,17 @@ pub(super) fn sensors(text: &str) -> Option<Sensors> {
         let [reading, _entity, _status, number, name] = fields[..] else {
             continue;
         };
-        let Some(number) = number.strip_suffix('h').filter(|hex| is_number(hex)) else {
+        let Some(number) = number.strip_suffix('h').filter(|hex| is_sensor_number(hex)) else {
             continue;
         };
-        is_list = true;
-        let Some((value, unit)) = measured(reading) else {
+        is_sensor_list = true;
+        let Some((value, unit)) = parse_reading(reading) else {
             continue;
         };
-        let sensor = sensor(name, number, value, unit).and_then(|sensor| {
+        let sensor = build_sensor(name, number, value, unit).and_then(|sensor| {
             if sensors.measured.len() >= SENSORS_MAX {
                 Err("too many sensors")
-            } else if !seen.insert(sensor.id.clone()) {
+            } else if !seen_ids.insert(sensor.id.clone()) {
                 Err("duplicate sensor name and number")
             } else {
                 Ok(sensor)
@@ -83,28 +84,29 @@ pub(super) fn sensors(text: &str) -> Option<Sensors> {
                 .push(format!("{name}: {value} {unit}, {why}")),
         }
     }
-    is_list.then_some(sensors)
+    is_sensor_list.then_some(sensors)
 }
 
-fn is_number(hex: &str) -> bool {
+fn is_sensor_number(hex: &str) -> bool {
     (1..=4).contains(&hex.len()) && hex.chars().all(|c| c.is_ascii_hexdigit())
 }
 
 /// Extracts the value and unit of a reading. ipmitool appends the sensor's states after commas.
-fn measured(reading: &str) -> Option<(f64, &str)> {
+fn parse_reading(reading: &str) -> Option<(f64, &str)> {
     let (value, unit) = reading.split(',').next()?.split_once(' ')?;
     Some((value.parse().ok()?, unit.trim()))
 }
 
-fn sensor(name: &str, number: &str, value: f64, unit: &str) -> Result<Sensor, &'static str> {
-    let is_plain = !name.is_empty()
+/// Builds a sensor from the fields of its line, or returns why the sensor is skipped. `number` is hexadecimal.
+fn build_sensor(name: &str, number: &str, value: f64, unit: &str) -> Result<Sensor, &'static str> {
+    let is_valid_name = !name.is_empty()
         && name.chars().count() <= SENSOR_NAME_CHARS_MAX
         && !name.chars().any(char::is_control);
     let number = match u32::from_str_radix(number, 16) {
-        Ok(number) if is_plain => number,
+        Ok(number) if is_valid_name => number,
         _ => return Err("the sensor name is too long or contains control characters"),
     };
-    let (meter, value) = meter(unit, value).ok_or("unsupported sensor unit")?;
+    let (meter, value) = meter_for_unit(unit, value).ok_or("unsupported sensor unit")?;
     Ok(Sensor {
         name: name.to_owned(),
         id: format!("{name} (0x{number:x})")
@@ -117,7 +119,7 @@ fn sensor(name: &str, number: &str, value: f64, unit: &str) -> Result<Sensor, &'
 
 /// Returns the meter for a unit, and the value converted to the meter's unit. Fan speeds in percent are unsupported,
 /// because a meter has only one unit.
-fn meter(unit: &str, value: f64) -> Option<(Meter, f64)> {
+fn meter_for_unit(unit: &str, value: f64) -> Option<(Meter, f64)> {
     let celsius = |degrees: f64| (degrees * 1000.0).round() / 1000.0;
     match unit {
         "degrees C" => Some((meters::IPMI_TEMPERATURE, value)),

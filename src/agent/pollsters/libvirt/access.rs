@@ -89,8 +89,8 @@ fn auth_file(uri: &str) -> String {
         let path = parameters.find_map(|parameter| parameter.strip_prefix("authfile="))?;
         Some(percent_decode_str(path).decode_utf8_lossy().into_owned())
     };
-    let named = std::env::var("LIBVIRT_AUTH_FILE").ok().or_else(from_uri);
-    named.unwrap_or_else(|| DEFAULT_AUTH_FILE.to_owned())
+    let configured = std::env::var("LIBVIRT_AUTH_FILE").ok().or_else(from_uri);
+    configured.unwrap_or_else(|| DEFAULT_AUTH_FILE.to_owned())
 }
 
 fn has_byte_order_mark(path: &str) -> std::io::Result<bool> {

@@ -77,23 +77,23 @@ pub fn samples(
     metadata: &Metadata,
     at: UtcTime,
 ) -> Vec<Sample> {
-    let mut guest = Guest {
+    let mut builder = SampleBuilder {
         domain,
         counters,
         metadata,
         at,
         samples: Vec::new(),
     };
-    guest.add_processors_and_memory();
+    builder.add_processors_and_memory();
     for disk in &domain.disks {
-        let more = metadata_of([("disk_name", disk.as_str().into())]);
+        let extra_metadata = metadata_of([("disk_name", disk.as_str().into())]);
         let resource = format!("{}-{disk}", domain.uuid);
-        guest.add_device("block", disk, DISK_COUNTERS, &resource, &more);
+        builder.add_device("block", disk, DISK_COUNTERS, &resource, &extra_metadata);
     }
     for interface in &domain.interfaces {
         let resource = format!("{}-{}-{}", domain.name, domain.uuid, interface.name);
         let resource = interface.fref.as_ref().unwrap_or(&resource);
-        guest.add_device(
+        builder.add_device(
             "net",
             &interface.name,
             INTERFACE_COUNTERS,
@@ -103,14 +103,14 @@ pub fn samples(
     }
     // Flavor sizes exist only for Nova instances.
     if let Some(nova) = &domain.nova {
-        guest.add_integer("disk.root.size", Some(nova.root_disk));
-        guest.add_integer("disk.ephemeral.size", Some(nova.ephemeral));
+        builder.add_integer("disk.root.size", Some(nova.root_disk));
+        builder.add_integer("disk.ephemeral.size", Some(nova.ephemeral));
     }
-    guest.samples
+    builder.samples
 }
 
 /// Builder for the samples of one domain.
-struct Guest<'a> {
+struct SampleBuilder<'a> {
     domain: &'a Domain,
     counters: &'a Counters,
     metadata: &'a Metadata,
@@ -118,7 +118,7 @@ struct Guest<'a> {
     samples: Vec<Sample>,
 }
 
-impl Guest<'_> {
+impl SampleBuilder<'_> {
     fn add_processors_and_memory(&mut self) {
         let number = |name: &str| self.counters.number(name);
         let vcpus = number("vcpu.current");
@@ -176,7 +176,7 @@ impl Guest<'_> {
         name: &str,
         meters: &[(&str, &str)],
         resource: &str,
-        more: &Metadata,
+        extra_metadata: &Metadata,
     ) {
         let counters = self.counters;
         let count = counters.number(&format!("{kind}.count")).unwrap_or(0);
@@ -192,7 +192,12 @@ impl Guest<'_> {
                 "capacity" => number("capacity").max(number("physical")),
                 counter => number(counter),
             };
-            self.add(meter, volume.map(Volume::Int), resource, more.clone());
+            self.add(
+                meter,
+                volume.map(Volume::Int),
+                resource,
+                extra_metadata.clone(),
+            );
         }
     }
 
@@ -203,7 +208,13 @@ impl Guest<'_> {
     }
 
     /// Adds a sample, if there is a volume.
-    fn add(&mut self, meter: &str, volume: Option<Volume>, resource: &str, more: Metadata) {
+    fn add(
+        &mut self,
+        meter: &str,
+        volume: Option<Volume>,
+        resource: &str,
+        extra_metadata: Metadata,
+    ) {
         let Some(volume) = volume else {
             return;
         };
@@ -212,7 +223,7 @@ impl Guest<'_> {
         };
         let nova = self.domain.nova.as_ref();
         let mut metadata = self.metadata.clone();
-        metadata.extend(more);
+        metadata.extend(extra_metadata);
         self.samples.push(Sample {
             user_id: nova.map(|nova| nova.user_id.clone()),
             project_id: nova.map(|nova| nova.project_id.clone()),

@@ -73,9 +73,9 @@ pub struct Domain {
     pub(super) volumes: usize,
     pub(super) has_encrypted_volume: bool,
     pub(super) has_tpm: bool,
-    /// Whether libvirt keeps UEFI variables for it on this host.
+    /// Whether libvirt keeps UEFI variables for the guest on this host.
     pub(super) has_nvram: bool,
-    /// Whether it has a virtiofs device, through which Nova attaches a Manila share.
+    /// Whether the guest has a virtiofs device, through which Nova attaches a Manila share.
     pub(super) has_share: bool,
     /// The sample metadata that is independent of host and state.
     metadata: Metadata,
@@ -167,34 +167,40 @@ pub fn parse(xml: &str) -> Result<Domain, DomainError> {
     if !root.has_tag_name("domain") {
         return Err(DomainError::Lacks("domain"));
     }
-    let uuid = required(root, "uuid")?;
-    let name = required(root, "name")?;
-    let os_type = path(root, ["os", "type"]);
+    let uuid = required_text(root, "uuid")?;
+    let name = required_text(root, "name")?;
+    let os_type = grandchild(root, ["os", "type"]);
     let architecture = os_type.and_then(|os_type| attribute(os_type, "arch"));
-    let (nova, of_nova) = nova_element(root).and_then(nova).unzip();
+    let (nova, nova_metadata) = nova_element(root).and_then(parse_nova).unzip();
     let mut metadata = entries([
         ("display_name", name.as_str().into()),
         ("name", name.as_str().into()),
         ("instance_id", uuid.as_str().into()),
-        ("os_type", or_null(os_type.and_then(text))),
+        ("os_type", or_null(os_type.and_then(truncated_text))),
         ("architecture", or_null(architecture)),
     ]);
-    metadata.extend(of_nova.unwrap_or_default());
-    let (volumes, others): (Vec<_>, Vec<_>) = devices(root, "disk").partition(is_volume);
-    let others = others.into_iter().filter_map(disk_source);
+    metadata.extend(nova_metadata.unwrap_or_default());
+    let (volumes, others): (Vec<_>, Vec<_>) = device_elements(root, "disk").partition(is_volume);
+    let others = others.into_iter().filter_map(parse_disk_source);
     Ok(Domain {
         nova_disks: others.filter(|disk| !disk.is_swap()).collect(),
         volumes: volumes.len(),
         has_encrypted_volume: volumes.iter().any(is_encrypted),
-        has_tpm: devices(root, "tpm").next().is_some(),
+        has_tpm: device_elements(root, "tpm").next().is_some(),
         has_nvram: child(root, "os").is_some_and(has_nvram),
-        has_share: devices(root, "filesystem").any(is_virtiofs),
+        has_share: device_elements(root, "filesystem").any(is_virtiofs),
         uuid,
         name,
         nova,
-        disks: devices(root, "disk").filter_map(disk).collect(),
-        disk_sources: devices(root, "disk").filter_map(disk_source).collect(),
-        interfaces: devices(root, "interface").filter_map(interface).collect(),
+        disks: device_elements(root, "disk")
+            .filter_map(disk_target_name)
+            .collect(),
+        disk_sources: device_elements(root, "disk")
+            .filter_map(parse_disk_source)
+            .collect(),
+        interfaces: device_elements(root, "interface")
+            .filter_map(parse_interface)
+            .collect(),
         metadata,
     })
 }
@@ -260,7 +266,7 @@ fn or_null(text: Option<impl Into<Value>>) -> Value {
     text.map_or(Value::Null, Into::into)
 }
 
-fn map(entries: Metadata) -> Value {
+fn map_value(entries: Metadata) -> Value {
     Value::Map(entries.into_iter().collect())
 }
 
@@ -274,7 +280,9 @@ fn nova_element<'a>(root: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
     NOVA_NAMESPACES.into_iter().find_map(within)
 }
 
-fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
+/// Parses Nova's `<instance>` element into the typed fields and the sample metadata. Returns `None` if a mandatory
+/// field is missing or invalid.
+fn parse_nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
     let nova_flavor = child(instance, "flavor")?;
     // A missing element counts as 0; a non-numeric one gives `None`.
     let number = |name| match child(nova_flavor, name) {
@@ -288,9 +296,9 @@ fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
     let disk = number("disk")?;
     let ephemeral = number("ephemeral")?;
     let nova = Nova {
-        display_name: text(child(instance, "name")?),
-        user_id: id(path(instance, ["owner", "user"])?)?,
-        project_id: id(path(instance, ["owner", "project"])?)?,
+        display_name: truncated_text(child(instance, "name")?),
+        user_id: uuid_attribute(grandchild(instance, ["owner", "user"])?)?,
+        project_id: uuid_attribute(grandchild(instance, ["owner", "project"])?)?,
         root_disk: disk.saturating_sub(ephemeral),
         ephemeral,
     };
@@ -307,18 +315,20 @@ fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
         ("swap", integer(swap)),
     ]);
     if let Some(specs) = child(nova_flavor, "extraSpecs") {
-        let specs = bounded(named(children(specs, "extraSpec")));
-        flavor.insert("extra_specs".to_owned(), map(specs));
+        let specs = collect_within_limits(name_text_pairs(children(specs, "extraSpec")));
+        flavor.insert("extra_specs".to_owned(), map_value(specs));
     }
     // An instance that boots from a volume has no image.
     let image = children(instance, "root")
         .find(|root| root.attribute("type") == Some("image"))
-        .and_then(id);
-    let image_map = image.as_deref().map(|id| map(entries([("id", id.into())])));
+        .and_then(uuid_attribute);
+    let image_map = image
+        .as_deref()
+        .map(|id| map_value(entries([("id", id.into())])));
     let mut metadata = entries([
         ("display_name", or_null(nova.display_name.as_deref())),
         ("instance_type", name.into()),
-        ("flavor", map(flavor)),
+        ("flavor", map_value(flavor)),
         ("task_state", "".into()),
         ("image", or_null(image_map)),
         ("image_ref", or_null(image)),
@@ -329,14 +339,17 @@ fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
         ("ephemeral_gb", integer(ephemeral)),
         ("root_gb", integer(nova.root_disk)),
     ]);
-    let image_meta = child(instance, "image").map(image_meta).unwrap_or_default();
+    let image_meta = child(instance, "image")
+        .map(parse_image_meta)
+        .unwrap_or_default();
     if !image_meta.is_empty() {
-        metadata.insert("image_meta".to_owned(), map(image_meta));
+        metadata.insert("image_meta".to_owned(), map_value(image_meta));
     }
     Some((nova, metadata))
 }
 
-fn image_meta(image: Node<'_, '_>) -> Metadata {
+/// Collects the attributes and properties of Nova's `<image>` element.
+fn parse_image_meta(image: Node<'_, '_>) -> Metadata {
     let mut pairs = Vec::new();
     if let Some(uuid) = image.attribute("uuid") {
         pairs.push(("base_image_ref", Some(uuid)));
@@ -352,28 +365,30 @@ fn image_meta(image: Node<'_, '_>) -> Metadata {
         }
     }
     if let Some(properties) = child(image, "properties") {
-        pairs.extend(named(children(properties, "property")));
+        pairs.extend(name_text_pairs(children(properties, "property")));
     }
-    bounded(pairs.into_iter())
+    collect_within_limits(pairs.into_iter())
 }
 
 /// Pairs each element's `name` attribute with its text.
-fn named<'a>(
+fn name_text_pairs<'a>(
     nodes: impl Iterator<Item = Node<'a, 'a>>,
 ) -> impl Iterator<Item = (&'a str, Option<&'a str>)> {
     nodes.filter_map(|node| Some((node.attribute("name")?, node.text())))
 }
 
 /// Collects the properties that fit the limits. For duplicate names, the last one wins.
-fn bounded<'a>(pairs: impl Iterator<Item = (impl Into<String>, Option<&'a str>)>) -> Metadata {
+fn collect_within_limits<'a>(
+    pairs: impl Iterator<Item = (impl Into<String>, Option<&'a str>)>,
+) -> Metadata {
     let mut kept = Metadata::new();
     let mut bytes = 0;
     for (key, text) in pairs {
         let key: String = key.into();
-        let text = text.map(cut);
+        let text = text.map(truncate);
         let size = key.len() + text.as_ref().map_or(0, String::len);
         let has_room = kept.len() < PROPERTIES_MAX || kept.contains_key(&key);
-        if is_short(&key) && has_room && bytes + size <= PROPERTIES_BYTES_MAX {
+        if fits_text_limit(&key) && has_room && bytes + size <= PROPERTIES_BYTES_MAX {
             bytes += size;
             kept.insert(key, or_null(text));
         }
@@ -393,14 +408,19 @@ fn is_virtiofs(file_system: Node<'_, '_>) -> bool {
     child(file_system, "driver").is_some_and(|driver| driver.attribute("type") == Some("virtiofs"))
 }
 
-fn devices<'a>(root: Node<'a, 'a>, name: &'static str) -> impl Iterator<Item = Node<'a, 'a>> {
+/// Returns the elements with this name below `<devices>`, at most [`DEVICES_MAX`].
+fn device_elements<'a>(
+    root: Node<'a, 'a>,
+    name: &'static str,
+) -> impl Iterator<Item = Node<'a, 'a>> {
     let devices = children(root, "devices");
     devices
         .flat_map(move |devices| children(devices, name))
         .take(DEVICES_MAX)
 }
 
-fn disk(node: Node<'_, '_>) -> Option<String> {
+/// Returns a disk's target name, such as `vda`, or `None` for an empty drive.
+fn disk_target_name(node: Node<'_, '_>) -> Option<String> {
     child(node, "source")?;
     attribute(child(node, "target")?, "dev").filter(|device| !device.is_empty())
 }
@@ -421,7 +441,8 @@ fn is_encrypted(disk: &Node<'_, '_>) -> bool {
         || device.is_some_and(|path| path.contains("/os-brick+"))
 }
 
-fn disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
+/// Returns a disk's source, or `None` for a config drive, a CD-ROM, a floppy or a read-only disk.
+fn parse_disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
     let source = child(disk, "source");
     let location = ["file", "dev", "name"]
         .into_iter()
@@ -445,14 +466,15 @@ fn disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
         ("network", Some(source), Some(name)) => DiskSource::Network {
             protocol: attribute(source, "protocol").unwrap_or(kind),
             host: child(source, "host").and_then(|host| attribute(host, "name")),
-            servers: children(source, "host").filter_map(server).collect(),
+            servers: children(source, "host").filter_map(format_server).collect(),
             name,
         },
         _ => DiskSource::Other(kind),
     })
 }
 
-fn server(host: Node<'_, '_>) -> Option<String> {
+/// Formats a `<host>` element as `HOST` or `HOST:PORT`.
+fn format_server(host: Node<'_, '_>) -> Option<String> {
     let name = attribute(host, "name")?;
     Some(match attribute(host, "port") {
         Some(port) if name.contains(':') && !name.starts_with('[') => format!("[{name}]:{port}"),
@@ -461,16 +483,17 @@ fn server(host: Node<'_, '_>) -> Option<String> {
     })
 }
 
-fn interface(node: Node<'_, '_>) -> Option<Interface> {
+/// Parses an `<interface>` element. Returns `None` if it has no device name or MAC address.
+fn parse_interface(node: Node<'_, '_>) -> Option<Interface> {
     let name = attribute(child(node, "target")?, "dev")?;
     let mac = attribute(child(node, "mac")?, "address")?;
     let fref = child(node, "filterref").and_then(|filter| attribute(filter, "filter"));
     let filters = children(node, "filterref").flat_map(|filter| children(filter, "parameter"));
-    let mut parameters = bounded(filters.filter_map(|parameter| {
+    let mut parameters = collect_within_limits(filters.filter_map(|parameter| {
         let name = parameter.attribute("name")?.to_lowercase();
         Some((name, parameter.attribute("value")))
     }));
-    let port = path(node, ["virtualport", "parameters"]);
+    let port = grandchild(node, ["virtualport", "parameters"]);
     let port_id = port.and_then(|port| attribute(port, "interfaceid"));
     let bridge = child(node, "source").and_then(|source| attribute(source, "bridge"));
     parameters.extend(entries([
@@ -481,7 +504,7 @@ fn interface(node: Node<'_, '_>) -> Option<Interface> {
         ("name", name.as_str().into()),
         ("mac", mac.into()),
         ("fref", or_null(fref.as_deref())),
-        ("parameters", map(parameters)),
+        ("parameters", map_value(parameters)),
     ]);
     Some(Interface {
         name,
@@ -506,38 +529,38 @@ fn child<'a>(node: Node<'a, 'a>, name: &'static str) -> Option<Node<'a, 'a>> {
 }
 
 /// Returns the first `inner` element within any `outer` child.
-fn path<'a>(node: Node<'a, 'a>, [outer, inner]: [&'static str; 2]) -> Option<Node<'a, 'a>> {
+fn grandchild<'a>(node: Node<'a, 'a>, [outer, inner]: [&'static str; 2]) -> Option<Node<'a, 'a>> {
     children(node, outer).find_map(|outer| child(outer, inner))
 }
 
-fn text(node: Node<'_, '_>) -> Option<String> {
-    node.text().map(cut)
+fn truncated_text(node: Node<'_, '_>) -> Option<String> {
+    node.text().map(truncate)
 }
 
 fn attribute(node: Node<'_, '_>, name: &str) -> Option<String> {
-    node.attribute(name).map(cut)
+    node.attribute(name).map(truncate)
 }
 
 /// Returns the `uuid` attribute. An overlong ID gives `None`, because truncating it would yield a different ID.
-fn id(node: Node<'_, '_>) -> Option<String> {
-    let id = node.attribute("uuid").filter(|id| is_short(id));
+fn uuid_attribute(node: Node<'_, '_>) -> Option<String> {
+    let id = node.attribute("uuid").filter(|id| fits_text_limit(id));
     id.map(str::to_owned)
 }
 
-fn required(root: Node<'_, '_>, name: &'static str) -> Result<String, DomainError> {
-    let found = child(root, name).and_then(|node| node.text());
-    found
-        .map(str::trim)
-        .filter(|text| !text.is_empty() && is_short(text))
+/// Returns the trimmed text of a child element. Fails if it is missing, empty or too long.
+fn required_text(root: Node<'_, '_>, name: &'static str) -> Result<String, DomainError> {
+    let text = child(root, name).and_then(|node| node.text());
+    text.map(str::trim)
+        .filter(|text| !text.is_empty() && fits_text_limit(text))
         .map(str::to_owned)
         .ok_or(DomainError::Lacks(name))
 }
 
-fn is_short(text: &str) -> bool {
+fn fits_text_limit(text: &str) -> bool {
     text.chars().nth(TEXT_CHARS_MAX).is_none()
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 

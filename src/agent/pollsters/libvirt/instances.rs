@@ -34,9 +34,9 @@ pub const NAME: &str = "instances";
 pub const EVENTS_MAX: usize = 4096;
 
 /// Number of domain definitions read per request.
-const CHUNK: usize = 64;
+const DEFINITIONS_PER_REQUEST: usize = 64;
 /// Minimum time between two complete rounds that are triggered by events.
-const SPACING: Duration = Duration::from_millis(250);
+const ROUND_SPACING_MIN: Duration = Duration::from_millis(250);
 /// Delay before re-querying an instance that has migrated away. libvirt reports it as stopped, and may remove its
 /// definition a moment later without an event.
 const REMOVAL_DELAY: Duration = Duration::from_secs(2);
@@ -46,22 +46,24 @@ pub struct Instances {
     host: String,
     timeout: Duration,
     inventory: Inventory,
+    /// The configured `container_mounts`.
     container: Vec<ContainerMount>,
     /// The directory of the agent's configuration file, which has Cinder's `ceph/*.conf`.
     config_directory: Option<PathBuf>,
     memory: SharedMemory,
     directories: DirectoryWatch,
     link: LibvirtLink,
-    /// Whether libvirt is reached over the network, and has not told its host name yet.
-    may_be_foreign: bool,
+    /// Whether the libvirt URI names a host, and libvirt's host name has not yet been compared with this machine's.
+    needs_host_check: bool,
     events: Receiver<Event>,
     /// Set when the event queue has overflowed.
-    has_gap: Arc<AtomicBool>,
+    has_lost_events: Arc<AtomicBool>,
     /// Instances that have migrated away, and when to re-query each.
     leaving: BTreeMap<Uuid, Instant>,
     /// The time of an extra complete round, if one is needed before the next scheduled round.
     round_at: Option<Instant>,
     last_round: Option<Instant>,
+    /// Why the last round failed; `None` if it succeeded.
     failed: Option<FailReason>,
 }
 
@@ -78,15 +80,15 @@ impl Instances {
         config_directory: Option<&Path>,
     ) -> Self {
         let (sender, events) = sync_channel(EVENTS_MAX);
-        let has_gap = Arc::new(AtomicBool::new(false));
-        let gap = Arc::clone(&has_gap);
-        let bell = context.bell.clone();
+        let has_lost_events = Arc::new(AtomicBool::new(false));
+        let overflow_flag = Arc::clone(&has_lost_events);
+        let wake_pollster = context.bell.clone();
         // Queues events for the pollster's thread, and wakes it.
         let listener: Arc<EventListener> = Arc::new(move |event| {
             if let Err(TrySendError::Full(_)) = sender.try_send(event) {
-                gap.store(true, Ordering::SeqCst);
+                overflow_flag.store(true, Ordering::SeqCst);
             }
-            bell();
+            wake_pollster();
         });
         let settings = &context.settings.libvirt;
         let memory = context.memory.clone();
@@ -102,9 +104,9 @@ impl Instances {
             memory: context.memory.clone(),
             directories: DirectoryWatch::new(container, context.bell.clone()),
             link,
-            may_be_foreign: names_a_host(settings.uri()),
+            needs_host_check: names_a_host(settings.uri()),
             events,
-            has_gap,
+            has_lost_events,
             leaving: BTreeMap::new(),
             round_at: None,
             last_round: None,
@@ -158,10 +160,10 @@ impl Instances {
 
     /// Detects a configuration that was copied from another node together with the address of that node's libvirt.
     fn identify_libvirt(&mut self) {
-        if self.may_be_foreign
+        if self.needs_host_check
             && let Ok(name) = self.link.ask(LibvirtConnection::host_name)
         {
-            self.may_be_foreign = false;
+            self.needs_host_check = false;
             if !is_same_host(&name, &host_name()) {
                 tracing::warn!(
                     "libvirt_uri leads to another machine, {name:?}; its instances are reported as this host's"
@@ -175,7 +177,7 @@ impl Instances {
     fn read_definitions(&mut self, now: Instant) {
         let resolver = Resolver::for_nova(&self.container);
         while clock::now().saturating_duration_since(now) < self.timeout {
-            let uuids = self.inventory.to_read(now, CHUNK);
+            let uuids = self.inventory.to_read(now, DEFINITIONS_PER_REQUEST);
             if uuids.is_empty() {
                 return;
             }
@@ -220,7 +222,7 @@ impl Instances {
         for event in received {
             let Event::Domain(uuid, name, event) = event else {
                 // The connection has closed, so events are lost until it is reopened.
-                self.want_round();
+                self.schedule_round();
                 continue;
             };
             if event == DomainEvent::MIGRATED_AWAY {
@@ -229,8 +231,8 @@ impl Instances {
             samples.extend(self.inventory.happened(uuid, &name, event, clock::utc()));
             touched.insert(uuid);
         }
-        if self.has_gap.swap(false, Ordering::SeqCst) {
-            self.want_round();
+        if self.has_lost_events.swap(false, Ordering::SeqCst) {
+            self.schedule_round();
         } else if !touched.is_empty() {
             samples.extend(self.verify(&touched));
         }
@@ -240,13 +242,13 @@ impl Instances {
     /// Queries the instances that events have touched, and returns samples for what has changed.
     fn verify(&mut self, touched: &BTreeSet<Uuid>) -> Vec<Sample> {
         let Ok(mut states) = self.link.ask(LibvirtConnection::states) else {
-            self.want_round();
+            self.schedule_round();
             return Vec::new();
         };
         states.retain(|seen| touched.contains(&seen.uuid));
         if states.len() < touched.len() {
             // Only a complete round can report that an instance is gone.
-            self.want_round();
+            self.schedule_round();
         }
         let now = clock::now();
         self.read_definitions(now);
@@ -259,14 +261,17 @@ impl Instances {
         samples
     }
 
-    /// Schedules a complete round, at least [`SPACING`] after the previous one.
-    fn want_round(&mut self) {
+    /// Schedules a complete round, at least [`ROUND_SPACING_MIN`] after the previous one.
+    fn schedule_round(&mut self) {
         let now = clock::now();
-        let earliest = self.last_round.map_or(now, |last| now.max(last + SPACING));
+        let earliest = self
+            .last_round
+            .map_or(now, |last| now.max(last + ROUND_SPACING_MIN));
         self.round_at.get_or_insert(earliest);
     }
 
-    fn failure(&mut self, reason: FailReason) -> Sample {
+    /// Remembers why a round failed, and returns the `pollster.failed` sample for it.
+    fn record_failure(&mut self, reason: FailReason) -> Sample {
         self.failed = Some(reason);
         let meter = meters::INSTANCE_ROUND;
         failed(&self.host, &meter.name, reason, clock::utc())
@@ -282,7 +287,7 @@ fn names_a_host(uri: &str) -> bool {
 impl Pollster for Instances {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
         self.round()
-            .unwrap_or_else(|reason| vec![self.failure(reason)])
+            .unwrap_or_else(|reason| vec![self.record_failure(reason)])
     }
 
     fn record(&mut self, labels: [&str; 2]) {
@@ -292,14 +297,16 @@ impl Pollster for Instances {
     fn news(&mut self) -> Vec<Sample> {
         if self.directories.take_change() {
             self.inventory.expire_definitions();
-            self.want_round();
+            self.schedule_round();
         }
         let mut samples = self.take_events();
         if self.round_at.is_some_and(|at| at <= clock::now()) {
             match self.round() {
                 Ok(round) => samples.extend(round),
                 // Report only a new failure here. The scheduled rounds report it again while it lasts.
-                Err(reason) if self.failed != Some(reason) => samples.push(self.failure(reason)),
+                Err(reason) if self.failed != Some(reason) => {
+                    samples.push(self.record_failure(reason))
+                }
                 Err(_) => {}
             }
         }

@@ -19,9 +19,9 @@ use super::report::{DomainEvent, DomainState};
 use super::state::{lifecycle, reason_name};
 
 /// Interval at which unchanged `instance` and `power.state` samples are repeated.
-const REPEAT: Duration = Duration::from_secs(600);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval at which a domain definition is re-read without a change event, because events can be lost.
-const REREAD: Duration = Duration::from_secs(600);
+const REREAD_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Time for which a guest is still reported as having I/O errors after its latest error. This covers two polls at the
 /// default interval.
@@ -90,10 +90,10 @@ impl Inventory {
 
     /// Applies the result of a complete round, removing the instances that it does not list.
     pub fn replace(&mut self, states: &[DomainState]) {
-        let mut before = std::mem::take(&mut self.instances);
+        let mut previous = std::mem::take(&mut self.instances);
         for seen in states {
             let uuid = seen.uuid;
-            let mut instance = before.remove(&uuid).unwrap_or(Instance::new(uuid));
+            let mut instance = previous.remove(&uuid).unwrap_or(Instance::new(uuid));
             instance.state = Some((seen.state, seen.reason));
             self.instances.insert(uuid, instance);
         }
@@ -103,13 +103,13 @@ impl Inventory {
     pub fn round(&mut self, now: Instant, at: UtcTime) -> Vec<Sample> {
         let uuids: Vec<Uuid> = self.instances.keys().copied().collect();
         let mut samples = self.changes(uuids, now, at);
-        let before = samples.len();
+        let change_count = samples.len();
         for instance in self.instances.values_mut() {
             instance.has_new_disks = false;
         }
         let states = self.instances.values();
         samples.extend(states.filter_map(|instance| instance.state_sample(&self.host, None, at)));
-        let count = i64::try_from(samples.len() - before).unwrap_or(i64::MAX);
+        let count = i64::try_from(samples.len() - change_count).unwrap_or(i64::MAX);
         samples.push(self.round_sample(count, at));
         samples
     }
@@ -119,7 +119,7 @@ impl Inventory {
         let mut sample = Sample::of_host(meters::INSTANCE_ROUND, count, &self.host, at);
         let metadata = &mut sample.metadata;
         if !self.storage.stores.is_empty() {
-            metadata.insert("nova_storage".to_owned(), list(&self.storage.stores));
+            metadata.insert("nova_storage".to_owned(), string_list(&self.storage.stores));
         }
         if let Some(fsid) = self.storage.ceph_fsid.as_deref() {
             metadata.insert("ceph_fsid".to_owned(), fsid.into());
@@ -139,7 +139,7 @@ impl Inventory {
 
     /// Returns up to `count` instances whose definitions are due to be read, and marks them as read.
     pub fn to_read(&mut self, now: Instant, count: usize) -> Vec<Uuid> {
-        let is_old = |at: Instant| now.saturating_duration_since(at) >= REREAD;
+        let is_old = |at: Instant| now.saturating_duration_since(at) >= REREAD_INTERVAL;
         let due = self
             .instances
             .values_mut()
@@ -171,9 +171,10 @@ impl Inventory {
         let Some(instance) = self.instances.get_mut(&uuid) else {
             return;
         };
-        // The disks stay on a share that is unmounted, and a running guest even keeps using them.
-        let known = instance.disks.as_ref();
-        let is_unmounted = known.is_some_and(DiskReport::is_in_shared_directory)
+        // If a share is unmounted, the disks seem to be local. They are still on the share, and a running guest even
+        // keeps using them, so the previous report is kept until the guest restarts.
+        let previous_disks = instance.disks.as_ref();
+        let is_unmounted = previous_disks.is_some_and(DiskReport::is_in_shared_directory)
             && !disks.is_in_shared_directory();
         let has_restarted = std::mem::take(&mut instance.has_restarted);
         if has_restarted || !is_unmounted {
@@ -272,10 +273,10 @@ impl Inventory {
         now: Instant,
         at: UtcTime,
     ) -> Vec<Sample> {
-        // Repeat a sample early if waiting for the next round would exceed `REPEAT`. The margin is capped at half of
-        // `REPEAT`. With a long polling interval, every round repeats all samples anyway, and an uncapped margin would
-        // also repeat them at every event.
-        let ahead = self.interval.min(REPEAT / 2);
+        // Repeat a sample early if waiting for the next round would exceed `REPEAT_INTERVAL`. The margin is capped at
+        // half of that interval. With a long polling interval, every round repeats all samples anyway, and an uncapped
+        // margin would also repeat them at every event.
+        let margin = self.interval.min(REPEAT_INTERVAL / 2);
         let mut samples = Vec::new();
         for uuid in uuids {
             let Some(instance) = self.instances.get_mut(&uuid) else {
@@ -286,7 +287,7 @@ impl Inventory {
             };
             let metadata = instance.metadata(&self.host, state);
             let is_up_to_date = instance.reported.as_ref().is_some_and(|reported| {
-                let is_old = now.saturating_duration_since(reported.at) + ahead > REPEAT;
+                let is_old = now.saturating_duration_since(reported.at) + margin > REPEAT_INTERVAL;
                 !is_old && reported.state == state && reported.metadata == metadata
             });
             if !is_up_to_date {
@@ -352,13 +353,13 @@ impl Instance {
     /// Adds what is known of the instance's disks to the metadata of `instance.state`.
     fn add_disks(&self, metadata: &mut Metadata) {
         if let Some(report) = &self.disks {
-            metadata.insert("disks".to_owned(), list(&report.disks));
-            metadata.insert("nova_storage".to_owned(), list(&report.nova_storage));
+            metadata.insert("disks".to_owned(), string_list(&report.disks));
+            metadata.insert("nova_storage".to_owned(), string_list(&report.nova_storage));
             if !report.rbd_monitors.is_empty() {
-                metadata.insert("rbd_monitors".to_owned(), list(&report.rbd_monitors));
+                metadata.insert("rbd_monitors".to_owned(), string_list(&report.rbd_monitors));
             }
             if !report.rbd_fsids.is_empty() {
-                metadata.insert("rbd_fsids".to_owned(), list(&report.rbd_fsids));
+                metadata.insert("rbd_fsids".to_owned(), string_list(&report.rbd_fsids));
             }
         }
         if let Some(domain) = &self.definition
@@ -408,7 +409,7 @@ impl Instance {
     }
 }
 
-fn list(entries: &[String]) -> Value {
+fn string_list(entries: &[String]) -> Value {
     Value::List(entries.iter().map(|text| text.as_str().into()).collect())
 }
 
@@ -548,7 +549,11 @@ mod tests {
             }
         }
         assert!(reported_at.contains(&(HALF_A_MINUTE * 150)), "the change");
-        assert!(reported_at.windows(2).all(|two| two[1] - two[0] <= REPEAT));
+        assert!(
+            reported_at
+                .windows(2)
+                .all(|two| two[1] - two[0] <= REPEAT_INTERVAL)
+        );
         let few = 200 * 30 / 600 + 2;
         assert!(
             reported_at.len() <= few,
@@ -702,7 +707,7 @@ mod tests {
         );
         inventory.happened(A, "instance-a", defined, at());
         assert_eq!(inventory.to_read(now, 9), [A]);
-        assert_eq!(inventory.to_read(now + REREAD, 9), [A, B]);
+        assert_eq!(inventory.to_read(now + REREAD_INTERVAL, 9), [A, B]);
     }
 
     #[test]

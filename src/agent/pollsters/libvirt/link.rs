@@ -28,9 +28,9 @@ use crate::pollsters::storage_memory::SharedMemory;
 pub const THREADS_MAX: usize = 4;
 
 /// Extra time to wait for a response after its timeout.
-const GRACE: Duration = Duration::from_millis(500);
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 /// Delay between connection attempts, which bounds how late a recovery of libvirt is noticed.
-const PAUSE: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
 metrics! {
     /// Metrics of the pollsters that query libvirt.
@@ -145,7 +145,7 @@ impl LibvirtLink {
             },
             None => job,
         };
-        self.start(job)?;
+        self.start_worker(job)?;
         Ok(pending)
     }
 
@@ -162,11 +162,12 @@ impl LibvirtLink {
         if matches!(answer, Err(RecvTimeoutError::Timeout)) && clock::now() >= deadline {
             // The timeout may have expired because this process was paused, not libvirtd. In that case the response is
             // about to arrive, so wait a little longer.
-            answer = pending.answer.recv_timeout(GRACE);
+            answer = pending.answer.recv_timeout(RESPONSE_GRACE);
         }
+        // The outer result is whether the worker thread responded in time. The inner result is libvirt's response.
         let failure = match answer {
             Ok(Ok(answer)) => {
-                self.answered(pending.sent_at);
+                self.record_response(pending.sent_at);
                 return Some(Ok(answer));
             }
             Ok(Err(failure)) => failure,
@@ -178,7 +179,7 @@ impl LibvirtLink {
                 LibvirtFailure::new(FailReason::HypervisorSilent, text)
             }
         };
-        Some(Err(self.failed(failure)))
+        Some(Err(self.record_failure(failure)))
     }
 
     /// Returns libvirt's message for the last failure; empty after a successful request.
@@ -194,14 +195,16 @@ impl LibvirtLink {
     }
 
     /// Starts a worker thread, which connects and then runs `job`.
-    fn start(&mut self, job: Job) -> Result<(), FailReason> {
+    fn start_worker(&mut self, job: Job) -> Result<(), FailReason> {
         if self.retry_at.is_some_and(|at| clock::now() < at) {
             let last = self.last_failure.as_ref();
             return Err(last.map_or(FailReason::HypervisorSilent, |failure| failure.reason));
         }
         if Arc::strong_count(&self.connects) > THREADS_MAX {
             let text = "not reconnecting: too many threads are blocked in libvirt calls";
-            return Err(self.failed(LibvirtFailure::new(FailReason::HypervisorSilent, text)));
+            return Err(
+                self.record_failure(LibvirtFailure::new(FailReason::HypervisorSilent, text))
+            );
         }
         let (jobs, receiver) = channel();
         // Cannot fail, because the receiver is still in scope.
@@ -210,17 +213,19 @@ impl LibvirtLink {
         let uri = self.uri.clone();
         let connects = Arc::clone(&self.connects);
         let thread = std::thread::Builder::new().name("libvirt".to_owned());
-        let spawned = thread.spawn(move || serve(&uri, listener.as_ref(), &receiver, &connects));
+        let spawned =
+            thread.spawn(move || run_worker(&uri, listener.as_ref(), &receiver, &connects));
         if let Err(error) = spawned {
             let failure = LibvirtFailure::new(FailReason::HypervisorError, error.to_string());
-            return Err(self.failed(failure));
+            return Err(self.record_failure(failure));
         }
         self.retry_at = None;
         self.jobs = Some(jobs);
         Ok(())
     }
 
-    fn answered(&mut self, sent_at: Instant) {
+    /// Records the response time, remembers that libvirt has responded on this node, and clears the last failure.
+    fn record_response(&mut self, sent_at: Instant) {
         let took = clock::now().saturating_duration_since(sent_at);
         self.slowest = self.slowest.max(Some(took));
         self.memory.hypervisor_answers(&self.uri);
@@ -231,7 +236,7 @@ impl LibvirtLink {
     }
 
     /// Records a failure, and logs it unless it repeats the previous one.
-    fn failed(&mut self, failure: LibvirtFailure) -> FailReason {
+    fn record_failure(&mut self, failure: LibvirtFailure) -> FailReason {
         let reason = match failure.reason {
             // A missing socket means that libvirtd is dead only if it has responded on this node before. Otherwise it
             // may not be installed.
@@ -243,7 +248,7 @@ impl LibvirtLink {
         // An error response fails only that request; the connection is still usable.
         if reason != FailReason::HypervisorError {
             self.jobs = None;
-            self.retry_at = Some(clock::now() + PAUSE);
+            self.retry_at = Some(clock::now() + RECONNECT_DELAY);
         }
         if self.last_words() != failure.text {
             tracing::warn!(
@@ -258,7 +263,7 @@ impl LibvirtLink {
 }
 
 /// The worker thread: opens the connection and runs jobs until the channel closes.
-fn serve(
+fn run_worker(
     uri: &str,
     listener: Option<&Weak<EventListener>>,
     jobs: &Receiver<Job>,
@@ -277,9 +282,11 @@ fn serve(
     while let Ok(mut job) = jobs.recv() {
         // If a previously working connection has closed, retry on a new connection, because libvirtd may have been
         // restarted.
-        if !job(&connection, has_answered) {
+        let is_done = job(&connection, has_answered);
+        if !is_done {
             connection = open();
-            job(&connection, false);
+            let may_be_repeated = false;
+            job(&connection, may_be_repeated);
         }
         if connection.is_err() {
             return;

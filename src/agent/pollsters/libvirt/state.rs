@@ -98,7 +98,7 @@ pub fn reason_name(state: i64, reason: i64) -> &'static str {
     let reasons = usize::try_from(state)
         .ok()
         .and_then(|state| REASONS.get(state));
-    reasons.map_or(UNKNOWN, |reasons| word(reasons, reason))
+    reasons.map_or(UNKNOWN, |reasons| name_at_index(reasons, reason))
 }
 
 /// Decodes a `virDomainEventType` and its detail. An unknown detail gives the event's usual state with an unknown
@@ -120,7 +120,7 @@ pub fn lifecycle(event: i32, detail: i32) -> Lifecycle {
 
 /// The name of a `virDomainEventWatchdogAction` (libvirt-domain.h).
 pub fn watchdog_action(action: i32) -> &'static str {
-    word(
+    name_at_index(
         "none pause reset poweroff shutdown debug inject_nmi",
         action.into(),
     )
@@ -136,7 +136,7 @@ pub fn io_error_reason(reason: &str) -> &'static str {
 }
 
 /// Returns the entry at index `code` of a space-separated list.
-fn word(words: &'static str, code: i64) -> &'static str {
+fn name_at_index(words: &'static str, code: i64) -> &'static str {
     let word = usize::try_from(code)
         .ok()
         .and_then(|code| words.split(' ').nth(code));

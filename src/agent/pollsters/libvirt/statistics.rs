@@ -39,7 +39,8 @@ pub struct Statistics {
     host: String,
     link: LibvirtLink,
     guest_timeout: Duration,
-    stuck: BTreeMap<Uuid, Pending<GuestAnswer>>,
+    /// The request that timed out for each guest that has not responded since.
+    hung_guests: BTreeMap<Uuid, Pending<GuestAnswer>>,
 }
 
 impl Statistics {
@@ -52,14 +53,14 @@ impl Statistics {
             link: LibvirtLink::new(settings.uri(), settings.libvirt_timeout, memory),
             guest_timeout: GUEST_LIMIT
                 .min(settings.libvirt_timeout.mul_f64(GUEST_TIMEOUT_FRACTION)),
-            stuck: BTreeMap::new(),
+            hung_guests: BTreeMap::new(),
         }
     }
 
     /// Queries the statistics of one guest.
     fn query_guest(&mut self, guest: &DomainState) -> Result<Vec<Sample>, FailReason> {
         let uuid = guest.uuid;
-        if self.stuck.contains_key(&uuid) {
+        if self.hung_guests.contains_key(&uuid) {
             return Err(FailReason::InstanceSilent);
         }
         let pending = self.link.begin(move |connection| {
@@ -77,8 +78,8 @@ impl Statistics {
         }
         // The query has timed out. Keep its request, whose late response shows when the guest has recovered.
         self.link.abandon();
-        self.stuck.insert(uuid, pending);
-        if !self.is_full() {
+        self.hung_guests.insert(uuid, pending);
+        if !self.has_too_many_hung_guests() {
             // Reconnect now, so that the time to connect does not count against the next guest's timeout. The ping also
             // shows whether it is libvirtd that hangs, rather than the guest.
             self.link.ask(LibvirtConnection::ping)?;
@@ -95,11 +96,11 @@ impl Statistics {
     }
 
     /// Whether the number of hung guests has reached the thread limit.
-    fn is_full(&self) -> bool {
-        self.stuck.len() >= THREADS_MAX
+    fn has_too_many_hung_guests(&self) -> bool {
+        self.hung_guests.len() >= THREADS_MAX
     }
 
-    fn failure(&self, name: &str, reason: FailReason) -> Sample {
+    fn failure_sample(&self, name: &str, reason: FailReason) -> Sample {
         failed(&self.host, name, reason, clock::utc())
     }
 }
@@ -107,13 +108,13 @@ impl Statistics {
 impl Pollster for Statistics {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
         // A guest whose late response has arrived can be queried again.
-        self.stuck.retain(|_, pending| pending.is_open());
-        if self.is_full() {
-            return vec![self.failure(NAME, FailReason::InstanceSilent)];
+        self.hung_guests.retain(|_, pending| pending.is_open());
+        if self.has_too_many_hung_guests() {
+            return vec![self.failure_sample(NAME, FailReason::InstanceSilent)];
         }
         let guests = match self.link.ask(LibvirtConnection::states) {
             Ok(guests) => guests,
-            Err(reason) => return vec![self.failure(NAME, reason)],
+            Err(reason) => return vec![self.failure_sample(NAME, reason)],
         };
         let mut samples = Vec::new();
         for guest in guests
@@ -123,16 +124,16 @@ impl Pollster for Statistics {
             match self.query_guest(guest) {
                 Ok(read) => samples.extend(read),
                 Err(reason @ (FailReason::InstanceSilent | FailReason::HypervisorError)) => {
-                    samples.push(self.failure(&format!("{NAME}/{}", guest.uuid), reason));
+                    samples.push(self.failure_sample(&format!("{NAME}/{}", guest.uuid), reason));
                 }
                 // The failure is not specific to this guest, so the remaining queries would fail too.
                 Err(reason) => {
-                    samples.push(self.failure(NAME, reason));
+                    samples.push(self.failure_sample(NAME, reason));
                     break;
                 }
             }
-            if self.is_full() {
-                samples.push(self.failure(NAME, FailReason::InstanceSilent));
+            if self.has_too_many_hung_guests() {
+                samples.push(self.failure_sample(NAME, FailReason::InstanceSilent));
                 break;
             }
         }

@@ -19,7 +19,7 @@ metrics! {
     METRICS:
     PROBES = Counter::new("ceilometer_ha_probes_total", &["source", "pollster", "result"],
         "Scheduled ICMP probes, by result")
-        .last_label_is(|| results(ProbeTally::default(), 0, 0).map(|(result, _)| result).into());
+        .last_label_is(|| counts_by_result(ProbeTally::default(), 0, 0).map(|(result, _)| result).into());
 }
 
 /// Probe counts by result label.
@@ -125,12 +125,12 @@ pub fn count_probes(
     let due = u32::from(due);
     let mut probes = Probes::new();
     for tally in tallies {
-        let results = if is_void {
-            results(ProbeTally::default(), 0, due)
+        let counts = if is_void {
+            counts_by_result(ProbeTally::default(), 0, due)
         } else {
-            results(tally.unwrap_or_default(), due, 0)
+            counts_by_result(tally.unwrap_or_default(), due, 0)
         };
-        for (result, number) in results {
+        for (result, number) in counts {
             *probes.entry(result).or_default() += number;
         }
     }
@@ -139,10 +139,10 @@ pub fn count_probes(
 
 /// Counts a target's `due` scheduled probes by result label. Most labels are the names of
 /// [`GatewayStatus`](ha_model::GatewayStatus) values, applied here to single probes instead of rounds.
-fn results(tally: ProbeTally, due: u32, void: u32) -> [(&'static str, u32); 11] {
+fn counts_by_result(tally: ProbeTally, due: u32, void: u32) -> [(&'static str, u32); 11] {
     let errors = tally.unreachable + tally.prohibited + tally.time_exceeded + tally.path_error;
     let responses = tally.answered + errors + tally.too_late;
-    let settled = tally.sent + tally.local_path + tally.spared;
+    let accounted_for = tally.sent + tally.local_path + tally.spared;
     [
         ("answered", tally.answered),
         ("silent", tally.sent.saturating_sub(responses)),
@@ -157,7 +157,7 @@ fn results(tally: ProbeTally, due: u32, void: u32) -> [(&'static str, u32); 11] 
         // Skipped because earlier probes had decided the result.
         ("spared", tally.spared),
         // Not sent because of another local fault.
-        ("not_sent", due.saturating_sub(settled)),
+        ("not_sent", due.saturating_sub(accounted_for)),
         // Part of a void round: the timers were late, or the socket dropped replies.
         ("void", void),
     ]

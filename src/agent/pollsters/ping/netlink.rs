@@ -9,10 +9,15 @@ use std::net::IpAddr;
 /// Size of the buffer for one response. An interface description without statistics is about 2 KiB.
 pub const ANSWER_MAX: usize = 32 * 1024;
 
+/// Size of `struct nlmsghdr`.
 const HEADER_LEN: usize = 16;
+/// Size of `struct rtmsg`.
 const ROUTE_LEN: usize = 12;
+/// Size of `struct rtnexthop`.
 const HOP_LEN: usize = 8;
+/// Size of `struct ifinfomsg`.
 const LINK_LEN: usize = 16;
+/// Size of `struct ifaddrmsg`.
 const ADDRESS_LEN: usize = 8;
 const RTAX_MTU: u16 = 2;
 const IFLA_EXT_MASK: u16 = 29;
@@ -84,7 +89,7 @@ pub(crate) enum Dump {
 
 /// Requests a dump of all addresses.
 pub(crate) fn ask_addresses() -> Vec<u8> {
-    request(libc::RTM_GETADDR, libc::NLM_F_DUMP, &[0; ADDRESS_LEN])
+    build_request(libc::RTM_GETADDR, libc::NLM_F_DUMP, &[0; ADDRESS_LEN])
 }
 
 /// Appends the addresses in one datagram of a dump.
@@ -141,10 +146,10 @@ fn read_address(message: &[u8]) -> Option<KernelAddress> {
     let &[_family, prefix, flags, scope] = body.first_chunk()?;
     let attributes = body.get(ADDRESS_LEN..)?;
     // Prefer IFA_LOCAL, because on a point-to-point link IFA_ADDRESS holds the peer's address.
-    let local = value_of(attributes, libc::IFA_LOCAL)
-        .or_else(|| value_of(attributes, libc::IFA_ADDRESS))?;
+    let local = find_attribute(attributes, libc::IFA_LOCAL)
+        .or_else(|| find_attribute(attributes, libc::IFA_ADDRESS))?;
     Some(KernelAddress {
-        address: address(local)?,
+        address: decode_address(local)?,
         prefix,
         flags,
         scope,
@@ -168,16 +173,16 @@ pub fn ask_route(
 ) -> Vec<u8> {
     let bits = if target.is_ipv4() { 32 } else { 128 };
     let source_bits = if source.is_some() { bits } else { 0 };
-    let (family, target) = encode(target);
+    let (family, target) = encode_address(target);
     // `struct rtmsg`: the family, the two prefix lengths, five unused fields and the flags.
     let mut body = vec![family, bits, source_bits, 0, 0, 0, 0, 0];
     body.extend((lookup as u32).to_ne_bytes());
-    attribute(&mut body, libc::RTA_DST, &target);
+    append_attribute(&mut body, libc::RTA_DST, &target);
     if let Some(source) = source {
-        attribute(&mut body, libc::RTA_SRC, &encode(source).1);
+        append_attribute(&mut body, libc::RTA_SRC, &encode_address(source).1);
     }
     if let Some(interface) = interface {
-        attribute(&mut body, libc::RTA_OIF, &interface.to_ne_bytes());
+        append_attribute(&mut body, libc::RTA_OIF, &interface.to_ne_bytes());
     }
     simple_request(libc::RTM_GETROUTE, &body)
 }
@@ -187,16 +192,16 @@ pub fn ask_link(index: u32) -> Vec<u8> {
     // `struct ifinfomsg`, in which only the index is set.
     let mut body = [[0; 4], index.to_ne_bytes(), [0; 4], [0; 4]].concat();
     let without_statistics = RTEXT_FILTER_SKIP_STATS.to_ne_bytes();
-    attribute(&mut body, IFLA_EXT_MASK, &without_statistics);
+    append_attribute(&mut body, IFLA_EXT_MASK, &without_statistics);
     simple_request(libc::RTM_GETLINK, &body)
 }
 
 /// Builds a request for the neighbour table entry of `address` on this interface.
 pub fn ask_neighbour(interface: u32, address: IpAddr) -> Vec<u8> {
-    let (family, address) = encode(address);
+    let (family, address) = encode_address(address);
     // `struct ndmsg`, in which only the family and the interface are set.
     let mut body = [[family, 0, 0, 0], interface.to_ne_bytes(), [0; 4]].concat();
-    attribute(&mut body, libc::NDA_DST, &address);
+    append_attribute(&mut body, libc::NDA_DST, &address);
     simple_request(libc::RTM_GETNEIGH, &body)
 }
 
@@ -209,31 +214,31 @@ pub fn read_route(answer: &[u8]) -> Option<KernelRoute> {
         return None;
     }
     let attributes = body.get(ROUTE_LEN..)?;
-    let hops = match value_of(attributes, libc::RTA_OIF) {
+    let hops = match find_attribute(attributes, libc::RTA_OIF) {
         Some(interface) => vec![Hop {
             interface: u32_at(interface, 0)?,
-            router: router(attributes),
+            router: read_router(attributes),
         }],
-        None => hops(value_of(attributes, libc::RTA_MULTIPATH)?),
+        None => read_hops(find_attribute(attributes, libc::RTA_MULTIPATH)?),
     };
-    let metrics = value_of(attributes, libc::RTA_METRICS);
-    let mtu = metrics.and_then(|metrics| value_of(metrics, RTAX_MTU));
+    let metrics = find_attribute(attributes, libc::RTA_METRICS);
+    let mtu = metrics.and_then(|metrics| find_attribute(metrics, RTAX_MTU));
     Some(KernelRoute {
         hops,
         bits: *body.get(1)?,
         is_ours: kind == libc::RTN_LOCAL,
-        from: value_of(attributes, libc::RTA_PREFSRC).and_then(address),
+        from: find_attribute(attributes, libc::RTA_PREFSRC).and_then(decode_address),
         mtu: mtu.and_then(|value| u32_at(value, 0)),
     })
 }
 
 /// Parses the next hops of a multipath route. Each has a length, an interface and attributes.
-fn hops(mut bytes: &[u8]) -> Vec<Hop> {
+fn read_hops(mut bytes: &[u8]) -> Vec<Hop> {
     let next = || {
         let length = usize::from(u16_at(bytes, 0)?);
         let hop = Hop {
             interface: u32_at(bytes, 4)?,
-            router: router(bytes.get(HOP_LEN..length)?),
+            router: read_router(bytes.get(HOP_LEN..length)?),
         };
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some(hop)
@@ -243,11 +248,11 @@ fn hops(mut bytes: &[u8]) -> Vec<Hop> {
 
 /// Extracts the router from the attributes of a route or next hop. A router of another address family is in `RTA_VIA`,
 /// after a family field.
-fn router(attributes: &[u8]) -> Option<IpAddr> {
-    let of_another_family = || value_of(attributes, libc::RTA_VIA)?.get(2..);
-    value_of(attributes, libc::RTA_GATEWAY)
+fn read_router(attributes: &[u8]) -> Option<IpAddr> {
+    let of_another_family = || find_attribute(attributes, libc::RTA_VIA)?.get(2..);
+    find_attribute(attributes, libc::RTA_GATEWAY)
         .or_else(of_another_family)
-        .and_then(address)
+        .and_then(decode_address)
 }
 
 /// Parses a link response.
@@ -256,7 +261,7 @@ pub fn read_link(answer: &[u8]) -> Option<KernelLink> {
     let running = u32::try_from(libc::IFF_UP | libc::IFF_RUNNING).ok()?;
     Some(KernelLink {
         is_running: u32_at(body, 8)? & running == running,
-        mtu: u32_at(value_of(body.get(LINK_LEN..)?, libc::IFLA_MTU)?, 0)?,
+        mtu: u32_at(find_attribute(body.get(LINK_LEN..)?, libc::IFLA_MTU)?, 0)?,
     })
 }
 
@@ -276,10 +281,11 @@ fn body_of(answer: &[u8], kind: u16) -> Option<&[u8]> {
 }
 
 fn simple_request(kind: u16, body: &[u8]) -> Vec<u8> {
-    request(kind, 0, body)
+    build_request(kind, 0, body)
 }
 
-fn request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
+/// Builds a netlink message: `struct nlmsghdr`, followed by `body`.
+fn build_request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(HEADER_LEN + body.len()).unwrap_or(0);
     let flags = u16::try_from(libc::NLM_F_REQUEST | flags).unwrap_or(1);
     let mut message = length.to_ne_bytes().to_vec();
@@ -291,7 +297,7 @@ fn request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
 }
 
 /// Appends an attribute: its length, kind and value, padded to four bytes.
-fn attribute(body: &mut Vec<u8>, kind: u16, value: &[u8]) {
+fn append_attribute(body: &mut Vec<u8>, kind: u16, value: &[u8]) {
     let length = u16::try_from(4 + value.len()).unwrap_or(4);
     body.extend(length.to_ne_bytes());
     body.extend(kind.to_ne_bytes());
@@ -300,7 +306,7 @@ fn attribute(body: &mut Vec<u8>, kind: u16, value: &[u8]) {
 }
 
 /// Returns the value of the first attribute of the wanted kind.
-fn value_of(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+fn find_attribute(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16_at(bytes, 0)?);
         let value = bytes.get(4..length)?;
@@ -312,7 +318,7 @@ fn value_of(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
 }
 
 /// Returns the address family and octets of an address.
-fn encode(address: IpAddr) -> (u8, Vec<u8>) {
+fn encode_address(address: IpAddr) -> (u8, Vec<u8>) {
     let (family, octets) = match address {
         IpAddr::V4(address) => (libc::AF_INET, address.octets().to_vec()),
         IpAddr::V6(address) => (libc::AF_INET6, address.octets().to_vec()),
@@ -320,7 +326,8 @@ fn encode(address: IpAddr) -> (u8, Vec<u8>) {
     (u8::try_from(family).unwrap_or(0), octets)
 }
 
-fn address(octets: &[u8]) -> Option<IpAddr> {
+/// Converts 4 or 16 octets into an IPv4 or IPv6 address.
+fn decode_address(octets: &[u8]) -> Option<IpAddr> {
     if let Ok(v4) = <[u8; 4]>::try_from(octets) {
         return Some(v4.into());
     }
@@ -349,10 +356,10 @@ mod tests {
     #[test]
     fn parses_route_link_neighbour_and_error_responses() {
         let mut route = vec![2, 24, 0, 0, 254, 0, 0, libc::RTN_UNICAST, 0, 0, 0, 0];
-        attribute(&mut route, libc::RTA_DST, &[192, 0, 2, 7]);
+        append_attribute(&mut route, libc::RTA_DST, &[192, 0, 2, 7]);
         let mut several = route.clone();
-        attribute(&mut route, libc::RTA_OIF, &5u32.to_ne_bytes());
-        attribute(&mut route, libc::RTA_PREFSRC, &[192, 0, 2, 2]);
+        append_attribute(&mut route, libc::RTA_OIF, &5u32.to_ne_bytes());
+        append_attribute(&mut route, libc::RTA_PREFSRC, &[192, 0, 2, 2]);
         let found = KernelRoute {
             hops: vec![Hop {
                 interface: 5,
@@ -368,9 +375,9 @@ mod tests {
             Some(found.clone())
         );
         let mut metrics = Vec::new();
-        attribute(&mut metrics, RTAX_MTU, &1400u32.to_ne_bytes());
-        attribute(&mut route, libc::RTA_METRICS, &metrics);
-        attribute(&mut route, libc::RTA_GATEWAY, &[192, 0, 2, 1]);
+        append_attribute(&mut metrics, RTAX_MTU, &1400u32.to_ne_bytes());
+        append_attribute(&mut route, libc::RTA_METRICS, &metrics);
+        append_attribute(&mut route, libc::RTA_GATEWAY, &[192, 0, 2, 1]);
         let by_router = Hop {
             interface: 5,
             router: Some([192, 0, 2, 1].into()),
@@ -386,15 +393,15 @@ mod tests {
 
         // A route with several hops, the second of which has a router of the other family.
         let mut hop = vec![16, 0, 0, 0, 5, 0, 0, 0];
-        attribute(&mut hop, libc::RTA_GATEWAY, &[192, 0, 2, 1]);
+        append_attribute(&mut hop, libc::RTA_GATEWAY, &[192, 0, 2, 1]);
         let mut other = vec![32, 0, 0, 0, 6, 0, 0, 0];
         let router = "fe80::1".parse::<std::net::Ipv6Addr>().unwrap();
-        attribute(
+        append_attribute(
             &mut other,
             libc::RTA_VIA,
             &[&[10, 0][..], &router.octets()].concat(),
         );
-        attribute(&mut several, libc::RTA_MULTIPATH, &[hop, other].concat());
+        append_attribute(&mut several, libc::RTA_MULTIPATH, &[hop, other].concat());
         let by_other = Hop {
             interface: 6,
             router: Some(router.into()),
@@ -412,7 +419,7 @@ mod tests {
 
         let mut link = vec![0; LINK_LEN];
         link[8] = u8::try_from(libc::IFF_UP | libc::IFF_RUNNING).unwrap();
-        attribute(&mut link, libc::IFLA_MTU, &9000u32.to_ne_bytes());
+        append_attribute(&mut link, libc::IFLA_MTU, &9000u32.to_ne_bytes());
         let expected = KernelLink {
             is_running: true,
             mtu: 9000,

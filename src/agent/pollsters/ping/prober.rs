@@ -37,6 +37,7 @@ pub fn probe_with_packets_of(
     run(plan, targets, &[], Some(packet_bytes))
 }
 
+/// Runs one round. With `packet_bytes`, sends unfragmentable packets of that size instead of small ones.
 pub(super) fn run(
     plan: Plan,
     targets: Vec<ProbeTarget>,
@@ -62,10 +63,11 @@ pub(super) fn run(
     }
     ProbeResults {
         tallies: round.tallies(),
-        void: sockets.why_void(&round),
+        void: sockets.void_reason(&round),
     }
 }
 
+/// Sends the probes that are due, at most [`BURST`] of them.
 fn send_due(round: &mut ProbeRound, sockets: &Sockets) {
     let mut now = clock::now();
     for _ in 0..BURST {
@@ -125,7 +127,8 @@ impl Sockets {
         let _ = ppoll(&mut fds, Some(TimeSpec::from_duration(limit)), None);
     }
 
-    fn why_void(&self, round: &ProbeRound) -> Option<FailReason> {
+    /// Returns why the round's results must be discarded, if they must.
+    fn void_reason(&self, round: &ProbeRound) -> Option<FailReason> {
         if round.is_late {
             return Some(FailReason::TimersLate);
         }
@@ -190,7 +193,7 @@ mod tests {
         };
         let mut sockets = Sockets::open(&[target], &[], None);
         let mut round = ProbeRound::new(plan, vec![target], clock::now());
-        assert_eq!(sockets.why_void(&round), None);
+        assert_eq!(sockets.void_reason(&round), None);
         // The minimum buffer size holds only a few replies.
         let socket = sockets.0[&Family::V4].as_ref().unwrap();
         let kind = socket.kind;
@@ -202,7 +205,10 @@ mod tests {
         // The kernel reports the drop count with the next packet.
         sockets.send(target, 64).unwrap();
         sockets.drain(&mut round);
-        assert_eq!(sockets.why_void(&round), Some(FailReason::ReceiveOverflow));
+        assert_eq!(
+            sockets.void_reason(&round),
+            Some(FailReason::ReceiveOverflow)
+        );
         kind
     }
 }

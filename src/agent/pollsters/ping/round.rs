@@ -61,7 +61,9 @@ pub enum SendFault {
 /// The state of one probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Probe {
+    /// The probe has not been sent yet.
     Due,
+    /// The probe was skipped, because the target's result was already certain.
     Spared,
     /// The send time, and any ICMP error or late reply received for the probe.
     Waiting(Instant, Option<GatewayStatus>),
@@ -124,8 +126,11 @@ pub struct ProbeRound {
     burst_pause: Duration,
     /// Indexed by sequence number: probe `k` is for target `k % targets` in phase `k / targets`.
     probes: Vec<Probe>,
+    /// The index in `probes` of the next probe to send.
     next: usize,
+    /// The number of sent probes that have no timely reply yet.
     waiting: usize,
+    /// When the most recently sent probe times out.
     last_deadline: Instant,
     /// Whether a timer was late enough to void the round.
     pub(super) is_late: bool,
@@ -162,12 +167,12 @@ impl ProbeRound {
     pub fn sent(&mut self, sent: Instant) {
         self.waiting += 1;
         self.last_deadline = self.last_deadline.max(sent + self.plan.timeout);
-        self.settle_due(Probe::Waiting(sent, None));
+        self.finish_due_probe(Probe::Waiting(sent, None));
     }
 
     /// Records that the due probe could not be sent.
     pub fn not_sent(&mut self, fault: SendFault) {
-        self.settle_due(Probe::Fault(fault));
+        self.finish_due_probe(Probe::Fault(fault));
     }
 
     /// Records a reply or ICMP error and its arrival time. Ignores a message that matches no probe of this round or has
@@ -189,7 +194,7 @@ impl ProbeRound {
         if reply.error.is_none() && rtt <= self.plan.timeout {
             *probe = Probe::Answered(rtt);
             self.waiting -= 1;
-            self.spare();
+            self.skip_decided_probes();
         } else {
             // The probe keeps waiting, because a reply in time overrides an error. Its first error is kept.
             let status = reply.error.unwrap_or(GatewayStatus::TooLate);
@@ -266,6 +271,8 @@ impl ProbeRound {
         self.probes.iter().skip(target).step_by(targets)
     }
 
+    /// Returns when to send the probe with this index. Each phase starts `spacing` after the previous one, and each
+    /// burst within a phase `burst_pause` after the previous burst.
     fn due_at(&self, index: usize) -> Instant {
         let targets = self.targets.len().max(1);
         let phase = u32::try_from(index / targets).unwrap_or(u32::MAX);
@@ -273,16 +280,17 @@ impl ProbeRound {
         self.start + self.plan.spacing * phase + self.burst_pause * burst
     }
 
-    fn settle_due(&mut self, to: Probe) {
+    /// Sets the state of the probe that was due, and advances to the next probe that must be sent.
+    fn finish_due_probe(&mut self, state: Probe) {
         if let Some(probe) = self.probes.get_mut(self.next) {
-            *probe = to;
+            *probe = state;
             self.next += 1;
         }
-        self.spare();
+        self.skip_decided_probes();
     }
 
     /// Skips the upcoming probes whose target's result is already certain.
-    fn spare(&mut self) {
+    fn skip_decided_probes(&mut self) {
         while self.next < self.probes.len() && self.is_decided(self.next % self.targets.len()) {
             if let Some(probe) = self.probes.get_mut(self.next) {
                 *probe = Probe::Spared;

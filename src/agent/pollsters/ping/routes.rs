@@ -192,9 +192,10 @@ impl Routes {
         Ok(netlink::read_route(self.query(&request)?))
     }
 
+    /// Returns the state of the interface with this index, from the cache if possible; `None` if it does not exist.
     fn link(&mut self, index: u32) -> io::Result<Option<KernelLink>> {
-        if let Some(known) = self.links.get(&index) {
-            return Ok(Some(*known));
+        if let Some(cached) = self.links.get(&index) {
+            return Ok(Some(*cached));
         }
         let link = netlink::read_link(self.query(&netlink::ask_link(index))?);
         if let Some(link) = link {

@@ -57,14 +57,17 @@ pub struct IcmpSocket {
     /// Whether the socket is unprivileged or raw.
     pub kind: SocketKind,
     ident: u16,
+    /// The random payload of every probe, which a valid reply must echo.
     cookie: [u8; COOKIE_LEN],
     /// The source address of probes; unspecified to let the kernel choose.
     pub(super) source: IpAddr,
     /// Padding that brings a probe to the requested size.
     padding: Vec<u8>,
+    /// The buffer that receives control messages.
     control: Vec<u8>,
     /// Packets that the kernel dropped because the receive buffer was full.
     pub(super) dropped: u32,
+    /// When the socket was opened or last drained.
     last_read: Instant,
 }
 
@@ -73,7 +76,7 @@ impl IcmpSocket {
     pub fn open(family: Family) -> Result<Self, FailReason> {
         keep_timestamps();
         let to_reason = |errno| reason_of("opening an ICMP socket", errno);
-        let (socket, kind) = open_any(family).map_err(to_reason)?;
+        let (socket, kind) = open_datagram_or_raw(family).map_err(to_reason)?;
         let cookie = (u128::from(random()) << 64 | u128::from(random())).to_ne_bytes();
         let [low, high, ..] = cookie;
         let opened = IcmpSocket {
@@ -91,18 +94,18 @@ impl IcmpSocket {
             dropped: 0,
             last_read: clock::now(),
         };
-        opened.prepare().map_err(to_reason)?;
+        opened.set_options().map_err(to_reason)?;
         Ok(opened)
     }
 
     /// Pads subsequent probes to `packet_bytes`, including headers, and forbids fragmentation both locally and by
     /// routers.
     pub fn fill_up_to(&mut self, packet_bytes: usize) -> nix::Result<()> {
-        let set = match self.family {
+        let result = match self.family {
             Family::V4 => set_ip_mtu_discover(&self.socket, Ipv4PathMtuDiscovery::PROBE),
             Family::V6 => set_ipv6_mtu_discover(&self.socket, Ipv6PathMtuDiscovery::PROBE),
         };
-        set.map_err(|error| Errno::from_raw(error.raw_os_error()))?;
+        result.map_err(|error| Errno::from_raw(error.raw_os_error()))?;
         let ip_header = match self.family {
             Family::V4 => 20,
             Family::V6 => 40,
@@ -125,7 +128,7 @@ impl IcmpSocket {
             // attributes that error to the right probe, so just retry the send.
             let may_be_stale = errno == Errno::EINTR || self.has_queued_error();
             if tries == SEND_TRIES_MAX || !may_be_stale {
-                return Err(fault_of(errno));
+                return Err(classify_send_error(errno));
             }
         }
     }
@@ -151,7 +154,9 @@ impl IcmpSocket {
         self.last_read = clock::now();
     }
 
-    fn prepare(&self) -> nix::Result<()> {
+    /// Sets the receive buffer size, and enables timestamps, drop counts and the error queue. A raw socket also gets a
+    /// packet filter.
+    fn set_options(&self) -> nix::Result<()> {
         if setsockopt(&self.socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
             // Without `CAP_NET_ADMIN`, the size is capped at `net.core.rmem_max`. Bursts are small enough for its
             // default.
@@ -168,7 +173,7 @@ impl IcmpSocket {
             return Ok(());
         }
         SockRef::from(&self.socket)
-            .attach_filter(&filter(self.family, self.ident))
+            .attach_filter(&build_bpf_filter(self.family, self.ident))
             .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EINVAL)))
     }
 
@@ -205,9 +210,9 @@ impl IcmpSocket {
     /// Whether an earlier probe's error is queued. The error is left for [`Self::drain`].
     fn has_queued_error(&self) -> bool {
         let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::empty())];
-        let is_read = poll(&mut fds, PollTimeout::ZERO).is_ok();
+        let has_polled = poll(&mut fds, PollTimeout::ZERO).is_ok();
         let events = fds.first().and_then(PollFd::revents);
-        is_read && events.is_some_and(|events| events.contains(PollFlags::POLLERR))
+        has_polled && events.is_some_and(|events| events.contains(PollFlags::POLLERR))
     }
 
     /// Reads a packet; false if there is none.
@@ -236,7 +241,7 @@ impl IcmpSocket {
                 bytes,
             )
         {
-            replies.push((reply, arrival(self.last_read, stamp)));
+            replies.push((reply, arrival_time(self.last_read, stamp)));
         }
         true
     }
@@ -332,7 +337,7 @@ pub(crate) fn random() -> u64 {
 
 /// Converts a kernel receive timestamp to the monotonic clock. A packet must have arrived between the previous read and
 /// now. A timestamp outside that range indicates a wall clock step, and is replaced by the current time.
-fn arrival(last_read: Instant, stamp: Option<Duration>) -> Instant {
+fn arrival_time(last_read: Instant, stamp: Option<Duration>) -> Instant {
     let now = clock::now();
     let age = stamp.and_then(|stamp| clock::wall().checked_sub(stamp));
     let age = age.filter(|age| *age <= now.saturating_duration_since(last_read));
@@ -349,7 +354,8 @@ pub fn needs_no_privilege() -> bool {
     [Family::V4, Family::V6].into_iter().all(is_granted)
 }
 
-fn open_any(family: Family) -> nix::Result<(OwnedFd, SocketKind)> {
+/// Opens an unprivileged ICMP socket, or a raw one if that fails.
+fn open_datagram_or_raw(family: Family) -> nix::Result<(OwnedFd, SocketKind)> {
     match open_as(SockType::Datagram, family) {
         Ok(socket) => Ok((socket, SocketKind::Datagram)),
         Err(_) => open_as(SockType::Raw, family).map(|socket| (socket, SocketKind::Raw)),
@@ -374,7 +380,7 @@ pub(super) fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
     Some(v6.ip().into())
 }
 
-fn fault_of(errno: Errno) -> SendFault {
+fn classify_send_error(errno: Errno) -> SendFault {
     match errno {
         Errno::EHOSTUNREACH | Errno::EHOSTDOWN => SendFault::NeighbourSilent,
         Errno::ENETUNREACH
@@ -400,8 +406,8 @@ pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
     if reason == FailReason::SystemError {
         // Rate-limited, because every probe of every gateway may fail in the same way.
         let error = std::io::Error::from(errno);
-        if let Some(kept_back) = now_and_then(operation, &error.to_string(), clock::now()) {
-            tracing::warn!(operation, %error, kept_back, "ICMP probing failed with a local system error");
+        if let Some(suppressed) = now_and_then(operation, &error.to_string(), clock::now()) {
+            tracing::warn!(operation, %error, kept_back = suppressed, "ICMP probing failed with a local system error");
         }
     }
     reason
@@ -409,7 +415,7 @@ pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
 
 /// Builds a BPF filter for a raw socket, which otherwise receives all ICMP traffic of the host. It accepts only errors
 /// and echo replies with this identifier, so that other traffic causes no wake-ups and cannot fill the buffer.
-fn filter(family: Family, ident: u16) -> Vec<SockFilter> {
+fn build_bpf_filter(family: Family, ident: u16) -> Vec<SockFilter> {
     const X_IS_IP_HEADER: u16 = 0xb1; // BPF_LDX | BPF_B | BPF_MSH
     const LOAD_BYTE: u16 = 0x50; // BPF_LD | BPF_B | BPF_IND
     const LOAD_HALF: u16 = 0x48; // BPF_LD | BPF_H | BPF_IND
@@ -469,7 +475,7 @@ mod tests {
             (&[EIO, EMSGSIZE, EBADF], SendFault::Ours(SystemError)),
         ] {
             for errno in errnos {
-                assert_eq!(fault_of(*errno), fault, "{errno}");
+                assert_eq!(classify_send_error(*errno), fault, "{errno}");
             }
         }
     }
@@ -490,7 +496,7 @@ mod tests {
         let wall = clock::wall();
         for stamped in [wall.saturating_sub(hour), wall + hour] {
             assert!(
-                arrival(last_read, Some(stamped)) >= last_read,
+                arrival_time(last_read, Some(stamped)) >= last_read,
                 "{stamped:?}"
             );
         }

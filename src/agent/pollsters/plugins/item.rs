@@ -44,6 +44,7 @@ pub(super) struct PluginItems {
     pub(super) refused: u64,
     /// The first rejections, each with its reason.
     pub(super) rejections: Vec<String>,
+    /// The meter and resource of every accepted item, to detect duplicates.
     seen: BTreeSet<(String, Option<String>)>,
 }
 
@@ -53,12 +54,12 @@ impl PluginItems {
         let item = match item {
             Ok(item) => item,
             Err(why) => {
-                self.refuse(name, &why);
+                self.reject(name, &why);
                 return;
             }
         };
         if self.items.len() >= ITEMS_MAX {
-            self.refuse(name, "too many samples in one run");
+            self.reject(name, "too many samples in one run");
             return;
         }
         let is_new = self
@@ -67,11 +68,12 @@ impl PluginItems {
         if is_new {
             self.items.push(item);
         } else {
-            self.refuse(name, "duplicate meter and resource");
+            self.reject(name, "duplicate meter and resource");
         }
     }
 
-    fn refuse(&mut self, name: &str, why: &str) {
+    /// Counts a rejected item, and keeps its name and the reason if it is among the first few.
+    fn reject(&mut self, name: &str, why: &str) {
         self.refused += 1;
         if self.rejections.len() < LOGGED_REJECTIONS_MAX {
             let name: String = name.chars().take(METER_CHARS_MAX).collect();
@@ -82,9 +84,9 @@ impl PluginItems {
 
     /// Returns a result in which the whole output is rejected for this reason.
     pub(super) fn nothing(why: &'static str) -> Self {
-        let mut found = PluginItems::default();
-        found.refuse("plug-in output", why);
-        found
+        let mut items = PluginItems::default();
+        items.reject("plug-in output", why);
+        items
     }
 
     /// Whether the plug-in produced output but no valid item.

@@ -45,23 +45,23 @@ pub(super) fn read(name: &str, output: &[u8], reserved: &[String]) -> PluginItem
         return PluginItems::nothing("invalid UTF-8");
     };
     let text = text.trim();
-    let mut found = PluginItems::default();
+    let mut parsed = PluginItems::default();
     if text.starts_with('[') {
         let Ok(items) = serde_json::from_str::<Vec<Json>>(text) else {
             return PluginItems::nothing("invalid JSON array");
         };
         for value in &items {
-            found.add(&label_of(value), item(name, value, reserved));
+            parsed.add(&label_of(value), parse_item(name, value, reserved));
         }
-        return found;
+        return parsed;
     }
     for line in text.lines().filter(|line| !line.trim().is_empty()) {
         match serde_json::from_str(line) {
-            Ok(value) => found.add(&label_of(&value), item(name, &value, reserved)),
-            Err(_) => found.add(line, Err("the line is not valid JSON".to_owned())),
+            Ok(value) => parsed.add(&label_of(&value), parse_item(name, &value, reserved)),
+            Err(_) => parsed.add(line, Err("the line is not valid JSON".to_owned())),
         }
     }
-    found
+    parsed
 }
 
 /// Returns a label for a possibly invalid sample, for use in rejection messages.
@@ -70,12 +70,13 @@ fn label_of(value: &Json) -> String {
     meter.map_or_else(|| value.to_string(), str::to_owned)
 }
 
-fn item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginItem, String> {
+/// Validates one JSON sample of plug-in `name`, and converts it. The error is the reason for rejecting it.
+fn parse_item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginItem, String> {
     if !value.is_object() {
         return Err("a sample must be a JSON object".to_owned());
     }
     let sample = JsonSample::deserialize(value).map_err(|error| error.to_string())?;
-    if !is_own_meter(name, &sample.meter) || !is_name(&sample.meter, "._-", METER_CHARS_MAX) {
+    if !is_own_meter(name, &sample.meter) || !is_valid_name(&sample.meter, "._-", METER_CHARS_MAX) {
         return Err(format!(
             "meter must be {name} or {name}.SUFFIX, using letters, digits, '.', '_' and '-'"
         ));
@@ -85,7 +86,7 @@ fn item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginItem, Str
     {
         return Err("resource_id must have 1 to 255 printable characters".to_owned());
     }
-    let is_key = |key: &String| is_name(key, "_-", KEY_CHARS_MAX) && !reserved.contains(key);
+    let is_key = |key: &String| is_valid_name(key, "_-", KEY_CHARS_MAX) && !reserved.contains(key);
     if sample.metadata.len() > METADATA_MAX || !sample.metadata.keys().all(is_key) {
         return Err(
             "metadata has too many keys, an invalid key or a key reserved by the agent".to_owned(),
@@ -96,11 +97,11 @@ fn item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginItem, Str
     if !is_short(&sample.unit, UNIT_CHARS_MAX) {
         return Err("unit is too long or contains control characters".to_owned());
     }
-    let volume = volume(&sample.volume).ok_or("volume must be a finite number")?;
+    let volume = parse_volume(&sample.volume).ok_or("volume must be a finite number")?;
     let metadata = sample
         .metadata
         .into_iter()
-        .map(|(key, value)| Some((key, plain_value(&value)?)))
+        .map(|(key, value)| Some((key, parse_metadata_value(&value)?)))
         .collect::<Option<_>>()
         .ok_or("metadata values must be short strings, numbers or booleans")?;
     Ok(PluginItem {
@@ -123,20 +124,21 @@ fn is_own_meter(plugin: &str, meter: &str) -> bool {
 }
 
 /// Whether a text consists of 1 to `chars_max` ASCII letters, digits and characters from `signs`.
-fn is_name(text: &str, signs: &str, chars_max: usize) -> bool {
+fn is_valid_name(text: &str, signs: &str, chars_max: usize) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || signs.contains(c);
     (1..=chars_max).contains(&text.len()) && text.chars().all(is_plain)
 }
 
-fn volume(number: &Number) -> Option<Volume> {
+fn parse_volume(number: &Number) -> Option<Volume> {
     let whole = number.as_i64().map(Volume::Int);
     whole.or_else(|| Volume::measured(number.as_f64()?))
 }
 
-fn plain_value(value: &Json) -> Option<Value> {
+/// Converts a metadata value. Returns `None` unless it is a boolean, a number or a short string.
+fn parse_metadata_value(value: &Json) -> Option<Value> {
     match value {
         Json::Bool(truth) => Some(Value::Bool(*truth)),
-        Json::Number(number) => Some(match volume(number)? {
+        Json::Number(number) => Some(match parse_volume(number)? {
             Volume::Int(number) => Value::Int(number.into()),
             Volume::Float(number) => Value::Float(number),
         }),

@@ -36,10 +36,12 @@ pub struct Plugin {
     spec: PluginSpec,
     user: String,
     limits: CommandLimits,
+    /// The metadata keys that a plug-in may not set: the agent's own keys and the host tags.
     reserved: Vec<String>,
     ending: Arc<AtomicBool>,
     /// The previous round's failure, so that each failure is logged only once.
-    last: Option<FailReason>,
+    last_failure: Option<FailReason>,
+    /// The number of rejected samples that are not yet added to the metric.
     refused: u64,
 }
 
@@ -48,7 +50,7 @@ impl Plugin {
     pub fn new(spec: &PluginSpec, context: &Context) -> Self {
         let settings = &context.settings.plugins;
         let tags = context.settings.compute.host_tags.iter();
-        let own = OWN_METADATA.into_iter().map(str::to_owned);
+        let agent_keys = OWN_METADATA.into_iter().map(str::to_owned);
         Plugin {
             host: context.settings.host.clone(),
             spec: spec.clone(),
@@ -58,15 +60,15 @@ impl Plugin {
                 output_bytes: settings.output_max << 10,
                 memory_bytes: settings.memory_max << 20,
             },
-            reserved: own.chain(tags.map(|(key, _)| key.clone())).collect(),
+            reserved: agent_keys.chain(tags.map(|(key, _)| key.clone())).collect(),
             ending: Arc::clone(&context.ending),
-            last: None,
+            last_failure: None,
             refused: 0,
         }
     }
 
     /// Parses the result of a run; `None` if the plug-in was killed because the agent is shutting down.
-    fn read(&self, report: &CommandReport) -> Option<Result<PluginItems, FailReason>> {
+    fn parse_report(&self, report: &CommandReport) -> Option<Result<PluginItems, FailReason>> {
         let name = &self.spec.name;
         let output = &report.output;
         let CommandEnd::Exited(status) = report.end else {
@@ -80,14 +82,15 @@ impl Plugin {
         })
     }
 
-    fn samples(
+    /// Converts parsed items into samples. Fails if the plug-in printed only invalid items.
+    fn build_samples(
         &mut self,
-        found: PluginItems,
+        parsed: PluginItems,
         timestamp: UtcTime,
     ) -> Result<Vec<Sample>, FailReason> {
-        self.refused += found.refused;
-        tracing::debug!(name = self.spec.name, refused = ?found.rejections, "parsed plug-in output");
-        if found.is_garbage() {
+        self.refused += parsed.refused;
+        tracing::debug!(name = self.spec.name, refused = ?parsed.rejections, "parsed plug-in output");
+        if parsed.is_garbage() {
             return Err(FailReason::PluginGarbage);
         }
         let sample = |item: PluginItem| {
@@ -101,7 +104,7 @@ impl Plugin {
             let resource = item.resource.unwrap_or_else(|| self.host.clone());
             Sample::new(meter, item.volume, resource, timestamp, metadata)
         };
-        Ok(found.items.into_iter().map(sample).collect())
+        Ok(parsed.items.into_iter().map(sample).collect())
     }
 }
 
@@ -115,13 +118,13 @@ impl Pollster for Plugin {
         };
         let report = exec::run(&order, &self.ending);
         let now = clock::utc();
-        let Some(found) = self.read(&report) else {
+        let Some(parsed) = self.parse_report(&report) else {
             return Vec::new();
         };
-        let result = found.and_then(|found| self.samples(found, now));
+        let result = parsed.and_then(|items| self.build_samples(items, now));
         let failure = result.as_ref().err().copied();
-        log::log_stderr(&self.spec.name, &report.errors, failure, self.last);
-        self.last = failure;
+        log::log_stderr(&self.spec.name, &report.errors, failure, self.last_failure);
+        self.last_failure = failure;
         result.unwrap_or_else(|reason| vec![failed(&self.host, &self.spec.name, reason, now)])
     }
 

@@ -18,7 +18,7 @@ const DIGITS_MAX: usize = 64;
 
 /// Parses the exit status and output of one run of plug-in `name`.
 pub(super) fn read(name: &str, status: i32, output: &[u8]) -> PluginItems {
-    let Some(word) = usize::try_from(status).ok().and_then(|at| STATUS.get(at)) else {
+    let Some(status_name) = usize::try_from(status).ok().and_then(|at| STATUS.get(at)) else {
         return PluginItems::nothing("exit status must be 0, 1, 2 or 3");
     };
     let text = String::from_utf8_lossy(output);
@@ -26,24 +26,24 @@ pub(super) fn read(name: &str, status: i32, output: &[u8]) -> PluginItems {
     if text.trim().is_empty() {
         return PluginItems::nothing("the status line is missing");
     }
-    let mut found = PluginItems::default();
+    let mut parsed = PluginItems::default();
     let verdict = PluginItem {
         meter: name.to_owned(),
         kind: MeterType::Gauge,
         unit: String::new(),
         volume: Volume::Int(i64::from(status)),
         resource: None,
-        metadata: metadata([("status", Value::from(*word))]),
+        metadata: metadata([("status", Value::from(*status_name))]),
     };
-    found.add(name, Ok(verdict));
-    for (label, value) in tokens(&performance_data(&text)) {
-        match number(name, &label, value) {
-            Ok(Some(item)) => found.add(&label, Ok(item)),
+    parsed.add(name, Ok(verdict));
+    for (label, value) in split_performance_data(&performance_data(&text)) {
+        match parse_performance_value(name, &label, value) {
+            Ok(Some(item)) => parsed.add(&label, Ok(item)),
             Ok(None) => {}
-            Err(why) => found.add(&label, Err(why.to_owned())),
+            Err(why) => parsed.add(&label, Err(why.to_owned())),
         }
     }
-    found
+    parsed
 }
 
 /// Returns the performance data: the text after `|` in the first line, plus everything after the first `|` in later
@@ -57,11 +57,11 @@ fn performance_data(text: &str) -> String {
 
 /// Splits performance data at whitespace into labels and values, written as `label=value[UOM];warn;crit;min;max`. A
 /// label in single quotes may contain spaces, and `''` for a quote.
-fn tokens(data: &str) -> Vec<(String, &str)> {
+fn split_performance_data(data: &str) -> Vec<(String, &str)> {
     let mut tokens = Vec::new();
     let mut rest = data.trim_start();
     while !rest.is_empty() {
-        let (label, after) = label(rest);
+        let (label, after) = split_label(rest);
         let end = after.find(char::is_whitespace).unwrap_or(after.len());
         let (value, next) = after.split_at_checked(end).unwrap_or((after, ""));
         tokens.push((label, value));
@@ -71,7 +71,7 @@ fn tokens(data: &str) -> Vec<(String, &str)> {
 }
 
 /// Splits a text into its leading label and the remainder after `=`. The value is empty if there is no `=`.
-fn label(text: &str) -> (String, &str) {
+fn split_label(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('\'') else {
         let end = text
             .find(|c: char| c == '=' || c.is_whitespace())
@@ -95,7 +95,11 @@ fn label(text: &str) -> (String, &str) {
 }
 
 /// Parses one performance value into an item; `None` for `U`, which means undetermined.
-fn number(name: &str, label: &str, value: &str) -> Result<Option<PluginItem>, &'static str> {
+fn parse_performance_value(
+    name: &str,
+    label: &str,
+    value: &str,
+) -> Result<Option<PluginItem>, &'static str> {
     let value = value.split(';').next().unwrap_or_default();
     // Some plug-ins also separate values with commas.
     let value = value.strip_suffix(',').unwrap_or(value);
@@ -126,7 +130,7 @@ fn number(name: &str, label: &str, value: &str) -> Result<Option<PluginItem>, &'
         (MeterType::Gauge, unit)
     };
     Ok(Some(PluginItem {
-        meter: meter(name, label)?,
+        meter: meter_name(name, label)?,
         kind,
         unit,
         volume,
@@ -141,7 +145,7 @@ fn is_unit_char(c: char) -> bool {
 
 /// Returns the meter name `NAME.LABEL`. The label is lower-cased, with `_` replacing everything but letters, digits and
 /// `-`.
-fn meter(name: &str, label: &str) -> Result<String, &'static str> {
+fn meter_name(name: &str, label: &str) -> Result<String, &'static str> {
     let chars = name.len() + 1 + label.chars().count();
     if label.is_empty() || chars > METER_CHARS_MAX || label.chars().any(char::is_control) {
         return Err("performance data has a missing, overlong or invalid label");

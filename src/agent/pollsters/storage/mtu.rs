@@ -54,7 +54,7 @@ impl MtuPollster {
     }
 
     /// Returns the probe target for an address, unless it is local or its usual route is gone.
-    fn target<'a>(&self, gateway: &'a str, address: IpAddr) -> Option<Target<'a>> {
+    fn probe_target_for<'a>(&self, gateway: &'a str, address: IpAddr) -> Option<Target<'a>> {
         let (path, best) = check_route(
             address,
             &self.context.settings.compute,
@@ -83,9 +83,12 @@ impl MtuPollster {
         })
     }
 
-    /// Checks whether full-size packets reach each of these targets, which all have the same MTU. Targets with an
-    /// inconclusive result are omitted.
-    fn check<'t, 'a>(&self, mut suspects: Vec<&'t Target<'a>>) -> Vec<(&'t Target<'a>, bool)> {
+    /// Checks whether full-size packets reach each of these targets, which all have the same MTU. Returns each target
+    /// with true if they do, and false if only small packets do. Targets with an inconclusive result are omitted.
+    fn check_full_size<'t, 'a>(
+        &self,
+        mut suspects: Vec<&'t Target<'a>>,
+    ) -> Vec<(&'t Target<'a>, bool)> {
         let mtu = suspects.first().map(|target| target.mtu);
         let mut results = Vec::new();
         for _ in 0..ATTEMPTS {
@@ -108,13 +111,15 @@ impl MtuPollster {
         // Skip targets whose route has changed. An ICMP "packet too big" message from a router lowers the route's MTU.
         // That is not a fault, and the next poll uses the new MTU.
         suspects.retain(|old| {
-            let new = self.target(old.gateway, old.probe.address);
+            let new = self.probe_target_for(old.gateway, old.probe.address);
             new.is_some_and(|new| new.mtu == old.mtu && new.probe == old.probe)
         });
         results.extend(suspects.into_iter().map(|target| (target, false)));
         results
     }
 
+    /// Pings the targets with packets of `packet_bytes`, or with small packets if it is `None`. Returns whether each
+    /// target answered, or `None` for it if the result is inconclusive.
     fn ping<'t, 'a>(
         &self,
         packet_bytes: Option<u32>,
@@ -153,13 +158,13 @@ impl Pollster for MtuPollster {
         let mut by_mtu: BTreeMap<u32, Vec<Target<'_>>> = BTreeMap::new();
         for gateway in &self.context.settings.compute.storage_server_address {
             let addresses = self.context.memory.addresses_of(gateway).into_iter();
-            for target in addresses.filter_map(|address| self.target(gateway, address)) {
+            for target in addresses.filter_map(|address| self.probe_target_for(gateway, address)) {
                 by_mtu.entry(target.mtu).or_default().push(target);
             }
         }
         let groups = by_mtu.values().flat_map(|targets| targets.chunks(AT_ONCE));
         let mut results: Vec<_> = groups
-            .flat_map(|group| self.check(group.iter().collect()))
+            .flat_map(|group| self.check_full_size(group.iter().collect()))
             .collect();
         // A gateway with several addresses fails if any of them does.
         results.sort_by_key(|(target, passes)| (target.gateway, *passes));

@@ -40,7 +40,7 @@ pub(crate) fn host_of(entry: &str) -> Option<&str> {
 
 /// Resolves every name once, and returns the delay until the next refresh. Blocks on the resolver.
 pub fn refresh(names: &[String], memory: &SharedMemory) -> Duration {
-    let mut again_in = REFRESH;
+    let mut delay = REFRESH;
     for name in names {
         let addresses: Vec<IpAddr> = match (name.as_str(), 0).to_socket_addrs() {
             Ok(found) => found.map(|address| address.ip()).collect(),
@@ -48,13 +48,13 @@ pub fn refresh(names: &[String], memory: &SharedMemory) -> Duration {
         };
         if addresses.is_empty() {
             LOOKUPS.inc(&["failed"]);
-            again_in = RETRY;
+            delay = RETRY;
         } else {
             LOOKUPS.inc(&["done"]);
             memory.resolved(name, &addresses);
         }
     }
-    again_in
+    delay
 }
 
 #[cfg(test)]

@@ -60,16 +60,16 @@ impl Protocol {
                 let words = [RPC_LAST_FRAGMENT | 40].into_iter().chain(call);
                 words.flat_map(u32::to_be_bytes).collect()
             }
-            Protocol::Iscsi => iscsi_login(token),
+            Protocol::Iscsi => build_iscsi_login(token),
         }
     }
 
     /// Parses everything received in response to [`Self::request`].
     pub fn reply(self, token: u32, bytes: &[u8]) -> Reply {
         let reply = match self {
-            Protocol::Ceph => ceph_banner(bytes),
-            Protocol::Nfs => rpc_reply(token, bytes),
-            Protocol::Iscsi => iscsi_login_response(token, bytes),
+            Protocol::Ceph => parse_ceph_banner(bytes),
+            Protocol::Nfs => parse_rpc_reply(token, bytes),
+            Protocol::Iscsi => parse_iscsi_login_response(token, bytes),
         };
         reply.unwrap_or(Reply::Incomplete)
     }
@@ -77,30 +77,33 @@ impl Protocol {
 
 /// Returns a valid reply once all of its `length` bytes have arrived. The whole reply must be read, because closing a
 /// socket with unread data resets the connection.
-fn complete(bytes: &[u8], length: usize, logout: Option<Vec<u8>>) -> Option<Reply> {
+fn valid_if_complete(bytes: &[u8], length: usize, logout: Option<Vec<u8>>) -> Option<Reply> {
     if length > REPLY_BYTES_MAX {
         return Some(Reply::Invalid);
     }
     (bytes.len() >= length).then_some(Reply::Valid { logout })
 }
 
-fn word(bytes: &[u8], offset: usize) -> Option<u32> {
+/// Reads a big-endian 32-bit word at a byte offset.
+fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
     Some(u32::from_be_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
-fn ceph_banner(bytes: &[u8]) -> Option<Reply> {
+/// Parses the banner of a Ceph daemon. Returns `None` if more bytes are needed.
+fn parse_ceph_banner(bytes: &[u8]) -> Option<Reply> {
     if let Some(rest) = bytes.strip_prefix(CEPH_V2_BANNER) {
         let payload = usize::from(u16::from_le_bytes(*rest.first_chunk()?));
-        complete(bytes, CEPH_V2_BANNER.len() + 2 + payload, None)
+        valid_if_complete(bytes, CEPH_V2_BANNER.len() + 2 + payload, None)
     } else if bytes.starts_with(CEPH_V1_BANNER) {
-        complete(bytes, CEPH_V1_BANNER.len() + CEPH_V1_ADDRESS_BYTES, None)
+        valid_if_complete(bytes, CEPH_V1_BANNER.len() + CEPH_V1_ADDRESS_BYTES, None)
     } else {
         let is_start = CEPH_V2_BANNER.starts_with(bytes) || CEPH_V1_BANNER.starts_with(bytes);
         if is_start { None } else { Some(Reply::Invalid) }
     }
 }
 
-fn rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
+/// Parses the reply to the NFS NULL call. Returns `None` if more bytes are needed.
+fn parse_rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
     const REPLY: u32 = 1;
     const MSG_ACCEPTED: u32 = 0;
     const MSG_DENIED: u32 = 1;
@@ -109,9 +112,9 @@ fn rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
     const PROG_MISMATCH: u32 = 2;
 
     // The record mark holds the length of the fragment that follows it.
-    let length = (word(bytes, 0)? & !RPC_LAST_FRAGMENT) as usize + 4;
-    let valid = complete(bytes, length, None)?;
-    let field = |offset| word(bytes.get(..length)?, offset);
+    let length = (u32_at(bytes, 0)? & !RPC_LAST_FRAGMENT) as usize + 4;
+    let valid = valid_if_complete(bytes, length, None)?;
+    let field = |offset| u32_at(bytes.get(..length)?, offset);
     if field(4) != Some(token) || field(8) != Some(REPLY) {
         return Some(Reply::Invalid);
     }
@@ -137,7 +140,7 @@ fn iscsi_pdu(fields: [u32; 8], data: &[u8]) -> Vec<u8> {
     pdu
 }
 
-fn iscsi_login(token: u32) -> Vec<u8> {
+fn build_iscsi_login(token: u32) -> Vec<u8> {
     let opcode = u32::from_be_bytes([0x43, ISCSI_LOGIN_FLAGS, 0, 0]);
     let length = u32::try_from(ISCSI_LOGIN_KEYS.len()).unwrap_or_default();
     // All nodes use the same initiator name. A random session ID (ISID) prevents one node's login from replacing
@@ -147,26 +150,28 @@ fn iscsi_login(token: u32) -> Vec<u8> {
     iscsi_pdu(fields, ISCSI_LOGIN_KEYS)
 }
 
-fn iscsi_login_response(token: u32, bytes: &[u8]) -> Option<Reply> {
+/// Parses an iSCSI login response, and builds the logout request if a session was opened. Returns `None` if more bytes
+/// are needed.
+fn parse_iscsi_login_response(token: u32, bytes: &[u8]) -> Option<Reply> {
     const LOGIN_RESPONSE: u8 = 0x23;
     const IMMEDIATE_LOGOUT: u32 = 0x4680_0000;
     // The transit bit, with the full feature phase as the next stage.
     const TO_FULL_FEATURE_PHASE: u8 = 0x83;
 
-    let [opcode, flags, ..] = word(bytes, 0)?.to_be_bytes();
-    if opcode & 0x3f != LOGIN_RESPONSE || word(bytes, 16)? != token {
+    let [opcode, flags, ..] = u32_at(bytes, 0)?.to_be_bytes();
+    if opcode & 0x3f != LOGIN_RESPONSE || u32_at(bytes, 16)? != token {
         return Some(Reply::Invalid);
     }
-    let data = (word(bytes, 4)? & 0x00ff_ffff) as usize;
-    let stat_sn = word(bytes, 24)?;
-    let cmd_sn = word(bytes, 28)?;
-    let status_class = word(bytes, 36)? >> 24;
+    let data = (u32_at(bytes, 4)? & 0x00ff_ffff) as usize;
+    let stat_sn = u32_at(bytes, 24)?;
+    let cmd_sn = u32_at(bytes, 28)?;
+    let status_class = u32_at(bytes, 36)? >> 24;
     let is_logged_in =
         status_class == 0 && (flags & TO_FULL_FEATURE_PHASE) == TO_FULL_FEATURE_PHASE;
     let next = stat_sn.wrapping_add(1);
     let logout = [IMMEDIATE_LOGOUT, 0, 0, 0, token, 0, cmd_sn, next];
     let logout = is_logged_in.then(|| iscsi_pdu(logout, &[]));
-    complete(bytes, ISCSI_HEADER_BYTES + data.next_multiple_of(4), logout)
+    valid_if_complete(bytes, ISCSI_HEADER_BYTES + data.next_multiple_of(4), logout)
 }
 
 #[cfg(test)]

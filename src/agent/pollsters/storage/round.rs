@@ -65,12 +65,12 @@ impl Rounds {
 
     /// Runs one round. Returns the gateways' verdicts in configuration order, or the reason why the round is void.
     pub fn round(&mut self, network: &mut impl Network) -> Result<Vec<GatewayVerdict>, FailReason> {
-        let mut attempts = self.attempts(network);
+        let mut attempts = self.plan_attempts(network);
         let is_well = |address| !self.is_thorough && !self.lossy.contains(&address);
-        let void = probe(&mut attempts, is_well, |targets| network.probe(targets));
+        let void_reason = probe(&mut attempts, is_well, |targets| network.probe(targets));
         let tallies = attempts.iter().map(|attempt| attempt.tally);
-        self.probes = count_probes(self.settings.ping_count, tallies, void.is_some());
-        if let Some(reason) = void {
+        self.probes = count_probes(self.settings.ping_count, tallies, void_reason.is_some());
+        if let Some(reason) = void_reason {
             return Err(reason);
         }
         let lossy = attempts.iter().filter(|attempt| attempt.has_loss());
@@ -86,12 +86,12 @@ impl Rounds {
         });
         let gateway_count = self.settings.storage_server_address.len();
         Ok((0..gateway_count)
-            .map(|index| self.gateway(index, &attempts, network))
+            .map(|index| self.judge_gateway(index, &attempts, network))
             .collect())
     }
 
     /// Returns one attempt for each address of each gateway and each route to try.
-    fn attempts(&self, network: &mut impl Network) -> Vec<Attempt<GatewayRoute>> {
+    fn plan_attempts(&self, network: &mut impl Network) -> Vec<Attempt<GatewayRoute>> {
         let interface = self.settings.storage_interface.as_deref();
         let mut attempts = Vec::new();
         for (gateway, name) in self.settings.storage_server_address.iter().enumerate() {
@@ -105,8 +105,8 @@ impl Rounds {
                 };
                 let path = network.path(address, interface);
                 add(false, path);
-                if let Some(without) = self.without_interface(address, path, network) {
-                    add(true, Ok(without));
+                if let Some(unpinned_path) = self.unpinned_path(address, path, network) {
+                    add(true, Ok(unpinned_path));
                 }
             }
         }
@@ -116,7 +116,7 @@ impl Rounds {
     /// Returns the path that the kernel would choose without `storage_interface`. Returns `None` unless that path uses
     /// a different interface and is at least as direct as the best route. Such a path exists after the configured
     /// interface was renamed or added to a bond.
-    fn without_interface(
+    fn unpinned_path(
         &self,
         address: IpAddr,
         by_settings: Result<LocalPath, FailReason>,
@@ -163,7 +163,7 @@ impl Rounds {
     }
 
     /// Evaluates a gateway by its representative address.
-    fn gateway(
+    fn judge_gateway(
         &self,
         index: usize,
         attempts: &[Attempt<GatewayRoute>],
@@ -179,7 +179,7 @@ impl Rounds {
                 let unpinned = own_attempts
                     .clone()
                     .find(|other| other.target.is_unpinned && other.address == attempt.address);
-                self.address(attempt, unpinned, network)
+                self.judge_address(attempt, unpinned, network)
             })
             .collect();
         let unresolved = GatewayVerdict {
@@ -194,16 +194,19 @@ impl Rounds {
     }
 
     /// Evaluates an address. If it answered over a more direct route than ever before, saves that route.
-    fn address(
+    ///
+    /// `by_settings` is the attempt with the configured settings. `unpinned` is the additional attempt that bypassed
+    /// `storage_interface`, if there was one.
+    fn judge_address(
         &self,
         by_settings: &Attempt<GatewayRoute>,
-        without: Option<&Attempt<GatewayRoute>>,
+        unpinned: Option<&Attempt<GatewayRoute>>,
         network: &mut impl Network,
     ) -> GatewayVerdict {
         let address = by_settings.address;
         let recorded = self.best_route(address);
         let best = recorded.or_else(|| self.legacy_route(address, network));
-        let mut verdict = self.verdict(by_settings, best.as_ref());
+        let mut verdict = self.judge_attempt(by_settings, best.as_ref());
         let route = by_settings.path.ok().and_then(|path| path.route);
         if verdict.is_ok_and(|result| result.is_up())
             && let Some(route) = route
@@ -217,8 +220,9 @@ impl Rounds {
             self.memory.answered(key, route);
             self.memory.remove_legacy_interface(address);
         }
-        if let Some(without) = without {
-            verdict = judge::without_interface(verdict, self.verdict(without, best.as_ref()));
+        if let Some(unpinned) = unpinned {
+            verdict =
+                judge::without_interface(verdict, self.judge_attempt(unpinned, best.as_ref()));
         }
         GatewayVerdict {
             address: Some(address),
@@ -227,7 +231,11 @@ impl Rounds {
         }
     }
 
-    fn verdict(&self, attempt: &Attempt<GatewayRoute>, best: Option<&BestRoute>) -> PingVerdict {
+    fn judge_attempt(
+        &self,
+        attempt: &Attempt<GatewayRoute>,
+        best: Option<&BestRoute>,
+    ) -> PingVerdict {
         let rule = (self.settings.ping_count, self.settings.accepted_loss());
         judge::route(&attempt.path?, attempt.tally.as_ref(), best, rule)
     }

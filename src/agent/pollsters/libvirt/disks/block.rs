@@ -69,16 +69,17 @@ impl BlockDevices {
         }
     }
 
+    /// Returns the kernel's device name for each name that udev would give a symlink. The map is built on first use.
     fn aliases(&self) -> &BTreeMap<String, String> {
         self.aliases.get_or_init(|| {
             let mut aliases = BTreeMap::new();
-            for device in entries(&self.sys.join("class/block")) {
+            for device in list_directory(&self.sys.join("class/block")) {
                 let mut add = |link: String| aliases.insert(link, name_of(&device).to_owned());
-                let wwid = read(&device.join("device/wwid"));
-                if let Some(name) = read(&device.join("dm/name")) {
+                let wwid = read_attribute(&device.join("device/wwid"));
+                if let Some(name) = read_attribute(&device.join("dm/name")) {
                     add(format!("dm-name-{name}"));
                 }
-                if let Some(uuid) = read(&device.join("dm/uuid")) {
+                if let Some(uuid) = read_attribute(&device.join("dm/uuid")) {
                     add(format!("dm-uuid-{uuid}"));
                 }
                 if let Some(naa) = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa.")) {
@@ -90,6 +91,8 @@ impl BlockDevices {
         })
     }
 
+    /// Returns the backing storage of the device at the sysfs path `link`. Follows device-mapper and RAID devices down
+    /// through at most `layers_left` layers.
     fn trace(&self, link: &Path, layers_left: usize) -> Vec<Backing> {
         let Ok(mut device) = link.canonicalize() else {
             return Backing::unknown("block");
@@ -102,7 +105,7 @@ impl BlockDevices {
             device.pop();
         }
         let name = name_of(&device);
-        let lower = entries(&device.join("slaves"));
+        let lower = list_directory(&device.join("slaves"));
         // Follow only device-mapper and RAID devices. DRBD also has an underlying device, but replicates it to other
         // hosts.
         if !lower.is_empty() && (name.starts_with("dm-") || name.starts_with("md")) {
@@ -111,14 +114,14 @@ impl BlockDevices {
                 .flat_map(|below| self.trace(below, left))
                 .collect();
         }
-        match self.disk(&device) {
+        match self.classify_disk(&device) {
             Some(backing) => vec![backing],
             None => Backing::unknown("block"),
         }
     }
 
     /// Classifies a disk by its place in the device tree.
-    fn disk(&self, device: &Path) -> Option<Backing> {
+    fn classify_disk(&self, device: &Path) -> Option<Backing> {
         let name = name_of(device);
         let below_sys = device.strip_prefix(&self.sys).ok()?;
         let ancestor = |prefix: &str| {
@@ -127,10 +130,12 @@ impl BlockDevices {
         };
         let class = |class: &str, entry: &str| self.sys.join("class").join(class).join(entry);
         if let Some(session) = ancestor("session") {
-            return read(&class("iscsi_session", session).join("targetname")).map(Backing::Iscsi);
+            return read_attribute(&class("iscsi_session", session).join("targetname"))
+                .map(Backing::Iscsi);
         }
         if let Some(id) = name.strip_prefix("rbd") {
-            return read(&self.sys.join(format!("bus/rbd/devices/{id}/pool"))).map(Backing::Rbd);
+            return read_attribute(&self.sys.join(format!("bus/rbd/devices/{id}/pool")))
+                .map(Backing::Rbd);
         }
         if ancestor("rport-").is_some() {
             return Some(Backing::Unknown("fc".to_owned()));
@@ -138,9 +143,11 @@ impl BlockDevices {
         let is_local = if name.starts_with("nvme") {
             // With native multipath, the parent is a subsystem that links to its controllers.
             let parent = device.parent()?;
-            let controllers = entries(parent).into_iter().chain([parent.to_owned()]);
+            let controllers = list_directory(parent)
+                .into_iter()
+                .chain([parent.to_owned()]);
             let transports: Vec<String> = controllers
-                .filter_map(|controller| read(&controller.join("transport")))
+                .filter_map(|controller| read_attribute(&controller.join("transport")))
                 .collect();
             !transports.is_empty() && transports.iter().all(|transport| transport == "pcie")
         } else {
@@ -151,7 +158,8 @@ impl BlockDevices {
     }
 }
 
-fn entries(directory: &Path) -> Vec<PathBuf> {
+/// Returns the paths in a directory, or nothing if it cannot be read.
+fn list_directory(directory: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(directory) else {
         return Vec::new();
     };
@@ -163,7 +171,8 @@ fn name_of(path: &Path) -> &str {
     name.unwrap_or_default()
 }
 
-fn read(attribute: &Path) -> Option<String> {
+/// Reads a sysfs attribute. Returns `None` if it is unreadable or empty.
+fn read_attribute(attribute: &Path) -> Option<String> {
     let text = fs::read_to_string(attribute).ok()?;
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }

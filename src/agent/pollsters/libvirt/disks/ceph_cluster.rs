@@ -35,7 +35,7 @@ impl Default for CephClient {
 }
 
 impl CephClient {
-    /// Cinder's client for the cluster of this file.
+    /// Returns the client `cinder` with this configuration file.
     pub(super) fn of_cinder(conf: PathBuf) -> Self {
         CephClient {
             conf,
@@ -47,17 +47,23 @@ impl CephClient {
         Ok(self.parse(&read_file(&self.conf)?))
     }
 
-    /// Reads Nova's cluster. The file is more recent than its excerpt, but it may be unreadable. If Nova runs in a
-    /// container, the host's file at that path may also belong to another cluster.
+    /// Reads the cluster that Nova uses. There are two sources: Nova's `ceph.conf`, and the excerpt of it that the
+    /// agent's systemd unit creates.
+    ///
+    /// The file is preferred because it is more recent. However, it may be unreadable, and if Nova runs in a container,
+    /// the host's file at that path may belong to another cluster. If there is an excerpt, the file is therefore used
+    /// only if it has the same fsid and lists monitors.
     pub(super) fn read_as_nova(&self, mounts: &[ContainerMount]) -> io::Result<CephCluster> {
         let read = |path: PathBuf| read_file(&path).map(|text| self.parse(&text));
-        let own = read(ContainerMount::host_path(mounts, &self.conf));
-        let copy = read(excerpt("ceph.conf")).unwrap_or_default();
-        let is_same = |own: &CephCluster| own.fsid == copy.fsid && !own.monitors.is_empty();
-        if copy == CephCluster::default() || own.as_ref().is_ok_and(is_same) {
-            own
+        let from_file = read(ContainerMount::host_path(mounts, &self.conf));
+        let from_excerpt = read(excerpt("ceph.conf")).unwrap_or_default();
+        let matches_excerpt = |from_file: &CephCluster| {
+            from_file.fsid == from_excerpt.fsid && !from_file.monitors.is_empty()
+        };
+        if from_excerpt == CephCluster::default() || from_file.as_ref().is_ok_and(matches_excerpt) {
+            from_file
         } else {
-            Ok(copy)
+            Ok(from_excerpt)
         }
     }
 

@@ -21,7 +21,7 @@ impl CephConf {
         let mut section = conf.0.entry("global".to_owned()).or_default();
         let mut rest = text.chars();
         while !rest.as_str().is_empty() {
-            let line = logical_line(&mut rest);
+            let line = read_logical_line(&mut rest);
             if let Some(heading) = line.trim_start().strip_prefix('[') {
                 let name = heading.split_once(']').map_or(heading, |(name, _)| name);
                 section = conf.0.entry(name.to_owned()).or_default();
@@ -36,7 +36,7 @@ impl CephConf {
 
     /// Returns an option's value for `client.USER`, unless it is empty.
     pub(super) fn client_option(&self, user: &str, key: &str) -> Option<&str> {
-        self.value(&[&format!("client.{user}"), "client", "global"], key)
+        self.first_value(&[&format!("client.{user}"), "client", "global"], key)
     }
 
     /// Returns the values that name the monitors of `client.USER`, each in the syntax of `mon_host`.
@@ -48,20 +48,20 @@ impl CephConf {
         // Only the monitor itself reads `public_addr`, but it listens there.
         let address = |section: &String| {
             let mut keys = ["mon_addr", "public_addrv", "public_addr"].into_iter();
-            keys.find_map(|key| self.value(&[section], key))
+            keys.find_map(|key| self.first_value(&[section], key))
         };
         let sections = self.0.keys().filter(|name| name.starts_with("mon."));
-        let inherits = sections.clone().any(|name| address(name).is_none());
+        let has_monitor_without_address = sections.clone().any(|name| address(name).is_none());
         let mut addresses: Vec<&str> = sections.filter_map(address).collect();
         // A monitor section without an address of its own inherits `mon_addr`.
-        if inherits {
-            addresses.extend(self.value(&["mon", "global"], "mon_addr"));
+        if has_monitor_without_address {
+            addresses.extend(self.first_value(&["mon", "global"], "mon_addr"));
         }
         addresses
     }
 
     /// Returns the value in the first section that sets the option. An empty value hides those of later sections.
-    fn value(&self, sections: &[&str], key: &str) -> Option<&str> {
+    fn first_value(&self, sections: &[&str], key: &str) -> Option<&str> {
         let value = sections
             .iter()
             .find_map(|section| self.0.get(*section)?.get(key))?;
@@ -70,7 +70,7 @@ impl CephConf {
 }
 
 /// Consumes one line and its continuations. Returns it without its comment, escapes and quotes.
-fn logical_line(rest: &mut impl Iterator<Item = char>) -> String {
+fn read_logical_line(rest: &mut impl Iterator<Item = char>) -> String {
     let mut line = String::new();
     let mut quote = None;
     let mut follows_equals = false;

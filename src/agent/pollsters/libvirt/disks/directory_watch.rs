@@ -29,38 +29,38 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Watches a set of directories until it is dropped.
 pub(in crate::pollsters::libvirt) struct DirectoryWatch {
     watched: Arc<Watched>,
-    /// The thread ends when this is dropped. It starts with the first directory.
+    /// Dropping this sender ends the thread. It is `None` until there is a directory to watch.
     thread: Option<Sender<()>>,
 }
 
 /// The state that the watch shares with its thread.
 struct Watched {
     container: Vec<ContainerMount>,
-    /// By the path that Nova names.
+    /// The watched directories, keyed by their path as Nova sees it.
     directories: Mutex<BTreeMap<PathBuf, Directory>>,
     has_changed: AtomicBool,
-    bell: Bell,
+    waker: Bell,
 }
 
 /// The result of a directory's latest check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Directory {
-    /// Its storage locations, according to the mount table.
+    /// The directory's storage locations, according to the mount table.
     stores: Vec<String>,
-    /// The shared storage that it was last seen on.
+    /// The shared storage that the directory was last seen on.
     share: Option<String>,
     /// Why that storage is unavailable.
     fault: Option<String>,
 }
 
 impl DirectoryWatch {
-    /// Creates a watch that rings `bell` after each change.
-    pub(in crate::pollsters::libvirt) fn new(container: &[ContainerMount], bell: Bell) -> Self {
+    /// Creates a watch that calls `waker` after each change.
+    pub(in crate::pollsters::libvirt) fn new(container: &[ContainerMount], waker: Bell) -> Self {
         let watched = Watched {
             container: container.to_vec(),
             directories: Mutex::default(),
             has_changed: AtomicBool::new(false),
-            bell,
+            waker,
         };
         DirectoryWatch {
             watched: Arc::new(watched),
@@ -76,11 +76,11 @@ impl DirectoryWatch {
         for path in paths {
             directories
                 .entry(path.clone())
-                .or_insert_with(|| Directory::default().moved_to(resolver.directory(path, 0)));
+                .or_insert_with(|| Directory::default().with_stores(resolver.directory(path, 0)));
         }
         drop(directories);
         if self.thread.is_none() && !paths.is_empty() {
-            self.start();
+            self.start_thread();
         }
     }
 
@@ -122,12 +122,12 @@ impl DirectoryWatch {
         })
     }
 
-    fn start(&mut self) {
+    fn start_thread(&mut self) {
         let (sender, receiver) = mpsc::channel();
         let watched = Arc::clone(&self.watched);
         let run = move || {
             while receiver.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                watched.check();
+                watched.check_directories();
             }
         };
         match thread::Builder::new().name("mount watch".into()).spawn(run) {
@@ -138,27 +138,29 @@ impl DirectoryWatch {
 }
 
 impl Watched {
-    fn check(&self) {
+    /// Checks every directory, and wakes the pollster if the state of one has changed.
+    fn check_directories(&self) {
         // Work on a copy, because a check can block and must not hold the lock meanwhile.
         let directories = self.directories.lock().clone();
         for (path, before) in directories {
-            let after = before.checked(&path, &Resolver::for_nova(&self.container));
+            let after = before.check_mount(&path, &Resolver::for_nova(&self.container));
             if after != before {
                 let mut directories = self.directories.lock();
                 // `watch` may have removed the directory in the meantime, so do not insert it again.
                 directories.entry(path).and_modify(|known| *known = after);
                 drop(directories);
                 self.has_changed.store(true, Ordering::SeqCst);
-                (self.bell)();
+                (self.waker)();
             }
         }
     }
 }
 
 impl Directory {
-    /// Returns the next state. This may block for [`TIMEOUT`].
-    fn checked(&self, path: &Path, resolver: &Resolver) -> Self {
-        let mut next = self.moved_to(resolver.directory(path, 0));
+    /// Checks the mount table and whether the shared mount responds, and returns the directory's new state. This may
+    /// block for [`TIMEOUT`].
+    fn check_mount(&self, path: &Path, resolver: &Resolver) -> Self {
+        let mut next = self.with_stores(resolver.directory(path, 0));
         let is_mounted_share = next.share.is_some() && next.fault.is_none();
         if is_mounted_share
             && let Some(located) = resolver.locate(path)
@@ -168,7 +170,8 @@ impl Directory {
                 ReadResult::Done(..) => None,
                 ReadResult::TimedOut => Some("the mount does not respond".to_owned()),
                 ReadResult::IoError(error) => Some(error),
-                // An agent that may not search the path has only the mount table.
+                // If the probe is inconclusive, for example for lack of permission, only the mount table is known.
+                // A fault is then cleared if the mount has changed, and kept otherwise.
                 ReadResult::Inconclusive(_) if next.stores != self.stores => None,
                 ReadResult::Inconclusive(_) => self.fault.clone(),
             };
@@ -176,8 +179,9 @@ impl Directory {
         next
     }
 
-    /// Returns the state that follows from the mount table alone.
-    fn moved_to(&self, stores: Vec<String>) -> Self {
+    /// Returns the new state of the directory if the mount table now places it on `stores`. A directory that was on
+    /// shared storage and no longer is gets a fault.
+    fn with_stores(&self, stores: Vec<String>) -> Self {
         if let Some(share) = stores.iter().find(|store| is_shared_directory(store)) {
             return Directory {
                 share: Some(share.clone()),

@@ -21,7 +21,7 @@ const LISTS_MAX: usize = 4;
 
 /// The clusters that Nova's and Cinder's files describe now, and those that guests were seen on earlier.
 pub(crate) struct KnownClusters {
-    described: Vec<CephCluster>,
+    configured_clusters: Vec<CephCluster>,
     memory: SharedMemory,
 }
 
@@ -33,22 +33,25 @@ impl KnownClusters {
         memory: &SharedMemory,
     ) -> Self {
         let nova = NovaConfig::read().map(|config| config.ceph);
-        let mut described = Vec::new();
-        described.extend(nova.unwrap_or_default().read_as_nova(container));
+        let mut configured_clusters = Vec::new();
+        configured_clusters.extend(nova.unwrap_or_default().read_as_nova(container));
         if let Some(directory) = directory {
             for conf in conf_files(&directory.join("ceph")).unwrap_or_default() {
-                described.extend(CephClient::of_cinder(conf).read());
+                configured_clusters.extend(CephClient::of_cinder(conf).read());
             }
         }
         KnownClusters {
-            described,
+            configured_clusters,
             memory: memory.clone(),
         }
     }
 
     /// Returns `rbd_fsids` for an instance's `rbd_monitors`: one entry for each list, or none if no fsid is known.
     pub(in crate::pollsters::libvirt) fn fsids(&self, uuid: &str, lists: &[String]) -> Vec<String> {
-        let fsids: Vec<Option<String>> = lists.iter().map(|list| self.fsid(uuid, list)).collect();
+        let fsids: Vec<Option<String>> = lists
+            .iter()
+            .map(|list| self.find_fsid(uuid, list))
+            .collect();
         if lists.len() > LISTS_MAX || fsids.iter().all(Option::is_none) {
             return Vec::new();
         }
@@ -58,11 +61,12 @@ impl KnownClusters {
             .collect()
     }
 
-    /// Returns today's monitors, as `HOST:PORT`, of the cluster of the disks with this entry of `rbd_monitors`.
+    /// Returns the currently configured monitors, as `HOST:PORT`, of the cluster that `list` belongs to. `list` is an
+    /// entry of the `rbd_monitors` of instance `uuid`.
     pub(super) fn current_monitors(&self, uuid: &str, list: &str) -> Option<Vec<String>> {
-        let fsid = self.fsid(uuid, list)?;
+        let fsid = self.find_fsid(uuid, list)?;
         let cluster = self
-            .described
+            .configured_clusters
             .iter()
             .find(|cluster| cluster.fsid.as_ref() == Some(&fsid) && !cluster.monitors.is_empty())?;
         let prefix = ProbeKind::Ceph.prefix();
@@ -75,14 +79,17 @@ impl KnownClusters {
         )
     }
 
-    fn fsid(&self, uuid: &str, list: &str) -> Option<String> {
-        // A disk cannot change its cluster, but its old monitors' addresses can.
+    /// Returns the fsid of the cluster that holds the disks of instance `uuid` with the monitors in `list`. The first
+    /// match with a configured cluster is remembered.
+    fn find_fsid(&self, uuid: &str, list: &str) -> Option<String> {
+        // Prefer the remembered fsid. A disk never moves to another cluster, but another cluster may take over the
+        // addresses of the disk's old monitors.
         if let Some(fsid) = self.memory.ceph_fsid(uuid, list) {
             return Some(fsid);
         }
         let monitors = services_of(ProbeKind::Ceph, list);
         let matching = self
-            .described
+            .configured_clusters
             .iter()
             .filter(|cluster| cluster.lists_most_of(&monitors));
         let mut fsids: BTreeSet<&String> = matching.flat_map(|cluster| &cluster.fsid).collect();
@@ -97,14 +104,16 @@ impl KnownClusters {
 }
 
 impl CephCluster {
-    /// Whether over half of these monitors are the cluster's. A single one could be a forgotten line of the file.
+    /// Whether the cluster's configuration lists more than half of `monitors`. One match among several is not enough,
+    /// because it could be an outdated line in the file.
     fn lists_most_of(&self, monitors: &[String]) -> bool {
         let is_listed = |monitor: &&String| {
-            self.monitors.iter().any(|own| {
+            self.monitors.iter().any(|configured| {
                 // A monitor can listen on both standard ports, and the two lists may name different ones.
                 let have_standard_ports =
-                    other_port(own).is_some() && other_port(monitor).is_some();
-                own == *monitor || (have_standard_ports && server(own) == server(monitor))
+                    other_port(configured).is_some() && other_port(monitor).is_some();
+                configured == *monitor
+                    || (have_standard_ports && server(configured) == server(monitor))
             })
         };
         2 * monitors.iter().filter(is_listed).count() > monitors.len()
@@ -119,12 +128,12 @@ mod tests {
 
     /// `files` are the fsid and `mon_host` of each file.
     fn clusters(files: &[(&str, &str)], memory: &SharedMemory) -> KnownClusters {
-        let described = files.iter().map(|(fsid, mon_host)| CephCluster {
+        let configured_clusters = files.iter().map(|(fsid, mon_host)| CephCluster {
             fsid: Some((*fsid).to_owned()),
             monitors: services_of(ProbeKind::Ceph, mon_host),
         });
         KnownClusters {
-            described: described.collect(),
+            configured_clusters: configured_clusters.collect(),
             memory: memory.clone(),
         }
     }
@@ -140,7 +149,7 @@ mod tests {
             (&[ours, ("other", "10.0.0.2 10.0.0.3")], None),
             (&[], None),
         ] {
-            let fsid = clusters(files, &SharedMemory::default()).fsid("web", OLD);
+            let fsid = clusters(files, &SharedMemory::default()).find_fsid("web", OLD);
             assert_eq!(fsid.as_deref(), expected, "{files:?}");
         }
     }
@@ -161,10 +170,10 @@ mod tests {
         assert!(after.fsids("db", &lists).is_empty());
 
         let reused = clusters(&[("ours", "10.0.0.4"), ("other", OLD)], &memory);
-        assert_eq!(reused.fsid("web", OLD).unwrap(), "ours");
-        assert_eq!(reused.fsid("db", OLD).unwrap(), "other");
+        assert_eq!(reused.find_fsid("web", OLD).unwrap(), "ours");
+        assert_eq!(reused.find_fsid("db", OLD).unwrap(), "other");
 
         memory.retain_ceph_fsids(|uuid| uuid != "web");
-        assert_eq!(after.fsid("web", OLD), None);
+        assert_eq!(after.find_fsid("web", OLD), None);
     }
 }

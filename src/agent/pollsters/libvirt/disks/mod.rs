@@ -91,8 +91,8 @@ pub(crate) fn of_device(number: &str) -> Vec<String> {
     backings.iter().map(Backing::text).collect()
 }
 
-/// Returns the backing storage of the guests' disks, with their servers. Those of a known Ceph cluster are its current
-/// monitors, and otherwise those that the domain XML names.
+/// Returns the backing storage of the guests' disks, each with its servers. For a known Ceph cluster, the servers are
+/// its currently configured monitors. For other storage, they are the servers that the domain XML names.
 pub(crate) fn of_guests(
     link: &mut LibvirtLink,
     container: &[ContainerMount],
@@ -100,21 +100,21 @@ pub(crate) fn of_guests(
 ) -> Result<Disks, FailReason> {
     let domains = read_domains(link)?;
     let resolver = Resolver::for_nova(container);
-    let mut found = Disks::new();
+    let mut servers_by_storage = Disks::new();
     for domain in &domains {
         for disk in &domain.disk_sources {
-            let current = resolver
+            let current_monitors = resolver
                 .rbd_monitors(slice::from_ref(disk))
                 .first()
                 .and_then(|list| clusters.current_monitors(&domain.uuid, list));
-            let servers = current.unwrap_or_else(|| servers(disk));
+            let servers = current_monitors.unwrap_or_else(|| disk_servers(disk));
             for backing in resolver.resolve(disk) {
-                let known = found.entry(backing.text()).or_default();
-                known.extend(servers.iter().cloned());
+                let storage_servers = servers_by_storage.entry(backing.text()).or_default();
+                storage_servers.extend(servers.iter().cloned());
             }
         }
     }
-    Ok(found)
+    Ok(servers_by_storage)
 }
 
 /// Reads the definitions of all domains. Those that have vanished or cannot be parsed are skipped.
@@ -139,7 +139,9 @@ fn read_domains(link: &mut LibvirtLink) -> Result<Vec<Domain>, FailReason> {
     Ok(domains)
 }
 
-fn servers(disk: &DiskSource) -> Vec<String> {
+/// Returns the servers that the domain XML names for a disk: the hosts of a network disk, or the portal of an iSCSI
+/// device.
+fn disk_servers(disk: &DiskSource) -> Vec<String> {
     match disk {
         DiskSource::Network { servers, .. } => servers.clone(),
         DiskSource::Block(path) => {
@@ -228,14 +230,14 @@ impl Resolver {
         let stores_of = |disk| self.nova_storage(disk, &domain.uuid);
         let is_named_by_nova = |disk: &&DiskSource| disk.location().contains(&domain.uuid);
         let mut directories = BTreeSet::new();
-        let mut others = Vec::new();
+        let mut non_file_disks = Vec::new();
         for disk in domain.nova_disks.iter().filter(is_named_by_nova) {
             if let DiskSource::File(path) = disk {
                 let path = Path::new(path);
                 let levels = nova_storage::depth(path, &domain.uuid);
                 directories.extend(path.ancestors().nth(levels).map(Path::to_owned));
             } else {
-                others.push(disk);
+                non_file_disks.push(disk);
             }
         }
         DiskReport {
@@ -243,7 +245,7 @@ impl Resolver {
             rbd_monitors: self.rbd_monitors(&domain.disk_sources),
             rbd_fsids: Vec::new(),
             nova_storage: bounded(domain.nova_disks.iter().flat_map(stores_of)),
-            host_storage: bounded(others.into_iter().flat_map(stores_of)),
+            host_storage: bounded(non_file_disks.into_iter().flat_map(stores_of)),
             directories,
         }
     }
@@ -257,6 +259,7 @@ impl Resolver {
         bounded(backings.map(|backing| backing.text()))
     }
 
+    /// Returns the backing storage of one disk. A RAID or device-mapper device can have several.
     fn resolve(&self, disk: &DiskSource) -> Vec<Backing> {
         match disk {
             DiskSource::File(path) => match self.locate(Path::new(path)) {
@@ -270,7 +273,7 @@ impl Resolver {
                 name,
                 ..
             } => {
-                let backing = network(protocol, host.as_deref(), name);
+                let backing = network_backing(protocol, host.as_deref(), name);
                 vec![backing.unwrap_or_else(|| Backing::Unknown(protocol.clone()))]
             }
             DiskSource::Other(kind) => Backing::unknown(kind),
@@ -279,13 +282,13 @@ impl Resolver {
 
     /// Returns the host's path, without symlinks, for a path that Nova or libvirt names.
     fn locate(&self, path: &Path) -> Option<PathBuf> {
-        self.follow(&ContainerMount::host_path(&self.container, path), LINKS_MAX)
+        self.resolve_symlinks(&ContainerMount::host_path(&self.container, path), LINKS_MAX)
     }
 
     /// Resolves the symlinks in `path`, following only links that are on local disks. Returns `None` if the path
     /// appears to be local but does not exist. libvirt may run in a container, where the same path refers to a
     /// different file.
-    fn follow(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
+    fn resolve_symlinks(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
         let is_local = |path: &Path| self.file_system(path).iter().all(Backing::is_local);
         let mut walked = PathBuf::new();
         let mut components = path.components();
@@ -293,7 +296,7 @@ impl Resolver {
             if component == Component::ParentDir {
                 // The prefix resolved so far contains no symlinks, so `..` refers to its parent directory.
                 let parent = walked.parent().unwrap_or(&walked);
-                return self.follow(&parent.join(components), links_left);
+                return self.resolve_symlinks(&parent.join(components), links_left);
             }
             walked.push(component);
             // Only a local path is inspected, because remote storage may hang.
@@ -307,8 +310,9 @@ impl Resolver {
                 None
             };
             let Some(metadata) = metadata else {
-                // Only root may search a container engine's volumes, so the mount table has to do.
-                if self.is_declared(path) {
+                // The path cannot be inspected, because it is remote or permission is denied. Only root may search a
+                // container engine's volumes, so a path below `container_mounts` is accepted as it is.
+                if self.is_in_container_mount(path) {
                     return Some(path.to_owned());
                 }
                 break;
@@ -322,7 +326,7 @@ impl Resolver {
                 };
                 walked.pop();
                 let mut target = target.join(components);
-                // The container follows the links inside its mounts.
+                // A link inside a container's mount names its target as the container sees it.
                 if self
                     .container
                     .iter()
@@ -330,7 +334,7 @@ impl Resolver {
                 {
                     target = ContainerMount::host_path(&self.container, &target);
                 }
-                return self.follow(&walked.join(target), left);
+                return self.resolve_symlinks(&walked.join(target), left);
             }
             if walked == path && !walked.starts_with(NOVA_MOUNTS) {
                 return Some(walked);
@@ -345,7 +349,7 @@ impl Resolver {
     }
 
     /// Whether `container_mounts` says that libvirt sees this path of the host.
-    fn is_declared(&self, path: &Path) -> bool {
+    fn is_in_container_mount(&self, path: &Path) -> bool {
         !path.starts_with(NOVA_MOUNTS)
             && self
                 .container
@@ -364,6 +368,7 @@ impl Resolver {
         Mount::among(path, self.mounts())
     }
 
+    /// Returns the backing storage of the file system that contains `path`, according to the mount table.
     fn file_system(&self, path: &Path) -> Vec<Backing> {
         let Some(mount) = self.mount(path) else {
             return Backing::unknown("file");
@@ -388,7 +393,7 @@ impl Resolver {
 }
 
 /// Returns the backing storage of a disk that QEMU accesses directly over the network.
-fn network(protocol: &str, host: Option<&str>, name: &str) -> Option<Backing> {
+fn network_backing(protocol: &str, host: Option<&str>, name: &str) -> Option<Backing> {
     match protocol {
         // POOL/IMAGE
         "rbd" => {

@@ -20,7 +20,7 @@ pub(in crate::pollsters::libvirt) struct NfsMount {
 }
 
 impl NfsMount {
-    /// Returns its entry of the metadata `nfs_mounts`.
+    /// Returns this mount as an entry of the `nfs_mounts` metadata.
     pub(in crate::pollsters::libvirt) fn value(&self) -> Value {
         let fields = metadata([
             ("disk", self.disk.as_str().into()),
@@ -40,19 +40,19 @@ impl Resolver {
         if !disks.iter().any(|disk| disk.starts_with("nfs:")) {
             return Vec::new();
         }
-        let mut found = BTreeSet::new();
+        let mut mounts = BTreeSet::new();
         for mount in self.mounts().iter().filter(|mount| mount.is_nfs()) {
             let disk = Backing::Nfs(mount.source.clone()).text();
             if disks.contains(&disk)
                 && let Some(version) = mount.option("vers")
             {
-                found.insert(NfsMount {
+                mounts.insert(NfsMount {
                     version: version.to_owned(),
                     disk,
                     local_lock: mount.option("local_lock").unwrap_or("none").to_owned(),
                 });
             }
         }
-        found.into_iter().take(MOUNTS_MAX).collect()
+        mounts.into_iter().take(MOUNTS_MAX).collect()
     }
 }

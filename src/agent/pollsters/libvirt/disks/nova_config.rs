@@ -41,9 +41,12 @@ impl NovaConfig {
         }
     }
 
+    /// Reads Nova's files in `directory`, or the file `excerpt` if they are missing or unreadable.
     pub(super) fn read_from(directory: &Path, excerpt: Option<&Path>) -> Option<Self> {
-        let own = read_all(directory).ok().filter(|text| !text.is_empty());
-        let text = match own {
+        let from_files = read_config_files(directory)
+            .ok()
+            .filter(|text| !text.is_empty());
+        let text = match from_files {
             Some(text) => text,
             None => read_file(excerpt?).ok()?,
         };
@@ -55,7 +58,7 @@ impl NovaConfig {
 
     fn parse(text: &str) -> Self {
         let entries = ini::read(text).entries;
-        let get = |section, key, default| value(&entries, section, key).unwrap_or(default);
+        let get = |section, key, default| option_value(&entries, section, key).unwrap_or(default);
         let backend = match get("libvirt", "images_type", "default") {
             "rbd" => ImageBackend::Rbd {
                 pool: get("libvirt", "images_rbd_pool", "rbd").to_owned(),
@@ -70,15 +73,16 @@ impl NovaConfig {
         };
         let CephClient { conf, user } = CephClient::default();
         let ceph = CephClient {
-            conf: value(&entries, "libvirt", "images_rbd_ceph_conf").map_or(conf, PathBuf::from),
-            user: value(&entries, "libvirt", "rbd_user").map_or(user, str::to_owned),
+            conf: option_value(&entries, "libvirt", "images_rbd_ceph_conf")
+                .map_or(conf, PathBuf::from),
+            user: option_value(&entries, "libvirt", "rbd_user").map_or(user, str::to_owned),
         };
         NovaConfig { backend, ceph }
     }
 }
 
 /// Returns an option's value. The last assignment wins.
-fn value<'a>(entries: &'a [Entry], section: &str, key: &str) -> Option<&'a str> {
+fn option_value<'a>(entries: &'a [Entry], section: &str, key: &str) -> Option<&'a str> {
     let is_match = |entry: &&Entry| entry.section.eq_ignore_ascii_case(section) && entry.key == key;
     let value = entries.iter().rfind(is_match).map(|entry| &*entry.value);
     value.filter(|value| !value.is_empty())
@@ -86,11 +90,11 @@ fn value<'a>(entries: &'a [Entry], section: &str, key: &str) -> Option<&'a str> 
 
 /// Concatenates the configuration files in the order in which nova-compute reads them. Fails if any file is unreadable,
 /// because it might override the other files.
-fn read_all(directory: &Path) -> io::Result<String> {
-    let further = conf_files(&directory.join("nova.conf.d"))?;
+fn read_config_files(directory: &Path) -> io::Result<String> {
+    let drop_ins = conf_files(&directory.join("nova.conf.d"))?;
     let main = ["nova.conf", "nova-compute.conf"].map(|name| directory.join(name));
     let mut texts = Vec::new();
-    for path in main.iter().chain(&further) {
+    for path in main.iter().chain(&drop_ins) {
         texts.extend(existing(read_file(path))?);
     }
     Ok(texts.join("\n\n"))

@@ -24,10 +24,10 @@ impl Resolver {
     /// configuration if the host has no guest disks.
     pub(in crate::pollsters::libvirt) fn host_storage<'a>(
         &self,
-        of_guests: impl Iterator<Item = &'a String>,
+        guest_stores: impl Iterator<Item = &'a String>,
         config: Option<NovaConfig>,
     ) -> HostStorage {
-        let mut stores = bounded(of_guests.cloned());
+        let mut stores = bounded(guest_stores.cloned());
         if stores.is_empty() {
             stores = match config.as_ref().map(|config| &config.backend) {
                 Some(ImageBackend::Rbd { pool }) => vec![Backing::Rbd(pool.clone()).text()],
@@ -56,7 +56,7 @@ impl Resolver {
                 let path = Path::new(path);
                 self.directory(path, depth(path, uuid))
             }
-            DiskSource::Block(_) => self.resolve(disk).iter().map(unshared).collect(),
+            DiskSource::Block(_) => self.resolve(disk).iter().map(describe_as_local).collect(),
             DiskSource::Network { .. } | DiskSource::Other(_) => {
                 self.resolve(disk).iter().map(Backing::text).collect()
             }
@@ -76,7 +76,11 @@ impl Resolver {
         });
         match shared {
             Some(directory) => vec![directory],
-            None => self.file_system(&path).iter().map(unshared).collect(),
+            None => self
+                .file_system(&path)
+                .iter()
+                .map(describe_as_local)
+                .collect(),
         }
     }
 }
@@ -89,7 +93,7 @@ pub(super) fn depth(disk: &Path, uuid: &str) -> usize {
 
 /// Formats the backing storage as local. A file system or logical volume belongs to a single host, even if it is on a
 /// LUN or a mapped RBD image.
-fn unshared(backing: &Backing) -> String {
+fn describe_as_local(backing: &Backing) -> String {
     match backing {
         Backing::Local(_) | Backing::Unknown(_) => backing.text(),
         _ => format!("local:{}", backing.text()),

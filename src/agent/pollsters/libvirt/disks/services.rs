@@ -33,9 +33,9 @@ pub(crate) struct Search {
     pub(crate) misses: Vec<String>,
 }
 
-/// Searches for this host's storage services. Ceph's configuration files and Nova's instance directory count even
-/// without a guest, so that an empty host is a witness.
-pub(crate) fn discover(of_guests: &Disks, settings: &AllSettings) -> Search {
+/// Searches for this host's storage services. Ceph's configuration files and Nova's instance directory are used even if
+/// the host has no guest. An empty host thus probes the storage too, and can be a witness that it works.
+pub(crate) fn discover(guest_disks: &Disks, settings: &AllSettings) -> Search {
     let resolver = Resolver::for_nova(&settings.storage_probes.container_mounts);
     let nova = NovaConfig::read();
     let mut search = Search::default();
@@ -43,14 +43,15 @@ pub(crate) fn discover(of_guests: &Disks, settings: &AllSettings) -> Search {
         .as_ref()
         .map(|config| config.ceph.clone())
         .unwrap_or_default();
-    let of_nova = search.monitors(&client.conf, client.read_as_nova(&resolver.container));
-    let of_cinder = search.cinder_clusters(&settings.directory.join("ceph"));
-    let mut disks = of_guests.clone();
+    let nova_monitors =
+        search.monitors_or_miss(&client.conf, client.read_as_nova(&resolver.container));
+    let cinder_clusters = search.cinder_clusters(&settings.directory.join("ceph"));
+    let mut disks = guest_disks.clone();
     // Without guests' disks, `host_storage` returns the location in Nova's configuration.
     for store in resolver.host_storage(std::iter::empty(), nova).stores {
         disks.entry(store).or_default();
     }
-    search.services = services(&of_nova, &of_cinder, &disks);
+    search.services = merge_services(&nova_monitors, &cinder_clusters, &disks);
     search
 }
 
@@ -60,67 +61,84 @@ impl Search {
         let files = match conf_files(directory) {
             Ok(files) => files,
             Err(error) => {
-                self.miss(directory, &error.to_string());
+                self.record_miss(directory, &error.to_string());
                 return Vec::new();
             }
         };
         if files.is_empty() {
-            self.miss(directory, "no *.conf file");
+            self.record_miss(directory, "no *.conf file");
         }
         files
             .into_iter()
             .map(CephClient::of_cinder)
-            .map(|client| self.monitors(&client.conf, client.read()))
+            .map(|client| self.monitors_or_miss(&client.conf, client.read()))
             .collect()
     }
 
-    fn monitors(&mut self, path: &Path, cluster: io::Result<CephCluster>) -> Vec<String> {
+    /// Returns the monitors of the cluster that was read from `path`. If there are none, records the reason in
+    /// `misses`.
+    fn monitors_or_miss(&mut self, path: &Path, cluster: io::Result<CephCluster>) -> Vec<String> {
         match cluster {
             Ok(cluster) if !cluster.monitors.is_empty() => {
                 return cluster.monitors.into_iter().take(SERVICES_MAX).collect();
             }
-            Ok(_) => self.miss(path, "no valid mon_host or mon_addr"),
-            Err(error) => self.miss(path, &error.to_string()),
+            Ok(_) => self.record_miss(path, "no valid mon_host or mon_addr"),
+            Err(error) => self.record_miss(path, &error.to_string()),
         }
         Vec::new()
     }
 
-    fn miss(&mut self, path: &Path, why: &str) {
+    /// Records why no Ceph monitor was found at `path`.
+    fn record_miss(&mut self, path: &Path, why: &str) {
         self.misses.push(format!("{}: {why}", path.display()));
     }
 }
 
-/// Merges the sources. The decider matches witnesses by probe name, but the sources may name different ports of one
-/// monitor. So a monitor keeps its name from the source that most hosts have: Cinder's files, then Nova's, then a guest.
-fn services(of_nova: &[String], of_cinder: &[Vec<String>], disks: &Disks) -> Services {
-    let listed = || of_cinder.iter().flatten().chain(of_nova);
-    let first_name = |name: &String| {
+/// Merges the services from Nova's `ceph.conf`, Cinder's files and the guests' disks.
+///
+/// The decider compares the probes of different hosts by name, but these sources may name different ports of the same
+/// monitor. A monitor therefore gets its name from the source that most hosts have: Cinder's files first, then Nova's
+/// file, then a guest's XML.
+fn merge_services(
+    nova_monitors: &[String],
+    cinder_clusters: &[Vec<String>],
+    disks: &Disks,
+) -> Services {
+    let configured_monitors = || cinder_clusters.iter().flatten().chain(nova_monitors);
+    let preferred_name = |name: &String| {
         let on_other_port = match (server(name), other_port(name)) {
             (Some(host), Some(port)) => Some(format!("{}{host}:{port}", ProbeKind::Ceph.prefix())),
             _ => None,
         };
-        listed().find(|monitor| *monitor == name || Some(*monitor) == on_other_port.as_ref())
+        configured_monitors()
+            .find(|monitor| *monitor == name || Some(*monitor) == on_other_port.as_ref())
     };
-    let mut used: BTreeSet<String> = of_nova.iter().filter_map(first_name).cloned().collect();
+    let mut used: BTreeSet<String> = nova_monitors
+        .iter()
+        .filter_map(preferred_name)
+        .cloned()
+        .collect();
     let mut unused = BTreeSet::new();
     for name in disks
         .iter()
-        .flat_map(|(disk, servers)| of_disk(disk, servers))
+        .flat_map(|(disk, servers)| disk_probe_names(disk, servers))
     {
-        if ProbeKind::of(&name) != ProbeKind::Ceph || listed().next().is_none() {
+        if ProbeKind::of(&name) != ProbeKind::Ceph || configured_monitors().next().is_none() {
             used.insert(name);
             continue;
         }
         // Nova gives guests a monitor's v1 port, which need not be the standard one.
-        let on_same_host = || listed().find(|monitor| server(monitor) == server(&name));
-        match first_name(&name).or_else(on_same_host) {
-            Some(known) => used.insert(known.clone()),
+        let on_same_host =
+            || configured_monitors().find(|monitor| server(monitor) == server(&name));
+        match preferred_name(&name).or_else(on_same_host) {
+            Some(configured) => used.insert(configured.clone()),
             // A guest's XML is as old as the guest, so a monitor that no file lists may no longer exist.
             None => unused.insert(name),
         };
     }
-    for cluster in of_cinder {
-        let monitors: BTreeSet<String> = cluster.iter().filter_map(first_name).cloned().collect();
+    for cluster in cinder_clusters {
+        let monitors: BTreeSet<String> =
+            cluster.iter().filter_map(preferred_name).cloned().collect();
         // If any monitor of a cluster is in use, all of them are.
         if monitors.is_disjoint(&used) {
             unused.extend(monitors);
@@ -133,14 +151,14 @@ fn services(of_nova: &[String], of_cinder: &[Vec<String>], disks: &Disks) -> Ser
 }
 
 /// Returns the probe names of a disk's servers.
-fn of_disk(disk: &str, servers: &BTreeSet<String>) -> Vec<String> {
-    let found = [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi]
+fn disk_probe_names(disk: &str, servers: &BTreeSet<String>) -> Vec<String> {
+    let kind_and_source = [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi]
         .into_iter()
         .find_map(|kind| {
             let source = disk.strip_prefix(kind.disk_prefix()?)?;
             Some((kind, source))
         });
-    let Some((kind, source)) = found else {
+    let Some((kind, source)) = kind_and_source else {
         return Vec::new();
     };
     // For a file on an NFS mount, libvirt names no server, but the export does.
@@ -168,7 +186,8 @@ mod tests {
             let servers = servers.split_whitespace().map(str::to_owned);
             (disk.to_owned(), servers.collect())
         });
-        let Services { used, unused } = services(&monitors(of_nova), &of_cinder, &disks.collect());
+        let Services { used, unused } =
+            merge_services(&monitors(of_nova), &of_cinder, &disks.collect());
         [used, unused].map(|names| names.into_iter().collect::<Vec<_>>().join(" "))
     }
 

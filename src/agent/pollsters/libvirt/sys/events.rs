@@ -77,7 +77,7 @@ pub(super) unsafe extern "C" fn closed(_: Connection, _reason: c_int, opaque: *m
     unsafe { dispatch(opaque, Event::Closed) };
 }
 
-unsafe extern "C" fn lifecycle(
+unsafe extern "C" fn on_lifecycle(
     _: Connection,
     domain: Domain,
     event: c_int,
@@ -88,16 +88,21 @@ unsafe extern "C" fn lifecycle(
     0
 }
 
-unsafe extern "C" fn reboot(_: Connection, domain: Domain, opaque: *mut c_void) {
+unsafe extern "C" fn on_reboot(_: Connection, domain: Domain, opaque: *mut c_void) {
     unsafe { dispatch_domain(domain, DomainEvent::Named("reboot", ""), opaque) };
 }
 
-unsafe extern "C" fn watchdog(_: Connection, domain: Domain, action: c_int, opaque: *mut c_void) {
+unsafe extern "C" fn on_watchdog(
+    _: Connection,
+    domain: Domain,
+    action: c_int,
+    opaque: *mut c_void,
+) {
     let event = DomainEvent::Named("watchdog", watchdog_action(action));
     unsafe { dispatch_domain(domain, event, opaque) };
 }
 
-unsafe extern "C" fn io_error(
+unsafe extern "C" fn on_io_error(
     _: Connection,
     domain: Domain,
     _path: *const c_char,
@@ -111,11 +116,11 @@ unsafe extern "C" fn io_error(
     unsafe { dispatch_domain(domain, event, opaque) };
 }
 
-unsafe extern "C" fn control_error(_: Connection, domain: Domain, opaque: *mut c_void) {
+unsafe extern "C" fn on_control_error(_: Connection, domain: Domain, opaque: *mut c_void) {
     unsafe { dispatch_domain(domain, DomainEvent::Named("control_error", ""), opaque) };
 }
 
-unsafe extern "C" fn metadata(
+unsafe extern "C" fn on_metadata(
     _: Connection,
     domain: Domain,
     _kind: c_int,
@@ -125,7 +130,7 @@ unsafe extern "C" fn metadata(
     unsafe { dispatch_domain(domain, DomainEvent::MetadataChanged, opaque) };
 }
 
-unsafe extern "C" fn device(
+unsafe extern "C" fn on_device(
     _: Connection,
     domain: Domain,
     _alias: *const c_char,
@@ -140,23 +145,32 @@ type Callback = sys::virConnectDomainEventGenericCallback;
 /// Returns the ID and callback of each subscribed event.
 pub(super) fn event_callbacks() -> [(c_int, Callback); 8] {
     [
-        (sys::VIR_DOMAIN_EVENT_ID_LIFECYCLE, lifecycle as *const ()),
-        (sys::VIR_DOMAIN_EVENT_ID_REBOOT, reboot as *const ()),
-        (sys::VIR_DOMAIN_EVENT_ID_WATCHDOG, watchdog as *const ()),
+        (
+            sys::VIR_DOMAIN_EVENT_ID_LIFECYCLE,
+            on_lifecycle as *const (),
+        ),
+        (sys::VIR_DOMAIN_EVENT_ID_REBOOT, on_reboot as *const ()),
+        (sys::VIR_DOMAIN_EVENT_ID_WATCHDOG, on_watchdog as *const ()),
         (
             sys::VIR_DOMAIN_EVENT_ID_IO_ERROR_REASON,
-            io_error as *const (),
+            on_io_error as *const (),
         ),
         (
             sys::VIR_DOMAIN_EVENT_ID_CONTROL_ERROR,
-            control_error as *const (),
+            on_control_error as *const (),
         ),
         (
             sys::VIR_DOMAIN_EVENT_ID_METADATA_CHANGE,
-            metadata as *const (),
+            on_metadata as *const (),
         ),
-        (sys::VIR_DOMAIN_EVENT_ID_DEVICE_ADDED, device as *const ()),
-        (sys::VIR_DOMAIN_EVENT_ID_DEVICE_REMOVED, device as *const ()),
+        (
+            sys::VIR_DOMAIN_EVENT_ID_DEVICE_ADDED,
+            on_device as *const (),
+        ),
+        (
+            sys::VIR_DOMAIN_EVENT_ID_DEVICE_REMOVED,
+            on_device as *const (),
+        ),
     ]
     .map(|(event, callback)| {
         // SAFETY: libvirt casts each pointer back to its event's callback type, which matches the function's signature.

@@ -35,7 +35,7 @@ pub const DOMAINS_MAX: usize = 10_000;
 
 /// The statistics groups needed for Ceilometer's meters. All groups except the interface group query the guest's QEMU,
 /// and block until it responds.
-const GROUPS: u32 = sys::VIR_DOMAIN_STATS_CPU_TOTAL
+const STATISTICS_GROUPS: u32 = sys::VIR_DOMAIN_STATS_CPU_TOTAL
     | sys::VIR_DOMAIN_STATS_BALLOON
     | sys::VIR_DOMAIN_STATS_VCPU
     | sys::VIR_DOMAIN_STATS_BLOCK
@@ -49,6 +49,7 @@ const KEEPALIVE_COUNT: u32 = 2;
 /// A read-only libvirt connection.
 pub struct LibvirtConnection {
     connect: ManuallyDrop<Connect>,
+    /// The IDs of the registered event callbacks, which `drop` deregisters.
     callbacks: Vec<c_int>,
 }
 
@@ -113,9 +114,10 @@ impl LibvirtConnection {
         }
         let states = take_records(records, count, state_of);
         if states.len() > DOMAINS_MAX {
-            let found = states.len();
-            let text =
-                format!("libvirt reports {found} domains, more than the limit of {DOMAINS_MAX}");
+            let domain_count = states.len();
+            let text = format!(
+                "libvirt reports {domain_count} domains, more than the limit of {DOMAINS_MAX}"
+            );
             return Err(LibvirtFailure::new(FailReason::HypervisorError, text));
         }
         Ok(states)
@@ -151,7 +153,12 @@ impl LibvirtConnection {
             let mut records = ptr::null_mut();
             // SAFETY: the list is null-terminated, its domain is valid, and `records` is a local variable.
             let count = unsafe {
-                sys::virDomainListGetStats(list.as_mut_ptr(), GROUPS, &raw mut records, 0)
+                sys::virDomainListGetStats(
+                    list.as_mut_ptr(),
+                    STATISTICS_GROUPS,
+                    &raw mut records,
+                    0,
+                )
             };
             take_records(records, count, |record| Some(counters_of(record))).pop()
         })
@@ -263,10 +270,10 @@ fn open_read_only(uri: &str) -> Result<Connect, LibvirtFailure> {
 /// Registers a callback whose opaque argument points to the listener.
 fn register(
     listener: &Weak<EventListener>,
-    with: impl FnOnce(*mut c_void) -> c_int,
+    register_with_libvirt: impl FnOnce(*mut c_void) -> c_int,
 ) -> Result<c_int, LibvirtFailure> {
     let opaque = Box::into_raw(Box::new(listener.clone())).cast();
-    let registered = with(opaque);
+    let registered = register_with_libvirt(opaque);
     if registered >= 0 {
         return Ok(registered);
     }

@@ -42,11 +42,14 @@ const TIMEOUT_STEPS: u32 = 10;
 #[derive(Default)]
 struct PathState {
     /// The file that the last successful read opened, and its backing storage.
-    known: Option<(Opened, PathLocation)>,
+    last_success: Option<(Opened, PathLocation)>,
+    /// The read that has timed out and may still be blocked.
     stuck: Option<StuckRead>,
+    /// The threads of reads that hang on mounts that have since been replaced.
     abandoned: Vec<JoinHandle<()>>,
 }
 
+/// A read that has timed out, and the mount on which it was started.
 struct StuckRead {
     thread: JoinHandle<()>,
     result: Receiver<io::Result<Opened>>,
@@ -93,9 +96,13 @@ fn respond(id: u64, result: ReadResult) {
 }
 
 impl PathState {
+    /// Accesses the path in a new thread, and waits up to `timeout` for the result.
     fn probe(&mut self, access: Access, path: &Path, timeout: Duration) -> ReadResult {
         // Prefer the path that the last read resolved, because a symbolic link may lead to another mount.
-        let resolved = self.known.as_ref().map_or(path, |(file, _)| &file.path);
+        let resolved = self
+            .last_success
+            .as_ref()
+            .map_or(path, |(file, _)| &file.path);
         let mount = mount_of(resolved);
         if let Some(stuck) = self.stuck.take()
             && matches!(stuck.result.try_recv(), Err(TryRecvError::Empty))
@@ -113,11 +120,11 @@ impl PathState {
         }
         let (sender, result) = mpsc::channel();
         let path = path.to_owned();
-        let own_mount = mount.clone();
+        let thread_mount = mount.clone();
         let started = clock::now();
         let attempt = move || {
             let outcome = match access {
-                Access::Read => read_on(&path, own_mount.as_ref()),
+                Access::Read => read_on_mount(&path, thread_mount.as_ref()),
                 Access::Stat | Access::Recheck => stat_mount(&path),
             };
             // The receiver is gone if this attempt was abandoned.
@@ -129,8 +136,8 @@ impl PathState {
         };
         let step = timeout / TIMEOUT_STEPS;
         match (0..TIMEOUT_STEPS).find_map(|_| result.recv_timeout(step).ok()) {
-            Some(Ok(file)) => self.done(file, clock::now() - started),
-            Some(Err(error)) if self.is_failure(access, &error) => {
+            Some(Ok(file)) => self.record_success(file, clock::now() - started),
+            Some(Err(error)) if self.is_storage_failure(access, &error) => {
                 ReadResult::IoError(error.to_string())
             }
             Some(Err(error)) => ReadResult::Inconclusive(error.to_string()),
@@ -145,29 +152,33 @@ impl PathState {
         }
     }
 
-    fn is_failure(&self, access: Access, error: &io::Error) -> bool {
-        // An evicted CephFS client is denied access, but so is an agent that has never had the permission.
-        let is_evicted = error.kind() == io::ErrorKind::PermissionDenied && self.known.is_some();
+    /// Whether an error is a failure of the storage, rather than a local problem such as a missing file.
+    fn is_storage_failure(&self, access: Access, error: &io::Error) -> bool {
+        // An evicted CephFS client is denied access. An agent that lacks the permission is denied too, so a denial
+        // counts as an eviction only after an earlier access has succeeded.
+        let is_evicted =
+            error.kind() == io::ErrorKind::PermissionDenied && self.last_success.is_some();
         is_io_error(error) || is_stale(error) || (access == Access::Stat && is_evicted)
     }
 
-    fn done(&mut self, file: Opened, took: Duration) -> ReadResult {
-        let location = match self.known.take() {
+    /// Records a successful access. The backing storage is looked up again only if the path now leads to another file.
+    fn record_success(&mut self, file: Opened, took: Duration) -> ReadResult {
+        let location = match self.last_success.take() {
             Some((before, location)) if before == file => Some(location),
             _ => locate(&file),
         };
         let Some(location) = location else {
             return ReadResult::Inconclusive("failed to read the mount table".to_owned());
         };
-        self.known = Some((file, location.clone()));
+        self.last_success = Some((file, location.clone()));
         ReadResult::Done(took, location)
     }
 }
 
 /// Reads a file on this mount. The error is a stale handle only if the whole mount is unusable, as after the removal of
 /// its export. A file alone is stale for a moment when someone replaces it, and unreadable after a `chmod`.
-fn read_on(path: &Path, mount: Option<&Mount>) -> io::Result<Opened> {
-    let error = match read(path) {
+fn read_on_mount(path: &Path, mount: Option<&Mount>) -> io::Result<Opened> {
+    let error = match read_first_block(path) {
         Err(error) if is_stale(&error) || error.kind() == io::ErrorKind::PermissionDenied => error,
         result => return result,
     };
@@ -183,15 +194,16 @@ fn read_on(path: &Path, mount: Option<&Mount>) -> io::Result<Opened> {
 fn has_lost_its_export(mount: &Mount) -> bool {
     match statvfs::statvfs(&mount.point) {
         Err(Errno::ESTALE) => true,
-        // Linux's server answers so if it exports nothing else to the host. The refusal concerns the guests too, unless
-        // it is about the agent's own Kerberos ticket, or about a local directory on the way.
+        // Linux's NFS server returns `EACCES` if it exports nothing else to this host. That refusal also affects the
+        // guests, except in two cases: it may concern only the agent's own Kerberos ticket, or the agent may lack
+        // permission to search a local directory above the mount point.
         Err(Errno::EACCES) => {
-            let identifies_hosts = mount.is_nfs() && mount.option("sec") == Some("sys");
-            let is_reachable = mount
+            let authorizes_by_host = mount.is_nfs() && mount.option("sec") == Some("sys");
+            let is_parent_searchable = mount
                 .point
                 .parent()
                 .is_some_and(|parent| unistd::access(parent, AccessFlags::X_OK).is_ok());
-            identifies_hosts && is_reachable
+            authorizes_by_host && is_parent_searchable
         }
         _ => false,
     }
@@ -201,7 +213,8 @@ fn is_stale(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::StaleNetworkFileHandle
 }
 
-fn read(path: &Path) -> io::Result<Opened> {
+/// Reads the first block of a regular file or block device with direct I/O.
+fn read_first_block(path: &Path) -> io::Result<Opened> {
     // Checked before opening, which has side effects on some character devices.
     let kind = fs::metadata(path)?.file_type();
     if !kind.is_file() && !kind.is_block_device() {
@@ -262,6 +275,7 @@ fn mount_of(path: &Path) -> Option<Mount> {
     Mount::of(path, &String::from_utf8_lossy(&table))
 }
 
+/// Returns a file's mount point and backing storage, or `None` if its mount cannot be found.
 fn locate(file: &Opened) -> Option<PathLocation> {
     Some(match file.device {
         Some(device) => PathLocation {

@@ -24,7 +24,8 @@ pub(super) enum Access {
     Read,
     /// Queries the file system that is mounted there.
     Stat,
-    /// The same, after a read has timed out. It has its own state, so that it never waits behind a [`Access::Stat`].
+    /// Like [`Access::Stat`], but used after a read has timed out. The helper keeps separate state for it, so that it
+    /// never waits behind a blocked `Stat`.
     Recheck,
 }
 

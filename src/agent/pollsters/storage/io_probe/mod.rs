@@ -31,11 +31,11 @@ const HELPER_GRACE: Duration = Duration::from_secs(5);
 static HELPER: Mutex<Option<Helper>> = Mutex::new(None);
 
 /// The result channel of each pending request, keyed by request ID. `None` once the helper's output has ended.
-type Waiting = Arc<Mutex<Option<BTreeMap<u64, Sender<ReadResult>>>>>;
+type PendingRequests = Arc<Mutex<Option<BTreeMap<u64, Sender<ReadResult>>>>>;
 
 struct Helper {
     child: Child,
-    waiting: Waiting,
+    waiting: PendingRequests,
     next_id: u64,
 }
 
@@ -54,6 +54,7 @@ pub(crate) fn recheck(mount_point: &Path, timeout: Duration) -> ReadResult {
     request(Access::Recheck, mount_point, timeout)
 }
 
+/// Sends a request to the helper and waits for the result. A helper that does not respond is killed.
 fn request(access: Access, path: &Path, timeout: Duration) -> ReadResult {
     let failed = |why: &str| ReadResult::Inconclusive(format!("the I/O probe process {why}"));
     let (pid, result) = match send(access, path, timeout) {
@@ -93,7 +94,7 @@ fn send(access: Access, path: &Path, timeout: Duration) -> io::Result<(u32, Rece
 }
 
 /// Passes each response to the request that waits for it, until the helper's output ends or is invalid.
-fn forward_responses(output: ChildStdout, waiting: &Waiting) {
+fn forward_responses(output: ChildStdout, waiting: &PendingRequests) {
     let lines = BufReader::new(output).lines();
     let responses = lines.map_while(|line| serde_json::from_str(&line.ok()?).ok());
     for Response { id, result } in responses {

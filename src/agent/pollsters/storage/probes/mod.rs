@@ -91,11 +91,11 @@ impl Probes {
     pub(crate) fn begin(&mut self, started: Instant) {
         let mut entries = std::mem::take(&mut self.entries);
         for entry in &mut entries {
-            let addresses = self.addresses(&entry.name);
+            let addresses = self.worker_keys(&entry.name);
             let workers = &mut entry.workers;
             workers.retain(|address, worker| addresses.contains(address) && worker.is_ok());
             for address in addresses {
-                let start = || self.start(&entry.name, address);
+                let start = || self.start_worker(&entry.name, address);
                 workers.entry(address).or_insert_with(start);
             }
         }
@@ -138,7 +138,7 @@ impl Probes {
         if is_first_round || !pings_are_up {
             self.wait_for_results(deadline);
         }
-        self.reports(pings_are_up)
+        self.build_reports(pings_are_up)
     }
 
     /// Waits until `deadline` for the running probes, except those that are already stalled or lost.
@@ -166,7 +166,8 @@ impl Probes {
         for worker in self.workers() {
             worker.wait(deadline, |progress| progress.last.is_none());
         }
-        self.reports(true)
+        let pings_are_up = true;
+        self.build_reports(pings_are_up)
     }
 
     fn workers(&self) -> impl Iterator<Item = &Worker> {
@@ -184,7 +185,7 @@ impl Probes {
     }
 
     /// Returns the keys of an entry's workers.
-    fn addresses(&self, name: &str) -> BTreeSet<Option<IpAddr>> {
+    fn worker_keys(&self, name: &str) -> BTreeSet<Option<IpAddr>> {
         match host_of(name) {
             Some(host) => self
                 .memory
@@ -196,7 +197,8 @@ impl Probes {
         }
     }
 
-    fn start(&self, name: &str, address: Option<IpAddr>) -> io::Result<Worker> {
+    /// Starts the worker for one address of a service, or for a path if `address` is `None`.
+    fn start_worker(&self, name: &str, address: Option<IpAddr>) -> io::Result<Worker> {
         let timeout = self.settings.storage_probe_timeout;
         let memory = self.memory.clone();
         let kind = ProbeKind::of(name);
@@ -234,6 +236,7 @@ impl Probes {
         format!("{scheme}{gateway} port {}", port_of(name))
     }
 
+    /// Whether this address of a service, or this path, has ever responded to this node.
     fn has_answered(&self, name: &str, address: Option<IpAddr>) -> bool {
         match address {
             Some(ip) => self.memory.best_route(&self.route_key(name, ip)).is_some(),
@@ -241,19 +244,22 @@ impl Probes {
         }
     }
 
-    fn reports(&self, pings_are_up: bool) -> Vec<ProbeReport> {
+    /// Builds one report for each service and path.
+    fn build_reports(&self, pings_are_up: bool) -> Vec<ProbeReport> {
         let report = |entry: &Entry| {
             let workers = entry.workers.iter();
             let all: Vec<ProbeReport> = workers
-                .map(|(address, worker)| self.report(&entry.name, *address, worker, pings_are_up))
+                .map(|(address, worker)| {
+                    self.build_report(&entry.name, *address, worker, pings_are_up)
+                })
                 .collect();
-            self.merge(&entry.name, &all)
+            self.merge_reports(&entry.name, &all)
         };
         self.entries.iter().map(report).collect()
     }
 
     /// Builds the report for one service address or one path.
-    fn report(
+    fn build_report(
         &self,
         name: &str,
         address: Option<IpAddr>,
@@ -296,15 +302,15 @@ impl Probes {
 
     /// Merges the reports of a service's addresses into one. Uses the same rule as for a gateway with several
     /// addresses.
-    fn merge(&self, name: &str, addresses: &[ProbeReport]) -> ProbeReport {
+    fn merge_reports(&self, name: &str, addresses: &[ProbeReport]) -> ProbeReport {
         let mut addresses = addresses.to_vec();
         // Of equal results the first is chosen, so prefer an address that was reached, and then a remote one.
         addresses.sort_by_key(|report| (!report.is_reached, report.is_local));
         let results: Vec<GatewayVerdict> = addresses.iter().map(|report| report.result).collect();
-        let speaker = judge::speaker(&results);
+        let representative = judge::speaker(&results);
         let chosen = addresses
             .into_iter()
-            .find(|report| Some(&report.result) == speaker);
+            .find(|report| Some(&report.result) == representative);
         let mut report = chosen.unwrap_or_else(|| ProbeReport {
             name: name.to_owned(),
             result: GatewayVerdict {
@@ -319,12 +325,12 @@ impl Probes {
             is_unused: self.unused.contains(name),
             storage: Vec::new(),
         });
-        report.storage = self.storage_of(name);
+        report.storage = self.lost_storage_entries(name);
         report
     }
 
     /// The entries of `lost_storage` for a service or path.
-    fn storage_of(&self, name: &str) -> Vec<String> {
+    fn lost_storage_entries(&self, name: &str) -> Vec<String> {
         match (ProbeKind::of(name), host_of(name)) {
             (ProbeKind::Nfs, Some(host)) => {
                 // A disk may name the server by its host name or by any of its addresses.
@@ -341,14 +347,14 @@ impl Probes {
             }
             (ProbeKind::Path, _) => {
                 let location = self.memory.path_location(name).unwrap_or_default();
-                let known = |disk: String| {
+                let to_entry = |disk: String| {
                     if disk.starts_with(UNKNOWN_DISK) {
                         ANY_STORAGE.to_owned()
                     } else {
                         disk
                     }
                 };
-                location.disks.into_iter().map(known).collect()
+                location.disks.into_iter().map(to_entry).collect()
             }
             (kind, _) => vec![kind.disk_prefix().unwrap_or(ANY_STORAGE).to_owned()],
         }

@@ -29,8 +29,8 @@ pub(super) struct PathProbe {
 impl PathProbe {
     /// Makes one attempt.
     pub(super) fn run(&mut self, attempt: &Attempt) -> Outcome {
-        let known = self.memory.path_location(&self.name);
-        let failed = |status, error| Outcome::failed(status, error, known.is_some());
+        let last_location = self.memory.path_location(&self.name);
+        let failed = |status, error| Outcome::failed(status, error, last_location.is_some());
         let result = io_probe::read(&self.path, self.timeout);
         if !matches!(result, ReadResult::TimedOut) {
             self.hung_since = None;
@@ -39,7 +39,9 @@ impl PathProbe {
             ReadResult::Done(took, location) => {
                 // After an unmount, the read may succeed on the local directory below the mount point.
                 let is_unmounted = location.is_local()
-                    && known.as_ref().is_some_and(|before| before.hid(location));
+                    && last_location
+                        .as_ref()
+                        .is_some_and(|before| before.hid(location));
                 if is_unmounted {
                     Outcome::unknown(FailReason::PathChanged, "its file system is not mounted")
                 } else {
@@ -47,7 +49,7 @@ impl PathProbe {
                     Outcome::up(*took, location.is_local())
                 }
             }
-            ReadResult::TimedOut if self.may_be_in_grace_period(known.as_ref()) => {
+            ReadResult::TimedOut if self.may_be_in_grace_period(last_location.as_ref()) => {
                 let error = "the NFS server answers, but delays the read, as in its grace period";
                 Outcome::unknown(FailReason::SystemError, error)
             }
@@ -69,7 +71,7 @@ impl PathProbe {
         if hung_for >= NFS_DELAY_MAX {
             return false;
         }
-        // No grace period delays this request, but a cut link or a frozen server does.
+        // A server in its grace period still answers `statfs`. A cut link or a frozen server does not.
         let answer = io_probe::recheck(Path::new(mount_point), self.timeout);
         matches!(answer, ReadResult::Done(..))
     }

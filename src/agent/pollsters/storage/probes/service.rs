@@ -90,6 +90,8 @@ impl ServiceProbe {
         }
     }
 
+    /// Connects to the service, exchanges one request, and judges the result by its route. `best` is the most direct
+    /// route over which the service has responded before.
     fn probe(&self, attempt: &Attempt, best: Option<BestRoute>) -> Result<Outcome, Failure> {
         let ip = self.address.ip();
         let is_local = !ip.is_loopback() && Routes::open()?.is_ours(ip)?;
@@ -98,7 +100,8 @@ impl ServiceProbe {
             // host.
             (None, local_route(ip))
         } else {
-            self.route().inspect_err(|_| attempt.reached(false))?
+            self.choose_route()
+                .inspect_err(|_| attempt.reached(false))?
         };
         let compared = if is_local {
             None
@@ -119,6 +122,8 @@ impl ServiceProbe {
             Ok(Err(failure)) => Err(failure),
             Err(error) => Err(Failure::from(error)),
         };
+        // The route affects the result. A reply counts only if its route is as good as the best one. A failure on a
+        // route through another network means that the link of the best route is down.
         let rtt = match (exchanged, compared) {
             (Ok(_), Some(Compared::Around)) => {
                 let error = "responds only through another network";
@@ -143,7 +148,7 @@ impl ServiceProbe {
 
     /// Returns the interface to bind to and the route to use. If `storage_interface` no longer has a route to the
     /// address, for example after a rename or bonding, the kernel chooses the route.
-    fn route(&self) -> Result<(Option<&str>, Route), Failure> {
+    fn choose_route(&self) -> Result<(Option<&str>, Route), Failure> {
         let ip = self.address.ip();
         let source = self.settings.source_for(ip);
         let mut routes = Routes::open()?;
@@ -174,13 +179,15 @@ impl ServiceProbe {
         let mut requests = Requests::default();
         requests
             .pending
-            .push(self.request(interface, self.address.port())?);
+            .push(self.start_connecting(interface, self.address.port())?);
         let mut started = clock::now();
         if let Some(port) = self.other_port {
             if let Some(socket) = requests.wait(started + NEXT_PORT_AFTER)? {
                 return Ok(Ok(socket));
             }
-            requests.pending.push(self.request(interface, port)?);
+            requests
+                .pending
+                .push(self.start_connecting(interface, port)?);
             // If the agent was paused, the second request still gets its time.
             started = started.max(clock::now() - NEXT_PORT_AFTER);
         }
@@ -202,7 +209,7 @@ impl ServiceProbe {
     }
 
     /// Sends a connection request without waiting for the answer.
-    fn request(&self, interface: Option<&str>, port: u16) -> io::Result<Socket> {
+    fn start_connecting(&self, interface: Option<&str>, port: u16) -> io::Result<Socket> {
         let domain = Domain::for_address(self.address);
         let socket = Socket::new(domain, Type::STREAM.nonblocking(), None)?;
         if let Some(interface) = interface {

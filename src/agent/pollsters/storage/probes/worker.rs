@@ -23,8 +23,11 @@ pub(super) struct Progress {
     pub(super) contact: Option<Instant>,
     /// The running attempt has had no response to its connection request for an unusually long time.
     pub(super) is_stalled: bool,
+    /// Whether an attempt is running.
     is_running: bool,
+    /// When the next attempt starts; `None` if none is scheduled.
     due: Option<Instant>,
+    /// Whether the [`Worker`] was dropped, so that the thread must exit.
     is_closed: bool,
 }
 
@@ -55,6 +58,7 @@ impl Attempt {
         self.changed.notify_all();
     }
 
+    /// The body of the worker's thread: runs `probe` whenever an attempt is due, until the worker is dropped.
     fn serve(&self, mut probe: impl FnMut(&Attempt) -> Outcome) {
         let mut progress = self.progress.lock();
         while !progress.is_closed {
