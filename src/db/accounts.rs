@@ -14,7 +14,7 @@ use super::schema::switch::{self, SwitchState};
 use super::session::{Access, DbSession, DbTarget, values};
 
 /// The tables that only the decider and the operator's commands write.
-const JOURNAL: [&str; 8] = [
+const JOURNAL_TABLES: [&str; 8] = [
     "ha_assessment",
     "ha_command",
     "ha_decider",
@@ -25,12 +25,12 @@ const JOURNAL: [&str; 8] = [
     "ha_lease",
 ];
 
-const WRITE: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
+const WRITE_PRIVILEGES: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
 
 /// Maximum length of a user name on MySQL. It is also applied to the database's name.
 const NAME_CHARS_MAX: usize = 32;
 
-const READING: &str = "failed to read the privileges";
+const READ_OPERATION: &str = "failed to read the privileges";
 
 /// Why the accounts could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -56,16 +56,18 @@ pub async fn set_up(
 ) -> Result<Vec<String>, AccountError> {
     check_urls(admin, accounts)?;
     let database = &admin.database;
-    let mut server = outside_database(admin).connect(Access::Migrate).await?;
+    let mut server = information_schema_target(admin)
+        .connect(Access::Migrate)
+        .await?;
     for (_, account) in accounts {
-        refuse_foreign(&mut server, account).await?;
+        refuse_if_used_elsewhere(&mut server, account).await?;
     }
     let mut changes = Vec::new();
     let text = "SELECT count(*) FROM information_schema.schemata WHERE schema_name = ?";
-    let found: i64 = server
-        .fetch_one(READING, text, values![database.clone()])
+    let schema_count: i64 = server
+        .fetch_one(READ_OPERATION, text, values![database.clone()])
         .await?;
-    let exists = found > 0;
+    let exists = schema_count > 0;
     if !exists {
         changes.push(format!("create the database {database}"));
         if !is_dry_run {
@@ -76,21 +78,21 @@ pub async fn set_up(
         }
     }
     let target = DbTarget::mysql(admin.clone());
-    if !exists || !is_current(&target).await? {
+    if !exists || !is_schema_current(&target).await? {
         changes.push("create or migrate the tables".to_owned());
         if !is_dry_run {
             schema::dbsync(&target).await?;
         }
     }
     // A dry run has not migrated the database, so it cannot tell whether a switch would be due.
-    let is_readable = !is_dry_run || changes.is_empty();
-    let is_due = is_readable && switch::inspect(&target).await? == SwitchState::Due;
-    if is_due {
+    let can_inspect_layout = !is_dry_run || changes.is_empty();
+    let is_switch_due = can_inspect_layout && switch::inspect(&target).await? == SwitchState::Due;
+    if is_switch_due {
         changes.push("switch to the quiet layout".to_owned());
         if !is_dry_run {
             // The collectors need their privileges on the renamed tables from the moment of the switch.
             switch::reserve_names(&target).await?;
-            changes.extend(set_up_accounts(&mut server, accounts, false).await?);
+            changes.extend(set_up_accounts(&mut server, accounts, is_dry_run).await?);
             switch::to_quiet(&target).await?;
         }
     }
@@ -114,9 +116,11 @@ async fn set_up_accounts(
         let text = "SELECT CAST(table_name AS CHAR) FROM information_schema.tables \
                     WHERE table_schema = ? AND table_type = 'BASE TABLE'";
         let tables: Vec<String> = server
-            .fetch_all(READING, text, values![&account.database])
+            .fetch_all(READ_OPERATION, text, values![&account.database])
             .await?;
-        for (change, statements) in plan(server, account, &wanted(*role, &tables)).await? {
+        for (change, statements) in
+            plan_account_changes(server, account, &required_grants(*role, &tables)).await?
+        {
             if !is_dry_run {
                 server
                     .run_all("failed to change an account", statements.expose())
@@ -125,7 +129,7 @@ async fn set_up_accounts(
             changes.push(change);
         }
         if !is_dry_run {
-            verify(*role, account).await?;
+            verify_journal_access(*role, account).await?;
         }
     }
     Ok(changes)
@@ -139,18 +143,18 @@ pub async fn writable_journal(account: &MysqlConnection) -> Result<Vec<String>, 
     // This column also reflects roles and global privileges.
     let text = "SELECT DISTINCT CAST(table_name AS CHAR) FROM information_schema.columns \
                 WHERE table_schema = DATABASE() AND (privileges LIKE '%insert%' OR privileges LIKE '%update%')";
-    let mut tables: Vec<String> = session.fetch_all(READING, text, vec![]).await?;
+    let mut tables: Vec<String> = session.fetch_all(READ_OPERATION, text, vec![]).await?;
     session.close().await;
     tables.retain(|table| is_journal(table));
     Ok(tables)
 }
 
 fn is_journal(table: &str) -> bool {
-    JOURNAL.contains(&table)
+    JOURNAL_TABLES.contains(&table)
 }
 
 /// The privileges that an account needs. Every account may read all tables.
-fn wanted(role: Account, tables: &[String]) -> BTreeSet<Grant> {
+fn required_grants(role: Account, tables: &[String]) -> BTreeSet<Grant> {
     let writable_tables = match role {
         Account::Shared => Vec::new(),
         Account::Collector => tables
@@ -162,7 +166,7 @@ fn wanted(role: Account, tables: &[String]) -> BTreeSet<Grant> {
     };
     let mut grants = BTreeSet::from([(ALL_TABLES.to_owned(), "SELECT".to_owned())]);
     for table in writable_tables {
-        for privilege in WRITE {
+        for privilege in WRITE_PRIVILEGES {
             grants.insert((table.to_owned(), privilege.to_owned()));
         }
     }
@@ -175,6 +179,8 @@ fn is_plain_name(name: &str) -> bool {
     (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed)
 }
 
+/// Checks that each account has a valid name of its own and a password, and uses the administrator's server and
+/// database.
 fn check_urls(
     admin: &MysqlConnection,
     accounts: &[(Account, MysqlConnection)],
@@ -210,14 +216,15 @@ fn check_urls(
 }
 
 /// A target that works before the database exists, and for an account without privileges.
-fn outside_database(login: &MysqlConnection) -> DbTarget {
+fn information_schema_target(login: &MysqlConnection) -> DbTarget {
     DbTarget::mysql(MysqlConnection {
         database: "information_schema".to_owned(),
         ..login.clone()
     })
 }
 
-async fn is_current(target: &DbTarget) -> Result<bool, StoreError> {
+/// Whether the database has the schema of this build, with all migrations.
+async fn is_schema_current(target: &DbTarget) -> Result<bool, StoreError> {
     let mut session = target.connect(Access::Read).await?;
     let result = match schema::check(&mut session, target).await {
         Ok(()) => schema::is_migrated(&mut session).await,
@@ -228,12 +235,13 @@ async fn is_current(target: &DbTarget) -> Result<bool, StoreError> {
     result
 }
 
+/// The account's name as `GRANT` expects it, for any client host: `'user'@'%'`.
 fn grantee(account: &MysqlConnection) -> String {
     format!("'{}'@'%'", account.user)
 }
 
 /// Lists an account's privileges as database, table and privilege. The database of a global one is `*`.
-async fn privileges(
+async fn read_privileges(
     server: &mut DbSession,
     account: &MysqlConnection,
 ) -> Result<Vec<(String, String, String)>, StoreError> {
@@ -251,16 +259,16 @@ async fn privileges(
     let name = || grantee(account);
     let text = AssertSqlSafe(text.join(" UNION ALL "));
     server
-        .fetch_all(READING, text, values![name(), name(), name()])
+        .fetch_all(READ_OPERATION, text, values![name(), name(), name()])
         .await
 }
 
 /// Refuses an account that serves another purpose, which a new password or fewer privileges would break.
-async fn refuse_foreign(
+async fn refuse_if_used_elsewhere(
     server: &mut DbSession,
     account: &MysqlConnection,
 ) -> Result<(), AccountError> {
-    let held = privileges(server, account).await?;
+    let held = read_privileges(server, account).await?;
     match held
         .iter()
         .find(|(database, ..)| *database != account.database)
@@ -274,7 +282,7 @@ async fn refuse_foreign(
 }
 
 /// Returns the description and the statements of each change that an account needs.
-async fn plan(
+async fn plan_account_changes(
     server: &mut DbSession,
     account: &MysqlConnection,
     wanted: &BTreeSet<Grant>,
@@ -283,7 +291,10 @@ async fn plan(
     let name = grantee(account);
     let mut changes = Vec::new();
     // A successful login shows that the user exists and already has this password.
-    match outside_database(account).connect(Access::Read).await {
+    match information_schema_target(account)
+        .connect(Access::Read)
+        .await
+    {
         Ok(session) => session.close().await,
         Err(_) => {
             // Sessions never have the SQL mode NO_BACKSLASH_ESCAPES.
@@ -299,7 +310,7 @@ async fn plan(
             ));
         }
     }
-    let held: BTreeSet<Grant> = privileges(server, account)
+    let held: BTreeSet<Grant> = read_privileges(server, account)
         .await?
         .into_iter()
         .map(|(_, table, privilege)| (table, privilege))
@@ -326,7 +337,10 @@ async fn plan(
 }
 
 /// Logs in as the account, because a role, or an account of the same name for this host, may give it other privileges.
-async fn verify(role: Account, account: &MysqlConnection) -> Result<(), AccountError> {
+async fn verify_journal_access(
+    role: Account,
+    account: &MysqlConnection,
+) -> Result<(), AccountError> {
     let may_write = !writable_journal(account).await?.is_empty();
     let should_write = role == Account::Decider;
     if may_write == should_write {
@@ -351,9 +365,9 @@ mod tests {
         let mut tables: Vec<String> = created
             .map(|rest| rest.split(' ').next().unwrap().to_owned())
             .collect();
-        assert_eq!(tables.len(), JOURNAL.len());
+        assert_eq!(tables.len(), JOURNAL_TABLES.len());
         tables.push("ha_state".to_owned());
-        let granted: BTreeSet<String> = wanted(Account::Collector, &tables)
+        let granted: BTreeSet<String> = required_grants(Account::Collector, &tables)
             .into_iter()
             .map(|(table, _)| table)
             .collect();

@@ -16,8 +16,10 @@ use super::plan::quiet::QuietFrames;
 use super::session::{Access, DbTarget};
 use super::write::writer::Writer;
 
-/// Runs a query on the reader connection. This is a macro because an async closure that borrows the
-/// session cannot be bounded by `Send`.
+/// Runs a query on the reader connection. This is a macro because an async closure that borrows the session cannot be
+/// bounded by `Send`.
+///
+/// Example: `with_reader!(self, |session| session.now())`.
 #[macro_export]
 macro_rules! with_reader {
     ($database:ident, |$session:ident| $fetch:expr) => {{
@@ -29,7 +31,10 @@ macro_rules! with_reader {
     }};
 }
 
-/// Runs an operation in its own write transaction, which a dry run rolls back.
+/// Runs an operation in its own write transaction. The transaction is rolled back if the second argument, which marks a
+/// dry run, is true.
+///
+/// Example: `with_writer!(self, dry_run, |transaction| transaction.reset_identity(host))`.
 macro_rules! with_writer {
     ($database:ident, $is_dry:expr, |$transaction:ident| $done:expr) => {{
         let mut writer = $database.writer()?.await;
@@ -50,6 +55,7 @@ pub(crate) use with_writer;
 /// Each connection is reopened after a failure.
 pub struct Database {
     pub(super) target: DbTarget,
+    /// None if the database was opened read-only.
     writer: Option<Mutex<Writer>>,
     #[doc(hidden)]
     pub reader: Mutex<ManagedConnection>,
@@ -66,7 +72,8 @@ impl Database {
     ///
     /// Fails if the schema needs [`Database::dbsync`].
     pub async fn open(connection: &Secret) -> Result<Database, StoreError> {
-        let database = Database::new(connection, true)?;
+        let is_written = true;
+        let database = Database::new(connection, is_written)?;
         database.connect().await?;
         Ok(database)
     }
@@ -76,7 +83,8 @@ impl Database {
     pub async fn open_or_wait(
         connection: &Secret,
     ) -> Result<(Database, Option<StoreError>), StoreError> {
-        let database = Database::new(connection, true)?;
+        let is_written = true;
+        let database = Database::new(connection, is_written)?;
         match database.connect().await {
             Ok(()) => Ok((database, None)),
             Err(error) if error.kind() == StoreErrorKind::Passing => Ok((database, Some(error))),
@@ -86,7 +94,8 @@ impl Database {
 
     /// Opens a database for reading only.
     pub async fn open_read_only(connection: &Secret) -> Result<Database, StoreError> {
-        let database = Database::new(connection, false)?;
+        let is_written = false;
+        let database = Database::new(connection, is_written)?;
         database.connect().await?;
         Ok(database)
     }

@@ -140,17 +140,17 @@ pub(crate) fn during(operation: &'static str) -> impl Fn(sqlx::Error) -> StoreEr
 /// Foreign key violations are included, although a stale cached ID can also cause them.
 pub(crate) fn is_data_error(error: &StoreError) -> bool {
     let StoreError::Engine {
-        source: sqlx::Error::Database(refused),
+        source: sqlx::Error::Database(database_error),
         ..
     } = error
     else {
         return false;
     };
-    match refused.try_downcast_ref::<MySqlDatabaseError>() {
+    match database_error.try_downcast_ref::<MySqlDatabaseError>() {
         Some(mysql) => {
             is_mysql_data_error(mysql.number(), mysql.code()) && !is_id_exhaustion(mysql.message())
         }
-        None => primary_code(&**refused).is_some_and(|code| SQLITE_DATA.contains(&code)),
+        None => primary_code(&**database_error).is_some_and(|code| SQLITE_DATA.contains(&code)),
     }
 }
 
@@ -167,13 +167,13 @@ pub(crate) fn is_foreign_key_error(error: &StoreError) -> bool {
 /// Whether the server rolled the transaction back because of a deadlock or a Galera certification conflict.
 pub fn is_conflict(error: &StoreError) -> bool {
     let StoreError::Engine {
-        source: sqlx::Error::Database(refused),
+        source: sqlx::Error::Database(database_error),
         ..
     } = error
     else {
         return false;
     };
-    let mysql = refused.try_downcast_ref::<MySqlDatabaseError>();
+    let mysql = database_error.try_downcast_ref::<MySqlDatabaseError>();
     mysql.is_some_and(|mysql| MYSQL_CONFLICTS.contains(&mysql.number()))
 }
 
@@ -243,11 +243,12 @@ fn is_id_exhaustion(message: &str) -> bool {
 }
 
 /// Extracts the primary result code, which is the low byte of SQLite's extended code.
-fn primary_code(refused: &dyn DatabaseError) -> Option<u32> {
-    let code: u32 = refused.code()?.parse().ok()?;
+fn primary_code(database_error: &dyn DatabaseError) -> Option<u32> {
+    let code: u32 = database_error.code()?.parse().ok()?;
     Some(code & 0xff)
 }
 
+/// Whether a retry may succeed after this driver error.
 fn is_transient(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Io(_)
@@ -255,10 +256,13 @@ fn is_transient(error: &sqlx::Error) -> bool {
         | sqlx::Error::Protocol(_)
         | sqlx::Error::PoolTimedOut
         | sqlx::Error::WorkerCrashed => true,
-        sqlx::Error::Database(refused) => match refused.try_downcast_ref::<MySqlDatabaseError>() {
-            Some(mysql) => MYSQL_TRANSIENT.contains(&mysql.number()),
-            None => primary_code(&**refused).is_some_and(|code| SQLITE_TRANSIENT.contains(&code)),
-        },
+        sqlx::Error::Database(database_error) => {
+            match database_error.try_downcast_ref::<MySqlDatabaseError>() {
+                Some(mysql) => MYSQL_TRANSIENT.contains(&mysql.number()),
+                None => primary_code(&**database_error)
+                    .is_some_and(|code| SQLITE_TRANSIENT.contains(&code)),
+            }
+        }
         _ => false,
     }
 }
@@ -273,7 +277,7 @@ mod tests {
 
     use super::*;
 
-    async fn refused(conn: &mut SqliteConnection, text: &'static str) -> StoreError {
+    async fn database_error(conn: &mut SqliteConnection, text: &'static str) -> StoreError {
         let error = raw_sql(text).execute(conn).await.map(|_| ());
         error.map_err(during("trying")).unwrap_err()
     }
@@ -292,9 +296,9 @@ mod tests {
             .await
             .unwrap();
 
-        let locked = refused(&mut other, "BEGIN IMMEDIATE").await;
+        let locked = database_error(&mut other, "BEGIN IMMEDIATE").await;
         assert_eq!(locked.kind(), StoreErrorKind::Passing);
-        let mistaken = refused(&mut other, "SELECT FROM").await;
+        let mistaken = database_error(&mut other, "SELECT FROM").await;
         assert_eq!(mistaken.kind(), StoreErrorKind::Lasting);
         assert!(!is_data_error(&locked) && !is_data_error(&mistaken));
 
@@ -319,7 +323,7 @@ mod tests {
             ("INSERT INTO of_t VALUES (7)", true),
             ("INSERT INTO nowhere VALUES (1)", false),
         ] {
-            let error = refused(&mut conn, text).await;
+            let error = database_error(&mut conn, text).await;
             assert_eq!(is_data_error(&error), is_data, "{text}: {error:?}");
             let is_missing = text.contains("of_t");
             assert_eq!(is_foreign_key_error(&error), is_missing, "{text}");

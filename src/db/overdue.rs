@@ -16,8 +16,8 @@ use crate::session::{DbSession, FromRow, SqlRow, SqlValue, values};
 /// The shortest timeout of any reading. Queries compare with it first, which avoids the joins for nearly all hosts.
 pub const TIMEOUT_MICROS_MIN: i64 = 3_000_000;
 
-/// With more doubtful agents than this, listing them saves nothing.
-const DOUBTFUL_MAX: usize = 256;
+/// With more candidates than this, listing them is no faster than evaluating the view for all agents.
+const CANDIDATES_MAX: usize = 256;
 
 /// An agent is late between these ages of its last reading: from a quarter interval after the next one was due, until
 /// its silence is proven.
@@ -29,11 +29,12 @@ const OPERATION: &str = "failed to list hosts with overdue readings";
 #[derive(Debug, Clone, Default)]
 pub struct OverdueSearch {
     /// None if every agent needs the view.
-    doubtful: Option<Doubtful>,
+    candidates: Option<Candidates>,
 }
 
+/// The agents that may be overdue, because the most used watermark does not show them to be current.
 #[derive(Debug, Clone)]
-struct Doubtful {
+struct Candidates {
     agents: Vec<String>,
     /// The watermark that the other agents follow.
     watermark: i64,
@@ -48,17 +49,18 @@ impl OverdueSearch {
         session: &mut DbSession,
         now: i64,
     ) -> Result<Layout, StoreError> {
-        if let Some(doubtful) = &self.doubtful
-            && doubtful.valid.contains(&now)
+        if let Some(candidates) = &self.candidates
+            && candidates.valid.contains(&now)
         {
             // Only the quiet layout has watermarks, so there is no need to read the layout again.
             return Ok(Layout::Quiet);
         }
-        self.doubtful = None;
+        self.candidates = None;
         let layout = Layout::read(session).await?;
         if layout == Layout::Quiet {
-            let doubtful = doubtful_agents(session, now).await?;
-            self.doubtful = doubtful.filter(|doubtful| doubtful.agents.len() <= DOUBTFUL_MAX);
+            let candidates = find_candidates(session, now).await?;
+            self.candidates =
+                candidates.filter(|candidates| candidates.agents.len() <= CANDIDATES_MAX);
         }
         Ok(layout)
     }
@@ -66,7 +68,7 @@ impl OverdueSearch {
     /// Lists the agents whose unchanged readings have just failed to arrive on every path. This is only a hint, and finds
     /// none without the quiet layout.
     pub async fn late(&self, session: &mut DbSession, now: i64) -> Result<Vec<String>, StoreError> {
-        let Some(doubtful) = &self.doubtful else {
+        let Some(candidates) = &self.candidates else {
             return Ok(Vec::new());
         };
         let text = AssertSqlSafe(format!(
@@ -79,7 +81,7 @@ impl OverdueSearch {
         ));
         let values = values![
             now - LATE_MICROS.start,
-            doubtful.watermark,
+            candidates.watermark,
             now - LATE_MICROS.end,
             now - TIMEOUT_MICROS_MIN
         ];
@@ -95,12 +97,12 @@ impl OverdueSearch {
         text: String,
         values: Vec<SqlValue>,
     ) -> Result<Vec<T>, StoreError> {
-        let Some(doubtful) = &self.doubtful else {
+        let Some(candidates) = &self.candidates else {
             return session
                 .fetch_all(OPERATION, AssertSqlSafe(text), values)
                 .await;
         };
-        let names: Vec<&str> = doubtful.agents.iter().map(String::as_str).collect();
+        let names: Vec<&str> = candidates.agents.iter().map(String::as_str).collect();
         let text = format!("{text} AND agent.observer IN (*)");
         session.fetch_for(OPERATION, &text, values, &names).await
     }
@@ -128,11 +130,12 @@ impl FromRow for CurrentWatermark {
     }
 }
 
-/// Lists the agents that the most used watermark does not show to be current. None if any agent may be affected.
-async fn doubtful_agents(
+/// Lists the agents that the most used watermark does not show to be current. Returns None if no agent can be ruled
+/// out.
+async fn find_candidates(
     session: &mut DbSession,
     now: i64,
-) -> Result<Option<Doubtful>, StoreError> {
+) -> Result<Option<Candidates>, StoreError> {
     let text = "SELECT mark.id, mark.oldest, mark.newest, coalesce(listener.hosts, 0), mark.believed_for \
          FROM ha_watermark AS mark \
          LEFT JOIN ha_listener AS listener ON listener.collector = mark.collector AND listener.path = mark.path \
@@ -158,7 +161,7 @@ async fn doubtful_agents(
          WHERE steady.observer IS NULL OR steady.received_at IS NOT NULL OR agent.received_at > ? OR agent.rival_at >= ?"
     ));
     let values = values![most_used.id, future, now - CONFLICT_MICROS];
-    Ok(Some(Doubtful {
+    Ok(Some(Candidates {
         watermark: most_used.id,
         agents: session.fetch_all(OPERATION, text, values).await?,
         valid: now..now.min(most_used.oldest) + TIMEOUT_MICROS_MIN,

@@ -46,18 +46,22 @@ pub struct BinaryLog {
 /// Examines the first server that answers.
 pub async fn examine(login: MysqlConnection) -> Result<ServerLogs, StoreError> {
     let mut session = DbTarget::mysql(login).connect(Access::Read).await?;
-    let variables = Values::read(&mut session, VARIABLES).await?;
+    let variables = ServerValues::read(&mut session, VARIABLES).await?;
     let mut binary = None;
     if variables.text("log_bin") == Some("ON") {
-        let (before, _) = Values::read(&mut session, COUNTERS).await?.logged_bytes();
+        let (before, _) = ServerValues::read(&mut session, COUNTERS)
+            .await?
+            .logged_bytes();
         let started = clock::now();
         tokio::time::sleep(SAMPLE_TIME).await;
-        let (after, is_estimate) = Values::read(&mut session, COUNTERS).await?.logged_bytes();
+        let (after, is_estimate) = ServerValues::read(&mut session, COUNTERS)
+            .await?
+            .logged_bytes();
         binary = Some(BinaryLog {
             bytes_per_second: (after - before).max(0.0) / (clock::now() - started).as_secs_f64(),
             is_estimate,
             retention_seconds: variables.retention_seconds(),
-            bytes_max: variables.positive("binlog_space_limit"),
+            bytes_max: variables.positive_number("binlog_space_limit"),
         });
     }
     session.close().await;
@@ -70,13 +74,13 @@ pub async fn examine(login: MysqlConnection) -> Result<ServerLogs, StoreError> {
 }
 
 /// Variables or counters by name. Each server version has only some of them.
-struct Values(BTreeMap<String, String>);
+struct ServerValues(BTreeMap<String, String>);
 
-impl Values {
+impl ServerValues {
     async fn read(session: &mut DbSession, query: &'static str) -> Result<Self, StoreError> {
         let operation = "failed to read the server's variables";
         let rows: Vec<(String, String)> = session.fetch_all(operation, query, vec![]).await?;
-        Ok(Values(rows.into_iter().collect()))
+        Ok(ServerValues(rows.into_iter().collect()))
     }
 
     fn text(&self, name: &str) -> Option<&str> {
@@ -87,7 +91,7 @@ impl Values {
         self.text(name)?.parse().ok()
     }
 
-    fn positive(&self, name: &str) -> Option<f64> {
+    fn positive_number(&self, name: &str) -> Option<f64> {
         self.number(name).filter(|number| *number > 0.0)
     }
 
@@ -96,9 +100,10 @@ impl Values {
             return None;
         }
         let from_days = self
-            .positive("expire_logs_days")
+            .positive_number("expire_logs_days")
             .map(|days| days * 86_400.0);
-        self.positive("binlog_expire_logs_seconds").or(from_days)
+        self.positive_number("binlog_expire_logs_seconds")
+            .or(from_days)
     }
 
     /// Returns the bytes logged since the server started, and whether that is an estimate.

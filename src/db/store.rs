@@ -16,7 +16,7 @@ use super::write::report::StoreReport;
 
 /// How often the connection that checks the collector's heartbeats is reopened. An older one could lead to a server
 /// that readers no longer reach, and opening one for each heartbeat would double their cost.
-const RECONNECT_EVERY: Duration = Duration::from_secs(5);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Database {
     /// Stores a batch atomically, except for individual messages that are rejected.
@@ -76,7 +76,7 @@ impl Database {
             let (connection, renew_at) = &mut *self.recent_reader.lock().await;
             if clock::now() >= *renew_at {
                 connection.close().await;
-                *renew_at = clock::now() + RECONNECT_EVERY;
+                *renew_at = clock::now() + RECONNECT_INTERVAL;
             }
             let (mut session, _) = connection.take().await?;
             let reception = heartbeat::read_reception(&mut session, listener).await;
@@ -98,7 +98,7 @@ impl Database {
     pub async fn cross_check(&self) -> Result<bool, StoreError> {
         let corrections = with_reader!(self, |session| cross_check::find(session))?;
         if corrections.is_empty() {
-            return Ok(corrections.has_doubts);
+            return Ok(corrections.has_suspect_hosts);
         }
         with_writer!(self, false, |transaction| transaction.correct(corrections))?;
         Ok(true)

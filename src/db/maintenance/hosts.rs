@@ -17,7 +17,7 @@ use crate::schema;
 use crate::schema::conditions::later;
 use crate::schema::layout::Layout;
 use crate::session::{OnConflict, SqlTable, table, values};
-use crate::write::transaction::{RETIRED, Transaction, seen_of};
+use crate::write::transaction::{RETIRED, Transaction, decode_seen};
 
 /// A host seen within this many seconds counts as active: if it were removed, its next reading would recreate it. The
 /// value equals four polls at 15 s, Ceilometer's shortest usual interval. If two epochs of a host were both seen within
@@ -156,10 +156,10 @@ impl Transaction {
     ) -> Result<Forgetting, StoreError> {
         let traces = self.find_traces(host).await?;
         let Some((observer, seen_at)) = traces.last_seen else {
-            let nearest = nearest(host, &traces.known_names);
+            let nearest = similar_names(host, &traces.known_names);
             return Ok(Forgetting::Unknown { nearest });
         };
-        let age_seconds = self.age(seen_at);
+        let age_seconds = self.age_in_seconds(seen_at);
         if age_seconds < RECENTLY_SEEN_SECONDS && !force {
             return Ok(Forgetting::HeardLately {
                 observer,
@@ -169,7 +169,7 @@ impl Transaction {
 
         self.record_silent_period(host).await?;
         // Retire the known readings, so that replaying them through `store` or `store_states` cannot restore the host.
-        self.retire(host, |_, last| last).await?;
+        self.retire_epochs(host, |_, last| last).await?;
         self.delete_from("ha_host_key", host).await?;
         let mut forgotten = Forgotten {
             last_heard_seconds: age_seconds,
@@ -290,7 +290,7 @@ impl Transaction {
     /// Makes an observer's most recently seen epoch the current one. Readings of its other epochs are stored only as
     /// history from then on.
     pub(crate) async fn reset_identity(&mut self, host: &str) -> Result<Resetting, StoreError> {
-        let mut epochs = self.epochs(host).await?;
+        let mut epochs = self.read_epochs(host).await?;
         epochs.retain(|_, known| known.retired_seq < RETIRED);
         let last_seen = epochs
             .iter()
@@ -298,12 +298,12 @@ impl Transaction {
         let Some((&epoch, known)) = last_seen else {
             let observers = self.known_observers().await?;
             let names = observers.into_iter().map(|(name, _)| name).collect();
-            let nearest = nearest(host, &names);
+            let nearest = similar_names(host, &names);
             return Ok(Resetting::Unknown { nearest });
         };
         let (&newest, newest_known) = epochs.last_key_value().unwrap_or((&epoch, known));
-        let age_seconds = self.age(known.seen_at);
-        let age_of_newest = self.age(newest_known.seen_at);
+        let age_seconds = self.age_in_seconds(known.seen_at);
+        let age_of_newest = self.age_in_seconds(newest_known.seen_at);
         if epoch == newest {
             return Ok(Resetting::NotNeeded { epoch, age_seconds });
         }
@@ -314,7 +314,7 @@ impl Transaction {
             });
         }
         let up_to = |other, _| if other == epoch { 0 } else { RETIRED };
-        let retired = self.retire(host, up_to).await?;
+        let retired = self.retire_epochs(host, up_to).await?;
         // States of higher epochs would outrank every reading of the new current epoch.
         let states = self.delete_from("ha_state", host).await?;
         for table in ["ha_path", "ha_round", "ha_instance_round", "ha_observer"] {
@@ -341,7 +341,7 @@ impl Transaction {
     }
 
     /// The age of a timestamp in seconds, by the database's clock.
-    fn age(&self, at: i64) -> f64 {
+    fn age_in_seconds(&self, at: i64) -> f64 {
         UtcTime::from_unix_micros(self.now).seconds_since(UtcTime::from_unix_micros(at))
     }
 
@@ -365,7 +365,10 @@ impl Transaction {
     }
 
     /// Reads the known epochs of an observer.
-    async fn epochs(&mut self, observer: &str) -> Result<BTreeMap<i64, KnownEpoch>, StoreError> {
+    async fn read_epochs(
+        &mut self,
+        observer: &str,
+    ) -> Result<BTreeMap<i64, KnownEpoch>, StoreError> {
         let operation = "failed to read the host's agent epochs";
         let text = "SELECT epoch, runs, seen_at, retired_seq FROM ha_seen WHERE observer = ?";
         let seen: Vec<(i64, Vec<u8>, i64, i64)> = self
@@ -374,7 +377,7 @@ impl Transaction {
             .await?;
         let mut epochs = BTreeMap::new();
         for (epoch, runs, seen_at, retired_seq) in seen {
-            let runs = seen_of(observer, epoch, &runs);
+            let runs = decode_seen(observer, epoch, &runs);
             let known = KnownEpoch {
                 last: i64::try_from(runs.last()).unwrap_or(i64::MAX),
                 seen_at,
@@ -384,11 +387,11 @@ impl Transaction {
         }
         let text = "SELECT epoch, max(seq) FROM (SELECT epoch, seq FROM ha_state WHERE observer = ? \
              UNION ALL SELECT epoch, seq FROM ha_observer WHERE observer = ?) AS positions GROUP BY epoch";
-        let shown: Vec<(i64, i64)> = self
+        let in_current_state: Vec<(i64, i64)> = self
             .session
             .fetch_all(operation, text, values![observer, observer])
             .await?;
-        for (epoch, last) in shown {
+        for (epoch, last) in in_current_state {
             let known = epochs.entry(epoch).or_default();
             known.last = known.last.max(last);
         }
@@ -398,13 +401,13 @@ impl Transaction {
     /// Retires each of an observer's epochs up to `up_to(epoch, highest sequence number)`: those readings never update
     /// current state again. The deduplication records are kept, so that duplicates are still detected. Returns the
     /// number of epochs whose limit was raised.
-    async fn retire(
+    async fn retire_epochs(
         &mut self,
         observer: &str,
         up_to: impl Fn(i64, i64) -> i64,
     ) -> Result<usize, StoreError> {
         let mut rows = Vec::new();
-        for (epoch, known) in self.epochs(observer).await? {
+        for (epoch, known) in self.read_epochs(observer).await? {
             let up_to = up_to(epoch, known.last);
             if up_to > known.retired_seq {
                 rows.push(vec![
@@ -427,7 +430,7 @@ impl Transaction {
     }
 }
 
-fn nearest(host: &str, names: &BTreeSet<String>) -> Vec<String> {
+fn similar_names(host: &str, names: &BTreeSet<String>) -> Vec<String> {
     let nearest = all_nearest(host, names.iter().map(String::as_str));
     nearest.into_iter().map(str::to_owned).collect()
 }

@@ -56,7 +56,7 @@ const RESOURCES_SWEPT_MAX: usize = 64;
 const SEEN_SWEPT_MAX: i64 = 64;
 
 /// The maximum number of message IDs, changes or notifications that one step deletes.
-const OLDEST_SWEPT_MAX: i64 = 4096;
+const DATED_ROWS_SWEPT_MAX: i64 = 4096;
 
 /// How long the deduplication records of an observer without current state are kept. Without them, a replay of its old
 /// readings would restore a removed host. The message IDs of plain Ceilometer senders are kept equally long.
@@ -180,6 +180,7 @@ impl Sweep {
         }
     }
 
+    /// Moves to the next stage, skipping those that the pass's reach or a dry run excludes.
     fn finish_stage(&mut self) {
         self.after = i64::MIN;
         self.stage = match self.stage {
@@ -293,18 +294,19 @@ pub(crate) async fn plan_step(session: &mut DbSession, sweep: &Sweep) -> Result<
 }
 
 /// The oldest sample time that is kept, in the format of Ceilometer's tables.
-fn cutoff(session: &DbSession, sweep: &Sweep, now: i64) -> String {
+fn format_cutoff(session: &DbSession, sweep: &Sweep, now: i64) -> String {
     let cutoff = UtcTime::from_unix_micros(sweep.cutoff(now));
     session.engine().format_time(cutoff)
 }
 
+/// Scans the next chunk of samples, and plans the deletion of the expired ones.
 async fn scan_samples(
     session: &mut DbSession,
     step: &mut Step,
     now: i64,
 ) -> Result<(), StoreError> {
     let sweep = &mut step.next;
-    let cutoff = cutoff(session, sweep, now);
+    let cutoff = format_cutoff(session, sweep, now);
     let text = format!(
         "SELECT max(id), count(*), count(CASE WHEN {IS_EXPIRED} THEN 1 END) \
          FROM (SELECT id, recorded_at, timestamp FROM sample WHERE id > ? ORDER BY id LIMIT ?) AS chunk"
@@ -368,7 +370,7 @@ async fn scan_unused(
          AND (SELECT NOT {IS_EXPIRED} FROM sample WHERE sample.id = entry.id) LIMIT 1) IS NULL \
          ORDER BY {id}"
     );
-    let values = values![sweep.after, end, cutoff(session, sweep, now)];
+    let values = values![sweep.after, end, format_cutoff(session, sweep, now)];
     let mut ids: Vec<i64> = session
         .fetch_all(operation, AssertSqlSafe(text), values)
         .await?;
@@ -400,6 +402,7 @@ fn delete_unused(table: &str, id: &str, column: &str, ids: &[i64]) -> (String, V
     (text, ids.iter().copied().map(SqlValue::from).collect())
 }
 
+/// Plans the deletion of old deduplication records whose observers have no current state.
 async fn scan_seen(session: &mut DbSession, step: &mut Step, now: i64) -> Result<(), StoreError> {
     let before = now - SEEN_HORIZON_MICROS;
     let text = format!(
@@ -452,7 +455,8 @@ async fn scan_oldest(
             format!("DELETE FROM {table} WHERE {key} IN (SELECT {key} {oldest})"),
             format!("DELETE {oldest}"),
         );
-        step.deletes.push((text, values![before, OLDEST_SWEPT_MAX]));
+        step.deletes
+            .push((text, values![before, DATED_ROWS_SWEPT_MAX]));
     } else {
         step.next.finish_stage();
     }

@@ -160,14 +160,18 @@ pub(crate) struct RoundPlace {
 
 impl KnownState {
     /// Whether both have the same value and metadata, from the same run of the agent.
-    pub(crate) fn is_like(&self, other: &KnownState) -> bool {
+    pub(crate) fn has_same_content(&self, other: &KnownState) -> bool {
         self.run.order.epoch == other.run.order.epoch
             && self.run.volume.to_bits() == other.run.volume.to_bits()
             && self.tags == other.tags
     }
 
     /// The state after a newer reading.
-    fn moved(before: Option<KnownState>, row: &Row<'_>, reading: &AgentReading<'_>) -> Self {
+    fn from_newer_reading(
+        before: Option<KnownState>,
+        row: &Row<'_>,
+        reading: &AgentReading<'_>,
+    ) -> Self {
         let run = match &before {
             Some(before) => before.run.after(reading),
             None => ValueRun::of(reading),
@@ -178,8 +182,8 @@ impl KnownState {
         };
         // The paths are usually unchanged, so reuse the list.
         let path = row.received.path.as_ref();
-        let paths = before.map(|before| before.paths);
-        let paths = paths.filter(|paths| paths.iter().eq(path));
+        let previous_paths = before.map(|before| before.paths);
+        let paths = previous_paths.filter(|paths| paths.iter().eq(path));
         KnownState {
             run,
             paths: paths.unwrap_or_else(|| path.into_iter().cloned().collect()),
@@ -196,11 +200,11 @@ impl KnownState {
         reading: &AgentReading<'_>,
     ) -> (Self, bool) {
         let meter = row.received.meter.name.as_str();
-        let was_unknown = before
+        let had_no_valid_reading = before
             .as_ref()
             .is_none_or(|before| before.run.is_overdue(reading));
         let old_tags = before.as_ref().map(|before| before.tags);
-        let mut state = KnownState::moved(before, row, reading);
+        let mut state = KnownState::from_newer_reading(before, row, reading);
 
         if meter == meters::INSTANCE_STATE.name {
             let observed_at = reading.observed_at.unix_micros();
@@ -208,14 +212,15 @@ impl KnownState {
                 .in_history
                 .is_some_and(|sample| sample.at > observed_at);
             // The instance reappeared, or its host's clock was set back, so restart its downsampling.
-            if was_unknown || clock_went_back {
+            if had_no_valid_reading || clock_went_back {
                 state.in_history = None;
             }
         }
 
         let begins_run = state.run.began == reading.order;
-        let is_event = begins_run && (was_unknown || meters::is_state(meter));
-        // This metadata says where Nova keeps disks, and the decider must learn of a lost mount at once.
+        let is_event = begins_run && (had_no_valid_reading || meters::is_state(meter));
+        // The metadata of `instance.round` reports where Nova keeps the instances' disks. A change in it counts as a
+        // state change, because the decider must learn of a lost mount at once.
         let has_new_storage =
             meter == meters::INSTANCE_ROUND.name && old_tags.is_some_and(|tags| tags != state.tags);
         (state, is_event || has_new_storage)
@@ -358,7 +363,7 @@ impl HistoryPart {
     }
 
     /// The remaining budget for first samples.
-    pub(crate) fn firsts_left(&self) -> usize {
+    pub(crate) fn first_samples_left(&self) -> usize {
         self.first_samples.left
     }
 
@@ -526,7 +531,7 @@ pub(crate) fn newest_by_path<'a>(
             }
         }
     }
-    in_order(newest)
+    into_sorted_entries(newest)
 }
 
 /// Groups items by key, in key order like the table indexes. A batch has ten times as many readings as hosts, so only
@@ -539,7 +544,7 @@ pub(crate) fn grouped<K: Hash + Ord, T>(
     for item in items {
         groups.entry(key(&item)).or_default().push(item);
     }
-    in_order(groups)
+    into_sorted_entries(groups)
 }
 
 /// Sorts and deduplicates keys. Equal keys are usually adjacent, so the first `dedup` shortens the sort.
@@ -551,7 +556,7 @@ pub(crate) fn distinct<K: Ord>(keys: impl Iterator<Item = K>) -> Vec<K> {
     keys
 }
 
-fn in_order<K: Ord, V>(map: HashMap<K, V>) -> Vec<(K, V)> {
+fn into_sorted_entries<K: Ord, V>(map: HashMap<K, V>) -> Vec<(K, V)> {
     let mut entries: Vec<(K, V)> = map.into_iter().collect();
     entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
     entries

@@ -33,17 +33,20 @@ pub(crate) struct InstanceList {
     /// The latest history sample of the instance that was sampled least recently; None if an instance has no sample
     /// yet.
     instance_sample: Option<NewestSample>,
+    /// The latest history sample of `instance.round`.
     round_sample: Option<NewestSample>,
 }
 
 /// The values that are written to the `instance.round` row for a repeated poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Repeat {
+    /// How far the sequence numbers have advanced since the stored poll.
     pub(crate) advance: i64,
     pub(crate) repeats: i64,
     pub(crate) observed_at: i64,
     pub(crate) received_at: i64,
-    /// The timestamp of the poll from which history last got all instances, if no instance's row records that.
+    /// The timestamp of this poll if history samples were due and were taken from it. The instances' own rows are not
+    /// rewritten, so the `instance.round` row records that time for them.
     pub(crate) sampled_at: Option<i64>,
 }
 

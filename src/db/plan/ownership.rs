@@ -28,34 +28,38 @@ pub(crate) const BACKLOG_READINGS: usize = 400;
 /// How long a working database must stay behind to count as overloaded.
 const OVERLOADED_AFTER: Duration = Duration::from_secs(10);
 
-/// How long an overload outlasts its last sign. A longer pause between backlogged commits is a stall.
+/// How long an overload is assumed to continue after a backlog was last observed. A longer pause between backlogged
+/// commits indicates a stalled database instead.
 const OVERLOAD_LINGER: Duration = Duration::from_secs(5);
 
-/// Tells a lasting overload from a passing backlog.
+/// Distinguishes a sustained overload from a transient backlog.
 #[derive(Debug, Default)]
 pub(crate) struct Overload {
-    /// The first and the latest sign of the current series.
-    signs: Option<(Instant, Instant)>,
+    /// When a backlog was first and last observed in the current series. A gap of [`OVERLOAD_LINGER`] starts a new
+    /// series.
+    backlog_span: Option<(Instant, Instant)>,
 }
 
 impl Overload {
+    /// Records that a transaction has found a backlog.
     pub(crate) fn note_backlog(&mut self, now: Instant) {
-        let first = match self.signs {
+        let first = match self.backlog_span {
             Some((first, latest)) if now < latest + OVERLOAD_LINGER => first,
             _ => now,
         };
-        self.signs = Some((first, now));
+        self.backlog_span = Some((first, now));
     }
 
     /// A long wait for the write lock prolongs an overload, but begins none.
     pub(crate) fn note_lock_wait(&mut self, now: Instant) {
-        if self.is_lasting(now) {
+        if self.is_sustained(now) {
             self.note_backlog(now);
         }
     }
 
-    pub(crate) fn is_lasting(&self, now: Instant) -> bool {
-        self.signs.is_some_and(|(first, latest)| {
+    /// Whether backlogs have been observed for at least [`OVERLOADED_AFTER`], and the latest one is recent.
+    pub(crate) fn is_sustained(&self, now: Instant) -> bool {
+        self.backlog_span.is_some_and(|(first, latest)| {
             latest >= first + OVERLOADED_AFTER && now < latest + OVERLOAD_LINGER
         })
     }
@@ -86,6 +90,7 @@ impl ForeignHost {
             && reading.received_at - self.received_at < OWNER_LAG_MAX_MICROS
     }
 
+    /// Whether a reading belongs to the host's newest epoch and has not been retired.
     fn is_current_run(&self, order: ReadingOrder) -> bool {
         order.epoch == self.newest.epoch && order.seq > self.retired_seq
     }
@@ -103,10 +108,10 @@ mod tests {
         // The database stalls after the first of these.
         for seconds in [0, 15, 18, 21, 24] {
             overload.note_backlog(at(seconds));
-            assert!(!overload.is_lasting(at(seconds)), "at {seconds}");
+            assert!(!overload.is_sustained(at(seconds)), "at {seconds}");
         }
         overload.note_backlog(at(27));
         overload.note_lock_wait(at(30));
-        assert!(overload.is_lasting(at(34)) && !overload.is_lasting(at(36)));
+        assert!(overload.is_sustained(at(34)) && !overload.is_sustained(at(36)));
     }
 }

@@ -38,24 +38,24 @@ pub(crate) struct SharedRound {
 impl SharedRound {
     /// Applies this round to a state that was read from its own row. Returns None unless the round is newer than that
     /// row.
-    pub(crate) fn shows(&self, own: &KnownState) -> Option<KnownState> {
-        let at = own.place?;
-        let order = self.order(at.place);
-        if order <= own.run.order {
+    pub(crate) fn apply_to(&self, row_state: &KnownState) -> Option<KnownState> {
+        let position = row_state.place?;
+        let order = self.order(position.place);
+        if order <= row_state.run.order {
             return None;
         }
-        let run = match self.volumes.get(&at.place) {
+        let run = match self.volumes.get(&position.place) {
             // A measurement that changed has held its value only since this poll.
             Some(volume) => ValueRun {
                 volume: *volume,
                 since: self.received_at,
                 began: order,
                 rounds: 1,
-                ..own.run
+                ..row_state.run
             },
             None => ValueRun {
-                rounds: self.count - at.before,
-                ..own.run
+                rounds: self.count - position.before,
+                ..row_state.run
             },
         };
         Some(KnownState {
@@ -65,35 +65,36 @@ impl SharedRound {
                 ..run
             },
             paths: Arc::clone(&self.paths),
-            ..own.clone()
+            ..row_state.clone()
         })
     }
 
-    /// Returns whether this round's row can represent the state, so that the state's own row need not be written. `at`
-    /// is the state's position in the previous poll. A changed measurement is stored in `volumes`.
-    fn absorb(&mut self, state: &Moved<'_>, before: &KnownState, at: RoundPlace) -> bool {
+    /// Returns whether this round's row can represent the state, so that the state's own row need not be written.
+    /// `position` is the state's position in the previous poll. A changed measurement is stored in `volumes`.
+    fn try_absorb(&mut self, state: &Moved<'_>, before: &KnownState, position: RoundPlace) -> bool {
         let run = state.after.run;
-        let is_unchanged = run.began == at.began
+        let is_unchanged = run.began == position.began
             && run.since == before.run.since
-            && run.rounds == self.count - at.before;
+            && run.rounds == self.count - position.before;
         let is_measured = run.rounds == 1 && !meters::is_state(state.meter);
         if !is_unchanged && !is_measured {
             return false;
         }
         // The row has only one base sequence number, timeout and list of paths for all its states.
-        let fits_round = run.order.seq == self.first.seq + at.place
+        let fits_round = run.order.seq == self.first.seq + position.place
             && state.reading.believed_for == self.believed_for
             && state.after.paths == self.paths;
         if !fits_round {
             return false;
         }
-        let is_refresh_due = state.is_row_read && needs_refresh(state.meter, before.run, run);
+        let is_refresh_due =
+            state.is_own_row_queried && needs_refresh(state.meter, before.run, run);
         let has_new_tags = state.after.tags != before.tags;
         if is_refresh_due || has_new_tags {
             return false;
         }
         if !is_unchanged {
-            self.volumes.insert(at.place, run.volume);
+            self.volumes.insert(position.place, run.volume);
         }
         true
     }
@@ -128,8 +129,9 @@ pub(crate) struct Moved<'s> {
     pub(crate) reading: AgentReading<'s>,
     /// The meter's name.
     pub(crate) meter: &'s str,
-    /// Whether released queries read the state's own row, and not a view that applies the round.
-    pub(crate) is_row_read: bool,
+    /// Whether the SQL queries that earlier releases documented read the state's own row directly. In the quiet layout
+    /// they read a view that applies the round instead.
+    pub(crate) is_own_row_queried: bool,
 }
 
 impl Moved<'_> {
@@ -224,7 +226,7 @@ pub(crate) fn write_round(
     }
     let round = if is_heartbeat {
         HEARTBEAT_ROUND
-    } else if let Some((round, present)) = usual_round(group)
+    } else if let Some((round, present)) = most_common_round(group)
         && members.get(&round) == Some(&present)
     {
         round
@@ -245,7 +247,7 @@ pub(crate) fn write_round(
         .map(|state| {
             let before = state.before?;
             let place = state.place_in(round)?;
-            row.absorb(state, before, place).then_some(before)
+            row.try_absorb(state, before, place).then_some(before)
         })
         .collect();
     let is_written = is_heartbeat || carried.iter().any(Option::is_some);
@@ -254,7 +256,7 @@ pub(crate) fn write_round(
         row.count = stored_count;
     }
     let states = group.iter().zip(carried).map(|(state, before)| {
-        match before.and_then(|before| row.shows(before)) {
+        match before.and_then(|before| row.apply_to(before)) {
             Some(shown) => InRound::Carried(KnownState {
                 in_history: state.after.in_history,
                 ..shown
@@ -312,7 +314,7 @@ fn needs_refresh(meter: &str, before: ValueRun, after: ValueRun) -> bool {
 }
 
 /// The round to which most of these states belong, and how many of them do.
-fn usual_round(group: &[Moved<'_>]) -> Option<(i64, usize)> {
+fn most_common_round(group: &[Moved<'_>]) -> Option<(i64, usize)> {
     let mut votes: BTreeMap<i64, usize> = BTreeMap::new();
     for place in group.iter().filter_map(|state| state.before?.place) {
         *votes.entry(place.round).or_default() += 1;

@@ -103,8 +103,8 @@ impl<'a> Row<'a> {
 
 /// The cluster named in a message's metadata, if it fits its column.
 pub(crate) fn cluster(received: &Received) -> Option<&str> {
-    let cluster = entry(&received.metadata, "cluster")?.as_str()?;
-    (!cluster.is_empty() && is_within(cluster, MAX_TEXT)).then_some(cluster)
+    let cluster = metadata_value(&received.metadata, "cluster")?.as_str()?;
+    (!cluster.is_empty() && fits_chars(cluster, MAX_TEXT)).then_some(cluster)
 }
 
 closed_list! {
@@ -139,7 +139,7 @@ pub(crate) fn rows_of<'a>(
 ) -> Vec<Row<'a>> {
     let mut rows = Vec::new();
     for (index, received) in messages.iter().enumerate() {
-        match check(received).and_then(|()| row_of(index, received)) {
+        match validate_message(received).and_then(|()| build_row(index, received)) {
             Ok(row) => rows.push(row),
             Err(refusal) => refused.push((index, refusal)),
         }
@@ -151,8 +151,8 @@ pub(crate) fn rows_of<'a>(
 pub(crate) fn states_of(readings: &[Arc<Received>]) -> Vec<Row<'_>> {
     let mut rows = Vec::new();
     for (index, received) in readings.iter().enumerate() {
-        if check(received).is_ok()
-            && let Ok(row) = row_of(index, received)
+        if validate_message(received).is_ok()
+            && let Ok(row) = build_row(index, received)
             && row.live().is_some()
         {
             rows.push(row);
@@ -229,7 +229,7 @@ impl Hash for ResourceOf<'_> {
             ..
         } = self.0;
         (source, resource_id, user_id, project_id).hash(hasher);
-        hash(metadata, hasher);
+        hash_value(metadata, hasher);
     }
 }
 
@@ -264,7 +264,7 @@ pub(crate) fn flatten(metadata: &Value, engine: Engine) -> Vec<(&'static str, St
     rows
 }
 
-fn row_of(index: usize, received: &Received) -> Result<Row<'_>, RowRefusal> {
+fn build_row(index: usize, received: &Received) -> Result<Row<'_>, RowRefusal> {
     Ok(Row {
         index,
         received,
@@ -292,6 +292,7 @@ pub(crate) fn resource_of(received: &Received) -> (ResourceKey, Option<Arc<str>>
     (key, text)
 }
 
+/// Validates the fields that current state needs. Returns `Ok(None)` for a message from a plain Ceilometer sender.
 fn agent_reading(received: &Received) -> Result<Option<AgentReading<'_>>, RowRefusal> {
     let Some(identity) = &received.identity else {
         return Ok(None);
@@ -301,7 +302,7 @@ fn agent_reading(received: &Received) -> Result<Option<AgentReading<'_>>, RowRef
     if !volume.is_finite() {
         return Err(RowRefusal::VolumeNotFinite);
     }
-    let declared = entry(&received.metadata, INTERVAL).and_then(declared_interval);
+    let declared = metadata_value(&received.metadata, INTERVAL).and_then(declared_interval);
     let interval = declared.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     let micros = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
     Ok(Some(AgentReading {
@@ -320,7 +321,7 @@ fn agent_reading(received: &Received) -> Result<Option<AgentReading<'_>>, RowRef
 }
 
 /// Looks up a top-level metadata key.
-fn entry<'v>(metadata: &'v Value, key: &str) -> Option<&'v Value> {
+fn metadata_value<'v>(metadata: &'v Value, key: &str) -> Option<&'v Value> {
     let mut entries = metadata.as_map()?.iter();
     entries
         .find(|(known, _)| known == key)
@@ -333,7 +334,7 @@ pub(crate) fn is_in_calendar(at: UtcTime) -> bool {
 }
 
 /// Checks that a message fits the tables' columns.
-fn check(received: &Received) -> Result<(), RowRefusal> {
+fn validate_message(received: &Received) -> Result<(), RowRefusal> {
     check_texts(received)?;
     if received.timestamp.is_some_and(|at| !is_in_calendar(at)) {
         return Err(RowRefusal::TimestampOutOfRange);
@@ -350,6 +351,7 @@ fn check(received: &Received) -> Result<(), RowRefusal> {
     }
 }
 
+/// Checks that every name, ID and signature fits its column.
 fn check_texts(received: &Received) -> Result<(), RowRefusal> {
     let Received {
         identity,
@@ -373,9 +375,9 @@ fn check_texts(received: &Received) -> Result<(), RowRefusal> {
         .flatten();
     let observer = identity.iter().map(|identity| &identity.observer);
     let mut names = required.chain(optional).chain(observer);
-    let fits = names.all(|text| is_within(text, MAX_TEXT))
-        && is_within(message_id, MAX_MESSAGE_ID)
-        && is_within(signature, MAX_SIGNATURE);
+    let fits = names.all(|text| fits_chars(text, MAX_TEXT))
+        && fits_chars(message_id, MAX_MESSAGE_ID)
+        && fits_chars(signature, MAX_SIGNATURE);
     if fits {
         Ok(())
     } else {
@@ -383,7 +385,7 @@ fn check_texts(received: &Received) -> Result<(), RowRefusal> {
     }
 }
 
-fn is_within(text: &str, characters: usize) -> bool {
+fn fits_chars(text: &str, characters: usize) -> bool {
     // The length in bytes is an upper bound, and needs no decoding.
     text.len() <= characters || text.chars().nth(characters).is_none()
 }
@@ -442,11 +444,11 @@ fn check_value(
 pub(crate) fn tags(received: &Received) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     received.evidence.proof.hash(&mut hasher);
-    hash(&received.metadata, &mut hasher);
+    hash_value(&received.metadata, &mut hasher);
     hasher.finish()
 }
 
-fn hash(value: &Value, hasher: &mut impl Hasher) {
+fn hash_value(value: &Value, hasher: &mut impl Hasher) {
     std::mem::discriminant(value).hash(hasher);
     match value {
         Value::Null => {}
@@ -457,14 +459,14 @@ fn hash(value: &Value, hasher: &mut impl Hasher) {
         Value::List(items) => {
             items.len().hash(hasher);
             for item in items {
-                hash(item, hasher);
+                hash_value(item, hasher);
             }
         }
         Value::Map(entries) => {
             entries.len().hash(hasher);
             for (key, value) in entries {
                 key.hash(hasher);
-                hash(value, hasher);
+                hash_value(value, hasher);
             }
         }
     }
@@ -480,6 +482,7 @@ pub(crate) fn is_finite(value: &Value) -> bool {
     }
 }
 
+/// Appends the rows for a metadata value whose flattened key is `key`; see [`flatten`].
 fn flatten_value(
     key: &str,
     value: &Value,
@@ -544,8 +547,8 @@ mod tests {
     }
 
     fn validate(received: &Received) -> Result<(), RowRefusal> {
-        check(received)?;
-        row_of(0, received).map(|_| ())
+        validate_message(received)?;
+        build_row(0, received).map(|_| ())
     }
 
     fn nested(levels: usize) -> Value {

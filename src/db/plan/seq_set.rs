@@ -34,6 +34,7 @@ pub(crate) struct SeqSet {
     runs: Vec<SeqRun>,
 }
 
+/// An inclusive range of sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SeqRun {
     first: u64,
@@ -174,6 +175,7 @@ impl SeqSet {
     }
 }
 
+/// Decodes the next range from the front of `rest`. `before` is the previous range.
 fn take_run(rest: &mut &[u8], before: Option<&SeqRun>) -> Result<SeqRun, DamagedRuns> {
     let distance = leb128::read(rest).ok_or(DamagedRuns)?;
     let end = before.map_or(0, |run| run.last);

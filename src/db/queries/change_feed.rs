@@ -33,9 +33,10 @@ pub struct ChangeFeed {
     floor: Option<i64>,
     /// The highest ID at each recent poll, oldest first.
     recent: VecDeque<(UtcTime, i64)>,
-    /// The previous result of [`CHANGES`].
+    /// The previous result of [`CHANGES`]: for each host, the IDs of its latest change and of its latest storage loss
+    /// or recovery.
     reported: BTreeMap<String, (i64, i64)>,
-    /// The previous result of [`conditions`].
+    /// The previous result of [`conditions_query`].
     conditions: BTreeMap<String, i64>,
     overdue: OverdueSearch,
     /// When the list of agents and collectors was last read.
@@ -99,14 +100,14 @@ impl ChangeFeed {
         self.floor = Some(match session.engine() {
             Engine::Sqlite => newest,
             Engine::Mysql => self
-                .settled(UtcTime::from_unix_micros(now), newest)
+                .advance_settled_id(UtcTime::from_unix_micros(now), newest)
                 .unwrap_or(floor),
         });
 
         self.overdue.prepare(session, now).await?;
         let rows = self
             .overdue
-            .fetch(session, conditions(), values![now])
+            .fetch(session, conditions_query(), values![now])
             .await?;
         self.compare_conditions(rows, &mut changed);
         Ok(changed)
@@ -130,10 +131,10 @@ impl ChangeFeed {
     fn compare_changes(&mut self, rows: Vec<(String, i64, i64)>, changed: &mut ChangedHosts) {
         let before = std::mem::take(&mut self.reported);
         for (host, latest, urgent) in rows {
-            let (known_latest, known_urgent) = before.get(&host).copied().unwrap_or_default();
-            if urgent > known_urgent {
+            let (reported_latest, reported_urgent) = before.get(&host).copied().unwrap_or_default();
+            if urgent > reported_urgent {
                 changed.urgent.push(host.clone());
-            } else if latest > known_latest {
+            } else if latest > reported_latest {
                 changed.others.push(host.clone());
             }
             self.reported.insert(host, (latest, urgent));
@@ -142,7 +143,7 @@ impl ChangeFeed {
 
     /// Records the highest ID of this poll. Returns the highest ID of the newest poll that has just become older than
     /// [`REORDER_SECONDS`], if there is one.
-    fn settled(&mut self, now: UtcTime, newest: i64) -> Option<i64> {
+    fn advance_settled_id(&mut self, now: UtcTime, newest: i64) -> Option<i64> {
         self.recent.push_back((now, newest));
         let is_old = |(at, _): &&(UtcTime, i64)| now.seconds_since(*at).abs() > REORDER_SECONDS;
         let old = self.recent.iter().take_while(is_old).count();
@@ -189,7 +190,7 @@ impl ChangeFeed {
 /// Builds the query for hosts whose condition can change without a row in `ha_change`. Each host is returned with an
 /// arbitrary code for its condition: a name conflict, a reading dated in the future, proven silence, or readings that
 /// became overdue while the collector was listening. 0 stands for none of these.
-fn conditions() -> String {
+fn conditions_query() -> String {
     let is_shared = is_shared();
     format!(
         "SELECT agent.observer, CASE WHEN {is_shared} THEN 1 \
@@ -226,8 +227,9 @@ mod tests {
         assert_eq!(poll(&rows), ("b".into(), "a".into()));
         assert_eq!(poll(&[("a", 4, 0)]), Default::default());
 
-        let mut settled =
-            |second: i64, id| feed.settled(UtcTime::from_unix_micros(second * 1_000_000), id);
+        let mut settled = |second: i64, id| {
+            feed.advance_settled_id(UtcTime::from_unix_micros(second * 1_000_000), id)
+        };
         let floors = [settled(0, 3), settled(1, 4), settled(7, 9), settled(8, 9)];
         assert_eq!(floors, [None, None, Some(4), None]);
     }

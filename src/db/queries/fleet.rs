@@ -34,25 +34,37 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
     let mut fleet = Fleet {
         now: UtcTime::from_unix_micros(session.now().await?),
         paths: session
-            .fetch_all("failed to read the hosts' publisher URLs", paths(), vec![])
+            .fetch_all(
+                "failed to read the hosts' publisher URLs",
+                paths_query(),
+                vec![],
+            )
             .await?,
         rounds: session
-            .fetch_all("failed to read instance polling rounds", ROUNDS, vec![])
+            .fetch_all(
+                "failed to read instance polling rounds",
+                ROUNDS_QUERY,
+                vec![],
+            )
             .await?,
         observers: agents(session).await?,
         collectors: collectors(session).await?,
         states: session
-            .fetch_all("failed to read current host states", states(extent), vec![])
+            .fetch_all(
+                "failed to read current host states",
+                states_query(extent),
+                vec![],
+            )
             .await?,
     };
     session
         .commit("failed to end the transaction after reading host states")
         .await?;
-    sort(&mut fleet);
+    sort_rows(&mut fleet);
     Ok(fleet)
 }
 
-fn sort(fleet: &mut Fleet) {
+fn sort_rows(fleet: &mut Fleet) {
     // The rows usually arrive in this order, but `ORDER BY` would make the engine sort them anyway.
     fleet.states.sort_by(|a, b| {
         (&a.observer, &a.meter, &a.resource_id).cmp(&(&b.observer, &b.meter, &b.resource_id))
@@ -85,7 +97,7 @@ pub struct FleetChanges {
 
 /// The maximum delay between a host becoming overdue and being reported as silent, in microseconds. The delay arises
 /// because its collector must first have been listening for long enough.
-const SILENT_WITHIN: i64 = 3_000_000;
+const SILENCE_DELAY_MICROS: i64 = 3_000_000;
 
 /// The maximum number of changes read at once to find the changed hosts. A host that loses its storage makes about ten.
 const CHANGE_ROWS_MAX: i64 = 4096;
@@ -135,7 +147,7 @@ pub(crate) async fn changes_since(
          AND {} + heartbeat.believed_for BETWEEN ? AND ? - 1 LIMIT ?",
         later("state.received_at", "heartbeat.received_at")
     ));
-    let from = since.at.unix_micros().saturating_sub(SILENT_WITHIN);
+    let from = since.at.unix_micros().saturating_sub(SILENCE_DELAY_MICROS);
     let remaining = i64::try_from(limit - observers.len()).unwrap_or(0);
     let values = values![HEARTBEAT_ROUND, from, mark.at.unix_micros(), remaining];
     let overdue: Vec<String> = session
@@ -143,7 +155,7 @@ pub(crate) async fn changes_since(
         .await?;
     observers.extend(overdue);
     let observers: Vec<String> = observers.into_iter().collect();
-    let fleet = read_some(session, mark.at, &observers).await?;
+    let fleet = read_observers(session, mark.at, &observers).await?;
     session
         .commit("failed to end the transaction after reading state changes")
         .await?;
@@ -159,19 +171,20 @@ pub(super) async fn read_hosts(
         .begin_read("failed to start a transaction to read host states")
         .await?;
     let now = UtcTime::from_unix_micros(session.now().await?);
-    let fleet = read_some(session, now, observers).await?;
+    let fleet = read_observers(session, now, observers).await?;
     session
         .commit("failed to end the transaction after reading host states")
         .await?;
     Ok(fleet)
 }
 
-async fn read_some(
+/// Reads all rows of the named observers, and every collector. The caller must have begun a read transaction.
+async fn read_observers(
     session: &mut DbSession,
     now: UtcTime,
     names: &[String],
 ) -> Result<Fleet, StoreError> {
-    let [paths, rounds, observers, states] = of_names();
+    let [paths, rounds, observers, states] = queries_for_observers();
     let operation = "failed to read current host states";
     let mut fleet = Fleet {
         now,
@@ -181,31 +194,31 @@ async fn read_some(
         collectors: collectors(session).await?,
         states: fetch_for_names(session, operation, &states, names).await?,
     };
-    sort(&mut fleet);
+    sort_rows(&mut fleet);
     Ok(fleet)
 }
 
 /// The queries for the paths, rounds, agent records and states of a list of observers.
-fn of_names() -> [String; 4] {
-    let states = states_where("metadata, paths", "observer IN (*)");
+fn queries_for_observers() -> [String; 4] {
+    let states = states_query_where("metadata, paths", "observer IN (*)");
     [
-        format!("{} WHERE path.observer IN (*)", paths().as_str()),
-        format!("{ROUNDS} WHERE round.observer IN (*)"),
-        format!("{} WHERE agent.observer IN (*)", observers().as_str()),
+        format!("{} WHERE path.observer IN (*)", paths_query().as_str()),
+        format!("{ROUNDS_QUERY} WHERE round.observer IN (*)"),
+        format!("{} WHERE agent.observer IN (*)", observers_query().as_str()),
         states.as_str().to_owned(),
     ]
 }
 
 pub(super) async fn collectors(session: &mut DbSession) -> Result<Vec<CollectorRow>, StoreError> {
     session
-        .fetch_all("failed to list collectors", COLLECTORS, vec![])
+        .fetch_all("failed to list collectors", COLLECTORS_QUERY, vec![])
         .await
 }
 
 /// Reads every agent's record.
 pub(super) async fn agents(session: &mut DbSession) -> Result<Vec<ObserverRow>, StoreError> {
     session
-        .fetch_all("failed to list reporting hosts", observers(), vec![])
+        .fetch_all("failed to list reporting hosts", observers_query(), vec![])
         .await
 }
 
@@ -214,7 +227,7 @@ pub(crate) async fn states_of(
     session: &mut DbSession,
     observer: &str,
 ) -> Result<Vec<StateRow>, StoreError> {
-    let text = states_where("metadata, paths", "observer = ?");
+    let text = states_query_where("metadata, paths", "observer = ?");
     session
         .fetch_all(
             "failed to read the host's current state",
@@ -224,7 +237,7 @@ pub(crate) async fn states_of(
         .await
 }
 
-fn states(extent: Extent) -> SqlStr {
+fn states_query(extent: Extent) -> SqlStr {
     let (metadata, which) = match extent {
         // This condition makes SQLite use the primary key, which is ordered by observer.
         Extent::Whole => ("metadata, paths", "observer >= ''"),
@@ -234,10 +247,12 @@ fn states(extent: Extent) -> SqlStr {
              AND (meter <> 'pollster.failed' OR resource LIKE '%/storage_connectivity')",
         ),
     };
-    states_where(metadata, which)
+    states_query_where(metadata, which)
 }
 
-fn states_where(metadata: &str, which: &str) -> SqlStr {
+/// The query for the rows of `ha_present` that match the condition `which`. `metadata` is the SQL for the last two
+/// columns, the metadata and the paths.
+fn states_query_where(metadata: &str, which: &str) -> SqlStr {
     AssertSqlSafe(format!(
         "SELECT observer, meter, resource, epoch, seq, value, since, rounds, age, verdict, reason, place, \
          cluster, quality, observed_at, confirmed_age, {metadata} FROM ha_present WHERE {which}"
@@ -289,7 +304,7 @@ pub(super) const PATH_TIMEOUT: &str = "coalesce(heartbeat.believed_for, 90000000
 
 /// The query for each path's age and freshness. A path is fresh if it delivered a reading within the timeout of the
 /// observer's heartbeat. For an observer without a heartbeat, the default timeout of a reading applies.
-fn paths() -> SqlStr {
+fn paths_query() -> SqlStr {
     AssertSqlSafe(format!(
         "SELECT path.observer, path.path, (clock.now - path.received_at) / 1e6, path.received_at \
          BETWEEN clock.now - {PATH_TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} \
@@ -310,7 +325,7 @@ impl FromRow for PathRow {
     }
 }
 
-const ROUNDS: &str = "SELECT round.observer, round.epoch, round.seq, round.instances, round.missing, \
+const ROUNDS_QUERY: &str = "SELECT round.observer, round.epoch, round.seq, round.instances, round.missing, \
      (clock.now - round.received_at) / 1e6 FROM ha_clock AS clock CROSS JOIN ha_instance_round AS round";
 
 impl FromRow for RoundRow {
@@ -327,7 +342,8 @@ impl FromRow for RoundRow {
     }
 }
 
-fn observers() -> SqlStr {
+/// The query for every agent's record.
+fn observers_query() -> SqlStr {
     let is_shared = is_shared();
     AssertSqlSafe(format!(
         "SELECT agent.observer, agent.epoch, agent.seq, (clock.now - agent.received_at) / 1e6, \
@@ -366,7 +382,7 @@ fn read_rival(row: &mut SqlRow<'_>) -> Result<Option<Rival>, StoreError> {
     })
 }
 
-const COLLECTORS: &str = "SELECT collector.collector, (clock.now - collector.sent_at) / 1e6, collector.hosts, \
+const COLLECTORS_QUERY: &str = "SELECT collector.collector, (clock.now - collector.sent_at) / 1e6, collector.hosts, \
      (collector.stored_at - collector.sent_at) / 1e6, collector.refused \
      FROM ha_clock AS clock CROSS JOIN ha_collector AS collector ORDER BY collector.collector";
 
@@ -404,7 +420,7 @@ pub(crate) async fn clocks_in_history(
          JOIN resource ON resource.internal_id = sample.resource_id \
          WHERE sample.id > (SELECT max(id) FROM sample) - ? \
          AND meter.name IN ('compute.heartbeat', 'storage_connectivity') ORDER BY sample.id";
-    let found: Vec<(String, Option<String>, Option<String>)> = session
+    let samples: Vec<(String, Option<String>, Option<String>)> = session
         .fetch_all(
             "failed to read the latest samples",
             text,
@@ -413,7 +429,7 @@ pub(crate) async fn clocks_in_history(
         .await?;
     let now = UtcTime::from_unix_micros(session.now().await?);
     let engine = session.engine();
-    let behind = found.into_iter().filter_map(|(host, taken, recorded)| {
+    let behind = samples.into_iter().filter_map(|(host, taken, recorded)| {
         let taken = engine.read_timestamp(&taken?)?;
         let recorded = engine.read_timestamp(&recorded?)?;
         let is_recent = now.seconds_since(recorded) < RECENT_SECONDS;
@@ -447,22 +463,22 @@ mod tests {
         }
         let of_meter = "SELECT verdict FROM ha_present WHERE meter = 'storage_connectivity'";
         let brief = "SEARCH state USING INDEX ix_ha_state_meter (meter=?)";
-        let [path, round, who, state] =
-            of_names().map(|text| AssertSqlSafe(text.replace("(*)", "('a', 'b')")).into_sql_str());
+        let [path, round, who, state] = queries_for_observers()
+            .map(|text| AssertSqlSafe(text.replace("(*)", "('a', 'b')")).into_sql_str());
         for (text, first) in [
             (path, "SEARCH path USING PRIMARY KEY (observer=?)"),
             (round, "SEARCH round USING PRIMARY KEY (observer=?)"),
             (who, "SEARCH agent USING PRIMARY KEY (observer=?)"),
             (state, "SEARCH state USING PRIMARY KEY (observer=?)"),
             (of_meter.into_sql_str(), brief),
-            (states(Extent::Brief), brief),
+            (states_query(Extent::Brief), brief),
             (
-                states(Extent::Whole),
+                states_query(Extent::Whole),
                 "SEARCH state USING PRIMARY KEY (observer>?)",
             ),
-            (observers(), "SCAN agent"),
-            (paths(), "SCAN path"),
-            (ROUNDS.into_sql_str(), "SCAN round"),
+            (observers_query(), "SCAN agent"),
+            (paths_query(), "SCAN path"),
+            (ROUNDS_QUERY.into_sql_str(), "SCAN round"),
         ] {
             let text = format!("EXPLAIN QUERY PLAN {}", text.as_str());
             let rows = sqlx::query(AssertSqlSafe(text))

@@ -12,19 +12,22 @@ pub(super) async fn read(session: &mut DbSession) -> Result<Option<LivenessRows>
     let text = "SELECT host, state, since, unusable, ignores_pings, announced, excuse, \
          maintenance_until, maintenance_reason, maintenance_by FROM ha_host \
          WHERE state <> 'up' OR ignores_pings = 1 OR announced IS NOT NULL OR excuse IS NOT NULL";
-    let result: Result<Vec<Row>, StoreError> = session
+    let result: Result<Vec<HostRow>, StoreError> = session
         .fetch_all("failed to read host liveness", text, vec![])
         .await;
     let Some(rows) = schema::unless_outdated(session, result).await? else {
         return Ok(None);
     };
-    let by_host = rows.into_iter().map(|Row(host, liveness)| (host, liveness));
+    let by_host = rows
+        .into_iter()
+        .map(|HostRow(host, liveness)| (host, liveness));
     Ok(Some(by_host.collect()))
 }
 
-struct Row(String, LivenessRow);
+/// A host's name and its liveness.
+struct HostRow(String, LivenessRow);
 
-impl FromRow for Row {
+impl FromRow for HostRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         let host: String = row.read()?;
         let liveness = LivenessRow {
@@ -43,6 +46,6 @@ impl FromRow for Row {
                 None => None,
             },
         };
-        Ok(Row(host, liveness))
+        Ok(HostRow(host, liveness))
     }
 }

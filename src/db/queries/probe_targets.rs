@@ -8,6 +8,7 @@ use crate::database::{Database, with_reader};
 use crate::error::StoreError;
 use crate::session::DbSession;
 
+/// The fields that are needed from the metadata of a host's `compute.host` state.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct HostMetadata {
@@ -19,7 +20,7 @@ impl Database {
     /// The addresses that each host last reported, regardless of the age of that report.
     #[doc(hidden)]
     pub async fn reported_addresses(&self) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
-        let hosts = with_reader!(self, |session| host_metadata(session))?;
+        let hosts = with_reader!(self, |session| read_host_metadata(session))?;
         Ok(hosts
             .into_iter()
             .map(|(host, metadata)| (host, metadata.addresses))
@@ -29,7 +30,7 @@ impl Database {
     /// The system UUID that each host last reported.
     #[doc(hidden)]
     pub async fn system_uuids(&self) -> Result<BTreeMap<String, String>, StoreError> {
-        let hosts = with_reader!(self, |session| host_metadata(session))?;
+        let hosts = with_reader!(self, |session| read_host_metadata(session))?;
         Ok(hosts
             .into_iter()
             .filter_map(|(host, metadata)| Some((host, metadata.system_uuid?)))
@@ -43,7 +44,9 @@ impl Database {
     }
 }
 
-async fn host_metadata(session: &mut DbSession) -> Result<Vec<(String, HostMetadata)>, StoreError> {
+async fn read_host_metadata(
+    session: &mut DbSession,
+) -> Result<Vec<(String, HostMetadata)>, StoreError> {
     // Starting from ha_observer makes this one primary key lookup per host.
     let text = "SELECT agent.observer, state.metadata FROM ha_observer AS agent CROSS JOIN ha_state AS state \
          WHERE state.observer = agent.observer AND state.meter = 'compute.host' \

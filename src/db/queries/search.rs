@@ -19,16 +19,18 @@ const SAMPLES_MAX: u64 = 1000;
 const RESOURCES_MAX: i64 = 256;
 
 /// Joins samples with their meters and resources. Callers append conditions.
-const JOINED: &str = "FROM sample JOIN meter ON meter.id = sample.meter_id \
+const FROM_SAMPLES: &str = "FROM sample JOIN meter ON meter.id = sample.meter_id \
      JOIN resource ON resource.internal_id = sample.resource_id WHERE 1 = 1";
 
 /// A pagination cursor for samples.
 #[derive(Debug, Clone)]
 pub struct Samples {
+    /// How many more samples may be returned.
     left: u64,
     position: Position,
 }
 
+/// Where the next page of samples begins.
 #[derive(Debug, Clone)]
 enum Position {
     /// Before the newest sample.
@@ -72,7 +74,7 @@ pub(crate) async fn samples(
         "SELECT"
     };
     while page.left > 0 {
-        let (conditions, mut values) = conditions(filter, session.engine());
+        let (conditions, mut values) = filter_to_sql(filter, session.engine());
         let after = match &page.position {
             Position::Newest => "sample.timestamp IS NOT NULL",
             Position::After(moment, id) => {
@@ -91,14 +93,14 @@ pub(crate) async fn samples(
             "{select} sample.id, sample.timestamp, resource.resource_id, meter.name, meter.type, \
              sample.volume, meter.unit, sample.timestamp, sample.recorded_at, resource.user_id, \
              resource.project_id, resource.source_id, sample.message_id, resource.resource_metadata \
-             {JOINED}{conditions} AND {after} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
+             {FROM_SAMPLES}{conditions} AND {after} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
         );
-        let found: Vec<SampleRow> = session
+        let sample_rows: Vec<SampleRow> = session
             .fetch_all("failed to query samples", AssertSqlSafe(text), values)
             .await?;
-        let count = u64::try_from(found.len()).unwrap_or(u64::MAX);
+        let count = u64::try_from(sample_rows.len()).unwrap_or(u64::MAX);
         page.left -= count.min(page.left);
-        page.position = match found.last() {
+        page.position = match sample_rows.last() {
             Some(last) if count == size => last.position(),
             // A short page is the last of its kind. The samples without a timestamp follow those with one.
             _ => match page.position {
@@ -106,8 +108,8 @@ pub(crate) async fn samples(
                 Position::Undated(_) | Position::End => Position::End,
             },
         };
-        if !found.is_empty() {
-            return Ok(found.into_iter().map(|sample| sample.cells).collect());
+        if !sample_rows.is_empty() {
+            return Ok(sample_rows.into_iter().map(|sample| sample.cells).collect());
         }
     }
     Ok(Vec::new())
@@ -136,7 +138,7 @@ impl FromRow for SampleRow {
         let timestamp = row.read()?;
         let TextRow([resource, meter, meter_type]) = TextRow::from_row(row)?;
         let volume: Option<f64> = row.read()?;
-        let unit = text(row)?;
+        let unit = read_text(row)?;
         let taken_at = row.read_timestamp()?;
         let recorded_at = row.read_timestamp()?;
         let TextRow([user, project, source, message_id, metadata]) = TextRow::from_row(row)?;
@@ -162,7 +164,7 @@ impl FromRow for SampleRow {
     }
 }
 
-fn text(row: &mut SqlRow<'_>) -> Result<Value, StoreError> {
+fn read_text(row: &mut SqlRow<'_>) -> Result<Value, StoreError> {
     row.read::<Option<String>>().map(Value::from)
 }
 
@@ -173,7 +175,7 @@ impl<const N: usize> FromRow for TextRow<N> {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         let mut cells = [const { Value::Null }; N];
         for cell in &mut cells {
-            *cell = text(row)?;
+            *cell = read_text(row)?;
         }
         Ok(TextRow(cells))
     }
@@ -185,10 +187,10 @@ pub(crate) async fn meters(
     filter: &Filter,
     page: &mut Resources,
 ) -> Result<Option<Vec<Row>>, StoreError> {
-    let Some([after, until]) = next_resources(session, page).await? else {
+    let Some([after, until]) = next_resource_range(session, page).await? else {
         return Ok(None);
     };
-    let (conditions, filter_values) = conditions(filter, session.engine());
+    let (conditions, filter_values) = filter_to_sql(filter, session.engine());
     // This query finds the newest sample of each (meter, resource) pair with one index lookup. With max(), or with an
     // ORDER BY that omits the leading index columns, MySQL would read all of the pair's samples.
     let text = format!(
@@ -218,43 +220,43 @@ pub(crate) async fn resources(
     filter: &Filter,
     page: &mut Resources,
 ) -> Result<Option<Vec<Row>>, StoreError> {
-    let Some([after, until]) = next_resources(session, page).await? else {
+    let Some([after, until]) = next_resource_range(session, page).await? else {
         return Ok(None);
     };
     let engine = session.engine();
-    let (conditions, mut values) = conditions(filter, engine);
+    let (conditions, mut values) = filter_to_sql(filter, engine);
     values.extend(values![after, until]);
     let text = format!(
-        "SELECT resource.resource_id, min(sample.timestamp), max(sample.timestamp) {JOINED}{conditions} \
+        "SELECT resource.resource_id, min(sample.timestamp), max(sample.timestamp) {FROM_SAMPLES}{conditions} \
          AND resource.resource_id > ? AND resource.resource_id <= ? \
          GROUP BY resource.resource_id ORDER BY resource.resource_id"
     );
     let operation = "failed to query resources";
-    let found: Vec<(String, Option<String>, Option<String>)> = session
+    let time_ranges: Vec<(String, Option<String>, Option<String>)> = session
         .fetch_all(operation, AssertSqlSafe(text), values)
         .await?;
-    let mut rows = Vec::with_capacity(found.len());
-    for (resource, first, last) in found {
+    let mut rows = Vec::with_capacity(time_ranges.len());
+    for (resource, first, last) in time_ranges {
         // Take the attributes from the resource's newest sample. Its samples may all lack a timestamp.
-        let of_last = if last.is_some() {
+        let timestamp_condition = if last.is_some() {
             " AND sample.timestamp = ?"
         } else {
             ""
         };
         let text = format!(
             "SELECT resource.source_id, resource.user_id, resource.project_id, \
-             resource.resource_metadata {JOINED} AND resource.resource_id = ?{of_last} \
+             resource.resource_metadata {FROM_SAMPLES} AND resource.resource_id = ?{timestamp_condition} \
              ORDER BY sample.id DESC LIMIT 1"
         );
         let mut values = values![&resource];
         values.extend(last.as_deref().map(SqlValue::from));
-        let found: Vec<TextRow<4>> = session
+        let newest: Vec<TextRow<4>> = session
             .fetch_all(operation, AssertSqlSafe(text), values)
             .await?;
-        let Some(TextRow([source, user, project, metadata])) = found.into_iter().next() else {
+        let Some(TextRow([source, user, project, metadata])) = newest.into_iter().next() else {
             continue;
         };
-        let moment =
+        let timestamp_cell =
             |text: Option<String>| text.and_then(|text| engine.read_timestamp(&text)).into();
         let resource = Value::from(resource);
         rows.push(vec![
@@ -262,8 +264,8 @@ pub(crate) async fn resources(
             source,
             user,
             project,
-            moment(first),
-            moment(last),
+            timestamp_cell(first),
+            timestamp_cell(last),
             metadata,
         ]);
     }
@@ -271,7 +273,7 @@ pub(crate) async fn resources(
 }
 
 /// Advances the cursor and returns the next page's resource ID range, which excludes its start and includes its end.
-async fn next_resources(
+async fn next_resource_range(
     session: &mut DbSession,
     page: &mut Resources,
 ) -> Result<Option<[String; 2]>, StoreError> {
@@ -307,7 +309,7 @@ pub(crate) async fn statistics(
     let mut periods = None;
     if let Some(length) = period {
         let length = i64::try_from(length.as_micros()).unwrap_or(i64::MAX).max(1);
-        let Some(start) = first_period(session, filter).await? else {
+        let Some(start) = first_period_start(session, filter).await? else {
             return Ok(Vec::new());
         };
         periods = Some(Periods {
@@ -315,8 +317,8 @@ pub(crate) async fn statistics(
             length,
         });
     }
-    let (conditions, filter_values) = conditions(filter, engine);
-    let (period, dated, values) = match periods {
+    let (conditions, filter_values) = filter_to_sql(filter, engine);
+    let (period, only_dated, values) = match periods {
         Some(Periods { start, length }) => {
             // Use integer arithmetic: `julianday()` could round a timestamp into the wrong period.
             let period = engine.choose(
@@ -324,10 +326,10 @@ pub(crate) async fn statistics(
                  + CAST(substr(sample.timestamp || '000000', 21, 6) AS INTEGER) - ?) / ?",
                 "(CAST(sample.timestamp * 1000000 AS SIGNED) - ?) DIV ?",
             );
-            let dated = " AND sample.timestamp IS NOT NULL";
+            let only_dated = " AND sample.timestamp IS NOT NULL";
             (
                 period,
-                dated,
+                only_dated,
                 [values![start, length], filter_values].concat(),
             )
         }
@@ -336,7 +338,7 @@ pub(crate) async fn statistics(
     // A field that is not grouped by is selected as a constant, so that the columns are always the same.
     let [resource, user, project, source] = GROUPS.map(|(_, field)| {
         if groups.contains(&field) {
-            column(field)
+            column_name(field)
         } else {
             "''"
         }
@@ -346,24 +348,24 @@ pub(crate) async fn statistics(
         "SELECT {period} AS nth, meter.unit AS unit, {resource} AS by_resource, {user} AS by_user, \
          {project} AS by_project, {source} AS by_source, \
          max(sample.volume), min(sample.volume), avg(sample.volume), sum(sample.volume), \
-         count(sample.volume), min(sample.timestamp), max(sample.timestamp) {JOINED}{conditions}{dated} \
+         count(sample.volume), min(sample.timestamp), max(sample.timestamp) {FROM_SAMPLES}{conditions}{only_dated} \
          GROUP BY nth, unit, by_resource, by_user, by_project, by_source \
          HAVING count(sample.volume) > 0 \
          ORDER BY nth, by_resource, by_user, by_project, by_source, unit"
     );
-    let found: Vec<Sums> = session
+    let found: Vec<GroupStatistics> = session
         .fetch_all(
             "failed to query sample statistics",
             AssertSqlSafe(text),
             values,
         )
         .await?;
-    let rows = found.into_iter().map(|sums| sums.cells(periods, groups));
+    let rows = found.into_iter().map(|group| group.cells(periods, groups));
     Ok(rows.collect())
 }
 
 /// The start of the first period: the filter's lower time bound, or else the first sample's timestamp.
-async fn first_period(
+async fn first_period_start(
     session: &mut DbSession,
     filter: &Filter,
 ) -> Result<Option<UtcTime>, StoreError> {
@@ -378,8 +380,8 @@ async fn first_period(
         return Ok(Some(from));
     }
     let engine = session.engine();
-    let (conditions, values) = conditions(filter, engine);
-    let text = format!("SELECT min(sample.timestamp) {JOINED}{conditions}");
+    let (conditions, values) = filter_to_sql(filter, engine);
+    let text = format!("SELECT min(sample.timestamp) {FROM_SAMPLES}{conditions}");
     let first: Option<String> = session
         .fetch_one(
             "failed to query sample statistics",
@@ -391,9 +393,11 @@ async fn first_period(
 }
 
 /// Statistics of a group in a period.
-struct Sums {
+struct GroupStatistics {
+    /// The period's number, from 0.
     nth: i64,
     unit: Value,
+    /// The resource, user, project and source; empty for a field that is not grouped by.
     by: [Value; 4],
     /// The maximum, minimum, average and sum of the volumes.
     volumes: [Option<f64>; 4],
@@ -402,11 +406,11 @@ struct Sums {
     last: Option<UtcTime>,
 }
 
-impl FromRow for Sums {
+impl FromRow for GroupStatistics {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        Ok(Sums {
+        Ok(GroupStatistics {
             nth: row.read()?,
-            unit: text(row)?,
+            unit: read_text(row)?,
             by: TextRow::from_row(row)?.0,
             volumes: [row.read()?, row.read()?, row.read()?, row.read()?],
             count: row.read()?,
@@ -416,10 +420,10 @@ impl FromRow for Sums {
     }
 }
 
-impl Sums {
+impl GroupStatistics {
     /// Returns the cells in the order of `ha_status::query::STATISTICS`.
     fn cells(self, periods: Option<Periods>, groups: &[Field]) -> Row {
-        let Sums { first, last, .. } = self;
+        let GroupStatistics { first, last, .. } = self;
         let (period_seconds, start, end) = match periods {
             Some(Periods { start, length }) => {
                 let start = start.saturating_add(self.nth.saturating_mul(length));
@@ -468,18 +472,22 @@ impl Sums {
 
 /// Translates a filter into SQL conditions on `sample`, `meter` and `resource`, each beginning with `AND`, and their
 /// parameters.
-fn conditions(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
+fn filter_to_sql(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
     let mut text = String::new();
     let mut values = Vec::new();
     for condition in &filter.conditions {
         text.push_str(" AND ");
         match condition {
             Condition::Text(field, comparison, sought) => {
-                text.push_str(&format!("{} {} ?", column(*field), operator(*comparison)));
+                text.push_str(&format!(
+                    "{} {} ?",
+                    column_name(*field),
+                    sql_operator(*comparison)
+                ));
                 values.push(engine.text(sought).into());
             }
             Condition::Taken(comparison, at) => {
-                text.push_str(&format!("sample.timestamp {} ?", operator(*comparison)));
+                text.push_str(&format!("sample.timestamp {} ?", sql_operator(*comparison)));
                 values.push(engine.format_time(*at).into());
             }
             Condition::Metadata(key, comparison, value) => {
@@ -490,14 +498,14 @@ fn conditions(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
                     Literal::Int(number) => ("metadata_int", Some((*number).into())),
                     Literal::Float(number) => ("metadata_float", Some((*number).into())),
                 };
-                let (compares, mark) = match (&value, comparison) {
-                    (Some(_), _) => (operator(*comparison), " ?"),
+                let (compares, placeholder) = match (&value, comparison) {
+                    (Some(_), _) => (sql_operator(*comparison), " ?"),
                     (None, Comparison::Equal) => ("IS NULL", ""),
                     (None, _) => ("IS NOT NULL", ""),
                 };
                 text.push_str(&format!(
                     "EXISTS (SELECT 1 FROM {table} WHERE {table}.id = resource.internal_id \
-                     AND {table}.meta_key = ? AND {table}.value {compares}{mark})"
+                     AND {table}.meta_key = ? AND {table}.value {compares}{placeholder})"
                 ));
                 values.push(engine.text(key).into());
                 values.extend(value);
@@ -507,7 +515,7 @@ fn conditions(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
     (text, values)
 }
 
-fn column(field: Field) -> &'static str {
+fn column_name(field: Field) -> &'static str {
     match field {
         Field::Resource => "resource.resource_id",
         Field::User => "resource.user_id",
@@ -518,7 +526,7 @@ fn column(field: Field) -> &'static str {
     }
 }
 
-fn operator(comparison: Comparison) -> &'static str {
+fn sql_operator(comparison: Comparison) -> &'static str {
     match comparison {
         Comparison::Equal => "=",
         Comparison::Unequal => "<>",

@@ -14,7 +14,7 @@ use crate::session::{DbSession, FromRow, SqlRow, values};
 pub const CHANGES_MAX: i64 = 50_000;
 
 /// How far before the requested range to search for the start of a loss, in seconds: the default history retention.
-const LOSSES_SECONDS: f64 = 604_800.0;
+const LOSS_LOOKBACK_SECONDS: f64 = 604_800.0;
 
 /// Reads the changes for a timeline, oldest first, optionally for one observer.
 ///
@@ -32,7 +32,7 @@ pub(crate) async fn read(
         Some(observer) => ("observer = ? AND ", values![observer]),
         None => ("", values![]),
     };
-    let begin = from.before(LOSSES_SECONDS);
+    let begin = from.before(LOSS_LOOKBACK_SECONDS);
     values.extend(values![
         begin.unix_micros(),
         from.unix_micros(),
@@ -56,11 +56,11 @@ pub(crate) async fn read(
         )
         .await?;
     changes.reverse();
-    Ok(without_contested(changes))
+    Ok(drop_changes_during_conflicts(changes))
 }
 
 /// Removes the changes made while two agents used a host's name, since either may have caused them.
-fn without_contested(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> {
+fn drop_changes_during_conflicts(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> {
     let conflicts: Vec<ChangeRow> = changes
         .extract_if(.., |row| row.meter == CONFLICT)
         .collect();

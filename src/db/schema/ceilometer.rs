@@ -100,9 +100,9 @@ fn check_version(installed: &Installed, migrate_version: Option<i64>) -> Result<
 /// Refuses tables that lack one of the [`NEEDED_COLUMNS`].
 async fn check_columns(session: &mut DbSession) -> Result<(), StoreError> {
     for (table, needed) in NEEDED_COLUMNS {
-        let found = columns(session, table).await?;
+        let existing = columns(session, table).await?;
         for column in needed.split(' ') {
-            if !found.iter().any(|name| name == column) {
+            if !existing.iter().any(|name| name == column) {
                 let why = format!("its table {table} has no column {column}");
                 return Err(StoreError::Foreign(why));
             }

@@ -1,7 +1,8 @@
 //! Tells which names the tables of the current state have.
 //!
-//! In the quiet layout, collectors do not rewrite the rows of unchanged hosts. Three released tables then have the
-//! suffix `_stored`, and views with their released names add the arrivals that the watermarks record.
+//! In the quiet layout, collectors do not rewrite the rows of unchanged hosts. The tables `ha_state`, `ha_observer` and
+//! `ha_path`, which clients query by these released names, then have the suffix `_stored`. Views under the released
+//! names add the arrivals that the watermarks record.
 
 use crate::error::StoreError;
 use crate::session::{DbSession, SqlTable};
@@ -35,11 +36,11 @@ impl Layout {
              WHERE table_schema = DATABASE() AND table_name IN ('ha_state', 'ha_state_spare')",
         );
         let operation = "failed to list the database's tables";
-        let found: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
-        let is_renamed = found
+        let objects: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
+        let is_renamed = objects
             .iter()
             .any(|(name, is_view)| name == "ha_state" && *is_view != 0);
-        let is_unfinished = found.iter().any(|(name, _)| name == UNFINISHED);
+        let is_unfinished = objects.iter().any(|(name, _)| name == UNFINISHED);
         if !is_renamed {
             Ok(Layout::Plain)
         } else if is_unfinished {
@@ -49,7 +50,8 @@ impl Layout {
         }
     }
 
-    /// The table that holds the rows of a released table.
+    /// The table that holds the rows of a released table in this layout. For example, `ha_state` is `ha_state_stored`
+    /// in the quiet layout.
     pub(crate) fn name(self, released: &'static str) -> &'static str {
         if self == Layout::Plain {
             return released;

@@ -50,7 +50,7 @@ pub(super) async fn migrate(
     installed: &Installed,
     version: i64,
 ) -> Result<String, StoreError> {
-    if !installed.has_table(&renamed("ha_state")) {
+    if !installed.has_table(&legacy_name("ha_state")) {
         complete_old_schema(session, version).await?;
     }
     rename_tables(session, installed).await?;
@@ -64,13 +64,13 @@ pub(super) async fn migrate(
 
 /// Whether [`clean_up`] has work to do in a migrated database.
 pub(super) fn has_leftovers(installed: &Installed) -> bool {
-    let is_left = |table| installed.has_table(&renamed(table));
+    let is_left = |table| installed.has_table(&legacy_name(table));
     installed.legacy_version.is_some() || REBUILT.into_iter().any(is_left)
 }
 
 /// Removes the old tables and version rows from a migrated database.
 pub(super) async fn clean_up(session: &mut DbSession) -> Result<(), StoreError> {
-    let drops = REBUILT.map(|table| format!("DROP TABLE IF EXISTS {};\n", renamed(table)));
+    let drops = REBUILT.map(|table| format!("DROP TABLE IF EXISTS {};\n", legacy_name(table)));
     let text = drops.concat() + "DELETE FROM ha_schema WHERE version IN (2, 3)";
     session.run_all(OPERATION, &text).await
 }
@@ -96,10 +96,11 @@ pub(crate) async fn hosts(session: &mut DbSession) -> Result<Vec<String>, StoreE
     Ok(hosts)
 }
 
-fn renamed(table: &str) -> String {
+fn legacy_name(table: &str) -> String {
     format!("{table}_3bc7489")
 }
 
+/// Applies the migrations of release 0.1 that the database lacks, so that its tables have that release's final layout.
 async fn complete_old_schema(session: &mut DbSession, version: i64) -> Result<(), StoreError> {
     let found = columns(session, "ha_state").await?;
     if found.is_empty() || found.iter().any(|column| column == "since") {
@@ -123,7 +124,7 @@ async fn rename_tables(session: &mut DbSession, installed: &Installed) -> Result
         session.run_all(OPERATION, text).await?;
     }
     for table in REBUILT {
-        let renamed = renamed(table);
+        let renamed = legacy_name(table);
         if !installed.has_table(&renamed) {
             let text = format!("ALTER TABLE {table} RENAME TO {renamed}");
             session.run_all(OPERATION, &text).await?;
@@ -132,6 +133,7 @@ async fn rename_tables(session: &mut DbSession, installed: &Installed) -> Result
     Ok(())
 }
 
+/// Copies the old rows into the new tables and records the new schema version, in one transaction.
 async fn copy_rows(session: &mut DbSession) -> Result<(), StoreError> {
     // On SQLite the whole migration is already one transaction.
     let needs_transaction = session.engine() == Engine::Mysql;
@@ -177,6 +179,7 @@ async fn derive_columns(session: &mut DbSession) -> Result<(), StoreError> {
     session.run_all(OPERATION, text).await
 }
 
+/// A state's key, with the timeout and the cluster that its metadata declares.
 fn derived_row(
     observer: String,
     meter: String,

@@ -28,7 +28,7 @@ pub(crate) fn registration_rows(engine: Engine) -> String {
 }
 
 /// The maximum of `value` over the repeats of a state's stored reading, or 0 if it has none.
-pub(super) fn of_state(engine: Engine, value: &str) -> String {
+pub(super) fn max_over_state_repeats(engine: Engine, value: &str) -> String {
     let rows = registration_rows(engine);
     let divide = engine.choose("/", "DIV");
     format!(
@@ -40,11 +40,12 @@ pub(super) fn of_state(engine: Engine, value: &str) -> String {
 }
 
 /// The maximum of `value` over the paths of the host and epoch in the row `alias`, or 0 if it has none.
-pub(crate) fn of_host(engine: Engine, value: &str, alias: &str) -> String {
-    of_paths(engine, value, alias, "")
+pub(crate) fn max_over_host_paths(engine: Engine, value: &str, alias: &str) -> String {
+    max_over_paths_where(engine, value, alias, "")
 }
 
-fn of_paths(engine: Engine, value: &str, alias: &str, condition: &str) -> String {
+/// Like [`max_over_host_paths`], with a further `condition` that is empty or begins with ` AND`.
+fn max_over_paths_where(engine: Engine, value: &str, alias: &str, condition: &str) -> String {
     format!(
         "(SELECT coalesce(max({value}), 0) FROM {}
             WHERE steady.observer = {alias}.observer AND steady.epoch = {alias}.epoch
@@ -61,13 +62,13 @@ pub(super) fn greatest(engine: Engine, first: &str, second: &str) -> String {
 /// The released name and the query of each view. They have the columns of the tables that they replace.
 pub(super) fn queries(engine: Engine) -> [(&'static str, String); 3] {
     let stored_at = "coalesce(shared_round.received_at, state.received_at)";
-    let state_at = greatest(engine, stored_at, &of_state(engine, EARLIEST));
+    let state_at = greatest(engine, stored_at, &max_over_state_repeats(engine, EARLIEST));
     let agent_at = greatest(
         engine,
         "agent.received_at",
-        &of_host(engine, EARLIEST, "agent"),
+        &max_over_host_paths(engine, EARLIEST, "agent"),
     );
-    let on_path = of_paths(engine, EARLIEST, "route", " AND mark.path = route.path");
+    let on_path = max_over_paths_where(engine, EARLIEST, "route", " AND mark.path = route.path");
     let path_at = greatest(engine, "route.received_at", &on_path);
     let state = format!(
         "SELECT state.observer, state.meter, state.resource_id, state.epoch, state.seq, state.volume, state.since,

@@ -14,20 +14,20 @@ use crate::session::{Access, DbSession, DbTarget, Engine, values};
 pub(crate) const WRITES_QUIETLY: i64 = 1;
 
 /// How long a stopped collector of an earlier release is expected to return: a day.
-const EXPECTED_MICROS: i64 = 24 * 3600 * 1_000_000;
+const OLD_COLLECTOR_GRACE_MICROS: i64 = 24 * 3600 * 1_000_000;
 
 const OPERATION: &str = "failed to switch the layout of the current state";
 
 /// What stands between a database and the quiet layout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SwitchState {
-    /// It has that layout.
+    /// The database has the quiet layout.
     Done,
-    /// It can be switched now.
+    /// The database can be switched now.
     Due,
     /// A migration must run first.
     Outdated,
-    /// These collectors of earlier releases could not write it.
+    /// These collectors run earlier releases, which cannot write the quiet layout.
     Waiting(Vec<String>),
 }
 
@@ -48,6 +48,7 @@ impl SwitchState {
     }
 }
 
+/// Determines whether the database has the quiet layout, or else whether it can be switched.
 pub(crate) async fn state(session: &mut DbSession) -> Result<SwitchState, StoreError> {
     match Layout::read(session).await? {
         Layout::Quiet if !has_plain_views(session).await? => return Ok(SwitchState::Done),
@@ -59,14 +60,17 @@ pub(crate) async fn state(session: &mut DbSession) -> Result<SwitchState, StoreE
          LEFT JOIN ha_listener AS own ON own.collector = collector.collector AND own.path = '' \
          AND own.listened_until >= collector.sent_at AND own.hosts >= ? \
          WHERE collector.sent_at > ? AND own.collector IS NULL ORDER BY collector.collector";
-    let values = values![WRITES_QUIETLY, session.now().await? - EXPECTED_MICROS];
-    let old: Vec<String> = session
+    let values = values![
+        WRITES_QUIETLY,
+        session.now().await? - OLD_COLLECTOR_GRACE_MICROS
+    ];
+    let old_collectors: Vec<String> = session
         .fetch_all("failed to list collectors", text, values)
         .await?;
-    Ok(if old.is_empty() {
+    Ok(if old_collectors.is_empty() {
         SwitchState::Due
     } else {
-        SwitchState::Waiting(old)
+        SwitchState::Waiting(old_collectors)
     })
 }
 
@@ -95,66 +99,67 @@ pub(crate) async fn inspect(target: &DbTarget) -> Result<SwitchState, StoreError
 
 /// Creates empty tables under the future names, so that privileges on them can be granted before the switch.
 pub(crate) async fn reserve_names(target: &DbTarget) -> Result<(), StoreError> {
-    let mut session = lock(target).await?;
+    let mut session = lock_schema(target).await?;
     if Layout::read(&mut session).await? == Layout::Plain {
-        run_ddl(&mut session, OPERATION, &placeholders()).await?;
+        run_ddl(&mut session, OPERATION, &create_placeholder_tables()).await?;
     }
-    unlock(session).await
+    unlock_schema(session).await
 }
 
 /// Switches to the quiet layout if that is due. Returns the state that was found.
 pub(crate) async fn to_quiet(target: &DbTarget) -> Result<SwitchState, StoreError> {
     // An unprivileged account must be able to learn that nothing is due.
-    let found = inspect(target).await?;
-    if found != SwitchState::Due {
-        return Ok(found);
+    let unlocked_state = inspect(target).await?;
+    if unlocked_state != SwitchState::Due {
+        return Ok(unlocked_state);
     }
-    let mut session = lock(target).await?;
-    let found = state(&mut session).await?;
-    if found == SwitchState::Due {
+    let mut session = lock_schema(target).await?;
+    let locked_state = state(&mut session).await?;
+    if locked_state == SwitchState::Due {
         let layout = Layout::read(&mut session).await?;
         for text in statements_to_quiet(session.engine(), layout) {
             run_ddl(&mut session, OPERATION, &text).await?;
         }
     }
-    unlock(session).await?;
-    Ok(found)
+    unlock_schema(session).await?;
+    Ok(locked_state)
 }
 
 /// Restores the plain layout for the collectors of earlier releases. Returns whether anything had to be done.
 pub(crate) async fn to_plain(target: &DbTarget) -> Result<bool, StoreError> {
-    let mut session = lock(target).await?;
+    let mut session = lock_schema(target).await?;
     check(&mut session, target).await?;
     let needs_switch = Layout::read(&mut session).await? != Layout::Plain;
     if needs_switch {
         let text = statements_to_plain(session.engine());
         run_ddl(&mut session, OPERATION, &text).await?;
     }
-    unlock(session).await?;
+    unlock_schema(session).await?;
     Ok(needs_switch)
 }
 
-async fn lock(target: &DbTarget) -> Result<DbSession, StoreError> {
+async fn lock_schema(target: &DbTarget) -> Result<DbSession, StoreError> {
     let mut session = target.connect(Access::Migrate).await?;
     session.begin_write("failed to lock the schema").await?;
     Ok(session)
 }
 
-async fn unlock(mut session: DbSession) -> Result<(), StoreError> {
+async fn unlock_schema(mut session: DbSession) -> Result<(), StoreError> {
     session.commit("failed to commit the migration").await?;
     session.close().await;
     Ok(())
 }
 
 /// Repeats a template for each renamed table, whose released name replaces `{}`.
-fn each(template: &str) -> String {
+fn for_each_renamed_table(template: &str) -> String {
     RENAMED
         .map(|(name, _)| template.replace("{}", name))
         .concat()
 }
 
-fn placeholders() -> String {
-    each("CREATE TABLE IF NOT EXISTS {}_stored LIKE {};\n")
+/// The statements that create empty tables under the `_stored` names.
+fn create_placeholder_tables() -> String {
+    for_each_renamed_table("CREATE TABLE IF NOT EXISTS {}_stored LIKE {};\n")
 }
 
 /// The statements that lead back to the plain layout.
@@ -164,15 +169,15 @@ fn statements_to_plain(engine: Engine) -> String {
     text += &view::views(engine, Layout::Plain);
     match engine {
         Engine::Sqlite => {
-            text += &each(
+            text += &for_each_renamed_table(
                 "DROP VIEW {};\nPRAGMA legacy_alter_table = ON;\nALTER TABLE {}_stored RENAME TO {};\n",
             );
         }
         Engine::Mysql => {
-            let swaps = each("{} TO {}_next, {}_stored TO {}, ");
-            text += &each("DROP VIEW IF EXISTS {}_next;\n");
+            let swaps = for_each_renamed_table("{} TO {}_next, {}_stored TO {}, ");
+            text += &for_each_renamed_table("DROP VIEW IF EXISTS {}_next;\n");
             text += &format!("RENAME TABLE {};\n", swaps.trim_end_matches(", "));
-            text += &each("DROP VIEW {}_next;\n");
+            text += &for_each_renamed_table("DROP VIEW {}_next;\n");
         }
     }
     text += "DELETE FROM ha_steady;\nDELETE FROM ha_watermark;\n";
@@ -186,17 +191,21 @@ fn statements_to_quiet(engine: Engine, from: Layout) -> Vec<String> {
     match (engine, from) {
         // The pragma keeps an operator's own views on the released names.
         (Engine::Sqlite, _) => {
-            steps.push(each(
+            steps.push(for_each_renamed_table(
                 "PRAGMA legacy_alter_table = ON;\nALTER TABLE {} RENAME TO {}_stored;\n",
             ));
         }
         (Engine::Mysql, Layout::Plain) => {
             // A view is bound to the names of its tables, and they must exist when it is created.
-            steps.push(each("DROP TABLE IF EXISTS {}_spare;\n") + &placeholders());
+            steps.push(
+                for_each_renamed_table("DROP TABLE IF EXISTS {}_spare;\n")
+                    + &create_placeholder_tables(),
+            );
             for (name, query) in quiet_views::queries(engine) {
                 steps.push(quiet_views::create(engine, &format!("{name}_next"), &query));
             }
-            let swaps = each("{}_stored TO {}_spare, {} TO {}_stored, {}_next TO {}, ");
+            let swaps =
+                for_each_renamed_table("{}_stored TO {}_spare, {} TO {}_stored, {}_next TO {}, ");
             steps.push(format!("RENAME TABLE {}", swaps.trim_end_matches(", ")));
         }
         (Engine::Mysql, Layout::Renamed | Layout::Quiet) => {}

@@ -42,7 +42,7 @@ pub(super) struct Installed {
 impl Installed {
     /// Inspects a database. Fails if its schema is too new for this build.
     pub(super) async fn read(session: &mut DbSession) -> Result<Self, StoreError> {
-        let tables = tables(session).await?;
+        let tables = list_tables(session).await?;
         let mut rows: Vec<(i64, String)> = Vec::new();
         if tables.iter().any(|table| table == "ha_schema") {
             let text = "SELECT version, what FROM ha_schema ORDER BY version";
@@ -133,7 +133,7 @@ pub(super) async fn columns(
         .await
 }
 
-async fn tables(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
+async fn list_tables(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     let text = session.engine().choose(
         "SELECT name FROM sqlite_master WHERE type = 'table'",
         "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()",

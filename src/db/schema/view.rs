@@ -45,7 +45,7 @@ fn concat(engine: Engine, texts: &[&str]) -> String {
 }
 
 /// The SQL expression for a column of the repeated instance poll that includes a state. It is null for other states.
-fn of_repeated_poll(column: &str) -> String {
+fn repeated_poll_column(column: &str) -> String {
     format!(
         "CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
                 AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.{column} END"
@@ -93,9 +93,13 @@ impl QuietTerms {
                 ..QuietTerms::default()
             };
         }
-        let repeated_at = quiet_views::of_state(engine, EARLIEST);
+        let repeated_at = quiet_views::max_over_state_repeats(engine, EARLIEST);
         let received_at = greatest(engine, stored_at, &repeated_at);
-        let polls = greatest(engine, "0", &quiet_views::of_state(engine, REPEATS));
+        let polls = greatest(
+            engine,
+            "0",
+            &quiet_views::max_over_state_repeats(engine, REPEATS),
+        );
         let volatile = meter_properties::sql_list(|meter| meter.is_volatile);
         let tables = quiet_views::queries(engine);
         QuietTerms {
@@ -138,10 +142,10 @@ pub fn views(engine: Engine, layout: Layout) -> String {
     let host_probes = meter_properties::sql_list(|meter| meter.resource == Resource::ProbedHost);
     // If a state's shared round is newer than its own row, the round determines when it was last seen. The same holds
     // for the instances of a repeated poll; see `plan::instance_lists`.
-    let repeated_at = of_repeated_poll("received_at");
-    let repeat_observed_at = of_repeated_poll("observed_at");
-    let repeats = of_repeated_poll("round_before");
-    let advance = of_repeated_poll("round_place");
+    let repeated_at = repeated_poll_column("received_at");
+    let repeat_observed_at = repeated_poll_column("observed_at");
+    let repeats = repeated_poll_column("round_before");
+    let advance = repeated_poll_column("round_place");
     let stored_at = format!("coalesce(shared_round.received_at, {repeated_at}, state.received_at)");
     let stored_seen_at =
         "coalesce(instance_poll.received_at, shared_round.received_at, state.received_at)";

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use tokio::task::JoinHandle;
 
 /// Device and inode.
-type Id = (u64, u64);
+type FileId = (u64, u64);
 
 /// The suffixes of SQLite's log and index files, which it finds by name alone.
 const LOG: &str = "-wal";
@@ -22,9 +22,9 @@ const REPLACED_SUFFIX: &str = ".replaced";
 #[derive(Debug, Clone)]
 pub(super) struct OpenFile {
     path: PathBuf,
-    own: Option<Id>,
-    log: Option<Id>,
-    index: Option<Id>,
+    database: Option<FileId>,
+    log: Option<FileId>,
+    index: Option<FileId>,
 }
 
 impl OpenFile {
@@ -32,20 +32,20 @@ impl OpenFile {
     pub(super) async fn at(path: &Path) -> Self {
         let path = path.to_owned();
         let inspect = move || OpenFile {
-            own: id_of(&path),
+            database: file_id(&path),
             log: None,
             index: None,
             path,
         };
-        in_thread(inspect).await
+        run_blocking(inspect).await
     }
 
     /// Whether the path still refers to the open file. If not, the old log is renamed, because SQLite would apply it to
     /// the new file and undo the restore.
     pub(super) async fn is_in_place(&mut self) -> bool {
         let mut file = self.clone();
-        let (file, is_in_place) = in_thread(move || {
-            let is_in_place = file.inspect();
+        let (file, is_in_place) = run_blocking(move || {
+            let is_in_place = file.check_or_clean_up();
             (file, is_in_place)
         })
         .await;
@@ -62,20 +62,22 @@ impl OpenFile {
         tokio::task::spawn_blocking(move || fs::File::open(log)?.sync_data())
     }
 
-    fn inspect(&mut self) -> bool {
+    /// Returns whether the path still refers to the open file. If it does, records the identity of the log and the
+    /// index. Otherwise renames the old log and removes the old index.
+    fn check_or_clean_up(&mut self) -> bool {
         let log = self.with_suffix(LOG);
         let index = self.with_suffix(INDEX);
-        if self.own.is_some() && id_of(&self.path) == self.own {
-            self.log = id_of(&log);
-            self.index = id_of(&index);
+        if self.database.is_some() && file_id(&self.path) == self.database {
+            self.log = file_id(&log);
+            self.index = file_id(&index);
             return true;
         }
         // Compare inodes first: another connection may have cleaned up already, and these names may belong to the new
         // database.
-        if self.log.is_some() && id_of(&log) == self.log {
+        if self.log.is_some() && file_id(&log) == self.log {
             let _ = fs::rename(&log, self.with_suffix(&format!("{LOG}{REPLACED_SUFFIX}")));
         }
-        if self.index.is_some() && id_of(&index) == self.index {
+        if self.index.is_some() && file_id(&index) == self.index {
             let _ = fs::remove_file(&index);
         }
         false
@@ -89,20 +91,20 @@ impl OpenFile {
 }
 
 /// The error for a transaction that was committed to a file that has since been replaced.
-pub(super) fn replaced() -> sqlx::Error {
+pub(super) fn file_replaced_error() -> sqlx::Error {
     sqlx::Error::Io(io::Error::new(
         io::ErrorKind::NotFound,
         "the database file was replaced; reopening it",
     ))
 }
 
-fn id_of(path: &Path) -> Option<Id> {
+fn file_id(path: &Path) -> Option<FileId> {
     let found = fs::metadata(path).ok()?;
     Some((found.dev(), found.ino()))
 }
 
 /// Runs file system calls on a blocking thread, because a disk can hang.
-async fn in_thread<T: Send + 'static>(inspect: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run_blocking<T: Send + 'static>(inspect: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(inspect).await {
         Ok(found) => found,
         // The task cannot panic, so the runtime is shutting down and will drop the caller.

@@ -123,8 +123,8 @@ pub struct SqlDone {
     pub(crate) last_id: i64,
 }
 
-/// Calls the same method of either engine's session.
-macro_rules! either {
+/// Calls and awaits the method of this name on the SQLite or MySQL session. Example: `dispatch!(self.commit())`.
+macro_rules! dispatch {
     ($session:ident.$method:ident($($argument:expr),*)) => {
         match $session {
             DbSession::Sqlite(session) => session.$method($($argument),*).await,
@@ -220,12 +220,12 @@ impl DbSession {
 
     /// Commits the transaction. See [`Durability`].
     pub async fn commit(&mut self, operation: &'static str) -> Result<(), StoreError> {
-        either!(self.commit()).map_err(during(operation))
+        dispatch!(self.commit()).map_err(during(operation))
     }
 
     /// Rolls back the transaction, if one is open.
     pub async fn rollback(&mut self, operation: &'static str) -> Result<(), StoreError> {
-        either!(self.rollback()).map_err(during(operation))
+        dispatch!(self.rollback()).map_err(during(operation))
     }
 
     /// Closes the connection. Errors are ignored, because committed data is already safe.
@@ -242,7 +242,7 @@ impl DbSession {
         operation: &'static str,
         texts: &str,
     ) -> Result<(), StoreError> {
-        either!(self.run_all(texts)).map_err(during(operation))
+        dispatch!(self.run_all(texts)).map_err(during(operation))
     }
 
     /// Runs one statement.
@@ -253,7 +253,7 @@ impl DbSession {
         values: Vec<SqlValue>,
     ) -> Result<SqlDone, StoreError> {
         let text = text.into_sql_str();
-        either!(self.run(text, values)).map_err(during(operation))
+        dispatch!(self.run(text, values)).map_err(during(operation))
     }
 
     /// Runs a query and returns all its rows.
@@ -271,6 +271,7 @@ impl DbSession {
                 operation,
             })
         };
+        // The outer result reports a failed query, and each inner one a row that could not be converted.
         let rows: Result<Vec<Result<T, StoreError>>, sqlx::Error> = match self {
             DbSession::Sqlite(session) => {
                 let read = |row: &SqliteRow| read(EngineRow::Sqlite(row));
@@ -364,7 +365,12 @@ impl DbSession {
         let text = |key: &[SqlColumn], count| {
             lookup(engine, table.name, columns, key, count) + " WHERE " + condition
         };
-        let statements = statements(numbered(keys, key), ROWS_PER_STATEMENT, UNNUMBERED, text);
+        let statements = statements(
+            number_keys(keys, key),
+            ROWS_PER_STATEMENT,
+            PAD_WITH_UNUSED_KEY,
+            text,
+        );
         self.fetch_keyed(
             "failed to look up existing rows for a batch of readings",
             keys,
@@ -390,9 +396,9 @@ impl DbSession {
                 .collect()
         };
         let statements = statements(
-            numbered(keys, key_columns),
+            number_keys(keys, key_columns),
             UNION_QUERIES_MAX,
-            UNNUMBERED,
+            PAD_WITH_UNUSED_KEY,
             text,
         );
         self.fetch_keyed(operation, keys, statements).await
@@ -444,7 +450,7 @@ impl DbSession {
         names: &[&str],
     ) -> Result<Vec<T>, StoreError> {
         let mut rows = Vec::new();
-        for (text, values) in with_lists(text, names) {
+        for (text, values) in expand_value_lists(text, names) {
             let values = leading.iter().cloned().chain(values).collect();
             rows.extend(
                 self.fetch_all(operation, AssertSqlSafe(text), values)
@@ -462,7 +468,7 @@ impl DbSession {
         values: &[V],
     ) -> Result<u64, StoreError> {
         let mut changed = 0;
-        for (text, values) in with_lists(text, values) {
+        for (text, values) in expand_value_lists(text, values) {
             let done = self.run(operation, AssertSqlSafe(text), values).await?;
             changed += done.changed;
         }
@@ -471,7 +477,10 @@ impl DbSession {
 }
 
 /// Builds the statements in which `(*)` is replaced by a part of the values.
-fn with_lists<V: Copy + Into<SqlValue>>(text: &str, values: &[V]) -> Vec<(String, Vec<SqlValue>)> {
+fn expand_value_lists<V: Copy + Into<SqlValue>>(
+    text: &str,
+    values: &[V],
+) -> Vec<(String, Vec<SqlValue>)> {
     let rows = values.iter().map(|value| vec![("", (*value).into())]);
     let text = |_: &[SqlColumn], count| {
         let marks = format!("({})", vec!["?"; count].join(","));
@@ -493,14 +502,14 @@ impl<T: FromRow> FromRow for Numbered<T> {
 }
 
 /// Pads a lookup with a key of index -1, whose result rows are discarded.
-const UNNUMBERED: Padding = |row| {
+const PAD_WITH_UNUSED_KEY: Padding = |row| {
     let index = ("n", SqlValue::Int(-1));
     let key_columns = row.iter().skip(1).cloned();
     Some(iter::once(index).chain(key_columns).collect())
 };
 
 /// Returns the columns of each key, preceded by the key's index.
-fn numbered<K>(keys: &[K], key_columns: impl Fn(&K) -> Vec<SqlColumn>) -> Vec<Vec<SqlColumn>> {
+fn number_keys<K>(keys: &[K], key_columns: impl Fn(&K) -> Vec<SqlColumn>) -> Vec<Vec<SqlColumn>> {
     (0_i64..)
         .zip(keys)
         .map(|(index, key)| [vec![("n", index.into())], key_columns(key)].concat())

@@ -12,7 +12,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Connection as _, SqlStr, Sqlite, raw_s
 use tokio::task::JoinHandle;
 
 use super::checkpoints::{self, Checkpoints};
-use super::file::{OpenFile, replaced};
+use super::file::{OpenFile, file_replaced_error};
 use super::write_marks::WriteMarks;
 use super::{Access, Durability, SqlDone, SqlValue, arguments};
 use crate::error::{StoreError, during, is_sqlite_busy};
@@ -48,7 +48,7 @@ pub struct SqliteSession {
     /// The session's ID in [`WriteMarks`].
     id: u64,
     /// SQLite's `data_version` and the file's write marks, as of the last transaction.
-    seen: Option<(i64, WriteMarks)>,
+    last_observed: Option<(i64, WriteMarks)>,
 }
 
 /// Creates the database file if it is missing. Returns a message for the operator if the file was created.
@@ -104,7 +104,7 @@ impl SqliteSession {
             durability: Durability::Synchronous,
             log_sync: None,
             id: RandomState::new().hash_one(std::process::id()),
-            seen: None,
+            last_observed: None,
         })
     }
 
@@ -149,27 +149,29 @@ impl SqliteSession {
         let data_version: i64 = sqlx::query_scalar("PRAGMA data_version")
             .fetch_one(&mut self.conn)
             .await?;
-        let found = self.marks().await?;
-        let marked = found.after_write_by(self.id);
-        if marked != found {
-            self.set_marks(marked).await?;
+        let stored_marks = self.read_marks().await?;
+        let new_marks = stored_marks.after_write_by(self.id);
+        if new_marks != stored_marks {
+            self.set_marks(new_marks).await?;
         }
-        let Some((last_version, last_marks)) = self.seen.replace((data_version, marked)) else {
+        let Some((last_version, last_marks)) =
+            self.last_observed.replace((data_version, new_marks))
+        else {
             return Ok(true);
         };
         // `data_version` changes only when another connection commits.
         let others_committed = last_version != data_version;
-        Ok(others_committed && !found.shows_only_journal_since(last_marks))
+        Ok(others_committed && !stored_marks.shows_only_journal_since(last_marks))
     }
 
     /// Begins a transaction on the decider's tables, which leaves the caches of collectors valid.
     pub(super) async fn begin_journal_write(&mut self) -> Result<(), sqlx::Error> {
         self.run_all("BEGIN IMMEDIATE").await?;
-        let marks = self.marks().await?;
+        let marks = self.read_marks().await?;
         self.set_marks(marks.after_journal_commit()).await
     }
 
-    async fn marks(&mut self) -> Result<WriteMarks, sqlx::Error> {
+    async fn read_marks(&mut self) -> Result<WriteMarks, sqlx::Error> {
         let version = sqlx::query_scalar("PRAGMA user_version")
             .fetch_one(&mut self.conn)
             .await?;
@@ -184,7 +186,7 @@ impl SqliteSession {
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
         self.run_all("COMMIT").await?;
         if !self.file.is_in_place().await {
-            return Err(replaced());
+            return Err(file_replaced_error());
         }
         let is_syncing = self
             .log_sync

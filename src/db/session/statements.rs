@@ -16,7 +16,7 @@ pub(super) const ROWS_PER_STATEMENT: usize = 256;
 
 /// At most one in this many rows of a statement may be padding. Repeating a row is cheaper than running an additional
 /// statement, which has to wait for another thread or the network.
-const REPEATED_SHARE: usize = 4;
+const PADDING_DIVISOR: usize = 4;
 
 /// The maximum size of the string and binary parameters of a multi-row statement. MySQL closes a connection that
 /// exceeds `max_allowed_packet`, which is at least 4 MiB in all supported versions. Rows beyond the limit go into the
@@ -100,7 +100,7 @@ pub(super) fn statements(
     let padded_tail = tail.next_power_of_two();
     let missing = padded_tail - tail;
     if let Some(last) = rows.last()
-        && missing * REPEATED_SHARE <= padded_tail
+        && missing * PADDING_DIVISOR <= padded_tail
         && let Some(filler) = padding(last)
     {
         rows.extend(iter::repeat_n(filler, missing));
@@ -112,7 +112,7 @@ pub(super) fn statements(
     while let Some(first) = rows.as_slice().first() {
         let fits = |size: &usize| {
             let rows = rows.as_slice().get(..*size);
-            rows.is_some_and(|rows| bytes(rows) <= STATEMENT_BYTES_MAX)
+            rows.is_some_and(|rows| parameter_bytes(rows) <= STATEMENT_BYTES_MAX)
         };
         // A row that exceeds the byte limit by itself gets a statement of its own.
         let size = sizes_descending.clone().find(fits).unwrap_or(1);
@@ -126,13 +126,14 @@ pub(super) fn statements(
     statements
 }
 
-fn bytes(rows: &[Vec<SqlColumn>]) -> usize {
-    let bytes = |(_, value): &SqlColumn| match value {
+/// The total size of the string and binary values in these rows.
+fn parameter_bytes(rows: &[Vec<SqlColumn>]) -> usize {
+    let value_bytes = |(_, value): &SqlColumn| match value {
         SqlValue::Text(text) => text.len(),
         SqlValue::Bytes(bytes) => bytes.len(),
         SqlValue::Null | SqlValue::Int(_) | SqlValue::Real(_) => 0,
     };
-    rows.iter().flatten().map(bytes).sum()
+    rows.iter().flatten().map(value_bytes).sum()
 }
 
 /// Builds an `INSERT` for `count` rows with the columns of `row`.
@@ -161,7 +162,7 @@ fn placeholder_rows(columns: usize, count: usize) -> String {
 
 /// Builds the clause of an `INSERT` that handles an existing key.
 fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&str]) -> String {
-    let changes = |kept: &[&str], change: &dyn Fn(&str) -> String| {
+    let assignments = |kept: &[&str], change: &dyn Fn(&str) -> String| {
         let changed = columns.iter().filter(|column| !kept.contains(column));
         let changes: Vec<String> = changed.map(|column| change(column)).collect();
         changes.join(", ")
@@ -170,32 +171,33 @@ fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&st
         (_, OnConflict::Fail) | (Engine::Sqlite, OnConflict::Replace(_)) => String::new(),
         (Engine::Sqlite, OnConflict::Ignore) => " ON CONFLICT DO NOTHING".to_owned(),
         (Engine::Sqlite, OnConflict::Update(kept)) => {
-            let changes = changes(kept, &|column| format!("{column} = excluded.{column}"));
+            let changes = assignments(kept, &|column| format!("{column} = excluded.{column}"));
             format!(" ON CONFLICT DO UPDATE SET {changes}")
         }
-        (Engine::Sqlite, OnConflict::UpdateIf(order, kept)) => {
+        (Engine::Sqlite, OnConflict::UpdateIf(operator, kept)) => {
             let changes = on_conflict(engine, table, OnConflict::Update(kept), columns);
-            let places =
-                format!("(excluded.epoch, excluded.seq) {order} ({table}.epoch, {table}.seq)");
-            format!("{changes} WHERE {places}")
+            let is_newer_condition =
+                format!("(excluded.epoch, excluded.seq) {operator} ({table}.epoch, {table}.seq)");
+            format!("{changes} WHERE {is_newer_condition}")
         }
         (Engine::Mysql, OnConflict::Ignore) => {
             let first = columns.first().copied().unwrap_or_default();
             format!(" ON DUPLICATE KEY UPDATE {first} = {first}")
         }
         (Engine::Mysql, OnConflict::Update(kept) | OnConflict::Replace(kept)) => {
-            let changes = changes(kept, &|column| format!("{column} = VALUES({column})"));
+            let changes = assignments(kept, &|column| format!("{column} = VALUES({column})"));
             format!(" ON DUPLICATE KEY UPDATE {changes}")
         }
-        (Engine::Mysql, OnConflict::UpdateIf(order, kept)) => {
+        (Engine::Mysql, OnConflict::UpdateIf(operator, kept)) => {
             let change = |column: &str| {
-                let is_newer = format!("(VALUES(epoch), VALUES(seq)) {order} (epoch, seq)");
+                let is_newer = format!("(VALUES(epoch), VALUES(seq)) {operator} (epoch, seq)");
                 format!("{column} = IF({is_newer}, VALUES({column}), {column})")
             };
             // MySQL assigns from left to right, so the compared columns come last: `seq`, then `epoch`.
-            let changes = changes(&[kept, &["epoch", "seq"]].concat(), &change);
-            let place = format!("{}, epoch = GREATEST(VALUES(epoch), epoch)", change("seq"));
-            format!(" ON DUPLICATE KEY UPDATE {changes}, {place}")
+            let changes = assignments(&[kept, &["epoch", "seq"]].concat(), &change);
+            let order_assignments =
+                format!("{}, epoch = GREATEST(VALUES(epoch), epoch)", change("seq"));
+            format!(" ON DUPLICATE KEY UPDATE {changes}, {order_assignments}")
         }
     }
 }
@@ -215,7 +217,7 @@ pub(super) fn lookup(
         .map(|(column, _)| format!("{table}.{column} = wanted.{column}"))
         .collect();
     let on = on.join(" AND ");
-    let wanted = wanted(engine, key, count);
+    let wanted = keys_table(engine, key, count);
     match engine {
         Engine::Sqlite => format!(
             "WITH {wanted} SELECT wanted.n, {columns} FROM wanted CROSS JOIN {table} ON {on}"
@@ -243,7 +245,7 @@ pub(super) fn change(
     count: usize,
 ) -> String {
     let UpdateClauses { set, on } = clauses;
-    let wanted = wanted(engine, key, count);
+    let wanted = keys_table(engine, key, count);
     let table = if table.name == table.alias {
         table.name.to_owned()
     } else {
@@ -256,7 +258,7 @@ pub(super) fn change(
 }
 
 /// Builds the derived table `wanted` with placeholders for `count` keys.
-fn wanted(engine: Engine, key: &[SqlColumn], count: usize) -> String {
+fn keys_table(engine: Engine, key: &[SqlColumn], count: usize) -> String {
     match engine {
         Engine::Sqlite => {
             let keys = placeholder_rows(key.len(), count);

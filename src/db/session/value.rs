@@ -26,7 +26,7 @@ pub enum SqlValue {
     Bytes(Vec<u8>),
 }
 
-/// Builds a statement's parameter list.
+/// Builds a statement's parameter list, as in `values![observer, epoch]`.
 #[macro_export]
 macro_rules! values {
     ($($value:expr),* $(,)?) => {
@@ -35,7 +35,9 @@ macro_rules! values {
 }
 pub use values;
 
-macro_rules! from {
+/// Implements `From<TYPE>` for [`SqlValue`]. Each line has the form `TYPE => variable EXPRESSION;`, as in
+/// `i64 => value SqlValue::Int(value);`.
+macro_rules! impl_from {
     ($($from:ty => $value:ident $sql:expr;)+) => {
         $(impl From<$from> for SqlValue {
             fn from($value: $from) -> Self {
@@ -45,7 +47,7 @@ macro_rules! from {
     };
 }
 
-from! {
+impl_from! {
     i64 => value SqlValue::Int(value);
     f64 => value SqlValue::Real(value);
     bool => value SqlValue::Int(value.into());
@@ -152,7 +154,9 @@ pub(crate) fn intact<T, E>(
     })
 }
 
-macro_rules! cells {
+/// Implements [`FromRow`] for types that are read from a single column, as in `impl_from_row_for_columns!(i64,
+/// String)`.
+macro_rules! impl_from_row_for_columns {
     ($($cell:ty),+) => {
         $(impl FromRow for $cell {
             fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
@@ -162,9 +166,10 @@ macro_rules! cells {
     };
 }
 
-cells!(i64, String, Option<i64>, Option<String>);
+impl_from_row_for_columns!(i64, String, Option<i64>, Option<String>);
 
-macro_rules! tuples {
+/// Implements [`FromRow`] for tuples, one column per element. For example, the line `A B;` covers all pairs.
+macro_rules! impl_from_row_for_tuples {
     ($($($cell:ident)+;)+) => {
         $(impl<$($cell),+> FromRow for ($($cell,)+)
         where
@@ -177,7 +182,7 @@ macro_rules! tuples {
     };
 }
 
-tuples! {
+impl_from_row_for_tuples! {
     A B;
     A B C;
     A B C D;

@@ -1,4 +1,4 @@
-//! Tells a collector from the text in `ha_writer` whether only other collectors have written since its last commit.
+//! Determines from the text in `ha_writer` whether only other collectors have written since a collector's last commit.
 //!
 //! A collector appends an entry for its transaction, and removes the earlier one with its name. Every other writer,
 //! including a collector of an earlier release, replaces the whole text. A collector's entry is therefore gone after
@@ -12,24 +12,27 @@ use sha2::{Digest, Sha256};
 const NAME_DIGITS: usize = 4;
 const ENTRY_DIGITS: usize = NAME_DIGITS + 8;
 
-/// As many entries as fit in the column. Any further collector loses its cache at each turn.
+/// The number of entries that fit in the column. With more collectors, one whose entry was dropped must clear its
+/// cache.
 const ENTRIES_MAX: usize = 5;
 
 /// Who has written since a session's last commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OtherWriters {
+    /// No other session has written.
     Nobody,
     /// Only collectors that claim each host before they change its rows.
     Collectors,
+    /// Any program may have written, so nothing that is cached can be trusted.
     Unknown,
 }
 
 /// Compares the stored text with the one that this session last committed.
 pub(super) fn other_writers(stored: &str, committed: Option<&str>) -> OtherWriters {
-    let own = committed.and_then(|text| entries(text).next_back());
+    let last_entry = committed.and_then(|text| entries(text).next_back());
     if committed == Some(stored) {
         OtherWriters::Nobody
-    } else if entries(stored).any(|entry| Some(entry) == own) {
+    } else if entries(stored).any(|entry| Some(entry) == last_entry) {
         OtherWriters::Collectors
     } else {
         OtherWriters::Unknown
@@ -41,11 +44,11 @@ pub(super) fn append(stored: &str, collector: &str, transaction: u32) -> String 
     let digest = Sha256::digest(collector);
     let name = base16ct::lower::encode_string(digest.get(..NAME_DIGITS / 2).unwrap_or_default());
     let others = entries(stored).filter(|entry| !entry.starts_with(&name));
-    let own = format!("{name}{transaction:08x}");
+    let new_entry = format!("{name}{transaction:08x}");
     // The newest entries are last, so the oldest are dropped to make room.
     let mut kept: Vec<&str> = others.rev().take(ENTRIES_MAX - 1).collect();
     kept.reverse();
-    kept.push(&own);
+    kept.push(&new_entry);
     kept.join(",")
 }
 

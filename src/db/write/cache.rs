@@ -30,10 +30,11 @@ const RESOURCE_BYTES: usize = 50;
 const RUN_BYTES: usize = 16;
 
 /// The minimum interval between writes that record a host's key use. Without it, every reading would cost a write.
-const KEY_USES_EVERY_MICROS: i64 = 60 * 1_000_000;
+const KEY_USE_INTERVAL_MICROS: i64 = 60 * 1_000_000;
 
 /// Cached rows and IDs. They are valid only while no other program writes, because an expirer may delete resources
-/// without samples, and SQLite reuses their IDs. Another collector makes only the hosts stale that it has claimed.
+/// without samples, and SQLite reuses their IDs. A write by another collector invalidates only the entries of the hosts
+/// that this other collector has claimed.
 #[derive(Debug, Default)]
 pub(crate) struct WriterCache {
     /// Meter IDs.
@@ -50,8 +51,10 @@ pub(crate) struct WriterCache {
     pub(crate) layout: Option<(Layout, Instant)>,
     /// When each (host, key number) use was last written.
     pub(crate) key_uses: HashMap<(String, u32), i64>,
+    /// The cached data of each observer (reporting host), by name.
     observers: HashMap<String, Observer>,
-    /// Counts the transactions before which another collector had written.
+    /// Increases whenever another collector has written. Ownership that was confirmed in an earlier generation must be
+    /// checked again.
     generation: u64,
     /// Interned meter names.
     meter_names: HashSet<Arc<str>>,
@@ -69,7 +72,7 @@ pub(crate) type ResourceHash = u64;
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
     /// The cache's generation in which this collector was last seen to own the observer.
-    owned_in: Option<u64>,
+    owned_in_generation: Option<u64>,
     /// The newest epoch, if the observer has a row in `ha_observer`.
     pub(crate) current_epoch: Option<ObserverEpoch>,
     /// The paths that have a row in `ha_path`.
@@ -108,8 +111,10 @@ impl Observer {
         &self,
         members: &BTreeMap<i64, usize>,
     ) -> impl Iterator<Item = i64> + use<> {
-        let known = self.rounds.keys().copied();
-        let mut unused: Vec<i64> = known.filter(|round| !members.contains_key(round)).collect();
+        let cached_rounds = self.rounds.keys().copied();
+        let mut unused: Vec<i64> = cached_rounds
+            .filter(|round| !members.contains_key(round))
+            .collect();
         unused.sort_unstable();
         let highest = members.keys().next_back().max(unused.last()).copied();
         let first_new = highest.unwrap_or(HEARTBEAT_ROUND) + 1;
@@ -136,8 +141,8 @@ impl Observer {
     /// The index of a state, or the index at which to insert it.
     fn find(&self, key: StateKey<'_>) -> Result<usize, usize> {
         self.states.binary_search_by(|(name, _)| {
-            let about = (&*name.resource, &*name.meter);
-            about.cmp(&(key.resource_id, key.meter))
+            let sort_key = (&*name.resource, &*name.meter);
+            sort_key.cmp(&(key.resource_id, key.meter))
         })
     }
 }
@@ -153,7 +158,7 @@ impl WriterCache {
     }
 
     /// Records that another collector has written, so that each host's owner must be read again.
-    pub(crate) fn doubt_ownership(&mut self) {
+    pub(crate) fn invalidate_ownership(&mut self) {
         self.generation += 1;
         self.is_quarantine_counted = false;
     }
@@ -161,29 +166,30 @@ impl WriterCache {
     /// Whether this collector is known to own the observer.
     pub(crate) fn owns(&self, observer: &str) -> bool {
         let known = self.observer(observer);
-        known.is_some_and(|known| known.owned_in == Some(self.generation))
+        known.is_some_and(|known| known.owned_in_generation == Some(self.generation))
     }
 
     /// Records that no other collector owns the observer.
     pub(crate) fn confirm_ownership(&mut self, observer: &str) {
-        // Without a row in `ha_observer`, another collector's writes leave no claim.
+        // A claim is recorded in the host's `ha_observer` row. If the host has no such row, another collector may have
+        // written its data without leaving a claim, so the cached data cannot be trusted.
         if let Some(known) = self.observer(observer)
             && known.current_epoch.is_none()
         {
             self.forget_observer(observer);
         }
-        self.observer_mut(observer).owned_in = Some(self.generation);
+        self.observer_mut(observer).owned_in_generation = Some(self.generation);
     }
 
     /// Clears the cached data of one observer.
     pub(crate) fn forget_observer(&mut self, observer: &str) {
-        if let Some(known) = self.observers.remove(observer) {
-            let runs: usize = known
+        if let Some(removed) = self.observers.remove(observer) {
+            let runs: usize = removed
                 .windows
                 .values()
                 .map(|window| window.seen.weight())
                 .sum();
-            let bytes = known.states.len() * ENTRY_BYTES + runs * RUN_BYTES;
+            let bytes = removed.states.len() * ENTRY_BYTES + runs * RUN_BYTES;
             self.bytes = self.bytes.saturating_sub(bytes);
         }
     }
@@ -209,7 +215,7 @@ impl WriterCache {
         let written = self.key_uses.entry((host.to_owned(), number));
         let written = written.or_insert(i64::MIN);
         // A write is also due if the clock was set back.
-        let is_due = !(*written..written.saturating_add(KEY_USES_EVERY_MICROS)).contains(&now);
+        let is_due = !(*written..written.saturating_add(KEY_USE_INTERVAL_MICROS)).contains(&now);
         if is_due {
             *written = now;
         }
@@ -242,23 +248,23 @@ impl WriterCache {
             return;
         }
         state.paths = intern(&mut self.paths, &*state.paths);
-        if let Some(known) = self.observers.get_mut(key.observer)
-            && let Ok(at) = known.find(key)
-            && let Some((_, known)) = known.states.get_mut(at)
+        if let Some(observer) = self.observers.get_mut(key.observer)
+            && let Ok(index) = observer.find(key)
+            && let Some((_, cached_state)) = observer.states.get_mut(index)
         {
-            *known = state;
+            *cached_state = state;
             return;
         }
         let meter = intern(&mut self.meter_names, key.meter);
-        let known = self.observer_mut(key.observer);
-        let at = known.find(key).unwrap_or_else(|at| at);
-        let resource = known.resource_name(at, key.resource_id);
+        let observer = self.observer_mut(key.observer);
+        let index = observer.find(key).unwrap_or_else(|index| index);
+        let resource = observer.resource_name(index, key.resource_id);
         let name = StateName { resource, meter };
-        if known.states.len() == known.states.capacity() {
+        if observer.states.len() == observer.states.capacity() {
             // Most hosts have about a dozen states, so doubling would waste half of the capacity.
-            known.states.reserve_exact(known.states.len() / 4 + 2);
+            observer.states.reserve_exact(observer.states.len() / 4 + 2);
         }
-        known.states.insert(at, (name, state));
+        observer.states.insert(index, (name, state));
         self.bytes += ENTRY_BYTES;
     }
 
@@ -273,8 +279,8 @@ impl WriterCache {
         let (observer, epoch) = key;
         let runs = window.seen.weight();
         let before = self.observer_mut(observer).windows.insert(epoch, window);
-        let more = runs.saturating_sub(before.map_or(0, |before| before.seen.weight()));
-        self.bytes += more * RUN_BYTES;
+        let added_runs = runs.saturating_sub(before.map_or(0, |before| before.seen.weight()));
+        self.bytes += added_runs * RUN_BYTES;
     }
 }
 
@@ -283,8 +289,8 @@ fn intern<T: ?Sized + Hash + Eq>(known: &mut HashSet<Arc<T>>, value: &T) -> Arc<
 where
     for<'t> Arc<T>: From<&'t T>,
 {
-    if let Some(known) = known.get(value) {
-        return Arc::clone(known);
+    if let Some(shared) = known.get(value) {
+        return Arc::clone(shared);
     }
     let copy: Arc<T> = value.into();
     known.insert(Arc::clone(&copy));

@@ -3,7 +3,7 @@
 use ha_model::{as_count, meters};
 
 use super::state::STATES;
-use super::state::state_rows::of_observer;
+use super::state::state_rows::observer_key;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, HistoryPart, StateChange, StateKey};
@@ -54,8 +54,9 @@ impl FromRow for RepeatedRound {
 /// The instance polls of a batch, split into repeats and others.
 #[derive(Default)]
 pub(super) struct InstancePolls<'r, 'a> {
-    /// The sorted hosts whose poll repeated the stored one, and the number of readings in those polls.
+    /// The sorted hosts whose poll repeated the stored one.
     pub(super) repeated: Vec<&'a str>,
+    /// The number of readings in the repeated polls.
     pub(super) readings: usize,
     /// The other hosts, with their poll if it is complete.
     pub(super) others: Vec<(&'a str, Option<InstancePoll<'r, 'a>>)>,
@@ -64,10 +65,10 @@ pub(super) struct InstancePolls<'r, 'a> {
 impl InstancePolls<'_, '_> {
     /// Whether a reading belongs to a poll that was stored as a repeat.
     pub(super) fn has_repeated(&self, row: &Row<'_>) -> bool {
-        let is_of =
+        let is_of_repeating_host =
             |reading: AgentReading<'_>| self.repeated.binary_search(&reading.observer).is_ok();
         concerns_list(&row.received.meter.name, &row.received.resource_id)
-            && row.reading.is_some_and(is_of)
+            && row.reading.is_some_and(is_of_repeating_host)
     }
 }
 
@@ -89,9 +90,9 @@ impl Transaction {
         let mut sampled = Vec::new();
         for (host, poll) in all {
             if let Some(poll) = &poll
-                && let Some(repeat) = self.repeat(host, poll, history).await?
+                && let Some(repeat) = self.record_repeat(host, poll, history).await?
             {
-                rows.push(repeat_row(host, repeat));
+                rows.push(repeat_columns(host, repeat));
                 if let Some(at) = repeat.sampled_at {
                     sampled.push(vec![("key_observer", host.into()), ("at", at.into())]);
                 }
@@ -144,8 +145,9 @@ impl Transaction {
         }
     }
 
-    /// Records a poll in its host's cached list. None if it is no repeat, or must be written row by row anyway.
-    async fn repeat(
+    /// Records a poll as a repeat in its host's cached instance list. Returns None if the poll does not repeat that
+    /// list, or must be written row by row anyway.
+    async fn record_repeat(
         &mut self,
         host: &str,
         poll: &InstancePoll<'_, '_>,
@@ -172,7 +174,7 @@ impl Transaction {
     /// Writes the recorded repeats into each instance's own row, so that it matches `ha_present`.
     async fn apply_repeats(&mut self, hosts: &[&str]) -> Result<(), StoreError> {
         let key = |host: &&str| {
-            let mut key = of_observer(host);
+            let mut key = observer_key(host);
             key.push(("meter", (&*meters::INSTANCE_ROUND.name).into()));
             key.push(("resource_id", (*host).into()));
             key
@@ -180,16 +182,16 @@ impl Transaction {
         let columns = "epoch, seq, volume, round_place, round_before, observed_at, received_at";
         let condition = "round_place IS NOT NULL AND round_before IS NOT NULL";
         let states = self.layout.table(&STATES);
-        let found: Vec<(&&str, RepeatedRound)> = self
+        let repeated_rounds: Vec<(&&str, RepeatedRound)> = self
             .session
             .find_where(&states, columns, condition, hosts, key)
             .await?;
         let mut instances = Vec::new();
         let mut rounds = Vec::new();
-        for (host, round) in found {
+        for (host, round) in repeated_rounds {
             let ReadingOrder { epoch, seq } = round.order;
             let first = seq - i64::from(as_count(round.instances).unwrap_or(0));
-            let mut row = repeat_row(host, round.repeat);
+            let mut row = repeat_columns(host, round.repeat);
             row.extend([
                 ("key_epoch", epoch.into()),
                 ("first", first.into()),
@@ -222,7 +224,8 @@ impl Transaction {
     }
 }
 
-fn repeat_row(host: &str, repeat: Repeat) -> Vec<SqlColumn> {
+/// The values that an update needs to record a repeated poll. The SQL refers to them as `wanted.<name>`.
+fn repeat_columns(host: &str, repeat: Repeat) -> Vec<SqlColumn> {
     let Repeat {
         advance,
         repeats,

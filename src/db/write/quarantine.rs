@@ -44,12 +44,12 @@ impl Transaction {
         if rows.is_empty() && self.cache.is_quarantine_counted {
             return Ok(());
         }
-        let mut size = count(&mut self.session).await?;
+        let mut size = count_quarantined(&mut self.session).await?;
         if !rows.is_empty() {
             self.session.put(&QUARANTINE, rows).await?;
             // Count again, because engines differ in whether an existing row counts as affected.
             let before = size;
-            size = count(&mut self.session).await?;
+            size = count_quarantined(&mut self.session).await?;
             report.quarantined += size.saturating_sub(before);
             let dropped = self.trim_quarantine().await?;
             report.quarantine_dropped += dropped;
@@ -60,6 +60,7 @@ impl Transaction {
         Ok(())
     }
 
+    /// Deletes the oldest messages beyond [`QUARANTINE_ROWS_MAX`], and returns how many were deleted.
     async fn trim_quarantine(&mut self) -> Result<u64, StoreError> {
         let operation = "failed to delete the oldest quarantined messages";
         let text = "SELECT id FROM ha_quarantine ORDER BY id DESC LIMIT 1 OFFSET ?";
@@ -76,7 +77,7 @@ impl Transaction {
     }
 }
 
-async fn count(session: &mut DbSession) -> Result<u64, StoreError> {
+async fn count_quarantined(session: &mut DbSession) -> Result<u64, StoreError> {
     let text = "SELECT count(*) FROM ha_quarantine";
     let count: i64 = session
         .fetch_one("failed to count quarantined messages", text, vec![])

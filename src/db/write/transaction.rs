@@ -69,7 +69,7 @@ pub(crate) struct Transaction {
     /// Whether the transaction has changed cached rows without claiming their hosts.
     pub(super) invalidates_caches: bool,
     /// Whether another collector has written since this one's last transaction.
-    pub(super) follows_collector: bool,
+    pub(super) other_collector_has_written: bool,
     /// Whether the collectors have recently competed for an overloaded database.
     pub(super) is_contended: bool,
     /// Whether this transaction has found a backlog that shows such an overload.
@@ -118,8 +118,8 @@ impl Transaction {
         let registered = self.read_registered(&mut rows).await?;
 
         report.duplicates += self.claim(&mut rows).await?;
-        let mut windows = self.windows(&rows).await?;
-        let mut fresh = self.fresh_messages(&rows).await?;
+        let mut windows = self.load_windows_for_rows(&rows).await?;
+        let mut fresh = self.record_message_ids(&rows).await?;
         let mut sorted = batch::deduplicate(rows, &mut windows, &mut fresh);
         self.find_late_copies(&mut sorted, &registered).await?;
         refused.extend_from_slice(&sorted.refused);
@@ -133,13 +133,16 @@ impl Transaction {
 
         report.thins = self.downsampling != Downsampling::default();
         let advanced = self.supersede(&sorted, &registered).await?;
-        let changes = self.state_changes(&sorted, advanced, true, report).await?;
+        let deduplicated = true;
+        let changes = self
+            .state_changes(&sorted, advanced, deduplicated, report)
+            .await?;
         let mut history: Vec<&Row<'_>> = sorted
             .new
             .iter()
             .filter(|row| self.is_sample(row, &changes.history))
             .collect();
-        self.settle_samples(&mut history, &registered, &mut windows);
+        self.drop_redundant_samples(&mut history, &registered, &mut windows);
         report.thinned += sorted.new.len() - history.len();
         self.put_history(&history).await?;
         self.put_current_state(&sorted, changes, &windows, report)
@@ -185,7 +188,7 @@ impl Transaction {
         self.set_arrival_times(&mut rows);
         let registered = self.read_registered(&mut rows).await?;
         self.claim(&mut rows).await?;
-        let mut windows = self.windows(&rows).await?;
+        let mut windows = self.load_windows_for_rows(&rows).await?;
         let mut sorted = batch::deduplicate(rows, &mut windows, &mut HashSet::new());
         sorted.new.append(&mut sorted.duplicates);
         self.find_late_copies(&mut sorted, &registered).await?;
@@ -194,8 +197,9 @@ impl Transaction {
         self.downsampling = Downsampling::default();
         let advanced = self.supersede(&sorted, &registered).await?;
         // The rest of an instance poll may already be stored, or may arrive later from a backlog.
+        let deduplicated = false;
         let changes = self
-            .state_changes(&sorted, advanced, false, &mut report)
+            .state_changes(&sorted, advanced, deduplicated, &mut report)
             .await?;
         self.put_current_state(&sorted, changes, &windows, &mut report)
             .await?;
@@ -224,7 +228,7 @@ impl Transaction {
         refused: &mut Vec<(usize, RowRefusal)>,
     ) -> Result<(), StoreError> {
         let plain = rows.iter().filter(|row| row.reading.is_none());
-        let names = distinct(plain.flat_map(|row| hosts_in(row.received)));
+        let names = distinct(plain.flat_map(|row| candidate_host_names(row.received)));
         let engine = self.engine;
         let operation = "failed to look up authenticated hosts";
         let query = "1 FROM ha_host_key WHERE observer = ?";
@@ -235,8 +239,8 @@ impl Transaction {
         let authenticated: HashSet<&str> = found.into_iter().map(|(name, _)| *name).collect();
         rows.retain(|row| {
             let is_plain = row.reading.is_none();
-            let is_refused =
-                is_plain && hosts_in(row.received).any(|name| authenticated.contains(name));
+            let is_refused = is_plain
+                && candidate_host_names(row.received).any(|name| authenticated.contains(name));
             if is_refused {
                 refused.push((row.index, RowRefusal::AboutProvenHost));
             }
@@ -246,35 +250,38 @@ impl Transaction {
     }
 
     /// Loads the deduplication record of each observer and epoch in the batch.
-    async fn windows<'a>(&mut self, rows: &[Row<'a>]) -> Result<Windows<'a>, StoreError> {
+    async fn load_windows_for_rows<'a>(
+        &mut self,
+        rows: &[Row<'a>],
+    ) -> Result<Windows<'a>, StoreError> {
         let readings = rows.iter().filter_map(|row| row.reading);
         let keys = distinct(readings.map(|reading| (reading.observer, reading.order.epoch)));
-        self.windows_of(keys).await
+        self.load_windows(keys).await
     }
 
     /// Loads the deduplication records of these epochs.
-    pub(super) async fn windows_of<'a>(
+    pub(super) async fn load_windows<'a>(
         &mut self,
         keys: Vec<EpochKey<'a>>,
     ) -> Result<Windows<'a>, StoreError> {
-        let is_unknown = |key: &&EpochKey<'_>| self.cache.window(**key).is_none();
-        let unknown: Vec<EpochKey<'_>> = keys.iter().filter(is_unknown).copied().collect();
+        let is_uncached = |key: &&EpochKey<'_>| self.cache.window(**key).is_none();
+        let uncached: Vec<EpochKey<'_>> = keys.iter().filter(is_uncached).copied().collect();
         let key = |(observer, epoch): &EpochKey<'_>| {
             vec![("observer", (*observer).into()), ("epoch", (*epoch).into())]
         };
-        let found: Vec<(&EpochKey<'_>, (Vec<u8>, i64))> = self
+        let stored_windows: Vec<(&EpochKey<'_>, (Vec<u8>, i64))> = self
             .session
-            .find(&SEEN, "runs, retired_seq", &unknown, key)
+            .find(&SEEN, "runs, retired_seq", &uncached, key)
             .await?;
-        for ((observer, epoch), (runs, retired_seq)) in found {
-            let seen = seen_of(observer, *epoch, &runs);
+        for ((observer, epoch), (runs, retired_seq)) in stored_windows {
+            let seen = decode_seen(observer, *epoch, &runs);
             let window = EpochWindow { seen, retired_seq };
             self.cache.set_window((observer, *epoch), window);
         }
         // An epoch without a row is either new, or so old that its row was deleted.
         let is_new = |key: &&EpochKey<'_>| self.cache.window(**key).is_none();
-        let new: Vec<EpochKey<'_>> = unknown.iter().filter(is_new).copied().collect();
-        let forgotten = self.forgotten(&new).await?;
+        let new: Vec<EpochKey<'_>> = uncached.iter().filter(is_new).copied().collect();
+        let forgotten = self.find_forgotten_epochs(&new).await?;
         let window = |key: EpochKey<'a>| {
             let window = match self.cache.window(key) {
                 Some(window) => Some(window.clone()),
@@ -287,7 +294,7 @@ impl Transaction {
     }
 
     /// Returns the unknown epochs that are so old that their deduplication records may have been deleted.
-    async fn forgotten<'a>(
+    async fn find_forgotten_epochs<'a>(
         &mut self,
         new: &[EpochKey<'a>],
     ) -> Result<HashSet<EpochKey<'a>>, StoreError> {
@@ -347,7 +354,7 @@ impl Transaction {
         let query = "count(*) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
         let values = |observer: &&str| values![*observer, RETIRED];
         for observer in self
-            .over_limit(query, MAX_EPOCHS, &with_new_epoch, values)
+            .find_observers_over_limit(query, MAX_EPOCHS, &with_new_epoch, values)
             .await?
         {
             self.trim_epochs(observer).await?;
@@ -356,7 +363,7 @@ impl Transaction {
     }
 
     /// Returns the observers for which a counting query yields more than `limit`.
-    pub(crate) async fn over_limit<'o>(
+    pub(crate) async fn find_observers_over_limit<'o>(
         &mut self,
         query: &str,
         limit: i64,
@@ -372,6 +379,7 @@ impl Transaction {
         Ok(over_limit.map(|(observer, _)| *observer).collect())
     }
 
+    /// Deletes an observer's oldest deduplication records beyond [`MAX_EPOCHS`]. Fully retired epochs are kept.
     async fn trim_epochs(&mut self, observer: &str) -> Result<(), StoreError> {
         let operation = "failed to delete a host's oldest agent epochs";
         let text = "SELECT epoch FROM ha_seen WHERE observer = ? AND retired_seq < ? \
@@ -383,25 +391,28 @@ impl Transaction {
             let values = values![observer, epoch, RETIRED];
             self.session.run(operation, text, values).await?;
             let windows = &mut self.cache.observer_mut(observer).windows;
-            windows.retain(|known, _| *known > epoch);
+            windows.retain(|cached_epoch, _| *cached_epoch > epoch);
         }
         Ok(())
     }
 
     /// Records the message IDs of plain Ceilometer senders, and returns those that are new.
-    async fn fresh_messages(&mut self, rows: &[Row<'_>]) -> Result<HashSet<String>, StoreError> {
+    async fn record_message_ids(
+        &mut self,
+        rows: &[Row<'_>],
+    ) -> Result<HashSet<String>, StoreError> {
         let plain = rows.iter().filter(|row| row.reading.is_none());
         let ids = plain.map(|row| row.received.message_id.as_str());
         let ids = distinct(ids.filter(|id| !id.is_empty()));
         let key = |id: &&str| vec![("message_id", (*id).into())];
-        let found: Vec<(&&str, i64)> = self
+        let stored_ids: Vec<(&&str, i64)> = self
             .session
             .find(&SEEN_MESSAGES, "seen_at", &ids, key)
             .await?;
         let horizon = self.now - MESSAGE_HORIZON_MICROS;
-        let known = found.iter().filter(|(_, seen_at)| *seen_at >= horizon);
-        let known: HashSet<&str> = known.map(|(id, _)| **id).collect();
-        let fresh = ids.iter().filter(|id| !known.contains(*id));
+        let recent = stored_ids.iter().filter(|(_, seen_at)| *seen_at >= horizon);
+        let seen_ids: HashSet<&str> = recent.map(|(id, _)| **id).collect();
+        let fresh = ids.iter().filter(|id| !seen_ids.contains(*id));
         let row = |id: &&str| vec![("message_id", (*id).into()), ("seen_at", self.now.into())];
         let rows = fresh.clone().map(row);
         self.session.put(&SEEN_MESSAGES, rows).await?;
@@ -427,6 +438,7 @@ pub(super) fn received_at(arrived_at: Option<UtcTime>, ahead: i64, now: i64) -> 
     at.unwrap_or(now).min(now)
 }
 
+/// A row of `ha_seen`.
 pub(super) fn seen_row(observer: &str, epoch: i64, seen: &SeqSet, now: i64) -> Vec<SqlColumn> {
     vec![
         ("observer", observer.into()),
@@ -438,7 +450,7 @@ pub(super) fn seen_row(observer: &str, epoch: i64, seen: &SeqSet, now: i64) -> V
 
 /// Decodes an epoch's stored sequence numbers. A corrupt row counts as empty and is rewritten, so that a damaged backup
 /// cannot block the storage of new readings.
-pub(crate) fn seen_of(observer: &str, epoch: i64, runs: &[u8]) -> SeqSet {
+pub(crate) fn decode_seen(observer: &str, epoch: i64, runs: &[u8]) -> SeqSet {
     SeqSet::decode(runs).unwrap_or_else(|error| {
         tracing::warn!(
             observer,
@@ -456,7 +468,7 @@ const HOST_KEYS: [&str; 3] = ["node", "host", "instance_host"];
 const SLASHES: [char; 2] = ['/', '\u{ff0f}'];
 
 /// The names that may identify a sample's host: its resource ID, that ID's prefix, and the host keys in its metadata.
-fn hosts_in(received: &Received) -> impl Iterator<Item = &str> {
+fn candidate_host_names(received: &Received) -> impl Iterator<Item = &str> {
     let resource = received.resource_id.as_str();
     let owner = resource.split_once(SLASHES).map(|(owner, _)| owner);
     let metadata = received.metadata.as_map().unwrap_or_default();

@@ -32,7 +32,7 @@ use crate::session::{Access, DbSession, DbTarget, Durability, Engine, OtherWrite
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// How often the layout is read again until it is the quiet one.
-const LAYOUT_EVERY: Duration = Duration::from_secs(1);
+const LAYOUT_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The writer connection and its cache.
 pub(crate) struct Writer {
@@ -43,6 +43,7 @@ pub(crate) struct Writer {
     /// The downsampling and retention settings.
     pub(crate) history: Shared<HistorySettings>,
     pub(crate) is_history_sparse: Shared<bool>,
+    /// Whether the database was adopted from Ceilometer; None until the first transaction has read it.
     is_taken_over: Option<bool>,
     receptions: Arc<Mutex<Receptions>>,
     quiet_frames: Arc<Mutex<QuietFrames>>,
@@ -103,7 +104,8 @@ impl Writer {
             report = before;
             let first = part.range.start;
             let message = Chain(&error).to_string();
-            if !parts.refused(part, is_foreign_key_error(&error), &message) {
+            let will_retry = parts.retry_refused(part, is_foreign_key_error(&error), &message);
+            if !will_retry {
                 report.refused.push((first, RowRefusal::DatabaseRefused));
                 report.quarantine_dropped += 1;
             }
@@ -119,6 +121,8 @@ impl Writer {
         self.advance_watermarks_in(transaction).await
     }
 
+    /// Advances the watermarks in this transaction and ends it. The frames in memory are then resumed, even after a
+    /// failure.
     pub(super) async fn advance_watermarks_in(
         &mut self,
         mut transaction: Transaction,
@@ -152,13 +156,13 @@ impl Writer {
         let idle = self.began_at.saturating_duration_since(self.ended_at);
         let (mut session, is_reused) = self.connection.take().await?;
         // A new connection may lead to another database.
-        let known = if is_reused { self.is_taken_over } else { None };
-        let Begun {
+        let cached_is_taken_over = if is_reused { self.is_taken_over } else { None };
+        let TransactionStart {
             others,
             now,
             is_taken_over,
-        } = match begin(&mut session, durability, known).await {
-            Ok(begun) => begun,
+        } = match begin_and_read_state(&mut session, durability, cached_is_taken_over).await {
+            Ok(start) => start,
             Err(error) => {
                 // SQLite reports another connection's writes only once, perhaps to the failed call.
                 if session.engine() == Engine::Sqlite {
@@ -195,8 +199,8 @@ impl Writer {
             cache,
             collector: self.collector.clone(),
             invalidates_caches: self.collector.is_empty(),
-            follows_collector: others == OtherWriters::Collectors,
-            is_contended: self.overload.is_lasting(locked_at),
+            other_collector_has_written: others == OtherWriters::Collectors,
+            is_contended: self.overload.is_sustained(locked_at),
             is_backlogged: false,
             receptions: Arc::clone(&self.receptions),
             quiet_frames: Arc::clone(&self.quiet_frames),
@@ -213,7 +217,7 @@ impl Writer {
         }
         match others {
             OtherWriters::Nobody => {}
-            OtherWriters::Collectors => cache.doubt_ownership(),
+            OtherWriters::Collectors => cache.invalidate_ownership(),
             OtherWriters::Unknown => cache.forget(),
         }
         cache.clear_if_full();
@@ -226,7 +230,8 @@ impl Writer {
             OtherWriters::Collectors if locked_at > self.began_at + LOCK_WAIT_MAX => {
                 self.overload.note_lock_wait(locked_at);
             }
-            // A collector of an earlier release would take a discarded frame's host for silent.
+            // The unknown writer may be a collector of an earlier release, which would consider a host silent if its
+            // frames were discarded. End the overload, so that no frame is discarded.
             OtherWriters::Unknown => self.overload = Overload::default(),
             OtherWriters::Collectors | OtherWriters::Nobody => {}
         }
@@ -247,7 +252,7 @@ impl Writer {
         self.ended_at = clock::now();
         if transaction.is_backlogged {
             self.overload.note_backlog(self.ended_at);
-            if self.overload.is_lasting(self.ended_at)
+            if self.overload.is_sustained(self.ended_at)
                 && let Some(suppressed) = now_and_then("overload", "", self.ended_at)
             {
                 tracing::warn!(
@@ -282,6 +287,8 @@ impl Writer {
     }
 }
 
+/// Commits. Unless all caches must be cleared, the write is marked as a collector's, which lets the other collectors
+/// keep their caches.
 async fn commit(transaction: &mut Transaction) -> Result<(), StoreError> {
     let session = &mut transaction.session;
     if !transaction.invalidates_caches {
@@ -297,7 +304,7 @@ async fn read_layout(
     now: Instant,
 ) -> Result<Layout, StoreError> {
     if let Some((layout, read_at)) = cache.layout
-        && (layout == Layout::Quiet || now < read_at + LAYOUT_EVERY)
+        && (layout == Layout::Quiet || now < read_at + LAYOUT_RECHECK_INTERVAL)
     {
         return Ok(layout);
     }
@@ -307,7 +314,7 @@ async fn read_layout(
 }
 
 /// What is read at the start of a write transaction.
-struct Begun {
+struct TransactionStart {
     others: OtherWriters,
     /// The database's clock after the lock was acquired.
     now: i64,
@@ -316,11 +323,11 @@ struct Begun {
 }
 
 /// Begins a write transaction. Whether the database was adopted is queried only if `is_taken_over` is None.
-async fn begin(
+async fn begin_and_read_state(
     session: &mut DbSession,
     durability: Durability,
     is_taken_over: Option<bool>,
-) -> Result<Begun, StoreError> {
+) -> Result<TransactionStart, StoreError> {
     session.set_durability(durability).await?;
     let others = session
         .begin_write("failed to start a write transaction")
@@ -329,7 +336,7 @@ async fn begin(
         Some(known) => known,
         None => schema::is_taken_over(session).await?,
     };
-    Ok(Begun {
+    Ok(TransactionStart {
         others,
         now: session.now().await?,
         is_taken_over,

@@ -88,10 +88,10 @@ impl Downsampling {
             return true;
         };
         let at = reading.observed_at.unix_micros();
-        let is_other = |newest: NewestSample| {
+        let is_late_or_differs = |newest: NewestSample| {
             newest.at > at || newest.volume.total_cmp(&reading.volume).is_ne()
         };
-        let is_required = newest.is_some_and(is_other)
+        let is_required = newest.is_some_and(is_late_or_differs)
             && meter_properties::of(meter).history == History::OnChange;
         let is_affordable = is_due && *budget > 0;
         if !is_required && !is_affordable {
@@ -122,16 +122,19 @@ impl Downsampling {
             return Some(true);
         };
         let number = |at| period_number(reading.observer, at, period);
-        let periods = number(reading.observed_at.unix_micros()) - number(newest.at);
+        let periods_since_sample = number(reading.observed_at.unix_micros()) - number(newest.at);
         // It is unknown whether an earlier period has a sample, so the timestamp alone decides there.
-        Some(periods > 0 || (periods < 0 && is_first(period, reading)))
+        Some(
+            periods_since_sample > 0
+                || (periods_since_sample < 0 && is_first_of_period(period, reading)),
+        )
     }
 
     /// Like [`Self::selects`], but decides by the timestamp alone. Used when the state's newest sample is unknown.
     pub(crate) fn selects_by_time(self, meter: &str, reading: &AgentReading<'_>) -> bool {
         let may_be_change = meter_properties::of(meter).history == History::OnChange;
         let period = self.for_meter(meter).period(reading.interval);
-        period.is_none_or(|period| may_be_change || is_first(period, reading))
+        period.is_none_or(|period| may_be_change || is_first_of_period(period, reading))
     }
 
     /// How many of a thousand readings with this polling interval are the first of their downsampling period.
@@ -185,10 +188,12 @@ fn period_offset(observer: &str) -> i64 {
 
 /// Whether a reading is the first of its period, judging by its timestamp. With irregular polls, a period may have no
 /// such reading or two.
-fn is_first(period: i64, reading: &AgentReading<'_>) -> bool {
+fn is_first_of_period(period: i64, reading: &AgentReading<'_>) -> bool {
     let at = reading.observed_at.unix_micros();
-    let into = (at - period_offset(reading.observer)).rem_euclid(period);
-    reading.interval.is_some_and(|interval| into < interval)
+    let time_into_period = (at - period_offset(reading.observer)).rem_euclid(period);
+    reading
+        .interval
+        .is_some_and(|interval| time_into_period < interval)
 }
 
 #[cfg(test)]

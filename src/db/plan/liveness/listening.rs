@@ -20,11 +20,11 @@ use crate::plan::rows::AgentReading;
 
 /// If at least this many hosts stop reporting on a path and no host still reports on it, the path itself is suspected
 /// of having failed.
-const HOSTS_TOGETHER: i64 = 2;
+const PATH_FAILURE_HOSTS_MIN: i64 = 2;
 
 /// A host counts as a user of a path if it reported within this time before the path's latest reading. The value is
 /// twice the interval of Ceilometer's default pipelines.
-const TOGETHER_MICROS: i64 = 60_000_000;
+const ACTIVE_HOST_MICROS: i64 = 60_000_000;
 
 /// The longest gap between two collector heartbeats, which are sent every 0.75 s.
 pub(crate) const HEARTBEAT_GAP_MICROS: i64 = 3_000_000;
@@ -99,7 +99,7 @@ impl Listener {
     /// The time since the last report on a path that several hosts use. None until that time exceeds their timeout.
     pub(crate) fn interrupted_for(&self, sent_at: i64) -> Option<i64> {
         let lasted = sent_at - self.period.until;
-        let is_interrupted = self.hosts >= HOSTS_TOGETHER && lasted > self.timeout;
+        let is_interrupted = self.hosts >= PATH_FAILURE_HOSTS_MIN && lasted > self.timeout;
         is_interrupted.then_some(lasted)
     }
 
@@ -124,7 +124,7 @@ impl Listener {
         let since = before.map_or(first_arrival, |before| before.period.since);
         let since = since.min(own.until).max(own.since);
         // A UDP path with one host has no other host whose readings could show that it works.
-        let needs_witnesses = hosts >= HOSTS_TOGETHER || is_broker(path);
+        let needs_witnesses = hosts >= PATH_FAILURE_HOSTS_MIN || is_broker(path);
         let period = if !needs_witnesses {
             Period { since, ..own }
         } else if let Some(witnessed) = witnessed {
@@ -174,6 +174,7 @@ pub(crate) struct Receptions {
     unusable: HashMap<String, (i64, &'static str)>,
 }
 
+/// What a collector has received on one path.
 #[derive(Debug)]
 struct PathLog {
     traffic: Traffic,
@@ -185,6 +186,7 @@ struct PathLog {
     served: HashSet<String>,
 }
 
+/// What a collector has received from one host on one path.
 #[derive(Debug)]
 struct HostLog {
     received_at: i64,
@@ -322,6 +324,7 @@ impl PathLog {
         }
     }
 
+    /// Records a reading that shows that the path works, because it came from another machine or through the broker.
     fn record_witness(&mut self, host: &str, at: i64, timeout: i64) {
         let traffic = &mut self.traffic;
         traffic.timeout = traffic.timeout.min(timeout);
@@ -351,7 +354,7 @@ impl PathLog {
         };
         log.received_at = log.received_at.max(at);
         // A longer timeout applies only once the host's fastest source has stopped reporting.
-        if timeout <= log.timeout || at - log.timeout_at > TOGETHER_MICROS {
+        if timeout <= log.timeout || at - log.timeout_at > ACTIVE_HOST_MICROS {
             log.timeout = timeout;
             log.timeout_at = at;
         }
@@ -360,7 +363,7 @@ impl PathLog {
     fn summarize(&mut self) -> Traffic {
         let last = self.traffic.witnessed.map_or(0, |period| period.until);
         self.hosts
-            .retain(|_, log| log.received_at > last - TOGETHER_MICROS);
+            .retain(|_, log| log.received_at > last - ACTIVE_HOST_MICROS);
         let timeouts = self.hosts.values().map(|log| log.timeout);
         self.traffic.timeout = timeouts.min().unwrap_or(self.traffic.timeout);
         self.traffic.hosts = i64::try_from(self.hosts.len()).unwrap_or(i64::MAX);

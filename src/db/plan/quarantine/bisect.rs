@@ -38,7 +38,7 @@ impl BatchParts {
     /// Handles a part whose data the database rejected. After a foreign key violation the part is retried once, because
     /// a stale cache may be the cause. Otherwise it is split in half, or quarantined if it is a single message. Returns
     /// false if quarantining failed too.
-    pub(crate) fn refused(
+    pub(crate) fn retry_refused(
         &mut self,
         part: BatchPart,
         is_foreign_key_error: bool,
@@ -91,7 +91,7 @@ mod tests {
                     prop_assert_eq!(part.range.len(), 1);
                     quarantined.insert(part.range.start);
                 } else if part.range.clone().any(|index| bad.contains(&index)) {
-                    prop_assert!(parts.refused(part, false, "no"));
+                    prop_assert!(parts.retry_refused(part, false, "no"));
                 } else {
                     stored.extend(part.range);
                 }
@@ -107,17 +107,17 @@ mod tests {
     fn a_foreign_key_violation_is_retried_only_once() {
         let mut parts = BatchParts::of(2);
         let first = parts.take().unwrap();
-        assert!(parts.refused(first, true, "no"));
+        assert!(parts.retry_refused(first, true, "no"));
         let again = parts.take().unwrap();
         assert_eq!(again.range, 0..2);
-        assert!(parts.refused(again, true, "no"));
+        assert!(parts.retry_refused(again, true, "no"));
         let half = parts.take().unwrap();
         assert_eq!(half.range, 0..1);
-        assert!(parts.refused(half, true, "no"));
+        assert!(parts.retry_refused(half, true, "no"));
         let rejection = parts.take().unwrap();
         assert_eq!(rejection.rejection.as_deref(), Some("no"));
         assert!(
-            !parts.refused(rejection, true, "no"),
+            !parts.retry_refused(rejection, true, "no"),
             "nothing more can be done"
         );
         assert_eq!(parts.take().unwrap().range, 1..2);

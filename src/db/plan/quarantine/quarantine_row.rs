@@ -24,29 +24,38 @@ pub(crate) fn quarantine_row(
     reason: RowRefusal,
     detail: &str,
 ) -> Vec<SqlColumn> {
-    let whole = json_of(received);
+    let message_json = message_to_json(received);
     let observer = received
         .identity
         .as_ref()
         .map(|identity| identity.observer.as_str());
     vec![
-        ("digest", digest(received, &whole).into()),
+        ("digest", digest(received, &message_json).into()),
         ("reason", reason.as_str().into()),
-        ("detail", cut(detail, DETAIL_CHARS_MAX).into()),
-        ("observer", observer.map(|text| cut(text, MAX_TEXT)).into()),
-        ("meter", cut(&received.meter.name, MAX_TEXT).into()),
-        ("resource_id", cut(&received.resource_id, MAX_TEXT).into()),
+        ("detail", truncate_chars(detail, DETAIL_CHARS_MAX).into()),
+        (
+            "observer",
+            observer.map(|text| truncate_chars(text, MAX_TEXT)).into(),
+        ),
+        (
+            "meter",
+            truncate_chars(&received.meter.name, MAX_TEXT).into(),
+        ),
+        (
+            "resource_id",
+            truncate_chars(&received.resource_id, MAX_TEXT).into(),
+        ),
         (
             "message_id",
-            cut(&received.message_id, MAX_MESSAGE_ID).into(),
+            truncate_chars(&received.message_id, MAX_MESSAGE_ID).into(),
         ),
-        ("message", bounded(whole).into()),
+        ("message", limit_json_size(message_json).into()),
     ]
 }
 
 /// Identifies a message as deduplication does: by observer, epoch and sequence number, else by message ID, else by its
 /// whole content.
-fn digest(received: &Received, whole: &str) -> String {
+fn digest(received: &Received, message_json: &str) -> String {
     let mut hash = Md5::new();
     match &received.identity {
         Some(Identity {
@@ -58,14 +67,14 @@ fn digest(received: &Received, whole: &str) -> String {
             hash.update(seq.to_be_bytes());
             hash.update(observer);
         }
-        None if received.message_id.is_empty() => hash.update(whole),
+        None if received.message_id.is_empty() => hash.update(message_json),
         None => hash.update(&received.message_id),
     }
     format!("{:032x}", u128::from_be_bytes(hash.finalize().into()))
 }
 
 /// Serializes a message as ASCII JSON with the field names of the wire format. NaN and infinity become strings.
-fn json_of(received: &Received) -> String {
+fn message_to_json(received: &Received) -> String {
     let Received {
         identity,
         path,
@@ -109,10 +118,10 @@ fn json_of(received: &Received) -> String {
         entries.push(("ha_epoch", Value::Int(i128::from(*epoch))));
         entries.push(("ha_seq", Value::Int(i128::from(*seq))));
     }
-    object(entries)
+    write_json_object(entries)
 }
 
-fn object(entries: Vec<(&str, Value)>) -> String {
+fn write_json_object(entries: Vec<(&str, Value)>) -> String {
     let entries: Vec<(String, Value)> = entries
         .into_iter()
         .map(|(key, value)| (key.to_owned(), value))
@@ -122,19 +131,19 @@ fn object(entries: Vec<(&str, Value)>) -> String {
 
 /// Replaces an oversized message by a JSON object that holds the original length and the start of the message as a
 /// string. The JSON is ASCII, so quoting it again at most doubles its size.
-fn bounded(whole: String) -> String {
-    if whole.len() <= QUARANTINE_MESSAGE_BYTES_MAX {
-        return whole;
+fn limit_json_size(message_json: String) -> String {
+    if message_json.len() <= QUARANTINE_MESSAGE_BYTES_MAX {
+        return message_json;
     }
-    let length = i128::try_from(whole.len()).unwrap_or(i128::MAX);
-    let head = cut(&whole, QUARANTINE_MESSAGE_BYTES_MAX / 2 - 64);
-    object(vec![
+    let length = i128::try_from(message_json.len()).unwrap_or(i128::MAX);
+    let head = truncate_chars(&message_json, QUARANTINE_MESSAGE_BYTES_MAX / 2 - 64);
+    write_json_object(vec![
         ("cut_from_bytes", Value::Int(length)),
         ("head", Value::Text(head)),
     ])
 }
 
-fn cut(text: &str, characters: usize) -> String {
+fn truncate_chars(text: &str, characters: usize) -> String {
     text.chars().take(characters).collect()
 }
 

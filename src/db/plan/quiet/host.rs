@@ -1,4 +1,5 @@
-//! Holds the series of one host, and what follows from them: its paths, and the history that it is due.
+//! Holds the series of one host, the registrations of its paths, and the history samples that must still be stored for
+//! it. The [parent module](super) defines the terms series, base, registration and publication.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,9 +8,9 @@ use std::sync::Arc;
 use ha_model::{Received, UtcTime};
 use ha_wire::RepeatedFrame;
 
-use super::series::{Kept, Poll, Series, Timing};
+use super::series::{KeptFrame, Poll, Series, Timing};
 use super::state_set::Interruption;
-use super::stored::{Fresh, Repeated, StoredReadings};
+use super::stored::{NewRegistration, Repeated, StoredReadings};
 use super::watermark::{Registration, RowKey, Watermarks};
 use super::{Clock, Publication};
 use crate::plan::history::downsampling::Downsampling;
@@ -64,31 +65,33 @@ pub(crate) struct DueSamples {
 #[derive(Debug, Default)]
 pub(super) struct Host {
     series: Vec<Series>,
-    /// One registration for each path and epoch, on the watermark with the shortest timeout. A slower watermark would
-    /// keep stating that a dead host may have been seen.
+    /// One registration for each path and epoch, on the watermark with the shortest timeout. A watermark with a longer
+    /// timeout would keep reporting that a dead host may have been seen.
     paths: Vec<Registration>,
     /// The registrations whose rows are still to be closed.
     ended: Vec<Registration>,
+    /// The history samples and sequence numbers that must still be stored.
     due: DueSamples,
     /// Whether `due` is stored once the open transaction commits.
-    is_due_taken: bool,
+    is_due_being_stored: bool,
 }
 
 impl Host {
-    /// Hands a frame to its series. The frames that must be stored are added to `others`, oldest first.
+    /// Hands a frame to its series, which keeps at most `pending_max` frames. The frames that must be stored are added
+    /// to `to_store`, oldest first.
     pub(super) fn keep(
         &mut self,
         frame: RepeatedFrame,
         downsampling: Downsampling,
-        room: usize,
-        others: &mut Vec<RepeatedFrame>,
+        pending_max: usize,
+        to_store: &mut Vec<RepeatedFrame>,
     ) {
         // A copy adds only its path, so it can be dropped if another series shows that this path delivers.
-        let is_path_shown = self
+        let is_path_proven = self
             .series
             .iter()
-            .any(|series| series.shows_path(&frame.path));
-        if is_path_shown
+            .any(|series| series.proves_path_delivers(&frame.path));
+        if is_path_proven
             && let Some(series) = self
                 .series
                 .iter_mut()
@@ -97,35 +100,39 @@ impl Host {
             series.dropped.copies += frame.measurements.len();
             return;
         }
-        let Some(series) = series_for(&mut self.series, &frame, downsampling) else {
-            others.push(frame);
+        let Some(series) = find_or_add_series(&mut self.series, &frame, downsampling) else {
+            to_store.push(frame);
             return;
         };
         self.ended
-            .extend(series.keep(frame, downsampling, room, others));
+            .extend(series.keep(frame, downsampling, pending_max, to_store));
 
-        // A frame that begins a run ends the other series with its states. Their frames are older, so they go first.
-        if let Some(last) = others.last()
+        // A frame that begins a new run interrupts the other series that report one of its states. The frames that
+        // those series have kept are older, so they must be stored before it.
+        if let Some(last) = to_store.last()
             && let Some(interruption) = series.interruption(&last.observer)
         {
-            let frame = others.pop();
-            self.interrupt(&interruption, others);
-            others.extend(frame);
+            let frame = to_store.pop();
+            self.interrupt(&interruption, to_store);
+            to_store.extend(frame);
         }
     }
 
-    pub(super) fn interrupt(&mut self, by: &Interruption, others: &mut Vec<RepeatedFrame>) {
+    /// Interrupts the series that the frame `by` supersedes, and adds their kept frames to `to_store`.
+    pub(super) fn interrupt(&mut self, by: &Interruption, to_store: &mut Vec<RepeatedFrame>) {
         for series in &mut self.series {
-            self.ended.extend(series.interrupt(by, others));
+            self.ended.extend(series.interrupt(by, to_store));
         }
     }
 
+    /// See [`Series::unbroken_since`].
     pub(super) fn unbroken_since(&self, message: &Received, order: ReadingOrder) -> Option<i64> {
         self.series
             .iter()
             .find_map(|series| series.unbroken_since(message, order))
     }
 
+    /// The newest [`Series::period_start`] among all series.
     pub(super) fn period_start(&self, message: &Received, next: ReadingOrder) -> Option<Poll> {
         self.series
             .iter()
@@ -133,7 +140,7 @@ impl Host {
             .max_by_key(|poll| poll.last_seq)
     }
 
-    pub(super) fn series(&self) -> usize {
+    pub(super) fn series_count(&self) -> usize {
         self.series.len()
     }
 
@@ -145,6 +152,7 @@ impl Host {
         self.series.iter().map(Series::pending_readings).sum()
     }
 
+    /// Moves all kept frames to `to`, to be stored as usual.
     pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
         for series in &mut self.series {
             series.return_pending(to);
@@ -157,12 +165,14 @@ impl Host {
         frames
     }
 
+    /// Drops all registrations without a write, because it is uncertain what the database holds.
     pub(super) fn abandon(&mut self) {
         self.paths = Vec::new();
         self.ended = Vec::new();
-        self.is_due_taken = false;
-        // The record must contain every sample, or another collector would store it too. It must not contain a frame
-        // that is pending again, since that would make it a duplicate.
+        self.is_due_being_stored = false;
+        // Rebuild `due`. Its sequence numbers must include those of every due sample, or another collector would store
+        // that sample too. They must not include a frame that is pending again, because that frame would then be
+        // dropped as a duplicate.
         for pending in self.series.iter_mut().filter_map(Series::abandon) {
             self.due
                 .frames
@@ -174,15 +184,16 @@ impl Host {
         }
     }
 
-    /// Returns whether the host must still be remembered.
+    /// Records that the latest publication is committed. Returns whether the host must still be remembered.
     pub(super) fn confirm(&mut self) -> bool {
         self.series.iter_mut().for_each(Series::confirm);
-        if std::mem::take(&mut self.is_due_taken) {
+        if std::mem::take(&mut self.is_due_being_stored) {
             self.due = DueSamples::default();
         }
         self.has_work() || !self.ended.is_empty()
     }
 
+    /// The keys of all registrations, including those that have ended but are not closed yet.
     pub(super) fn keys<'h>(&'h self, name: &'h str) -> impl Iterator<Item = RowKey> + 'h {
         let of_series = self
             .series
@@ -194,6 +205,7 @@ impl Host {
             .map(move |registration| registration.key(name))
     }
 
+    /// The active registrations of the host's series and paths.
     pub(super) fn registrations(&mut self) -> impl Iterator<Item = &mut Registration> {
         let of_series = self
             .series
@@ -225,17 +237,17 @@ impl Host {
         out: &mut Publication,
     ) {
         for series in &mut self.series {
-            account(series, clock, &mut self.due, out);
+            publish_covered_frames(series, clock, &mut self.due, out);
             out.dropped.take_from(&mut series.dropped);
             // Frames are left over if a checkpoint is due.
-            let is_due = series.pending_readings() > 0;
+            let is_checkpoint_due = series.pending_readings() > 0;
             let ended = series
                 .registration
-                .take_if(|registration| is_due || watermarks.is_overdue(registration));
+                .take_if(|registration| is_checkpoint_due || watermarks.is_overdue(registration));
             self.ended.extend(ended);
         }
         for registration in self.ended.drain(..) {
-            // The path has delivered at least as late as its ended series.
+            // The last arrival of an ended series is also an arrival on its path.
             for path in &mut self.paths {
                 if watermarks.share_path(path, &registration) {
                     path.received_at = path.received_at.max(registration.received_at);
@@ -250,7 +262,8 @@ impl Host {
         self.series.iter().any(|series| series.wants_base(clock))
     }
 
-    /// Returns what the new registrations account for. `epoch` is the host's current one.
+    /// Registers each series that needs a base and finds one in `readings`, and returns the new registrations. `epoch`
+    /// is the host's current epoch in the database. `watermark` returns the watermark ID for a path and a timeout.
     pub(super) fn register(
         &mut self,
         epoch: Option<i64>,
@@ -259,8 +272,8 @@ impl Host {
         watermark: &mut impl FnMut(&str, i64) -> Option<i64>,
         name: &str,
         out: &mut Publication,
-    ) -> Vec<Fresh> {
-        let mut fresh = Vec::new();
+    ) -> Vec<NewRegistration> {
+        let mut registered = Vec::new();
         for series in self
             .series
             .iter_mut()
@@ -276,16 +289,16 @@ impl Host {
             if !series.register(stored, clock, &mut *watermark) {
                 continue;
             }
-            account(series, clock, &mut self.due, out);
+            publish_covered_frames(series, clock, &mut self.due, out);
             if let Some(registration) = &series.registration {
-                fresh.push(Fresh {
+                registered.push(NewRegistration {
                     key: registration.key(name),
                     path: series.path.clone(),
                     received_at: registration.received_at,
                 });
             }
         }
-        fresh
+        registered
     }
 
     /// Adds the new arrivals of the host's series to the registrations of their paths.
@@ -299,21 +312,26 @@ impl Host {
             let Some(at) = series.completed_at.take() else {
                 continue;
             };
-            let Some(own) = &series.registration else {
+            let Some(series_registration) = &series.registration else {
                 continue;
             };
-            let mut fresh = Registration::new(own.watermark, own.epoch, None);
+            let mut new_path = Registration::new(
+                series_registration.watermark,
+                series_registration.epoch,
+                None,
+            );
             let mut paths = self.paths.iter_mut();
-            let Some(path) = paths.find(|path| watermarks.share_path(path, own)) else {
-                fresh.received_at = at;
-                self.paths.push(fresh);
+            let Some(path) = paths.find(|path| watermarks.share_path(path, series_registration))
+            else {
+                new_path.received_at = at;
+                self.paths.push(new_path);
                 continue;
             };
             path.received_at = path.received_at.max(at);
             // A path follows the watermark with the shortest timeout.
-            if watermarks.timeout(own) < watermarks.timeout(path) {
-                fresh.received_at = path.received_at;
-                watermarks.close(name, std::mem::replace(path, fresh), out);
+            if watermarks.timeout(series_registration) < watermarks.timeout(path) {
+                new_path.received_at = path.received_at;
+                watermarks.close(name, std::mem::replace(path, new_path), out);
             }
         }
         let overdue: Vec<Registration> = self
@@ -325,7 +343,7 @@ impl Host {
         }
     }
 
-    /// The watermarks that stand for the host's paths.
+    /// The IDs of the watermarks that the host's path registrations of this epoch follow. Late paths follow none.
     pub(super) fn punctual_paths(&self, epoch: i64) -> impl Iterator<Item = i64> {
         self.paths
             .iter()
@@ -337,18 +355,22 @@ impl Host {
         !self.due.frames.is_empty()
     }
 
+    /// Whether the sequence numbers of some kept frames are still to be recorded in `ha_seen`.
     pub(super) fn has_unrecorded_frames(&self) -> bool {
         self.due.seqs.last() > 0
     }
 
+    /// Returns the due samples, unless `is_deferred` postpones them. They are cleared once the transaction is
+    /// confirmed.
     pub(super) fn take_samples(
         &mut self,
         is_deferred: impl Fn(&DueSamples) -> bool,
     ) -> Option<DueSamples> {
-        self.is_due_taken = !is_deferred(&self.due);
-        self.is_due_taken.then(|| self.due.clone())
+        self.is_due_being_stored = !is_deferred(&self.due);
+        self.is_due_being_stored.then(|| self.due.clone())
     }
 
+    /// The latest [`Series::repeat_before`] among all series.
     pub(super) fn repeat_before(
         &self,
         stored: ReadingOrder,
@@ -363,15 +385,15 @@ impl Host {
 }
 
 /// Finds or adds the series of a frame. None if the host has too many.
-fn series_for<'s>(
+fn find_or_add_series<'s>(
     all: &'s mut Vec<Series>,
     frame: &RepeatedFrame,
     downsampling: Downsampling,
 ) -> Option<&'s mut Series> {
-    let known = all
+    let existing = all
         .iter()
         .position(|series| series.layout == frame.layout && series.path == frame.path);
-    if let Some(index) = known {
+    if let Some(index) = existing {
         return all.get_mut(index);
     }
     if all.len() >= SERIES_MAX {
@@ -382,6 +404,7 @@ fn series_for<'s>(
     all.last_mut()
 }
 
+/// The sequence numbers of a frame's readings.
 fn seqs_of(frame: &RepeatedFrame) -> impl Iterator<Item = u64> {
     frame
         .measurements
@@ -390,11 +413,16 @@ fn seqs_of(frame: &RepeatedFrame) -> impl Iterator<Item = u64> {
 }
 
 /// Moves the frames that a series' registration accounts for into the publication.
-fn account(series: &mut Series, clock: Clock, due: &mut DueSamples, out: &mut Publication) {
+fn publish_covered_frames(
+    series: &mut Series,
+    clock: Clock,
+    due: &mut DueSamples,
+    out: &mut Publication,
+) {
     let epoch = series.epoch;
     let timing = series.timing();
-    for kept in series.account(clock) {
-        let Kept {
+    for kept in series.take_covered_frames(clock) {
+        let KeptFrame {
             frame,
             poll,
             begins_period,

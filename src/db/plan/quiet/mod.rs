@@ -16,9 +16,13 @@
 //!
 //! The receiver hands frames in as they arrive, so a slow or unavailable database interrupts no series.
 //!
-//! A registration names readings, not states. It says nothing about a state once a newer reading of it is stored, so a
-//! collector that missed a change cannot account for it. Every collector accounts for what it receives itself, and readers
-//! take the maximum, so losing a collector needs no takeover.
+//! A *registration* is a collector's record in `ha_steady` that it keeps receiving a base. A *publication* is one
+//! transaction that writes the registrations and advances the watermarks. A frame is *accounted for* once a publication
+//! has recorded its arrival.
+//!
+//! A registration names readings, not states. It no longer applies to a state once a newer reading of that state is
+//! stored, so a collector that missed a change cannot keep the old value current. Every collector accounts for what it
+//! receives itself, and readers take the maximum, so losing a collector needs no takeover.
 //!
 //! Times are Unix microseconds by the database's clock, unless stated otherwise.
 //!
@@ -72,7 +76,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// Converts a time by this machine's clock.
+    /// Converts a time from this machine's clock to the database's, capped at `now`.
     fn convert(self, local: i64) -> i64 {
         local.saturating_add(self.ahead).min(self.now)
     }
@@ -81,15 +85,16 @@ impl Clock {
 /// The numbers of readings that were neither stored nor accounted for.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Dropped {
-    /// Those that had already arrived on another path.
+    /// Readings that had already arrived on another path.
     pub(crate) copies: usize,
-    /// Those that a later frame stands for, since the database did not keep up.
+    /// Readings that were dropped because the database did not keep up, and that a later frame repeats.
     pub(crate) repeats: usize,
-    /// Those that history may lack.
+    /// Dropped readings that may have been due as history samples.
     pub(crate) samples: usize,
 }
 
 impl Dropped {
+    /// Adds the counts of `other`, and resets them.
     fn take_from(&mut self, other: &mut Dropped) {
         self.copies += std::mem::take(&mut other.copies);
         self.repeats += std::mem::take(&mut other.repeats);
@@ -101,8 +106,9 @@ impl Dropped {
 #[derive(Debug, Default)]
 pub(crate) struct Publication {
     pub(crate) rows: Vec<RegistrationRow>,
-    /// The watermarks that are new, and those that have advanced.
+    /// The watermarks that are new.
     pub(crate) created: Vec<Watermark>,
+    /// The IDs and new bounds of the watermarks that have advanced.
     pub(crate) advanced: Vec<(i64, Bounds)>,
     /// The frames that the rows account for.
     pub(crate) arrivals: Vec<Arrival>,
@@ -122,7 +128,7 @@ pub(crate) struct QuietFrames {
     /// None while every frame must be stored.
     downsampling: Option<Downsampling>,
     hosts: HashMap<String, Host>,
-    /// The number of their series.
+    /// The total number of series of all hosts.
     series: usize,
     watermarks: Watermarks,
     /// The frames that must be stored after all.
@@ -150,43 +156,43 @@ impl QuietFrames {
 
     /// Keeps a frame if it may need no storing. Returns the frames to store, which may include earlier ones of its host.
     pub(crate) fn keep(&mut self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
-        let mut others = Vec::new();
+        let mut to_store = Vec::new();
         let Some(downsampling) = self.downsampling else {
-            others.push(frame);
-            return others;
+            to_store.push(frame);
+            return to_store;
         };
         // The series must not change during a publication.
         if let Some(held) = &mut self.held {
             if held.len() < HELD_MAX {
                 held.push(Held::Frame(frame));
             } else {
-                others.push(frame);
+                to_store.push(frame);
             }
-            return others;
+            return to_store;
         }
-        let room = PENDING_PER_SERIES.max(PENDING_MAX / self.series.max(1));
+        let pending_max = PENDING_PER_SERIES.max(PENDING_MAX / self.series.max(1));
         // Look the host up first, because `entry` needs a copy of its name.
         let host = match self.hosts.get_mut(&frame.observer) {
             Some(host) => host,
             None => self.hosts.entry(frame.observer.clone()).or_default(),
         };
-        let series_before = host.series();
-        host.keep(frame, downsampling, room, &mut others);
-        self.series += host.series() - series_before;
-        others
+        let series_before = host.series_count();
+        host.keep(frame, downsampling, pending_max, &mut to_store);
+        self.series += host.series_count() - series_before;
+        to_store
     }
 
     /// Ends the series that a decoded frame follows. Returns their kept frames, which must be stored before it.
     pub(crate) fn interrupt(&mut self, by: Interruption) -> Vec<RepeatedFrame> {
-        let mut others = Vec::new();
+        let mut to_store = Vec::new();
         if let Some(held) = &mut self.held {
             if held.len() < HELD_MAX {
                 held.push(Held::Interruption(by));
             }
         } else if let Some(host) = self.hosts.get_mut(&by.observer) {
-            host.interrupt(&by, &mut others);
+            host.interrupt(&by, &mut to_store);
         }
-        others
+        to_store
     }
 
     /// Since when a reading's value has arrived without a gap, if the frames that show this were dropped.
@@ -232,11 +238,11 @@ impl QuietFrames {
     /// Takes in the frames that have arrived during a publication.
     pub(crate) fn resume(&mut self) {
         for held in self.held.take().unwrap_or_default() {
-            let others = match held {
+            let to_store = match held {
                 Held::Frame(frame) => self.keep(frame),
                 Held::Interruption(by) => self.interrupt(by),
             };
-            self.returned.extend(others);
+            self.returned.extend(to_store);
         }
         // The returned frames are not taken while publications fail, so their number must be bounded.
         let excess = self.returned.len().saturating_sub(HELD_MAX);
@@ -281,7 +287,7 @@ impl QuietFrames {
     /// Records that the latest publication is committed.
     pub(crate) fn confirm(&mut self) {
         self.hosts.retain(|_, host| host.confirm());
-        self.series = self.hosts.values().map(Host::series).sum();
+        self.series = self.hosts.values().map(Host::series_count).sum();
     }
 
     /// The watermarks that the database should hold. None if its clock was set back.
@@ -308,14 +314,14 @@ impl QuietFrames {
     pub(crate) fn advance(&mut self, clock: Clock, out: &mut Publication) -> Vec<String> {
         self.published_at = clock.now;
         out.dropped.take_from(&mut self.dropped);
-        let mut wanted = Vec::new();
+        let mut needing_base = Vec::new();
         for (name, host) in &mut self.hosts {
             host.advance(name, clock, &mut self.watermarks, out);
             if host.wants_base(clock) {
-                wanted.push(name.clone());
+                needing_base.push(name.clone());
             }
         }
-        wanted
+        needing_base
     }
 
     /// Registers those series of a host whose base is its stored state. Returns the stored rows that have become
@@ -333,8 +339,8 @@ impl QuietFrames {
             return Vec::new();
         };
         let mut watermark = |path: &str, timeout| self.watermarks.id(path, timeout, &mut *new_id);
-        let fresh = host.register(stored.epoch, readings, clock, &mut watermark, name, out);
-        stored.useless(readings, &fresh, clock.now)
+        let registered = host.register(stored.epoch, readings, clock, &mut watermark, name, out);
+        stored.obsolete_registrations(readings, &registered, clock.now)
     }
 
     /// Moves the watermarks, and the series that have become late or punctual. Returns the remaining frames to the
@@ -365,7 +371,8 @@ impl QuietFrames {
         hosts.map(|(name, _)| name.clone()).collect()
     }
 
-    /// The history that a host is due. It counts as stored unless `is_deferred` says otherwise.
+    /// Returns the history samples that are due for a host, unless `is_deferred` postpones them. The returned samples
+    /// count as stored once the publication is confirmed.
     pub(crate) fn take_samples(
         &mut self,
         host: &str,

@@ -43,7 +43,7 @@ const CLOCK_STEP_MICROS: i64 = 1_000_000;
 const THINNED_RUNS: usize = 8;
 
 /// How long a series without frames is remembered: longer than any timeout.
-const FORGOTTEN_MICROS: i64 = 200_000_000;
+const IDLE_RETENTION_MICROS: i64 = 200_000_000;
 
 /// The polling interval and the timeout of a frame's readings.
 #[derive(Debug, Clone, Copy, Default)]
@@ -95,7 +95,7 @@ impl Shape {
     }
 
     /// A hash of the values that must stay the same.
-    fn values(&self, frame: &RepeatedFrame) -> u64 {
+    fn hash_values(&self, frame: &RepeatedFrame) -> u64 {
         let mut hasher = foldhash::quality::FixedState::default().build_hasher();
         for ((measurement, _), is_volatile) in frame.measurements.iter().zip(&self.is_volatile) {
             let stable_part = if *is_volatile {
@@ -122,10 +122,11 @@ pub(super) struct Poll {
     /// The earliest and the latest arrival of its readings, by this machine's clock.
     arrived_at: i64,
     pub(super) completed_at: i64,
-    /// Its position among the unchanged frames.
+    /// The frame's position in its run of unchanged frames, from 0.
     number: i64,
-    /// The numbers of the periods, of [`PERIOD_MICROS`] and between checkpoints, in which it was taken.
+    /// The number of the period of [`PERIOD_MICROS`] in which the frame was taken.
     period: i64,
+    /// The number of the period of [`CHECKPOINT_MICROS`] in which the frame was taken.
     checkpoint: i64,
 }
 
@@ -163,6 +164,7 @@ impl Poll {
         })
     }
 
+    /// The frame's arrival time minus its timestamp.
     fn clock_offset(&self) -> i64 {
         self.completed_at - self.observed_at
     }
@@ -174,7 +176,7 @@ impl Poll {
 
 /// A frame that is kept in memory.
 #[derive(Debug, Clone)]
-pub(super) struct Kept {
+pub(super) struct KeptFrame {
     pub(super) frame: Arc<RepeatedFrame>,
     pub(super) poll: Poll,
     /// Whether a history sample may be due, or the sequence numbers should be recorded.
@@ -213,38 +215,43 @@ pub(super) struct Series {
     pub(super) layout: u64,
     pub(super) path: String,
     pub(super) epoch: i64,
+    /// None if the frames of this series must always be stored.
     shape: Option<Shape>,
     states: StateSet,
+    /// Whether none of the frame's meters may share a round, as in a frame about instances.
     is_of_instances: bool,
-    /// Whether another frame has reported one of its states since its latest.
+    /// Whether a frame of another kind has reported one of this series' states since the series' latest frame.
     is_interrupted: bool,
     /// The host's clock offset at the first of the unchanged frames.
     clock_offset: i64,
     /// Whether one of those frames was dropped.
-    is_thinned: bool,
+    has_dropped_frames: bool,
     thinned_runs: VecDeque<ThinnedRun>,
     /// The latest frames that began a history period, newest first.
     period_starts: VecDeque<Poll>,
     /// The first sequence number of the latest frame.
     latest_seq: Option<i64>,
-    values: u64,
+    /// The hash of the values that all frames of the current run have.
+    values_hash: u64,
     /// The latest frames, all with these values and without an expiry between them.
     recent: VecDeque<Poll>,
-    /// When the first such frame arrived, and the last frame of any kind, by this machine's clock.
+    /// When the first frame of the current run arrived, by this machine's clock.
     began_at: i64,
+    /// When the latest frame arrived, changed or not, by this machine's clock.
     seen_at: i64,
+    /// The frame of the current run that was found to be the stored current state.
     base: Option<Poll>,
     /// The latest frame that was passed on to be stored. It stays a possible base however far the writer lags.
-    passed_on: Option<Poll>,
+    last_forwarded: Option<Poll>,
     pub(super) registration: Option<Registration>,
     /// The latest arrival of any registered reading, until the registration of the path includes it.
     pub(super) completed_at: Option<i64>,
     /// The kept frames that no row accounts for yet.
-    pending: Vec<Kept>,
+    pending: Vec<KeptFrame>,
     /// The readings of the frames that were dropped from `pending`.
     pub(super) dropped: Dropped,
     /// The latest frame of a publication that is not known to be committed.
-    unconfirmed: Option<Kept>,
+    unconfirmed: Option<KeptFrame>,
     attempts: Attempts,
 }
 
@@ -268,16 +275,16 @@ impl Series {
             states: StateSet::of(&readings),
             is_interrupted: false,
             clock_offset: 0,
-            is_thinned: false,
+            has_dropped_frames: false,
             thinned_runs: VecDeque::new(),
             period_starts: VecDeque::new(),
             latest_seq: None,
-            values: 0,
+            values_hash: 0,
             recent: VecDeque::new(),
             began_at: 0,
             seen_at: 0,
             base: None,
-            passed_on: None,
+            last_forwarded: None,
             registration: None,
             completed_at: None,
             pending: Vec::new(),
@@ -307,18 +314,18 @@ impl Series {
     }
 
     /// Whether the frames of this series show that the path delivers.
-    pub(super) fn shows_path(&self, path: &str) -> bool {
+    pub(super) fn proves_path_delivers(&self, path: &str) -> bool {
         self.shape.is_some() && self.path == path
     }
 
-    /// Keeps a frame, or adds it to `others`. At most `room` frames are kept. Returns the registration that the frame
-    /// has ended, if any.
+    /// Keeps a frame, or adds it to `to_store`. At most `pending_max` frames are kept. Returns the registration that
+    /// the frame has ended, if any.
     pub(super) fn keep(
         &mut self,
         frame: RepeatedFrame,
         downsampling: Downsampling,
-        room: usize,
-        others: &mut Vec<RepeatedFrame>,
+        pending_max: usize,
+        to_store: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
         let poll = Poll::of(&frame);
         let latest = self.recent.back().copied();
@@ -329,15 +336,15 @@ impl Series {
         let newer =
             poll.filter(|poll| latest.is_none_or(|latest| poll.first_seq > latest.last_seq));
         let (Some(shape), Some(mut poll)) = (&self.shape, newer) else {
-            others.push(frame);
+            to_store.push(frame);
             return None;
         };
-        let values = shape.values(&frame);
-        let Some(previous) = latest.filter(|latest| self.continues_run(&poll, values, latest))
+        let values_hash = shape.hash_values(&frame);
+        let Some(previous) = latest.filter(|latest| self.continues_run(&poll, values_hash, latest))
         else {
-            self.return_pending(others);
-            self.begin_run(poll, values);
-            others.push(frame);
+            self.return_pending(to_store);
+            self.begin_run(poll, values_hash);
+            to_store.push(frame);
             return self.registration.take();
         };
 
@@ -350,23 +357,23 @@ impl Series {
             );
         self.extend_run(poll, begins_period);
         if self.registration.is_some() || self.may_look_for_base() {
-            self.make_room(room);
-            self.pending.push(Kept {
+            self.make_room(pending_max);
+            self.pending.push(KeptFrame {
                 frame: Arc::new(frame),
                 poll,
                 begins_period,
             });
         } else {
-            self.return_pending(others);
-            others.push(frame);
-            self.passed_on = Some(poll);
+            self.return_pending(to_store);
+            to_store.push(frame);
+            self.last_forwarded = Some(poll);
         }
         None
     }
 
     /// Whether a frame with these values repeats the `latest` one before that has expired.
-    fn continues_run(&self, poll: &Poll, values: u64, latest: &Poll) -> bool {
-        if self.is_interrupted || values != self.values {
+    fn continues_run(&self, poll: &Poll, values_hash: u64, latest: &Poll) -> bool {
+        if self.is_interrupted || values_hash != self.values_hash {
             return false;
         }
         let is_clock_steady = (poll.clock_offset() - self.clock_offset).abs() <= CLOCK_STEP_MICROS;
@@ -375,17 +382,18 @@ impl Series {
     }
 
     /// Begins a run with a frame that is passed on to be stored.
-    fn begin_run(&mut self, poll: Poll, values: u64) {
-        self.values = values;
+    fn begin_run(&mut self, poll: Poll, values_hash: u64) {
+        self.values_hash = values_hash;
         self.began_at = poll.arrived_at;
         self.base = None;
         self.is_interrupted = false;
-        self.is_thinned = false;
+        self.has_dropped_frames = false;
         self.clock_offset = poll.clock_offset();
         self.recent = VecDeque::from([poll]);
-        self.passed_on = Some(poll);
+        self.last_forwarded = Some(poll);
     }
 
+    /// Adds an unchanged frame to the current run.
     fn extend_run(&mut self, poll: Poll, begins_period: bool) {
         if self.recent.len() == RECENT_POLLS {
             self.recent.pop_front();
@@ -405,7 +413,7 @@ impl Series {
         }
     }
 
-    /// Describes its latest frame, if that has begun a run.
+    /// If the series' latest frame has begun a new run, describes that frame as an interruption of other series.
     pub(super) fn interruption(&self, observer: &str) -> Option<Interruption> {
         let poll = self.recent.back().filter(|poll| poll.number == 0)?;
         Some(Interruption {
@@ -416,18 +424,19 @@ impl Series {
         })
     }
 
-    /// Ends the run if the frame follows it, and adds its kept frames to `others`. Returns the ended registration.
+    /// Ends the run if the frame `by` is newer, came over the same path and reports one of this series' states. The
+    /// kept frames are then added to `to_store`. Returns the ended registration.
     pub(super) fn interrupt(
         &mut self,
         by: &Interruption,
-        others: &mut Vec<RepeatedFrame>,
+        to_store: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
         let latest = self.order(self.recent.back()?.last_seq);
         if latest >= by.order || self.path != by.path || !self.states.overlaps(&by.states) {
             return None;
         }
         self.is_interrupted = true;
-        self.return_pending(others);
+        self.return_pending(to_store);
         self.registration.take()
     }
 
@@ -442,11 +451,11 @@ impl Series {
     }
 
     /// Drops the oldest frame that only repeats its predecessor, or else the oldest history sample.
-    fn make_room(&mut self, room: usize) {
-        while self.pending.len() >= room.max(1) {
+    fn make_room(&mut self, pending_max: usize) {
+        while self.pending.len() >= pending_max.max(1) {
             let repeat = self.pending.iter().position(|kept| !kept.begins_period);
             let dropped = self.pending.remove(repeat.unwrap_or(0));
-            self.is_thinned = true;
+            self.has_dropped_frames = true;
             let readings = dropped.frame.measurements.len();
             if dropped.begins_period {
                 self.dropped.samples += readings;
@@ -456,6 +465,7 @@ impl Series {
         }
     }
 
+    /// Whether the run has been unchanged for long enough, and attempts to find a base are left in this period.
     fn may_look_for_base(&self) -> bool {
         let Some(latest) = self.recent.back() else {
             return false;
@@ -466,7 +476,7 @@ impl Series {
         is_settled && has_attempts_left && !self.is_interrupted
     }
 
-    /// Whether it has no registration, and should have one.
+    /// Whether the series has no registration, and should look for a base to get one.
     pub(super) fn wants_base(&self, clock: Clock) -> bool {
         let is_current = self.seen_at + clock.ahead >= clock.now - self.timing().believed_for;
         let is_active = is_current || !self.pending.is_empty();
@@ -511,7 +521,7 @@ impl Series {
             .recent
             .iter()
             .chain(&self.base)
-            .chain(&self.passed_on)
+            .chain(&self.last_forwarded)
             .chain(pending);
         // A registration names a range of sequence numbers, and lasts only until the next checkpoint.
         candidates
@@ -521,6 +531,7 @@ impl Series {
             .copied()
     }
 
+    /// Updates the registration's last arrival and number of repeats to those of this frame.
     fn advance_to(&mut self, poll: Poll, clock: Clock) {
         if let Some(registration) = &mut self.registration
             && let Some(base) = self.base
@@ -532,7 +543,7 @@ impl Series {
     }
 
     /// Takes the kept frames that the registration accounts for: those before its base is due for a checkpoint.
-    pub(super) fn account(&mut self, clock: Clock) -> Drain<'_, Kept> {
+    pub(super) fn take_covered_frames(&mut self, clock: Clock) -> Drain<'_, KeptFrame> {
         let covered = self.covered_frames();
         if let Some(last) = self.pending.iter().take(covered).next_back().cloned() {
             self.advance_to(last.poll, clock);
@@ -546,7 +557,7 @@ impl Series {
         if self.registration.is_some()
             && let Some(base) = self.base
         {
-            let is_covered = |kept: &Kept| kept.poll.checkpoint == base.checkpoint;
+            let is_covered = |kept: &KeptFrame| kept.poll.checkpoint == base.checkpoint;
             self.pending
                 .iter()
                 .rposition(is_covered)
@@ -566,7 +577,7 @@ impl Series {
     /// Gives up the kept frames, which must then be stored as usual.
     pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
         // Remember that the frames missing between these did arrive, so that the writer sees no expiry.
-        if self.is_thinned
+        if self.has_dropped_frames
             && let Some(first) = self.pending.first()
             && let Some(last) = self.pending.last()
         {
@@ -577,7 +588,7 @@ impl Series {
             self.thinned_runs.truncate(THINNED_RUNS);
         }
         if let Some(last) = self.pending.last() {
-            self.passed_on = Some(last.poll);
+            self.last_forwarded = Some(last.poll);
         }
         let frames = self.pending.drain(..).map(|kept| kept.frame);
         to.extend(frames.map(Arc::unwrap_or_clone));
@@ -600,7 +611,7 @@ impl Series {
     /// Whether the series has ended, and nothing depends on it.
     pub(super) fn is_over(&self, clock: Clock) -> bool {
         let idle = clock.now - clock.ahead - self.seen_at;
-        self.registration.is_none() && self.pending.is_empty() && idle.abs() > FORGOTTEN_MICROS
+        self.registration.is_none() && self.pending.is_empty() && idle.abs() > IDLE_RETENTION_MICROS
     }
 
     /// The latest frame with this state that began a history period before the reading `next`.

@@ -14,13 +14,13 @@ pub(super) struct StateSet(Box<[u64]>);
 
 impl StateSet {
     pub(super) fn of(readings: &[Received]) -> Self {
-        let mut hashes: Box<[u64]> = readings.iter().map(hash).collect();
+        let mut hashes: Box<[u64]> = readings.iter().map(state_hash).collect();
         hashes.sort_unstable();
         StateSet(hashes)
     }
 
     pub(super) fn contains(&self, reading: &Received) -> bool {
-        self.0.binary_search(&hash(reading)).is_ok()
+        self.0.binary_search(&state_hash(reading)).is_ok()
     }
 
     pub(super) fn overlaps(&self, other: &StateSet) -> bool {
@@ -30,7 +30,7 @@ impl StateSet {
     }
 }
 
-fn hash(reading: &Received) -> u64 {
+fn state_hash(reading: &Received) -> u64 {
     foldhash::quality::FixedState::default().hash_one((&reading.meter.name, &reading.resource_id))
 }
 

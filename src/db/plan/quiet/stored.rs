@@ -26,13 +26,14 @@ pub(crate) struct StoredRow {
     pub(crate) is_open: bool,
     pub(crate) path: String,
     pub(crate) believed_for: i64,
-    /// The bounds of its last arrival.
+    /// The earliest and the latest time at which the last repeat can have arrived.
     pub(crate) earliest: i64,
     pub(crate) latest: i64,
     pub(crate) polls: i64,
 }
 
 impl StoredRow {
+    /// Whether the registration covers everything that the host sends on a path, instead of one frame.
     pub(crate) fn is_of_path(&self) -> bool {
         self.key.first_seq == 0
     }
@@ -41,12 +42,14 @@ impl StoredRow {
         watermark::blocks(self.key.first_seq, self.last_seq)
     }
 
+    /// Whether the registered frame includes this reading.
     pub(crate) fn covers(&self, order: ReadingOrder) -> bool {
         !self.is_of_path()
             && self.key.epoch == order.epoch
             && (self.key.first_seq..=self.last_seq).contains(&order.seq)
     }
 
+    /// Whether the registered frame includes any of these readings.
     fn covers_any(&self, readings: &StoredReadings) -> bool {
         let RowKey {
             epoch, first_seq, ..
@@ -64,7 +67,7 @@ impl StoredRow {
     }
 
     /// Whether a fresh registration states at least as much, on another watermark of the same path.
-    fn is_replaced_by(&self, fresh: &Fresh) -> bool {
+    fn is_replaced_by(&self, fresh: &NewRegistration) -> bool {
         let is_successor = fresh.path == self.path
             && fresh.key.watermark != self.key.watermark
             && fresh.received_at >= self.latest;
@@ -77,9 +80,9 @@ impl StoredRow {
 /// What the database holds about one host.
 #[derive(Debug, Default)]
 pub(crate) struct StoredHost {
-    /// Its current epoch; None if it has no row in `ha_observer`.
+    /// The host's current epoch; None if the host has no row in `ha_observer`.
     pub(crate) epoch: Option<i64>,
-    /// The arrival of its newest stored reading, minus that reading's timestamp.
+    /// The arrival time of the host's newest stored reading, minus that reading's timestamp.
     pub(crate) clock_offset: i64,
     /// That reading's sequence number and timestamp.
     pub(crate) seq: i64,
@@ -88,7 +91,7 @@ pub(crate) struct StoredHost {
 }
 
 /// A registration that has just been made.
-pub(super) struct Fresh {
+pub(super) struct NewRegistration {
     pub(super) key: RowKey,
     pub(super) path: String,
     pub(super) received_at: i64,
@@ -96,13 +99,13 @@ pub(super) struct Fresh {
 
 impl StoredHost {
     /// The registrations that cover no current state, and the expired ones that a fresh one replaces.
-    pub(super) fn useless(
+    pub(super) fn obsolete_registrations(
         &self,
         readings: &StoredReadings,
-        fresh: &[Fresh],
+        fresh: &[NewRegistration],
         now: i64,
     ) -> Vec<RowKey> {
-        let is_useless = |row: &&StoredRow| {
+        let is_obsolete = |row: &&StoredRow| {
             let is_needed = if row.is_of_path() {
                 self.epoch == Some(row.key.epoch)
             } else {
@@ -116,7 +119,7 @@ impl StoredHost {
         };
         self.rows
             .iter()
-            .filter(is_useless)
+            .filter(is_obsolete)
             .map(|row| row.key.clone())
             .collect()
     }
@@ -168,8 +171,8 @@ impl StoredHost {
             let polls =
                 (row.latest + PREDICTION_MICROS - stored_at).div_euclid(interval.max(1)) + 1;
             let readings = polls.saturating_mul(row.last_seq - row.key.first_seq + 1);
-            let most = by_frame.entry(row.key.first_seq).or_default();
-            *most = readings.max(*most);
+            let max_readings = by_frame.entry(row.key.first_seq).or_default();
+            *max_readings = readings.max(*max_readings);
         }
         by_frame.into_values().fold(self.seq, i64::saturating_add)
     }
@@ -209,7 +212,8 @@ impl Repeated {
         }
         state.run.received_at = state.run.received_at.max(received_at);
         state.run.rounds += (self.polls - later_polls).max(0);
-        // The periods of the repeats have their samples. The margin keeps jitter from skipping a period.
+        // The history periods that the repeats covered already have their samples, so advance the time of the newest
+        // sample. Half an interval is subtracted, so that jitter cannot make a period appear sampled that is not.
         let sampled_at = next.observed_at.unix_micros()
             - (next.received_at - received_at).max(interval)
             - interval / 2;

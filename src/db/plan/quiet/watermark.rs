@@ -16,7 +16,7 @@ const QUEUED_MICROS: i64 = 400_000;
 
 /// If more registrations than this, and most of a watermark's, are late at once, the cause is the collector or its
 /// network. The watermark then waits for them, so that an overload does not cause a write for each host.
-const LATE_TOGETHER: usize = 64;
+const MASS_LATENESS_THRESHOLD: usize = 64;
 
 /// How long a watermark waits for them.
 const WAIT_MICROS: i64 = 10_000_000;
@@ -86,12 +86,14 @@ pub(super) fn blocks(first_seq: i64, last_seq: i64) -> RangeInclusive<i64> {
 
 /// What the rows of a registration hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Written {
+enum RowState {
+    /// No row has been written yet.
     Nothing,
-    /// It follows the watermark, with this offset for the number of polls.
+    /// The registration is on time, so the watermark supplies its arrival time. The value is added to the watermark's
+    /// number of polls.
     Following(i64),
-    /// It has this arrival time of its own.
-    Own(i64),
+    /// The registration is late or closed, and its rows hold this arrival time.
+    OwnArrival(i64),
 }
 
 /// A collector's statement that it keeps receiving a stored frame, or anything on a path.
@@ -104,7 +106,7 @@ pub(super) struct Registration {
     pub(super) received_at: i64,
     /// The number of repeats since the base.
     pub(super) polls: i64,
-    written: Written,
+    written: RowState,
 }
 
 impl Registration {
@@ -115,12 +117,12 @@ impl Registration {
             seqs,
             received_at: 0,
             polls: 0,
-            written: Written::Nothing,
+            written: RowState::Nothing,
         }
     }
 
     pub(super) fn is_following(&self) -> bool {
-        matches!(self.written, Written::Following(_))
+        matches!(self.written, RowState::Following(_))
     }
 
     pub(super) fn key(&self, observer: &str) -> RowKey {
@@ -153,8 +155,8 @@ impl Registration {
     /// The number of its open rows.
     fn open_rows(&self) -> usize {
         match self.written {
-            Written::Nothing => 0,
-            Written::Following(_) | Written::Own(_) => self.blocks().count(),
+            RowState::Nothing => 0,
+            RowState::Following(_) | RowState::OwnArrival(_) => self.blocks().count(),
         }
     }
 
@@ -162,20 +164,21 @@ impl Registration {
         self.seqs.is_none()
     }
 
-    /// The highest count that its watermark can state without overstating its repeats. None for a path, and unless it
-    /// follows the watermark.
+    /// The highest number of polls that the watermark can state without overstating this registration's repeats. None
+    /// if the registration is for a whole path, or does not follow the watermark.
     fn watermark_polls(&self) -> Option<i64> {
         match self.written {
-            Written::Following(offset) if !self.is_of_path() => Some(self.polls - offset),
+            RowState::Following(offset) if !self.is_of_path() => Some(self.polls - offset),
             _ => None,
         }
     }
 
-    fn write(&mut self, observer: &str, written: Written, is_open: bool, out: &mut Publication) {
+    /// Adds the registration's rows to the publication, one per block.
+    fn write(&mut self, observer: &str, written: RowState, is_open: bool, out: &mut Publication) {
         self.written = written;
         let (received_at, polls) = match written {
-            Written::Following(offset) => (None, offset),
-            Written::Own(_) | Written::Nothing => (Some(self.received_at), self.polls),
+            RowState::Following(offset) => (None, offset),
+            RowState::OwnArrival(_) | RowState::Nothing => (Some(self.received_at), self.polls),
         };
         out.rows.extend(self.blocks().map(|block| RegistrationRow {
             key: self.key(observer),
@@ -277,10 +280,17 @@ impl Watermarks {
         out: &mut Publication,
     ) {
         self.remove(&registration);
-        registration.write(observer, Written::Own(registration.received_at), false, out);
+        let is_open = false;
+        registration.write(
+            observer,
+            RowState::OwnArrival(registration.received_at),
+            is_open,
+            out,
+        );
     }
 
-    /// Moves each watermark to its punctual registrations, and gives the others their own time.
+    /// Advances each watermark to the arrivals of its punctual registrations. Late registrations get their own arrival
+    /// time in their rows.
     pub(super) fn publish(
         &mut self,
         mut all: Vec<(&str, &mut Registration)>,
@@ -288,10 +298,10 @@ impl Watermarks {
         out: &mut Publication,
     ) {
         for watermark in &mut self.0 {
-            let own = all.extract_if(.., |(_, registration)| {
+            let of_watermark = all.extract_if(.., |(_, registration)| {
                 registration.watermark == watermark.id
             });
-            watermark.publish(own.collect(), now, out);
+            watermark.publish(of_watermark.collect(), now, out);
         }
     }
 }
@@ -299,30 +309,33 @@ impl Watermarks {
 impl Watermark {
     fn publish(
         &mut self,
-        mut own: Vec<(&str, &mut Registration)>,
+        mut registrations: Vec<(&str, &mut Registration)>,
         now: i64,
         out: &mut Publication,
     ) {
-        // A timeout is three polling intervals, so this is one and a quarter.
+        // A registration is late after one and a quarter polling intervals. The timeout is three intervals, hence 5/12
+        // of it.
         let late_after = self.believed_for * 5 / 12;
-        self.judged_at = judging_time(&own, now, late_after);
+        self.judged_at = judging_time(&registrations, now, late_after);
         let punctual_from = self.judged_at - late_after;
-        let bounds = self.next_bounds(&own, punctual_from, now);
+        let bounds = self.next_bounds(&registrations, punctual_from, now);
 
-        for (observer, registration) in &mut own {
-            let wanted = if registration.received_at < punctual_from {
-                Written::Own(registration.received_at)
+        for (observer, registration) in &mut registrations {
+            let next_state = if registration.received_at < punctual_from {
+                RowState::OwnArrival(registration.received_at)
             } else if registration.is_following() {
                 continue;
             } else {
-                // The extra poll keeps a stream of newcomers from holding back the count of all others.
-                Written::Following(registration.polls - bounds.polls - 1)
+                // The watermark's count is the minimum over its registrations. Understate a new registration by one
+                // poll, so that a steady stream of new ones cannot keep that count from rising.
+                RowState::Following(registration.polls - bounds.polls - 1)
             };
-            if wanted != registration.written {
-                registration.write(observer, wanted, true, out);
+            if next_state != registration.written {
+                let is_open = true;
+                registration.write(observer, next_state, is_open, out);
             }
         }
-        self.open_rows = own
+        self.open_rows = registrations
             .iter()
             .map(|(_, registration)| registration.open_rows())
             .sum();
@@ -336,12 +349,13 @@ impl Watermark {
     /// Computes the bounds that hold for all registrations whose last arrival is `punctual_from` or later.
     fn next_bounds(
         &self,
-        own: &[(&str, &mut Registration)],
+        registrations: &[(&str, &mut Registration)],
         punctual_from: i64,
         now: i64,
     ) -> Bounds {
         let punctual = || {
-            own.iter()
+            registrations
+                .iter()
                 .map(|(_, registration)| &**registration)
                 .filter(|registration| registration.received_at >= punctual_from)
         };
@@ -371,10 +385,14 @@ impl Watermark {
 }
 
 /// The time against which the registrations' arrivals are judged: the newest of them, unless that is too long ago.
-fn judging_time(own: &[(&str, &mut Registration)], now: i64, late_after: i64) -> i64 {
-    let arrivals = || own.iter().map(|(_, registration)| registration.received_at);
+fn judging_time(registrations: &[(&str, &mut Registration)], now: i64, late_after: i64) -> i64 {
+    let arrivals = || {
+        registrations
+            .iter()
+            .map(|(_, registration)| registration.received_at)
+    };
     let late = arrivals().filter(|at| *at < now - late_after).count();
-    let are_late_together = late > LATE_TOGETHER && 2 * late > own.len();
+    let are_late_together = late > MASS_LATENESS_THRESHOLD && 2 * late > registrations.len();
     let wait = if are_late_together {
         WAIT_MICROS
     } else {

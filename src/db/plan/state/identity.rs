@@ -64,14 +64,14 @@ pub(crate) fn after_readings<'a>(
     new: &[AgentReading<'a>],
 ) -> Option<ObserverChange<'a>> {
     let newest = new.iter().max_by_key(|reading| reading.order).copied()?;
-    let known = stored.filter(|stored| stored.epoch >= newest.order.epoch);
-    let epoch = known.map_or(newest.order.epoch, |known| known.epoch);
+    let still_current = stored.filter(|stored| stored.epoch >= newest.order.epoch);
+    let epoch = still_current.map_or(newest.order.epoch, |stored| stored.epoch);
     let of_epoch = new.iter().filter(|reading| reading.order.epoch == epoch);
     let arrivals = of_epoch.map(|reading| reading.received_at);
-    let current_epoch = match known {
-        Some(known) => ObserverEpoch {
-            last_seen_at: arrivals.fold(known.last_seen_at, i64::max),
-            ..known
+    let current_epoch = match still_current {
+        Some(still_current) => ObserverEpoch {
+            last_seen_at: arrivals.fold(still_current.last_seen_at, i64::max),
+            ..still_current
         },
         None => ObserverEpoch {
             epoch,

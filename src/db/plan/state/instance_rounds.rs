@@ -46,7 +46,7 @@ pub(crate) fn by_observer<'a>(sorted: &Deduplicated<'a>) -> BTreeMap<&'a str, Ve
     for row in &sorted.new {
         let meter = row.received.meter.name.as_str();
         if meter == meters::INSTANCE_ROUND.name {
-            if let Some((observer, round)) = round_of(row) {
+            if let Some((observer, round)) = parse_round(row) {
                 let rounds = rounds.entry(observer).or_default();
                 if row.live().is_some() {
                     rounds.push(round);
@@ -83,7 +83,7 @@ pub(crate) fn settle(
             && round.missing > 0
         {
             // An earlier transaction may have counted readings that are not marked as seen yet.
-            round.missing = missing(&window.seen, &round).min(round.missing);
+            round.missing = count_missing(&window.seen, &round).min(round.missing);
             if round.missing == 0 {
                 settled.completed.push(round);
             }
@@ -109,7 +109,7 @@ impl InstanceRound {
 }
 
 /// Counts the round's instance readings that are not known to have arrived.
-fn missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
+fn count_missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
     let first = round.first().unsigned_abs();
     let last = round.order.seq.unsigned_abs().saturating_sub(1);
     let arrived = i64::try_from(seen.count_within(first, last)).unwrap_or(i64::MAX);
@@ -118,11 +118,11 @@ fn missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
 
 /// Parses an `instance.round` row into the round that it ends. Returns None if the row concerns another host or its
 /// volume is not a valid count.
-fn round_of<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
+fn parse_round<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
     let reading = row.reading?;
     let instances = i64::from(as_count(reading.volume)?);
-    let is_own = row.received.resource_id == reading.observer;
-    if !is_own || instances > reading.order.seq {
+    let is_about_observer = row.received.resource_id == reading.observer;
+    if !is_about_observer || instances > reading.order.seq {
         return None;
     }
     let round = InstanceRound {

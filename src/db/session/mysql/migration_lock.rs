@@ -10,7 +10,9 @@ use md5::{Digest as _, Md5};
 use sqlx::mysql::MySqlConnection;
 use sqlx::{AssertSqlSafe, Connection as _, Row as _, raw_sql};
 
-use super::{CLOSE_LIMIT, MIGRATION_LIMIT, MysqlSession, STATEMENT_LIMIT, number, within};
+use super::{
+    CLOSE_LIMIT, MIGRATION_LIMIT, MysqlSession, STATEMENT_LIMIT, error_number, with_timeout,
+};
 
 /// How long to wait for another migration to finish.
 const WAIT_SECONDS: u32 = 5;
@@ -42,9 +44,11 @@ pub(super) enum MigrationLock {
 
 impl MysqlSession {
     pub(super) async fn lock_migration(&mut self) -> Result<(), sqlx::Error> {
-        let lock = match within(STATEMENT_LIMIT, self.lock_name()).await {
-            Err(error) if number(&error).is_some_and(|number| PROHIBITED.contains(&number)) => {
-                within(STATEMENT_LIMIT, self.lock_row()).await
+        let lock = match with_timeout(STATEMENT_LIMIT, self.take_named_lock()).await {
+            Err(error)
+                if error_number(&error).is_some_and(|number| PROHIBITED.contains(&number)) =>
+            {
+                with_timeout(STATEMENT_LIMIT, self.take_row_lock()).await
             }
             result => result,
         };
@@ -60,14 +64,14 @@ impl MysqlSession {
             }
             Some(MigrationLock::Row(conn)) => {
                 // If closing fails, dropping the socket releases the lock.
-                let _ = within(CLOSE_LIMIT, conn.close()).await;
+                let _ = with_timeout(CLOSE_LIMIT, conn.close()).await;
                 Ok(())
             }
             None => Ok(()),
         }
     }
 
-    async fn lock_name(&mut self) -> Result<MigrationLock, sqlx::Error> {
+    async fn take_named_lock(&mut self) -> Result<MigrationLock, sqlx::Error> {
         // Lock names are server-wide and limited to 64 characters. The database name is hashed
         // here because MySQL 9.6 has neither SHA1() nor MD5().
         let hash = Md5::digest(self.servers.connection.database.to_lowercase());
@@ -78,11 +82,11 @@ impl MysqlSession {
             .await?;
         match row.try_get_unchecked::<Option<i64>, _>(0)? {
             Some(1) => Ok(MigrationLock::Named(name)),
-            _ => Err(busy()),
+            _ => Err(lock_busy_error()),
         }
     }
 
-    async fn lock_row(&mut self) -> Result<MigrationLock, sqlx::Error> {
+    async fn take_row_lock(&mut self) -> Result<MigrationLock, sqlx::Error> {
         let mut conn = self.servers.log_in(&self.endpoint).await?;
         let settings = format!(
             "SET SESSION innodb_lock_wait_timeout = {WAIT_SECONDS}, wait_timeout = {}",
@@ -91,19 +95,19 @@ impl MysqlSession {
         raw_sql(AssertSqlSafe(settings)).execute(&mut conn).await?;
         let mut locked = raw_sql(LOCK_ROW).execute(&mut conn).await;
         // Create the table only if it is missing, because on Galera any DDL aborts the transactions that use the table.
-        if locked.as_ref().err().and_then(number) == Some(NO_SUCH_TABLE) {
+        if locked.as_ref().err().and_then(error_number) == Some(NO_SUCH_TABLE) {
             let texts = format!("{CREATE_TABLE}; {LOCK_ROW}");
             locked = raw_sql(AssertSqlSafe(texts)).execute(&mut conn).await;
         }
         match locked {
             Ok(_) => Ok(MigrationLock::Row(conn)),
-            Err(error) if number(&error) == Some(LOCK_WAIT_TIMEOUT) => Err(busy()),
+            Err(error) if error_number(&error) == Some(LOCK_WAIT_TIMEOUT) => Err(lock_busy_error()),
             Err(error) => Err(error),
         }
     }
 }
 
-fn busy() -> sqlx::Error {
+fn lock_busy_error() -> sqlx::Error {
     let message = "another dbsync is running on this database";
     io::Error::new(io::ErrorKind::WouldBlock, message).into()
 }

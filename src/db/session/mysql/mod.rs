@@ -56,7 +56,8 @@ const LOCK_SECONDS: u32 = 3;
 /// heartbeats have a gap.
 const IDLE_SECONDS_MAX: u32 = 2;
 
-/// The same for a transaction without the collectors' lock. A leader whose commit fails loses its term.
+/// Like [`IDLE_SECONDS_MAX`], for a transaction without the collectors' lock. It is longer because a leading decider
+/// whose commit fails loses its term.
 pub(super) const CONCURRENT_IDLE_SECONDS_MAX: u32 = 5;
 
 /// The size of the prepared statement cache, which exceeds the number of distinct statements.
@@ -91,6 +92,7 @@ const COLLATION: &str = "OUR_COLLATION";
 pub struct MysqlServers {
     connection: Arc<MysqlConnection>,
     preferred: Arc<AtomicUsize>,
+    /// When the preference was last reset to the first server.
     rewound_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -143,6 +145,7 @@ impl MysqlServers {
         Err(failure.unwrap_or_else(|| StoreError::NoServer(self.shown())))
     }
 
+    /// Opens and configures a session on one server. `index` is its position in the list of servers.
     async fn connect_to(
         &self,
         index: usize,
@@ -157,13 +160,13 @@ impl MysqlServers {
             // `read_only` is a number, except on MariaDB 12, where it is OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN.
             let is_read_only = !matches!(row.try_get_unchecked::<&str, _>(1)?, "0" | "OFF");
             let cluster = ClusterNode::detect(&mut conn).await?;
-            let settings = raw_sql(AssertSqlSafe(settings(access, is_mariadb, cluster)));
+            let settings = raw_sql(AssertSqlSafe(session_settings(access, is_mariadb, cluster)));
             settings.execute(&mut conn).await?;
             Ok((conn, is_mariadb, is_read_only, cluster))
         };
-        let connected = within(CONNECT_LIMIT, connecting).await;
+        let connected = with_timeout(CONNECT_LIMIT, connecting).await;
         let (conn, is_mariadb, is_read_only, cluster) =
-            connected.map_err(|source| self.refused(endpoint, source))?;
+            connected.map_err(|source| self.connect_error(endpoint, source))?;
         if cluster == ClusterNode::Outside {
             return Err(StoreError::OutsideCluster(endpoint.to_string()));
         }
@@ -180,11 +183,11 @@ impl MysqlServers {
             transaction: None,
             is_broken: false,
             name: format!("{:016x}{:016x}", random(), random()),
-            turn: u32::try_from(random() >> 32).unwrap_or_default(),
-            found: String::new(),
-            writing: None,
+            transaction_number: u32::try_from(random() >> 32).unwrap_or_default(),
+            writer_text_before: String::new(),
+            writer_text_pending: None,
             has_written: false,
-            written: None,
+            writer_text_committed: None,
             used_at: clock::now(),
             migration_lock: None,
             servers: self.clone(),
@@ -201,8 +204,9 @@ impl MysqlServers {
     async fn log_in(&self, endpoint: &Endpoint) -> Result<MySqlConnection, sqlx::Error> {
         let options = self.options(endpoint);
         let is_socket = matches!(endpoint, Endpoint::Unix(_));
+        // Return at once on success, and on any error other than a denial on a Unix socket.
         let denied = match options.connect().await {
-            Err(error) if is_socket && number(&error) == Some(ACCESS_DENIED) => error,
+            Err(error) if is_socket && error_number(&error) == Some(ACCESS_DENIED) => error,
             result => return result,
         };
         match options.ssl_mode(MySqlSslMode::Required).connect().await {
@@ -214,10 +218,11 @@ impl MysqlServers {
         }
     }
 
-    fn refused(&self, endpoint: &Endpoint, source: sqlx::Error) -> StoreError {
+    /// Converts a failure to connect to a server into the error for the operator.
+    fn connect_error(&self, endpoint: &Endpoint, source: sqlx::Error) -> StoreError {
         let MysqlConnection { user, database, .. } = &*self.connection;
         let user = user.clone();
-        match number(&source) {
+        match error_number(&source) {
             Some(number) if NO_DATABASE.contains(&number) => StoreError::NoMysqlDatabase {
                 database: database.clone(),
                 user,
@@ -242,7 +247,7 @@ impl MysqlServers {
             .username(user)
             .database(database)
             .statement_cache_capacity(STATEMENTS_MAX)
-            // Disable sqlx's session settings; `settings` defines all of them in one place.
+            // Disable sqlx's session settings; `session_settings` defines all of them in one place.
             .pipes_as_concat(false)
             .no_engine_substitution(false)
             .set_names(false)
@@ -320,7 +325,7 @@ fn with_login_advice(error: sqlx::Error) -> sqlx::Error {
 }
 
 /// The statements that configure a session, regardless of the server's defaults.
-fn settings(access: Access, is_mariadb: bool, cluster: ClusterNode) -> String {
+fn session_settings(access: Access, is_mariadb: bool, cluster: ClusterNode) -> String {
     let collation = collation(is_mariadb);
     // A writer must see the previous writer's commits. A reader needs a consistent snapshot.
     let isolation = match access {
@@ -343,7 +348,7 @@ fn settings(access: Access, is_mariadb: bool, cluster: ClusterNode) -> String {
 }
 
 /// Applies a timeout to a database call.
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, sqlx::Error> {
@@ -356,7 +361,8 @@ async fn within<T>(
     }
 }
 
-fn number(error: &sqlx::Error) -> Option<u16> {
+/// The server's error number; None if the error did not come from the server.
+fn error_number(error: &sqlx::Error) -> Option<u16> {
     let sqlx::Error::Database(refused) = error else {
         return None;
     };
@@ -365,11 +371,11 @@ fn number(error: &sqlx::Error) -> Option<u16> {
 }
 
 fn is_conflict(error: &sqlx::Error) -> bool {
-    number(error).is_some_and(|number| MYSQL_CONFLICTS.contains(&number))
+    error_number(error).is_some_and(|number| MYSQL_CONFLICTS.contains(&number))
 }
 
 fn already_exists(error: &sqlx::Error) -> bool {
-    number(error).is_some_and(|number| ALREADY_EXISTS.contains(&number))
+    error_number(error).is_some_and(|number| ALREADY_EXISTS.contains(&number))
 }
 
 /// The collation that [`COLLATION`] stands for. Sessions use it too, so that parameters compare like the `ha_*`
@@ -396,14 +402,15 @@ pub struct MysqlSession {
     /// The session's name in `ha_writer`.
     name: String,
     /// Counts the session's write transactions, from a random start.
-    turn: u32,
-    /// The text in `ha_writer` before the open transaction, and within it.
-    found: String,
-    writing: Option<String>,
+    transaction_number: u32,
+    /// The text that `ha_writer` held when the open transaction locked it.
+    writer_text_before: String,
+    /// The text that the open transaction stores in `ha_writer` when it commits, if it has written anything.
+    writer_text_pending: Option<String>,
     /// Whether the open transaction has run a statement that can change rows.
     has_written: bool,
     /// The text in `ha_writer` after the session's last commit, if known.
-    written: Option<String>,
+    writer_text_committed: Option<String>,
     /// When the last statement finished.
     used_at: Instant,
     migration_lock: Option<MigrationLock>,
@@ -420,7 +427,7 @@ impl MysqlSession {
         if clock::now().saturating_duration_since(self.used_at) < PING_AFTER {
             return true;
         }
-        let result = within(CONNECT_LIMIT, self.conn.ping()).await;
+        let result = with_timeout(CONNECT_LIMIT, self.conn.ping()).await;
         self.record_result(result).is_ok()
     }
 
@@ -435,17 +442,21 @@ impl MysqlSession {
     }
 
     pub(super) fn mark_as_collector(&mut self, collector: &str) {
-        self.writing = Some(writer_log::append(&self.found, collector, self.turn));
+        self.writer_text_pending = Some(writer_log::append(
+            &self.writer_text_before,
+            collector,
+            self.transaction_number,
+        ));
     }
 
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
         // If the commit gets no reply, its outcome is unknown.
-        let before = self.written.take();
+        let before = self.writer_text_committed.take();
         if self.access == Access::Migrate {
             return self.unlock_migration().await;
         }
         let text = if self.has_written {
-            self.writing.clone()
+            self.writer_text_pending.clone()
         } else {
             None
         };
@@ -458,8 +469,8 @@ impl MysqlSession {
             None => "COMMIT".to_owned(),
         };
         self.end_transaction(commit).await?;
-        self.written = text.or(before);
-        self.writing = None;
+        self.writer_text_committed = text.or(before);
+        self.writer_text_pending = None;
         Ok(())
     }
 
@@ -467,7 +478,7 @@ impl MysqlSession {
         if self.is_broken {
             return Err(sqlx::Error::WorkerCrashed);
         }
-        self.writing = None;
+        self.writer_text_pending = None;
         let rollback = match self.transaction {
             Some(transaction) => transaction.rollback(),
             None => "ROLLBACK".to_owned(),
@@ -482,10 +493,12 @@ impl MysqlSession {
     ) -> Result<SqlDone, sqlx::Error> {
         self.has_written = true;
         let query = sqlx::query_with(text, arguments::<MySql>(values)?);
-        let limit = self.limit();
-        let result = within(limit, query.execute(&mut self.conn)).await;
+        let limit = self.statement_timeout();
+        let result = with_timeout(limit, query.execute(&mut self.conn)).await;
         let result = self.record_result(result);
-        // After a rollback without an error, a write can clash with the other node's rows. The cause is the conflict.
+        // Galera can roll a transaction back without reporting an error. A later write may then fail because it clashes
+        // with the other node's rows. Check for such a rollback, so that the conflict is reported instead of that
+        // failure.
         let may_hide_conflict = result.as_ref().is_err_and(|error| !is_conflict(error));
         if may_hide_conflict
             && !self.is_broken
@@ -526,17 +539,17 @@ impl MysqlSession {
         read: impl Fn(&MySqlRow) -> T,
     ) -> Result<Vec<T>, sqlx::Error> {
         let query = sqlx::query_with(text, arguments::<MySql>(values)?);
-        let limit = self.limit();
+        let limit = self.statement_timeout();
         let rows = query.fetch(&mut self.conn);
-        let result = within(limit, rows.map_ok(|row| read(&row)).try_collect()).await;
+        let result = with_timeout(limit, rows.map_ok(|row| read(&row)).try_collect()).await;
         self.record_result(result)
     }
 
     pub(super) async fn close(self) {
-        let _ = within(CLOSE_LIMIT, self.conn.close()).await;
+        let _ = with_timeout(CLOSE_LIMIT, self.conn.close()).await;
     }
 
-    fn limit(&self) -> Duration {
+    fn statement_timeout(&self) -> Duration {
         match self.access {
             Access::Migrate => MIGRATION_LIMIT,
             Access::Write | Access::Read => STATEMENT_LIMIT,
@@ -548,15 +561,16 @@ impl MysqlSession {
         self.used_at = clock::now();
         if let Err(error) = &result {
             // An error without a number comes from the driver or the network, not from the server.
-            self.is_broken |= number(error).is_none_or(|number| FAILOVER_ERRORS.contains(&number));
+            self.is_broken |=
+                error_number(error).is_none_or(|number| FAILOVER_ERRORS.contains(&number));
             if matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut) {
                 // The server might accept a new connection and hang again, so try the next one first.
                 let next = (self.index + 1) % self.servers.connection.endpoints.len();
                 self.servers.preferred.store(next, Ordering::Relaxed);
             }
             // A conflict despite the lock on `ha_writer` shows that another collector writes to another Galera node.
-            // They meet again on the first server that works.
-            if is_conflict(error) && self.writing.is_some() && self.index > 0 {
+            // Reconnect from the top of the server list, so that both collectors end up on the first server that works.
+            if is_conflict(error) && self.writer_text_pending.is_some() && self.index > 0 {
                 self.is_broken |= self.servers.rewind(self.used_at);
             }
         }
@@ -564,25 +578,25 @@ impl MysqlSession {
     }
 
     async fn run_text(&mut self, texts: impl SqlSafeStr) -> Result<(), sqlx::Error> {
-        let limit = self.limit();
-        let result = within(limit, raw_sql(texts).execute(&mut self.conn)).await;
+        let limit = self.statement_timeout();
+        let result = with_timeout(limit, raw_sql(texts).execute(&mut self.conn)).await;
         self.record_result(result).map(|_| ())
     }
 
     /// Begins a transaction and locks `ha_writer`. The value that the commit stores there differs each
     /// time, so that Galera detects concurrent writes on two nodes as a conflict.
     async fn lock_writer(&mut self) -> Result<OtherWriters, sqlx::Error> {
-        self.turn = self.turn.wrapping_add(1);
+        self.transaction_number = self.transaction_number.wrapping_add(1);
         let start = self.start_transaction(IDLE_SECONDS_MAX);
         let texts = format!("{start}; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE");
-        self.writing = Some(format!("{} {}", self.name, self.turn));
+        self.writer_text_pending = Some(format!("{} {}", self.name, self.transaction_number));
         self.has_written = false;
         let work = raw_sql(AssertSqlSafe(texts)).fetch_one(&mut self.conn);
-        let result = within(STATEMENT_LIMIT, work).await;
-        self.found = self.record_result(result)?.try_get_unchecked(0)?;
+        let result = with_timeout(STATEMENT_LIMIT, work).await;
+        self.writer_text_before = self.record_result(result)?.try_get_unchecked(0)?;
         Ok(writer_log::other_writers(
-            &self.found,
-            self.written.as_deref(),
+            &self.writer_text_before,
+            self.writer_text_committed.as_deref(),
         ))
     }
 

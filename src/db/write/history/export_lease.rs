@@ -7,7 +7,7 @@ use crate::session::{DbSession, values};
 use crate::write::transaction::Transaction;
 
 /// How long the export lease lasts before another collector may take it over. One export batch takes a few seconds.
-const CLAIM_MICROS: i64 = 120 * 1_000_000;
+const LEASE_MICROS: i64 = 120 * 1_000_000;
 
 impl Transaction {
     /// Acquires or renews the export lease for this collector. If the collector already held the lease, `sent` is
@@ -19,9 +19,9 @@ impl Transaction {
     ) -> Result<Option<i64>, StoreError> {
         let operation = "failed to acquire the Gnocchi export lease";
         let text = "SELECT sent_id, collector, claimed_at FROM ha_gnocchi";
-        let found: Vec<(i64, String, i64)> =
+        let leases: Vec<(i64, String, i64)> =
             self.session.fetch_all(operation, text, vec![]).await?;
-        let Some((before, collector, claimed_at)) = found.into_iter().next() else {
+        let Some((stored_sent_id, collector, claimed_at)) = leases.into_iter().next() else {
             let (_, last) = sample_range(&mut self.session).await?;
             let text =
                 "INSERT INTO ha_gnocchi (id, sent_id, collector, claimed_at) VALUES (1,?,?,?)";
@@ -30,14 +30,14 @@ impl Transaction {
             return Ok(Some(last));
         };
         let is_holder = collector == self.collector;
-        if !is_holder && self.now - claimed_at < CLAIM_MICROS {
+        if !is_holder && self.now - claimed_at < LEASE_MICROS {
             return Ok(None);
         }
         // A collector that takes the lease over continues where the previous holder stopped.
         let sent = if is_holder {
-            sent.unwrap_or(before)
+            sent.unwrap_or(stored_sent_id)
         } else {
-            before
+            stored_sent_id
         };
         let text = "UPDATE ha_gnocchi SET sent_id = ?, collector = ?, claimed_at = ?";
         let values = values![sent, &self.collector, self.now];

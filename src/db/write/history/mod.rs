@@ -42,7 +42,7 @@ pub(crate) const METADATA: [SqlTable; 4] = [
 ];
 
 /// A resource whose ID is not cached.
-struct Uncached<'a> {
+struct UncachedResource<'a> {
     hash: ResourceHash,
     /// A message that needs the resource.
     received: &'a Received,
@@ -116,19 +116,19 @@ impl Transaction {
             "SELECT min(id) FROM meter WHERE name = ? AND type <=> ? AND unit <=> ?",
         );
         let operation = "failed to look up a meter";
-        let found: Option<i64> = self
+        let existing_id: Option<i64> = self
             .session
             .fetch_one(operation, text, values.clone())
             .await?;
-        let id = match found {
+        let id = match existing_id {
             Some(id) => id,
             None => {
                 let text = "INSERT INTO meter (name, type, unit) VALUES (?,?,?)";
-                let done = self
+                let inserted = self
                     .session
                     .run("failed to store a meter", text, values)
                     .await?;
-                done.last_id
+                inserted.last_id
             }
         };
         self.cache.meters.insert(meter.clone(), id);
@@ -147,7 +147,7 @@ impl Transaction {
         for (row, &hash) in new.iter().zip(hashes) {
             if !self.cache.resources.contains_key(&hash) && seen.insert(hash) {
                 let (key, metadata) = rows::resource_of(row.received);
-                uncached.push(Uncached {
+                uncached.push(UncachedResource {
                     hash,
                     received: row.received,
                     key,
@@ -163,20 +163,21 @@ impl Transaction {
         };
         let columns = "user_id project_id source_id metadata_hash resource_id";
         let conditions: Vec<String> = columns.split(' ').map(exact_match).collect();
-        let same = conditions.join(" AND ");
-        let query = format!("min(internal_id) FROM resource WHERE resource_id = ? AND {same}");
-        let parameters = |resource: &Uncached<'_>| {
+        let all_columns_match = conditions.join(" AND ");
+        let query =
+            format!("min(internal_id) FROM resource WHERE resource_id = ? AND {all_columns_match}");
+        let parameters = |resource: &UncachedResource<'_>| {
             // The query compares `resource_id` twice: first for the index, and last for the exact match.
             let mut values = key_values(&resource.key, engine);
             values.extend(values.first().cloned());
             values
         };
         let operation = "failed to look up resources";
-        let found: Vec<(&Uncached<'_>, Option<i64>)> = self
+        let existing_ids: Vec<(&UncachedResource<'_>, Option<i64>)> = self
             .session
             .fetch_each(operation, &query, &uncached, parameters)
             .await?;
-        for (resource, id) in found {
+        for (resource, id) in existing_ids {
             if let Some(id) = id {
                 self.cache.resources.insert(resource.hash, id);
             }
@@ -185,7 +186,7 @@ impl Transaction {
     }
 
     /// Inserts the resources that do not exist yet.
-    async fn put_resources(&mut self, uncached: &[Uncached<'_>]) -> Result<(), StoreError> {
+    async fn put_resources(&mut self, uncached: &[UncachedResource<'_>]) -> Result<(), StoreError> {
         let engine = self.engine;
         let mut inserted = HashMap::new();
         let mut metadata = Vec::new();

@@ -28,11 +28,11 @@ impl Transaction {
         &mut self,
         sorted: &Deduplicated<'_>,
     ) -> Result<(), StoreError> {
-        let hosts = self.newly_authenticated(sorted).await?;
+        let hosts = self.find_newly_authenticated(sorted).await?;
         let Some(from) = hosts.iter().map(|(_, first)| *first).min() else {
             return Ok(());
         };
-        let mut plain = self.plain_samples(sorted, from).await?;
+        let mut plain = self.read_plain_samples(sorted, from).await?;
         for (host, first) in hosts {
             let mut samples = plain.remove(host).unwrap_or_default();
             samples.retain(|(at, _)| *at >= first);
@@ -43,7 +43,7 @@ impl Transaction {
     }
 
     /// Lists the hosts that first authenticated in this transaction, each with its earliest timestamp in the batch.
-    async fn newly_authenticated<'a>(
+    async fn find_newly_authenticated<'a>(
         &mut self,
         sorted: &Deduplicated<'a>,
     ) -> Result<Vec<(&'a str, UtcTime)>, StoreError> {
@@ -59,21 +59,21 @@ impl Transaction {
         let readings = sorted.new.iter().filter_map(Row::live);
         for reading in readings.filter(|reading| written.contains(reading.observer)) {
             let at = reading.observed_at;
-            let known = earliest.entry(reading.observer).or_insert(at);
-            *known = at.min(*known);
+            let earliest_at = earliest.entry(reading.observer).or_insert(at);
+            *earliest_at = at.min(*earliest_at);
         }
         let hosts: Vec<(&str, UtcTime)> = earliest.into_iter().collect();
 
         let engine = self.engine;
         let operation = "failed to look up newly authenticated hosts";
         let query = "min(first_used_at) FROM ha_host_key WHERE observer = ?";
-        let found: Vec<(&(&str, UtcTime), Option<i64>)> = self
+        let first_uses: Vec<(&(&str, UtcTime), Option<i64>)> = self
             .session
             .fetch_each(operation, query, &hosts, |(host, _)| {
                 values![engine.text(host)]
             })
             .await?;
-        Ok(found
+        Ok(first_uses
             .into_iter()
             .filter(|(_, first_used_at)| *first_used_at == Some(self.now))
             .map(|(host, _)| *host)
@@ -81,7 +81,7 @@ impl Transaction {
     }
 
     /// Reads the timestamps and IDs of the plain samples about newly authenticated hosts, dated `from` or later.
-    async fn plain_samples(
+    async fn read_plain_samples(
         &mut self,
         sorted: &Deduplicated<'_>,
         from: UtcTime,
@@ -94,27 +94,27 @@ impl Transaction {
              JOIN resource ON resource.internal_id = +sample.resource_id \
              JOIN ha_host_key ON ha_host_key.observer = resource.resource_id AND ha_host_key.first_used_at = ? \
              WHERE meter.name = ? AND sample.timestamp >= ? AND sample.timestamp <= ? AND sample.recorded_at >= ?";
-        let moment = |micros| engine.format_time(UtcTime::from_unix_micros(micros));
+        let format_micros = |micros| engine.format_time(UtcTime::from_unix_micros(micros));
         let values = values![
             self.now,
             &*meters::STORAGE_CONNECTIVITY.name,
             engine.format_time(from),
-            moment(self.now + WINDOW_MICROS + AHEAD_MICROS),
-            moment(self.now - WINDOW_MICROS)
+            format_micros(self.now + WINDOW_MICROS + AHEAD_MICROS),
+            format_micros(self.now - WINDOW_MICROS)
         ];
-        let found: Vec<(String, i64, Option<String>, String)> =
+        let samples: Vec<(String, i64, Option<String>, String)> =
             self.session.fetch_all(OPERATION, text, values).await?;
         // The query also finds the hosts' own samples, which this batch has just stored.
-        let own: HashSet<_> = sorted
+        let own_samples: HashSet<_> = sorted
             .new
             .iter()
             .filter_map(|row| Some((row.reading?.observer, engine.text(&row.received.message_id))))
             .collect();
         let mut plain: BTreeMap<String, Vec<(UtcTime, i64)>> = BTreeMap::new();
-        for (host, id, message_id, timestamp) in found {
-            let is_own = message_id
-                .as_deref()
-                .is_some_and(|message_id| own.contains(&(host.as_str(), message_id.into())));
+        for (host, id, message_id, timestamp) in samples {
+            let is_own = message_id.as_deref().is_some_and(|message_id| {
+                own_samples.contains(&(host.as_str(), message_id.into()))
+            });
             if !is_own && let Some(at) = engine.read_timestamp(&timestamp) {
                 plain.entry(host).or_default().push((at, id));
             }

@@ -29,8 +29,9 @@ pub(crate) struct Corrections {
     aliases: Option<BTreeSet<(String, String)>>,
     /// New values of `ha_liveness.ping_failed_at`.
     ping_failed: Vec<(String, Option<i64>)>,
-    /// Whether a host fails a probe or is marked. Otherwise, only a change of state can call for a correction.
-    pub(crate) has_doubts: bool,
+    /// Whether any host fails a probe or has `ping_failed_at` set. If none does, no correction can become necessary
+    /// until a state changes.
+    pub(crate) has_suspect_hosts: bool,
 }
 
 impl Corrections {
@@ -43,7 +44,7 @@ impl Corrections {
 #[derive(Default)]
 struct ProbeResult {
     /// Whether any probe is answered.
-    answers: bool,
+    is_answered: bool,
     /// The latest time at which a probe's result changed.
     since: i64,
 }
@@ -61,7 +62,7 @@ pub(crate) async fn find(session: &mut DbSession) -> Result<Corrections, StoreEr
          LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
     let agents: Vec<(String, Option<i64>)> = session.fetch_all(OPERATION, text, vec![]).await?;
     let text = "SELECT alias, observer FROM ha_host_alias";
-    let stored: Vec<(String, String)> = session.fetch_all(OPERATION, text, vec![]).await?;
+    let stored_aliases: Vec<(String, String)> = session.fetch_all(OPERATION, text, vec![]).await?;
 
     let names: HostNames<'_> = agents.iter().map(|(name, _)| name.as_str()).collect();
     let resolved = names.resolve_all(probed.iter().map(|(name, _)| name.as_str()));
@@ -78,17 +79,17 @@ pub(crate) async fn find(session: &mut DbSession) -> Result<Corrections, StoreEr
         .iter()
         .filter(|(_, failed_at)| failed_at.is_some())
         .map(|(host, _)| host.as_str());
-    let doubtful: BTreeSet<&str> = failing.chain(marked).collect();
-    let spellings: Vec<&str> = probed
+    let suspect_hosts: BTreeSet<&str> = failing.chain(marked).collect();
+    let suspect_probe_names: Vec<&str> = probed
         .iter()
         .map(|(name, _)| name.as_str())
-        .filter(|name| doubtful.contains(agent_of(name).unwrap_or(name)))
+        .filter(|name| suspect_hosts.contains(agent_of(name).unwrap_or(name)))
         .collect();
 
     let text = "SELECT observer, host, verdict, since FROM ha_present \
          WHERE meter = 'host.connectivity' AND resource IN (*)";
     let probes: Vec<(String, String, String, i64)> = session
-        .fetch_for(OPERATION, text, vec![], &spellings)
+        .fetch_for(OPERATION, text, vec![], &suspect_probe_names)
         .await?;
     let mut results: BTreeMap<&str, ProbeResult> = BTreeMap::new();
     for (observer, name, verdict, since) in &probes {
@@ -96,27 +97,27 @@ pub(crate) async fn find(session: &mut DbSession) -> Result<Corrections, StoreEr
         // As in `ha_host`, a host's probe of itself does not count.
         if host != observer && verdict != "unknown" {
             let result = results.entry(host).or_default();
-            result.answers |= verdict == "up";
+            result.is_answered |= verdict == "up";
             result.since = result.since.max(*since);
         }
     }
-    let doubtful: Vec<&str> = doubtful.into_iter().collect();
-    let ping_failed = changed_marks(session, &doubtful, &results).await?;
+    let suspect_hosts: Vec<&str> = suspect_hosts.into_iter().collect();
+    let ping_failed = find_ping_failed_updates(session, &suspect_hosts, &results).await?;
 
     let aliases: BTreeSet<(String, String)> = resolved
         .keys()
         .filter_map(|name| Some(((*name).to_owned(), agent_of(name)?.to_owned())))
         .collect();
-    let stored: BTreeSet<(String, String)> = stored.into_iter().collect();
+    let stored_aliases: BTreeSet<(String, String)> = stored_aliases.into_iter().collect();
     Ok(Corrections {
         ping_failed,
-        aliases: (aliases != stored).then_some(aliases),
-        has_doubts: !doubtful.is_empty(),
+        aliases: (aliases != stored_aliases).then_some(aliases),
+        has_suspect_hosts: !suspect_hosts.is_empty(),
     })
 }
 
 /// Returns the new `ping_failed_at` of each of these hosts for which it must change.
-async fn changed_marks(
+async fn find_ping_failed_updates(
     session: &mut DbSession,
     hosts: &[&str],
     results: &BTreeMap<&str, ProbeResult>,
@@ -131,9 +132,11 @@ async fn changed_marks(
             continue;
         };
         let is_marked = failed_at.is_some();
-        if is_marked && result.answers {
+        if is_marked && result.is_answered {
             changed.push((host, None));
-        } else if !is_marked && !result.answers && received_at > result.since + CONTRADICTION_MICROS
+        } else if !is_marked
+            && !result.is_answered
+            && received_at > result.since + CONTRADICTION_MICROS
         {
             // The host keeps reporting although it answers no probe.
             changed.push((host, Some(received_at)));

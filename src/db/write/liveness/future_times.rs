@@ -5,7 +5,8 @@
 //! hour. Such times are moved to the present, which is the latest at which the event can have happened.
 //!
 //! Arrival times are left alone, because moving them would make old readings valid again. Registrations of unchanged
-//! readings are deleted instead, since their times would outrank every later arrival.
+//! readings (rows of `ha_steady`) that are dated in the future are deleted instead, because they would appear newer
+//! than every later arrival.
 
 use sqlx::AssertSqlSafe;
 

@@ -31,10 +31,10 @@ const LISTENERS: SqlTable = table(
 );
 
 /// The `path` of the row that holds the period of the collector's own heartbeats.
-const OWN: &str = "";
+const HEARTBEAT_PATH: &str = "";
 
 /// How long a collector without hosts, or a path without traffic, is remembered: a day.
-const REMEMBERED_MICROS: i64 = 24 * 3600 * 1_000_000;
+const RETENTION_MICROS: i64 = 24 * 3600 * 1_000_000;
 
 /// If this many consecutive heartbeats under this collector's name come from another process, two collectors are
 /// assumed to share the name.
@@ -51,7 +51,7 @@ pub struct ListeningCollector {
     written: Option<i64>,
     /// The uninterrupted period of the collector's own heartbeats. It is kept here because the database cannot store it
     /// while a migration is pending.
-    own_period: Option<Period>,
+    heartbeat_period: Option<Period>,
     /// How many consecutive heartbeats under this name came from another process. It is never reset after reaching
     /// [`FOREIGN_HEARTBEATS_MAX`].
     foreign_heartbeats: u32,
@@ -96,7 +96,7 @@ impl ListeningCollector {
             collector: collector.into(),
             host: host.into(),
             written: None,
-            own_period: None,
+            heartbeat_period: None,
             foreign_heartbeats: 0,
             overdue: OverdueSearch::default(),
             refused_hosts: Vec::new(),
@@ -104,12 +104,15 @@ impl ListeningCollector {
         }
     }
 
-    /// Whether another collector uses the same name. Two such collectors would be credited with each other's paths, so
-    /// neither proves any host silent until it is restarted.
-    fn is_double(&mut self, sent_at: Option<i64>) -> bool {
-        if let Some(found) = sent_at
+    /// Counts the consecutive heartbeats that another process stored under this collector's name, and returns whether
+    /// the name is shared. `stored_sent_at` is the send time of the heartbeat that the database holds for the name.
+    ///
+    /// Two collectors with one name would be credited with each other's paths, so neither proves any host silent until
+    /// it is restarted.
+    fn detect_shared_name(&mut self, stored_sent_at: Option<i64>) -> bool {
+        if let Some(stored) = stored_sent_at
             && let Some(written) = self.written
-            && found > written
+            && stored > written
         {
             self.foreign_heartbeats = self.foreign_heartbeats.saturating_add(1);
         } else if self.foreign_heartbeats < FOREIGN_HEARTBEATS_MAX {
@@ -124,7 +127,7 @@ impl ListeningCollector {
     }
 }
 
-/// The data that a recent connection reads before a heartbeat is stored.
+/// The data that is read, without the write lock, before a heartbeat is stored.
 pub(crate) struct Reception {
     now: i64,
     /// When the collector's previous heartbeat was sent.
@@ -135,6 +138,7 @@ pub(crate) struct Reception {
     liveness: Option<LivenessTables>,
 }
 
+/// What the liveness tables hold for one collector. `listeners` has its rows of `ha_listener`, by path.
 #[derive(Default)]
 struct LivenessTables {
     listeners: BTreeMap<String, Listener>,
@@ -164,26 +168,30 @@ pub(crate) async fn read_reception(
     // by their last heartbeat.
     let text = "SELECT collector, sent_at FROM ha_collector";
     let mut others: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
-    let own = others
+    let own_index = others
         .iter()
         .position(|(name, _)| *name == listener.collector);
-    let previous = own.map(|index| others.swap_remove(index).1);
+    let previous = own_index.map(|index| others.swap_remove(index).1);
     let (running, stopped): (Vec<_>, Vec<_>) = others
         .into_iter()
         .partition(|(_, sent_at)| *sent_at >= now - HEARTBEAT_GAP_MICROS);
-    // A collector that is late itself would take an overload for stopped collectors and idle paths, and prolong it.
+    // If this collector's own heartbeat is late, the database may be overloaded. The other collectors and the paths
+    // would then wrongly appear stopped and idle, and acting on that would prolong the overload.
     let is_punctual = previous.is_some_and(|sent_at| sent_at >= now - HEARTBEAT_GAP_MICROS);
     let stopped = is_punctual.then_some(stopped);
-    let read = read_liveness(session, listener, stopped, now).await;
+    let liveness_result = read_liveness(session, listener, stopped, now).await;
     Ok(Reception {
         now,
         previous,
         stored_through: running.iter().map(|(_, sent_at)| *sent_at).min(),
-        liveness: schema::unless_outdated(session, read).await?,
+        liveness: schema::unless_outdated(session, liveness_result).await?,
     })
 }
 
-/// `stopped` lists the other collectors without a recent heartbeat. It is None if this one has none either.
+/// Reads the collector's listening periods, the overdue hosts, and the hosts of stopped collectors.
+///
+/// `stopped` lists the other collectors without a recent heartbeat. It is None if this collector has no recent
+/// heartbeat either. Idle paths and stopped collectors are then not examined.
 async fn read_liveness(
     session: &mut DbSession,
     listener: &mut ListeningCollector,
@@ -229,6 +237,7 @@ async fn read_liveness(
 const USED_UNTIL_LAST_READING: &str = "ha_path.observer = ha_observer.observer \
      AND ha_path.received_at >= ha_observer.received_at - ha_observer.believed_for";
 
+/// A path and its row in `ha_listener`.
 struct ListenerRow(String, Listener);
 
 impl FromRow for ListenerRow {
@@ -263,7 +272,7 @@ impl Transaction {
             liveness,
         } = reception;
         let sent_at = time_before(now, heartbeat.age);
-        let is_double = collector.is_double(previous);
+        let is_double = collector.detect_shared_name(previous);
         // A shared name or a rollback counts as a loss of messages, which restarts the listening period.
         let lost_at = if is_double || self.is_rolled_back(collector, previous).await? {
             Some(now)
@@ -273,13 +282,16 @@ impl Transaction {
         let is_migrated = liveness.is_some();
         let mut tables = liveness.unwrap_or_default();
         let previous_period = if is_migrated {
-            tables.listeners.remove(OWN).map(|listener| listener.period)
+            tables
+                .listeners
+                .remove(HEARTBEAT_PATH)
+                .map(|listener| listener.period)
         } else {
-            collector.own_period
+            collector.heartbeat_period
         };
-        let own = Period::after_heartbeat(previous_period, sent_at, lost_at);
+        let own_period = Period::after_heartbeat(previous_period, sent_at, lost_at);
         let traffic = self.summarize_receptions(collector, now);
-        let mut listeners = updated_listeners(&tables.listeners, &traffic, own);
+        let mut listeners = updated_listeners(&tables.listeners, &traffic, own_period);
 
         let name = collector.collector.as_str();
         self.record_clock_skew(&heartbeat.clocks_off, now).await?;
@@ -291,8 +303,8 @@ impl Transaction {
                 self.drop_moved_paths(name, &mut listeners, deliveries, sent_at)
                     .await?;
             }
-            self.put_listeners(name, own, &listeners).await?;
-            self.adopt(name, &tables.orphans, &listeners, sent_at)
+            self.put_listeners(name, own_period, &listeners).await?;
+            self.adopt_orphaned_hosts(name, &tables.orphans, &listeners, sent_at)
                 .await?;
             let period = |host: &str, path: &str| {
                 let listener = listeners.get(path)?;
@@ -308,16 +320,16 @@ impl Transaction {
 
         // The collector's own row takes its listening period from the path with the most recent traffic from other
         // machines.
-        let best = listeners
+        let best_listener = listeners
             .values()
             .max_by_key(|listener| (listener.is_remote, listener.period.until, listener.hosts));
-        let period = best.map_or(own, |listener| listener.period);
-        let hosts = best.map_or(0, |listener| listener.hosts);
+        let period = best_listener.map_or(own_period, |listener| listener.period);
+        let hosts = best_listener.map_or(0, |listener| listener.hosts);
         self.put_collector(name, sent_at, period, hosts, &heartbeat.refused)
             .await?;
         collector.written = Some(sent_at);
-        collector.own_period = Some(own);
-        let deaf_for = best.and_then(|listener| listener.interrupted_for(sent_at));
+        collector.heartbeat_period = Some(own_period);
+        let deaf_for = best_listener.and_then(|listener| listener.interrupted_for(sent_at));
         Ok(Listened {
             hosts: hosts.unsigned_abs(),
             deaf_for: deaf_for.map(|micros| Duration::from_micros(micros.unsigned_abs())),
@@ -380,11 +392,12 @@ impl Transaction {
         Ok(previous.min(current) < collector.written)
     }
 
+    /// Deletes the collectors that own no host and have sent no heartbeat for a day, and their listening periods.
     async fn delete_unused_collectors(&mut self, now: i64) -> Result<(), StoreError> {
         let operation = "failed to delete stale collector records";
         let text = "DELETE FROM ha_collector WHERE sent_at < ? \
              AND collector NOT IN (SELECT collector FROM ha_observer)";
-        let values = values![now - REMEMBERED_MICROS];
+        let values = values![now - RETENTION_MICROS];
         self.session.run(operation, text, values).await?;
         let text =
             "DELETE FROM ha_listener WHERE collector NOT IN (SELECT collector FROM ha_collector)";
@@ -402,19 +415,19 @@ impl Transaction {
         sent_at: i64,
     ) -> Result<(), StoreError> {
         let newest = deliveries.values().max().copied().unwrap_or(sent_at);
-        let is_gone = |path: &String, listener: &mut Listener| {
+        let is_obsolete = |path: &String, listener: &mut Listener| {
             if !listener.is_remote || !listener.is_idle(sent_at) {
                 return false;
             }
             let Some(&delivered_at) = deliveries.get(path) else {
                 return true;
             };
-            let is_unused = newest - listener.received_at > REMEMBERED_MICROS;
+            let is_unused = newest - listener.received_at > RETENTION_MICROS;
             let delivers_elsewhere = delivered_at > listener.received_at + listener.timeout;
             is_unused || delivers_elsewhere
         };
-        let gone: Vec<(String, Listener)> = listeners.extract_if(.., is_gone).collect();
-        for (path, _) in gone {
+        let obsolete: Vec<(String, Listener)> = listeners.extract_if(.., is_obsolete).collect();
+        for (path, _) in obsolete {
             self.receptions.lock().forget(&path);
             let text = "DELETE FROM ha_listener WHERE collector = ? AND path = ?";
             let values = values![collector, path];
@@ -423,13 +436,14 @@ impl Transaction {
         Ok(())
     }
 
+    /// Writes the collector's rows in `ha_listener`: one per path, and one for the period `own` of its heartbeats.
     async fn put_listeners(
         &mut self,
         collector: &str,
         own: Period,
         listeners: &BTreeMap<String, Listener>,
     ) -> Result<(), StoreError> {
-        let own = Listener {
+        let heartbeat_listener = Listener {
             period: own,
             received_at: own.until,
             timeout: HEARTBEAT_GAP_MICROS,
@@ -437,14 +451,14 @@ impl Transaction {
             is_remote: false,
         };
         let paths = listeners.iter();
-        let mut rows = vec![listener_row(collector, OWN, &own)];
+        let mut rows = vec![listener_row(collector, HEARTBEAT_PATH, &heartbeat_listener)];
         rows.extend(paths.map(|(path, listener)| listener_row(collector, path, listener)));
         self.session.put(&LISTENERS, rows).await
     }
 
     /// Takes over hosts from stopped collectors, so that their readings stay valid. A host is taken over only if it
     /// uses a path on which this collector is receiving.
-    async fn adopt(
+    async fn adopt_orphaned_hosts(
         &mut self,
         collector: &str,
         orphans: &[(String, String)],
@@ -478,8 +492,8 @@ impl Transaction {
         hosts: &[ClockOff],
         read_at: i64,
     ) -> Result<(), StoreError> {
-        for off in hosts {
-            let seen_at = time_before(read_at, off.age);
+        for skew in hosts {
+            let seen_at = time_before(read_at, skew.age);
             // Record the skew only if new readings were stored for the host, which a replay cannot cause. A newer epoch
             // is exempt, because the readings of a refused epoch are never stored.
             let text = AssertSqlSafe(format!(
@@ -488,9 +502,9 @@ impl Transaction {
                  AND ha_seen.epoch = ? AND ha_seen.seen_at >= ?))",
                 self.layout.name("ha_observer")
             ));
-            let epoch = i64::try_from(off.epoch).unwrap_or(i64::MAX);
+            let epoch = i64::try_from(skew.epoch).unwrap_or(i64::MAX);
             let recently = seen_at - HEARTBEAT_GAP_MICROS;
-            let values = values![seen_at, &off.observer, epoch, epoch, recently];
+            let values = values![seen_at, &skew.observer, epoch, epoch, recently];
             self.session
                 .run("failed to record host clock skew", text, values)
                 .await?;

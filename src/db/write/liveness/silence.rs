@@ -71,9 +71,10 @@ pub(crate) async fn overdue_hosts(
     search: &mut OverdueSearch,
     now: i64,
 ) -> Result<Vec<Overdue>, StoreError> {
-    // A watermark's oldest arrival decides whether a host is overdue, but its newest one since when it can be silent.
+    // A watermark records a range of arrival times for unchanged frames. The oldest time decides whether a host is
+    // overdue. The host's silence, however, can only have begun after the newest time.
     let latest = match search.prepare(session, now).await? {
-        Layout::Quiet => quiet_views::of_host(session.engine(), LATEST, "agent"),
+        Layout::Quiet => quiet_views::max_over_host_paths(session.engine(), LATEST, "agent"),
         Layout::Plain | Layout::Renamed => "agent.received_at".to_owned(),
     };
     // The first condition compares with the shortest possible timeout, which avoids the joins for nearly all hosts.
@@ -101,10 +102,11 @@ impl Transaction {
         sent_at: i64,
         stored_through: i64,
     ) -> Result<(), StoreError> {
-        let mut doubts = Vec::new();
-        let mut proofs = Vec::new();
+        let mut unusable_rows = Vec::new();
+        let mut silence_rows = Vec::new();
         for paths in overdue.chunk_by(|a, b| a.name == b.name) {
-            // A path may have delivered a frame that still waits for the host's owner.
+            // A path may have delivered a frame that the collector that owns the host has not stored yet, so use the
+            // latest arrival on any path.
             let newest = paths.iter().max_by_key(|row| row.host.last_seen);
             let Some(Overdue { name, host, .. }) = newest else {
                 continue;
@@ -118,20 +120,20 @@ impl Transaction {
             if let Some((at, reason)) = receptions.unusable(name)
                 && at > host.last_seen
             {
-                doubts.push(vec![
+                unusable_rows.push(vec![
                     ("observer", name.into()),
                     ("unusable_at", at.into()),
                     ("unusable_reason", reason.into()),
                 ]);
             } else if let Some(proof) = host.prove(periods, sent_at, stored_through) {
-                proofs.push(vec![
+                silence_rows.push(vec![
                     ("observer", name.into()),
                     ("silent_since", proof.since.into()),
                     ("silent_until", proof.until.into()),
                 ]);
             }
         }
-        self.session.put(&LIVENESS, doubts).await?;
-        self.session.put(&LIVENESS, proofs).await
+        self.session.put(&LIVENESS, unusable_rows).await?;
+        self.session.put(&LIVENESS, silence_rows).await
     }
 }

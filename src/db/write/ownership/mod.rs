@@ -21,24 +21,25 @@ use crate::plan::seq_set::SeqSet;
 use crate::session::{FromRow, SqlRow, UpdateClauses, values};
 
 impl Transaction {
-    /// Makes this collector the owner of the rows' hosts. A host is left to its owner if that can do without all its
-    /// rows. Those rows are removed, and their number is returned.
+    /// Makes this collector the owner of the rows' hosts. A host stays with its current owner if none of its rows needs
+    /// to be stored (see [`is_dispensable`]). The rows of such hosts are removed from `rows`, and their number is
+    /// returned.
     pub(super) async fn claim(&mut self, rows: &mut Vec<Row<'_>>) -> Result<usize, StoreError> {
         let datagrams = rows.iter().filter(|row| is_datagram(row));
         self.observe_backlog(datagrams.filter_map(|row| Some(row.live()?.received_at)));
         let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
-        let mut foreign = self.foreign_hosts(hosts).await?;
+        let mut foreign = self.find_foreign_hosts(hosts).await?;
         // A single row that the owner lacks makes this collector store all rows of its host.
         let claimed: HashSet<&str> = rows
             .iter()
             .filter(|row| !is_dispensable(row, &foreign, self.is_contended))
             .filter_map(|row| Some(row.reading?.observer))
             .collect();
-        let is_left = |row: &mut Row<'_>| {
+        let is_left_to_owner = |row: &mut Row<'_>| {
             row.reading
                 .is_some_and(|reading| !claimed.contains(reading.observer))
         };
-        let copies: Vec<Row<'_>> = rows.extract_if(.., is_left).collect();
+        let copies: Vec<Row<'_>> = rows.extract_if(.., is_left_to_owner).collect();
         foreign.retain(|host, _| claimed.contains(host.as_str()));
         // The arrival of a discarded copy still shows that its host is not silent.
         let arrivals = copies
@@ -76,7 +77,7 @@ impl Transaction {
     /// Notes a backlog if many readings have waited long while another collector is writing.
     fn observe_backlog(&mut self, arrivals: impl Iterator<Item = i64>) {
         let late = arrivals.filter(|at| self.now - at > BACKLOG_AGE_MICROS);
-        self.is_backlogged |= self.follows_collector && late.count() >= BACKLOG_READINGS;
+        self.is_backlogged |= self.other_collector_has_written && late.count() >= BACKLOG_READINGS;
     }
 
     /// Records that readings arrived on these paths, without storing them.
@@ -97,14 +98,16 @@ impl Transaction {
     }
 
     /// Returns those of the hosts that another collector owns, and removes them from the cache.
-    pub(super) async fn foreign_hosts(
+    pub(super) async fn find_foreign_hosts(
         &mut self,
         hosts: impl Iterator<Item = &str>,
     ) -> Result<HashMap<String, ForeignHost>, StoreError> {
-        // A writer that is no collector owns nothing, and its writes clear all caches.
-        let is_doubtful = |host: &&str| !self.collector.is_empty() && !self.cache.owns(host);
-        let hosts = distinct(hosts.filter(is_doubtful));
-        // The arrival matters only under overload, and the view's is costly.
+        // A writer without a collector name owns no hosts and need not claim any, because its writes clear the caches
+        // of all collectors.
+        let has_unknown_owner = |host: &&str| !self.collector.is_empty() && !self.cache.owns(host);
+        let hosts = distinct(hosts.filter(has_unknown_owner));
+        // The arrival time is needed only under overload. Otherwise read the table directly, because the `ha_observer`
+        // view computes that time at a high cost.
         let agents = if self.is_contended {
             "ha_observer"
         } else {
@@ -117,8 +120,11 @@ impl Transaction {
              WHERE agent.collector <> ? AND agent.observer IN (*)"
         );
         let operation = "failed to look up the hosts of other collectors";
-        let own = values![&self.collector];
-        let rows: Vec<ForeignRow> = self.session.fetch_for(operation, text, own, &hosts).await?;
+        let own_name = values![&self.collector];
+        let rows: Vec<ForeignRow> = self
+            .session
+            .fetch_for(operation, text, own_name, &hosts)
+            .await?;
         let foreign: HashMap<String, ForeignHost> = rows
             .into_iter()
             .map(|ForeignRow(name, host)| (name, host))
@@ -164,6 +170,7 @@ fn is_datagram(row: &Row<'_>) -> bool {
         .is_some_and(|path| path.starts_with("udp:"))
 }
 
+/// The name and the stored state of a host that another collector owns.
 struct ForeignRow(String, ForeignHost);
 
 impl FromRow for ForeignRow {

@@ -77,16 +77,17 @@ impl Transaction {
         }
     }
 
-    /// Accounts for all kept frames. The caller must then resume them, and abandon the watermarks after a failure.
+    /// Records the arrival of all frames that are kept in memory, and pauses [`QuietFrames`] to do so. The caller must
+    /// call `resume` afterwards, and before that `abandon` if the transaction failed.
     pub(super) async fn advance_watermarks(&mut self) -> Result<WatermarkReport, StoreError> {
-        // No frame of the publication may have arrived after its time.
+        // Pause before reading the clock, so that no frame in this publication has arrived later than `self.now`.
         self.quiet_frames.lock().pause();
         self.now = self.session.now().await?;
         let clock = self.clock();
         let mut publication = Publication::default();
-        self.reconcile().await?;
-        let wanted = self.quiet_frames.lock().advance(clock, &mut publication);
-        for hosts in wanted.chunks(LOOKUPS_MAX) {
+        self.reconcile_registrations().await?;
+        let hosts_to_register = self.quiet_frames.lock().advance(clock, &mut publication);
+        for hosts in hosts_to_register.chunks(LOOKUPS_MAX) {
             self.register(hosts, &mut publication).await?;
         }
         self.quiet_frames.lock().publish(clock, &mut publication);
@@ -120,15 +121,16 @@ impl Transaction {
         })
     }
 
-    /// Learns which of this collector's registrations other transactions have ended. Only this collector opens them, so
-    /// counting the open rows is enough to detect that.
-    async fn reconcile(&mut self) -> Result<(), StoreError> {
+    /// Finds the registrations of this collector that other transactions have closed or deleted, and revokes them in
+    /// memory. No other collector opens these registrations, so comparing the number of open rows detects every such
+    /// change.
+    async fn reconcile_registrations(&mut self) -> Result<(), StoreError> {
         let Some(expected) = self.expected_watermarks() else {
             self.quiet_frames.lock().abandon();
             return Ok(());
         };
         for watermark in expected {
-            let open_rows = match self.watermark_state(watermark.id).await? {
+            let open_rows = match self.read_watermark_state(watermark.id).await? {
                 Some((newest, open_rows)) if newest == watermark.newest => open_rows,
                 _ => {
                     // The database was restored, or has failed over to a replica that lags.
@@ -182,15 +184,15 @@ impl Transaction {
         publication: &mut Publication,
     ) -> Result<(), StoreError> {
         let names: Vec<&str> = hosts.iter().map(String::as_str).collect();
-        let stored = self.stored_hosts(&names).await?;
-        let readings = self.stored_readings(&names).await?;
+        let stored = self.read_stored_hosts(&names).await?;
+        let readings = self.read_stored_readings(&names).await?;
         let unknown_host = StoredHost::default();
         let no_readings = StoredReadings::default();
         // An ID must be unique, but need not be unpredictable. A short one keeps the statements short.
         let mut new_id = || i64::try_from(RandomState::new().hash_one(0) >> 24).unwrap_or_default();
-        let mut useless = Vec::new();
+        let mut obsolete_keys = Vec::new();
         for name in names {
-            useless.extend(self.quiet_frames.lock().register(
+            obsolete_keys.extend(self.quiet_frames.lock().register(
                 name,
                 stored.get(name).unwrap_or(&unknown_host),
                 readings.get(name).unwrap_or(&no_readings),
@@ -199,14 +201,16 @@ impl Transaction {
                 publication,
             ));
         }
-        self.delete_registrations(&useless).await
+        self.delete_registrations(&obsolete_keys).await
     }
 
     /// Stores the history of the kept frames, and records their sequence numbers and keys. Returns the number of
     /// samples. A host's owner does this, and another collector only if the owner has not.
     async fn put_due_samples(&mut self, report: &mut StoreReport) -> Result<usize, StoreError> {
         let hosts = self.quiet_frames.lock().sampled_hosts();
-        let foreign = self.foreign_hosts(hosts.iter().map(String::as_str)).await?;
+        let foreign = self
+            .find_foreign_hosts(hosts.iter().map(String::as_str))
+            .await?;
         let due = self.take_due_samples(&hosts, &foreign);
         let names: Vec<&str> = due.iter().map(|(host, _)| *host).collect();
         let taken_over = names
@@ -225,7 +229,7 @@ impl Transaction {
             .iter()
             .map(|(host, samples)| (*host, samples.epoch))
             .collect();
-        let mut windows = self.windows_of(epochs).await?;
+        let mut windows = self.load_windows(epochs).await?;
         let samples: Vec<&Row<'_>> = rows
             .iter()
             .filter(|row| self.select_sample(row, &windows))
@@ -256,7 +260,8 @@ impl Transaction {
         let mut due = Vec::new();
         for host in hosts {
             let owner = foreign.get(host);
-            let is_done = |samples: &DueSamples| owner.is_some_and(|owner| is_past(owner, samples));
+            let is_done =
+                |samples: &DueSamples| owner.is_some_and(|owner| owner_has_covered(owner, samples));
             let is_left_to_owner = |samples: &DueSamples| {
                 owner.is_some()
                     && !is_done(samples)
@@ -299,7 +304,7 @@ impl Transaction {
 }
 
 /// Whether a host's owner has recorded the sequence numbers up to these samples, or stores another epoch.
-fn is_past(owner: &ForeignHost, samples: &DueSamples) -> bool {
+fn owner_has_covered(owner: &ForeignHost, samples: &DueSamples) -> bool {
     let last_seq = samples
         .frames
         .iter()

@@ -1,4 +1,8 @@
-//! Prepares a batch for states that collectors have accounted for instead of storing them.
+//! Prepares a batch that updates states whose repeats were never written to their rows.
+//!
+//! A collector keeps unchanged frames in memory, and records their arrival only through a registration (rows of
+//! `ha_steady`) and a watermark; see [`crate::plan::quiet`]. Before a new reading updates such a state, the state must
+//! catch up with those repeats, and its registrations must be closed.
 
 use foldhash::{HashMap, HashSet};
 use ha_model::meter_properties::{self, History};
@@ -13,21 +17,27 @@ use crate::session::values;
 use crate::write::transaction::Transaction;
 
 /// The registrations of the hosts in a batch.
-pub(crate) type Registered = HashMap<String, StoredHost>;
+pub(crate) type RegisteredHosts = HashMap<String, StoredHost>;
 
 impl Transaction {
     /// Reads the registrations that the rows may affect, and backdates the rows that replay a registered frame.
     pub(crate) async fn read_registered(
         &mut self,
         rows: &mut [Row<'_>],
-    ) -> Result<Registered, StoreError> {
+    ) -> Result<RegisteredHosts, StoreError> {
         if self.layout != Layout::Quiet {
-            return Ok(Registered::default());
+            return Ok(RegisteredHosts::default());
         }
-        let hosts = distinct(rows.iter().filter_map(|row| Some(shareable(row)?.observer)));
-        let mut registered = self.stored_hosts(&hosts).await?;
+        let hosts = distinct(
+            rows.iter()
+                .filter_map(|row| Some(shareable_reading(row)?.observer)),
+        );
+        let mut registered = self.read_stored_hosts(&hosts).await?;
         registered.retain(|_, host| !host.rows.is_empty());
-        for row in rows.iter_mut().filter(|row| shareable(row).is_some()) {
+        for row in rows
+            .iter_mut()
+            .filter(|row| shareable_reading(row).is_some())
+        {
             let Some(reading) = &mut row.reading else {
                 continue;
             };
@@ -49,7 +59,7 @@ impl Transaction {
     pub(crate) async fn find_late_copies(
         &mut self,
         sorted: &mut Deduplicated<'_>,
-        registered: &Registered,
+        registered: &RegisteredHosts,
     ) -> Result<(), StoreError> {
         let new = registered_rows(&sorted.new, registered);
         self.read_states(observers_of(&new)).await?;
@@ -60,11 +70,11 @@ impl Transaction {
             let Some(state) = self.state_before(key, &reading) else {
                 continue;
             };
-            let is_same = state.run.order.epoch == reading.order.epoch
+            let repeats_state = state.run.order.epoch == reading.order.epoch
                 && (!state.run.differs_from(&reading)
                     || meter_properties::of(key.meter).is_volatile);
             // Once a reading of this batch has updated the state, the registrations no longer describe it.
-            let is_copy = is_same
+            let is_copy = repeats_state
                 && !moved.contains(&key)
                 && repeats_of(&host.rows, state.run.order)
                     .is_some_and(|repeated| repeated.includes(&reading, self.now));
@@ -80,19 +90,19 @@ impl Transaction {
         Ok(())
     }
 
-    /// Brings the cached states that the batch will update to their last repeat, and closes the registrations that name
-    /// their readings. The collectors that made them then look for a new base. Returns the states that are now ahead of
-    /// their rows.
+    /// Advances each cached state that the batch will update to its last unwritten repeat, and closes the registrations
+    /// that cover the state's stored reading. The collectors that made those registrations then look for a new stored
+    /// frame to register against. Returns the states whose cached copy is now newer than their row.
     pub(crate) async fn supersede<'a>(
         &mut self,
         sorted: &Deduplicated<'a>,
-        registered: &Registered,
+        registered: &RegisteredHosts,
     ) -> Result<HashSet<StateKey<'a>>, StoreError> {
         let new = registered_rows(&sorted.new, registered);
         self.read_states(observers_of(&new)).await?;
 
         let mut closed: Vec<&StoredRow> = Vec::new();
-        let mut done = HashSet::default();
+        let mut visited = HashSet::default();
         let mut advanced = HashSet::default();
         for RegisteredRow { row, reading, host } in &new {
             let key = StateKey::of(row, reading);
@@ -100,22 +110,26 @@ impl Transaction {
                 continue;
             };
             // Only the first newer reading of a state follows its repeats.
-            if !done.insert(key) {
+            if !visited.insert(key) {
                 continue;
             }
-            let stored = state.run.order;
+            let stored_order = state.run.order;
             closed.extend(
                 host.rows
                     .iter()
-                    .filter(|row| row.is_open && row.covers(stored)),
+                    .filter(|row| row.is_open && row.covers(stored_order)),
             );
             // This collector may have received repeats that no watermark shows yet.
-            let own = self
-                .quiet_frames
-                .lock()
-                .repeat_before(stored, reading, self.clock());
-            let published = repeats_of(&host.rows, stored);
-            if let Some(repeated) = own.into_iter().chain(published).reduce(Repeated::max) {
+            let unpublished =
+                self.quiet_frames
+                    .lock()
+                    .repeat_before(stored_order, reading, self.clock());
+            let published = repeats_of(&host.rows, stored_order);
+            if let Some(repeated) = unpublished
+                .into_iter()
+                .chain(published)
+                .reduce(Repeated::max)
+            {
                 let state = repeated.apply(state.clone(), reading);
                 self.cache.set_state(key, state);
                 advanced.insert(key);
@@ -147,17 +161,20 @@ impl Transaction {
             .filter(|state| state.run.order < reading.order)
     }
 
-    /// Keeps one sample in each period that a kept frame began. If that frame is recorded, it is the sample. Otherwise the
-    /// row replaces it, and it is marked as seen, since a collector that still holds it would add a second one.
-    pub(crate) fn settle_samples<'a>(
+    /// Ensures one sample per downsampling period when a frame that is kept in memory was the first of the period.
+    ///
+    /// If that frame's sequence numbers are already recorded, the frame is the period's sample, and the row is removed
+    /// from `history`. Otherwise the row becomes the sample. The kept frame is marked as seen, because a collector that
+    /// still holds the frame would otherwise store a second sample.
+    pub(crate) fn drop_redundant_samples<'a>(
         &self,
         history: &mut Vec<&Row<'a>>,
-        registered: &Registered,
+        registered: &RegisteredHosts,
         windows: &mut Windows<'a>,
     ) {
         history.retain(|row| {
             let Some(reading) =
-                shareable(row).filter(|reading| registered.contains_key(reading.observer))
+                shareable_reading(row).filter(|reading| registered.contains_key(reading.observer))
             else {
                 return true;
             };
@@ -212,7 +229,7 @@ impl Transaction {
 }
 
 /// The row's reading, if it may update a state that a registration can cover.
-fn shareable<'a>(row: &Row<'a>) -> Option<AgentReading<'a>> {
+fn shareable_reading<'a>(row: &Row<'a>) -> Option<AgentReading<'a>> {
     let reading = row.live()?;
     rounds::may_share(&row.received.meter.name).then_some(reading)
 }
@@ -227,18 +244,18 @@ struct RegisteredRow<'r, 'a, 'h> {
 /// The shareable rows of the hosts that have registrations, in each host's sequence order.
 fn registered_rows<'r, 'a, 'h>(
     rows: &'r [Row<'a>],
-    registered: &'h Registered,
+    registered: &'h RegisteredHosts,
 ) -> Vec<RegisteredRow<'r, 'a, 'h>> {
-    let mut found = Vec::new();
+    let mut selected = Vec::new();
     for row in rows {
-        if let Some(reading) = shareable(row)
+        if let Some(reading) = shareable_reading(row)
             && let Some(host) = registered.get(reading.observer)
         {
-            found.push(RegisteredRow { row, reading, host });
+            selected.push(RegisteredRow { row, reading, host });
         }
     }
-    found.sort_by_key(|row| (row.reading.observer, row.reading.order));
-    found
+    selected.sort_by_key(|row| (row.reading.observer, row.reading.order));
+    selected
 }
 
 fn observers_of<'a>(rows: &[RegisteredRow<'_, 'a, '_>]) -> Vec<&'a str> {

@@ -34,27 +34,30 @@ const WATERMARKS: SqlTable = table(
     OnConflict::Fail,
 );
 
-const READING: &str = "failed to read the registrations of unchanged readings";
+const READ_OPERATION: &str = "failed to read the registrations of unchanged readings";
 
 /// How long a watermark without registrations is kept: an hour.
 const UNUSED_MICROS: i64 = 3600 * 1_000_000;
 
 /// How many registrations one statement deletes.
-const DELETED_AT_ONCE: usize = 64;
+const DELETE_CHUNK_SIZE: usize = 64;
 
 impl Transaction {
     /// Reads what all collectors have registered about these hosts.
-    pub(crate) async fn stored_hosts(
+    pub(crate) async fn read_stored_hosts(
         &mut self,
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredHost>, StoreError> {
         let text = "SELECT observer, epoch, received_at - observed_at, seq, observed_at FROM ha_observer_stored WHERE observer IN (*)";
-        let agents: Vec<AgentRow> = self.session.fetch_for(READING, text, vec![], hosts).await?;
-        let mut found: HashMap<String, StoredHost> = agents
+        let agents: Vec<AgentRow> = self
+            .session
+            .fetch_for(READ_OPERATION, text, vec![], hosts)
+            .await?;
+        let mut by_host: HashMap<String, StoredHost> = agents
             .into_iter()
             .map(|AgentRow(name, host)| (name, host))
             .collect();
-        // The first row of a registration stands for all of them.
+        // A registration has one row per block of sequence numbers. The rows agree, so only the first one is read.
         let text = format!(
             "SELECT steady.observer, steady.epoch, steady.first_seq, steady.watermark, steady.last_seq, steady.is_open, \
              mark.path, mark.believed_for, {EARLIEST}, {LATEST}, {REPEATS} FROM {} \
@@ -63,17 +66,17 @@ impl Transaction {
         );
         let rows: Vec<StoredRow> = self
             .session
-            .fetch_for(READING, &text, vec![], hosts)
+            .fetch_for(READ_OPERATION, &text, vec![], hosts)
             .await?;
         for row in rows {
-            let host = found.entry(row.key.observer.clone()).or_default();
+            let host = by_host.entry(row.key.observer.clone()).or_default();
             host.rows.push(row);
         }
-        Ok(found)
+        Ok(by_host)
     }
 
     /// Reads which readings are the stored current state of these hosts.
-    pub(crate) async fn stored_readings(
+    pub(crate) async fn read_stored_readings(
         &mut self,
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredReadings>, StoreError> {
@@ -84,20 +87,20 @@ impl Transaction {
         );
         let rows: Vec<(String, i64, i64, i64)> = self
             .session
-            .fetch_for(READING, &text, vec![], hosts)
+            .fetch_for(READ_OPERATION, &text, vec![], hosts)
             .await?;
-        let mut found: HashMap<String, StoredReadings> = HashMap::default();
+        let mut by_host: HashMap<String, StoredReadings> = HashMap::default();
         for (host, epoch, seq, received_at) in rows {
-            found
+            by_host
                 .entry(host)
                 .or_default()
                 .insert(ReadingOrder { epoch, seq }, received_at);
         }
-        Ok(found)
+        Ok(by_host)
     }
 
     /// Names `ha_steady` for a search by watermark. With only a few watermarks, MariaDB would scan the whole table.
-    fn by_watermark(&self) -> &'static str {
+    fn steady_table_with_index_hint(&self) -> &'static str {
         self.engine.choose(
             "ha_steady",
             "ha_steady FORCE INDEX (ix_ha_steady_watermark)",
@@ -105,16 +108,19 @@ impl Transaction {
     }
 
     /// Reads a watermark's newest arrival and its number of open rows. None if it does not exist.
-    pub(crate) async fn watermark_state(
+    pub(crate) async fn read_watermark_state(
         &mut self,
         id: i64,
     ) -> Result<Option<(i64, i64)>, StoreError> {
         let text = AssertSqlSafe(format!(
             "SELECT newest, (SELECT count(*) FROM {} WHERE watermark = mark.id AND is_open = 1) \
              FROM ha_watermark AS mark WHERE id = ?",
-            self.by_watermark()
+            self.steady_table_with_index_hint()
         ));
-        let rows = self.session.fetch_all(READING, text, values![id]).await?;
+        let rows = self
+            .session
+            .fetch_all(READ_OPERATION, text, values![id])
+            .await?;
         Ok(rows.into_iter().next())
     }
 
@@ -126,14 +132,15 @@ impl Transaction {
     ) -> Result<Vec<RowKey>, StoreError> {
         let text = AssertSqlSafe(format!(
             "SELECT observer, epoch, first_seq, watermark FROM {} WHERE watermark = ? AND is_open = ?",
-            self.by_watermark()
+            self.steady_table_with_index_hint()
         ));
         self.session
-            .fetch_all(READING, text, values![watermark, is_open])
+            .fetch_all(READ_OPERATION, text, values![watermark, is_open])
             .await
     }
 
-    /// Closes registrations of any collector. They keep the time up to which they are known to hold.
+    /// Closes registrations, whichever collector made them. Each closed row keeps the time up to which its readings are
+    /// known to have repeated.
     pub(crate) async fn close_registrations(
         &mut self,
         rows: &[&StoredRow],
@@ -157,7 +164,7 @@ impl Transaction {
         &mut self,
         hosts: &[&str],
     ) -> Result<(), StoreError> {
-        let stored = self.stored_hosts(hosts).await?;
+        let stored = self.read_stored_hosts(hosts).await?;
         let open: Vec<&StoredRow> = stored
             .values()
             .flat_map(|host| &host.rows)
@@ -166,12 +173,13 @@ impl Transaction {
         self.close_registrations(&open).await
     }
 
+    /// Deletes all rows of these registrations. Adjacent keys of the same host and epoch share a statement.
     pub(crate) async fn delete_registrations(&mut self, keys: &[RowKey]) -> Result<(), StoreError> {
         let operation = "failed to delete outdated registrations";
         let is_same_epoch = |a: &RowKey, b: &RowKey| a.observer == b.observer && a.epoch == b.epoch;
         for of_host in keys
             .chunk_by(is_same_epoch)
-            .flat_map(|keys| keys.chunks(DELETED_AT_ONCE))
+            .flat_map(|keys| keys.chunks(DELETE_CHUNK_SIZE))
         {
             let Some(first) = of_host.first() else {
                 continue;

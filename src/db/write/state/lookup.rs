@@ -2,7 +2,7 @@
 
 use foldhash::HashMap;
 
-use super::state_rows::of_observer;
+use super::state_rows::observer_key;
 use super::{SHARED_ROUNDS, STATES};
 use crate::error::StoreError;
 use crate::json;
@@ -30,11 +30,11 @@ impl Transaction {
                 ("resource_id", key.resource_id.into()),
             ]
         };
-        let found = self
+        let states = self
             .session
             .find(&self.layout.table(&STATES), KNOWN_COLUMNS, &keys, key)
             .await?;
-        Ok(found
+        Ok(states
             .into_iter()
             .map(|(key, state)| (*key, state))
             .collect())
@@ -54,11 +54,11 @@ impl Transaction {
             format!("meter, resource_id, observed_at, round_place, round_before, {KNOWN_COLUMNS}");
         let condition = "meter IN ('instance.state', 'instance.round', 'pollster.failed')";
         let states = self.layout.table(&STATES);
-        let found: Vec<(&&str, ListedState)> = self
+        let state_rows: Vec<(&&str, ListedState)> = self
             .session
-            .find_where(&states, &columns, condition, &hosts, of_observer)
+            .find_where(&states, &columns, condition, &hosts, observer_key)
             .await?;
-        let listed = found
+        let listed = state_rows
             .into_iter()
             .filter(|(_, row)| concerns_list(&row.meter, &row.resource_id));
         for (host, rows) in grouped(listed, |(host, _)| **host) {
@@ -72,31 +72,33 @@ impl Transaction {
     /// that are already cached are skipped.
     pub(crate) async fn read_states(&mut self, mut unread: Vec<&str>) -> Result<(), StoreError> {
         let is_read = |observer: &&str| {
-            let known = self.cache.observer(observer);
-            known.is_some_and(|known| known.is_read)
+            let cached = self.cache.observer(observer);
+            cached.is_some_and(|cached| cached.is_read)
         };
         unread.retain(|observer| !is_read(observer));
         let columns = "round, epoch, first_seq, observed_at, received_at, believed_for, count, paths, volumes";
-        let found: Vec<(&&str, NumberedRound)> = self
+        let shared_rounds: Vec<(&&str, NumberedRound)> = self
             .session
-            .find(&SHARED_ROUNDS, columns, &unread, of_observer)
+            .find(&SHARED_ROUNDS, columns, &unread, observer_key)
             .await?;
-        for (observer, NumberedRound(number, round)) in found {
-            let known = self.cache.observer_mut(observer);
-            known.rounds.insert(number, round);
+        for (observer, NumberedRound(number, round)) in shared_rounds {
+            let cached = self.cache.observer_mut(observer);
+            cached.rounds.insert(number, round);
         }
         let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
         let states = self.layout.table(&STATES);
         let may_share = rounds::may_share_condition();
-        let found: Vec<(&&str, OwnRow)> = self
+        let state_rows: Vec<(&&str, OwnRow)> = self
             .session
-            .find_where(&states, &columns, &may_share, &unread, of_observer)
+            .find_where(&states, &columns, &may_share, &unread, observer_key)
             .await?;
-        for (observer, OwnRow(meter, resource_id, own)) in found {
+        for (observer, OwnRow(meter, resource_id, row_state)) in state_rows {
             // A state's round may be newer than its own row.
-            let known = self.cache.observer(observer);
-            let round = own.place.and_then(|at| known?.rounds.get(&at.round));
-            let state = round.and_then(|round| round.shows(&own)).unwrap_or(own);
+            let cached = self.cache.observer(observer);
+            let round = row_state.place.and_then(|at| cached?.rounds.get(&at.round));
+            let state = round
+                .and_then(|round| round.apply_to(&row_state))
+                .unwrap_or(row_state);
             let key = StateKey {
                 observer,
                 meter: &meter,

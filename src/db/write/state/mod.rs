@@ -11,7 +11,7 @@ use ha_model::{UtcTime, meters};
 use sqlx::AssertSqlSafe;
 
 use self::state_rows::{
-    change_row, key_number, key_use_row, observer_row, of_observer, path_row, round_row,
+    change_row, key_number, key_use_row, observer_key, observer_row, path_row, round_row,
     sample_row, shared_round_row, state_row,
 };
 use super::report::StoreReport;
@@ -115,7 +115,7 @@ const INSTANCE_ROUNDS: SqlTable = table(
 
 /// How many state rows are buffered before they are written. Buffering all the state rows of a newly deployed fleet
 /// would take tens of megabytes.
-const STATES_AT_ONCE: usize = 512;
+const STATE_BUFFER_ROWS: usize = 512;
 
 /// Identifies a group of readings that were polled together.
 ///
@@ -208,10 +208,10 @@ impl Transaction {
         let all = sorted.new.iter().chain(&sorted.duplicates);
         let hosts = distinct(all.filter_map(|row| Some(row.reading?.observer)));
         self.read_states(hosts).await?;
-        // The cache lacks the hosts of other collectors.
+        // The cache lacks the hosts that other collectors own, so also count the hosts whose frames are kept in memory.
         let fleet_size = self.cache.hosts().max(self.quiet_frames.lock().hosts());
-        let firsts = self.first_samples.limit(fleet_size, sorted.new.len());
-        let mut history = HistoryPart::of(&sorted.new, self.downsampling, firsts);
+        let first_sample_limit = self.first_samples.limit(fleet_size, sorted.new.len());
+        let mut history = HistoryPart::of(&sorted.new, self.downsampling, first_sample_limit);
         let polls = instance_lists::polls(sorted, deduplicated);
         let polls = self.put_repeats(polls, &mut history).await?;
         report.moved += polls.readings as u64;
@@ -241,7 +241,7 @@ impl Transaction {
             };
             // With sparse history, an unchanged reading of some meters leaves its state alone.
             if self.downsampling.is_history_only(key.meter)
-                && stored.is_some_and(|stored| stored.is_like(&change.state))
+                && stored.is_some_and(|stored| stored.has_same_content(&change.state))
             {
                 continue;
             }
@@ -250,7 +250,9 @@ impl Transaction {
             }
             changes.by_state.push((key, change));
         }
-        self.first_samples = self.first_samples.reduced_to(changes.history.firsts_left());
+        self.first_samples = self
+            .first_samples
+            .reduced_to(changes.history.first_samples_left());
         changes.by_state.sort_by_key(|(key, _)| *key);
         self.remember_lists(polls.others, &changes.by_state);
         Ok(changes)
@@ -259,23 +261,23 @@ impl Transaction {
     /// Writes the updated states and records their changes in `ha_change`.
     async fn put_states(&mut self, changes: StateChanges<'_, '_>) -> Result<(), StoreError> {
         let in_rounds = self.put_shared_rounds(&changes.by_state).await?;
-        let mut states = Vec::new();
-        let mut changed = Vec::new();
-        let mut sampled = Vec::new();
+        let mut state_rows = Vec::new();
+        let mut change_rows = Vec::new();
+        let mut sample_rows = Vec::new();
         for ((key, change), in_round) in changes.by_state.into_iter().zip(in_rounds) {
             for (reading, before) in &change.changes {
-                changed.push(change_row(key, reading, before.as_ref()));
+                change_rows.push(change_row(key, reading, before.as_ref()));
             }
             if key.meter == meters::STORAGE_CONNECTIVITY.name {
-                changed.extend(lost_storage::rows(key, self.cache.state(key), &change));
+                change_rows.extend(lost_storage::rows(key, self.cache.state(key), &change));
             }
             let mut state = change.state;
             match in_round {
                 Some(InRound::Carried(shown)) => {
                     // The round represents the state, so its own row needs at most a new history sample.
-                    let known = self.cache.state(key).and_then(|cached| cached.in_history);
-                    if known != shown.in_history || changes.advanced.contains(&key) {
-                        sampled.push(sample_row(key, &shown));
+                    let cached_sample = self.cache.state(key).and_then(|cached| cached.in_history);
+                    if cached_sample != shown.in_history || changes.advanced.contains(&key) {
+                        sample_rows.push(sample_row(key, &shown));
                     }
                     self.cache.set_state(key, shown);
                     continue;
@@ -285,14 +287,14 @@ impl Transaction {
             }
             match &change.shown {
                 Some((row, reading)) => {
-                    states.push(state_row(row.received, reading, &state));
-                    if states.len() == STATES_AT_ONCE {
+                    state_rows.push(state_row(row.received, reading, &state));
+                    if state_rows.len() == STATE_BUFFER_ROWS {
                         self.session
-                            .put(&self.layout.table(&STATES), std::mem::take(&mut states))
+                            .put(&self.layout.table(&STATES), std::mem::take(&mut state_rows))
                             .await?;
                     }
                 }
-                None if change.is_same_run => sampled.push(sample_row(key, &state)),
+                None if change.is_same_run => sample_rows.push(sample_row(key, &state)),
                 // A late reading showed that the value has held for less time than recorded.
                 None => {
                     self.detach_from_round(key, &state).await?;
@@ -301,11 +303,13 @@ impl Transaction {
             }
             self.cache.set_state(key, state);
         }
-        self.session.put(&CHANGES, changed).await?;
+        self.session.put(&CHANGES, change_rows).await?;
         self.session
-            .change(&self.layout.table(&SAMPLED), SAMPLE, sampled)
+            .change(&self.layout.table(&SAMPLED), SAMPLE, sample_rows)
             .await?;
-        self.session.put(&self.layout.table(&STATES), states).await
+        self.session
+            .put(&self.layout.table(&STATES), state_rows)
+            .await
     }
 
     /// Writes the shared rounds, and returns how each state is stored, in the order of `changes`.
@@ -315,40 +319,40 @@ impl Transaction {
     ) -> Result<Vec<Option<InRound>>, StoreError> {
         let mut in_rounds = Vec::with_capacity(changes.len());
         let mut rows = Vec::new();
-        for of_observer in changes.chunk_by(|(a, _), (b, _)| a.observer == b.observer) {
+        for observer_changes in changes.chunk_by(|(a, _), (b, _)| a.observer == b.observer) {
             // The indexes of a poll are relative to its observer's first change.
             let offset = in_rounds.len();
-            in_rounds.resize_with(offset + of_observer.len(), || None);
-            let observer = of_observer.first().map_or("", |(key, _)| key.observer);
-            let known = self.cache.observer_mut(observer);
-            let members = known.members();
-            let mut free = known.free_rounds(&members);
-            for (poll, indexes) in group_by_poll(of_observer) {
+            in_rounds.resize_with(offset + observer_changes.len(), || None);
+            let observer = observer_changes.first().map_or("", |(key, _)| key.observer);
+            let cached = self.cache.observer_mut(observer);
+            let members = cached.members();
+            let mut free_rounds = cached.free_rounds(&members);
+            for (poll, indexes) in group_by_poll(observer_changes) {
                 let moved = |index: &usize| {
-                    let (key, change) = of_observer.get(*index)?;
+                    let (key, change) = observer_changes.get(*index)?;
                     let (_, reading) = change.shown?;
                     Some(Moved {
-                        before: known.state(*key),
+                        before: cached.state(*key),
                         after: &change.state,
                         reading: *reading,
                         meter: key.meter,
-                        is_row_read: self.layout == Layout::Plain,
+                        is_own_row_queried: self.layout == Layout::Plain,
                     })
                 };
                 let group: Vec<Moved<'_>> = indexes.iter().filter_map(moved).collect();
                 let write = rounds::write_round(
                     &group,
                     poll.is_heartbeat,
-                    &known.rounds,
+                    &cached.rounds,
                     &members,
-                    &mut free,
+                    &mut free_rounds,
                 );
                 let Some(write) = write else {
                     continue;
                 };
                 if let Some(row) = write.row {
                     rows.push(shared_round_row(observer, write.round, &row));
-                    known.rounds.insert(write.round, row);
+                    cached.rounds.insert(write.round, row);
                 }
                 for (index, state) in indexes.into_iter().zip(write.states) {
                     if let Some(in_round) = in_rounds.get_mut(offset + index) {
@@ -419,13 +423,14 @@ impl Transaction {
     async fn read_current_epochs(&mut self, sorted: &Deduplicated<'_>) -> Result<(), StoreError> {
         let live = sorted.new.iter().chain(&sorted.duplicates);
         let observers = live.filter_map(|row| Some(row.live()?.observer));
-        let unknown = distinct(observers.filter(|observer| self.current_epoch(observer).is_none()));
+        let uncached =
+            distinct(observers.filter(|observer| self.current_epoch(observer).is_none()));
         let columns = "epoch, began_at, received_at";
-        let found: Vec<(&&str, (i64, i64, i64))> = self
+        let epochs: Vec<(&&str, (i64, i64, i64))> = self
             .session
-            .find(&OBSERVERS, columns, &unknown, of_observer)
+            .find(&OBSERVERS, columns, &uncached, observer_key)
             .await?;
-        for (observer, (epoch, began_at, last_seen_at)) in found {
+        for (observer, (epoch, began_at, last_seen_at)) in epochs {
             self.cache.observer_mut(observer).current_epoch = Some(ObserverEpoch {
                 epoch,
                 began_at,
@@ -518,19 +523,22 @@ impl Transaction {
         newest.retain(|((observer, _), _)| self.current_epoch(observer).is_some());
         self.put_path_rows(newest.iter().map(|((_, path), reading)| (*path, reading)))
             .await?;
-        let mut new = Vec::new();
+        let mut hosts_with_new_path = Vec::new();
         for ((observer, path), _) in newest {
-            let known = &mut self.cache.observer_mut(observer).paths;
-            if !known.contains(path) {
-                known.insert(path.to_owned());
-                new.push(observer);
+            let cached_paths = &mut self.cache.observer_mut(observer).paths;
+            if !cached_paths.contains(path) {
+                cached_paths.insert(path.to_owned());
+                hosts_with_new_path.push(observer);
             }
         }
         // Only a new path can take a host over the limit.
         let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
         let query = "count(*) FROM ha_path WHERE observer = ?";
         let values = |observer: &&str| values![*observer];
-        for observer in self.over_limit(query, limit, &new, values).await? {
+        for observer in self
+            .find_observers_over_limit(query, limit, &hosts_with_new_path, values)
+            .await?
+        {
             self.trim_paths(observer).await?;
         }
         Ok(())
@@ -551,6 +559,7 @@ impl Transaction {
         async move { self.session.put(&self.layout.table(&PATHS), rows).await }
     }
 
+    /// Deletes a host's paths beyond [`MAX_PATHS`], keeping those with the newest readings.
     async fn trim_paths(&mut self, observer: &str) -> Result<(), StoreError> {
         let operation = "failed to delete a host's oldest publisher URLs";
         let text = "SELECT path FROM ha_path WHERE observer = ? \
@@ -592,19 +601,19 @@ impl Transaction {
         let new = instance_rounds::by_observer(sorted);
         let observers: Vec<&str> = new.keys().copied().collect();
         let columns = "epoch, seq, instances, missing, received_at";
-        let found: Vec<(&&str, InstanceRound)> = self
+        let stored_rows: Vec<(&&str, InstanceRound)> = self
             .session
-            .find(&INSTANCE_ROUNDS, columns, &observers, of_observer)
+            .find(&INSTANCE_ROUNDS, columns, &observers, observer_key)
             .await?;
-        let mut stored: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
-        for (observer, round) in found {
-            stored.entry(observer).or_default().push(round);
+        let mut stored_by_observer: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
+        for (observer, round) in stored_rows {
+            stored_by_observer.entry(observer).or_default().push(round);
         }
         let mut changed = Vec::new();
         let mut rows = Vec::new();
         let mut completed = Vec::new();
         for (observer, new) in &new {
-            let mut stored = stored.remove(observer).unwrap_or_default();
+            let mut stored = stored_by_observer.remove(observer).unwrap_or_default();
             stored.sort_unstable_by_key(|round| round.order);
             let settled = instance_rounds::settle(observer, &stored, new, windows);
             // For a repeated poll, `ha_present` takes the confirmation from the host's `instance.round` row.

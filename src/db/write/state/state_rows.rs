@@ -14,10 +14,12 @@ use crate::plan::state::instance_rounds::InstanceRound;
 use crate::plan::value_run::ValueRun;
 use crate::session::SqlColumn;
 
-pub(crate) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
+/// The key that selects an observer's rows.
+pub(crate) fn observer_key(observer: &&str) -> Vec<SqlColumn> {
     vec![("observer", (*observer).into())]
 }
 
+/// A row of `ha_state`.
 pub(crate) fn state_row(
     received: &Received,
     reading: &AgentReading<'_>,
@@ -69,6 +71,7 @@ pub(crate) fn state_row(
     ]
 }
 
+/// The values for the update that records a state's newest history sample.
 pub(crate) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn> {
     vec![
         ("key_observer", key.observer.into()),
@@ -82,6 +85,7 @@ pub(crate) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn
     ]
 }
 
+/// A row of `ha_observer`, which also names `collector` as the owner of the host.
 pub(crate) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<SqlColumn> {
     let newest = &change.newest;
     vec![
@@ -96,6 +100,7 @@ pub(crate) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<
     ]
 }
 
+/// A row of `ha_path`.
 pub(crate) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> {
     vec![
         ("observer", newest.observer.into()),
@@ -116,6 +121,7 @@ pub(crate) fn key_number(proof: Proof) -> Option<u32> {
     }
 }
 
+/// A row of `ha_host_key`.
 pub(crate) fn key_use_row(host: &str, number: u32, now: i64) -> Vec<SqlColumn> {
     vec![
         ("observer", host.into()),
@@ -125,6 +131,7 @@ pub(crate) fn key_use_row(host: &str, number: u32, now: i64) -> Vec<SqlColumn> {
     ]
 }
 
+/// A row of `ha_change`. `before` is the value that the reading replaced, if any.
 pub(crate) fn change_row(
     key: StateKey<'_>,
     reading: &AgentReading<'_>,
@@ -143,6 +150,7 @@ pub(crate) fn change_row(
     ]
 }
 
+/// A row of `ha_round`.
 pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
     let SharedRound {
         first,
@@ -168,6 +176,7 @@ pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) ->
     ]
 }
 
+/// A row of `ha_instance_round`.
 pub(crate) fn round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
     vec![
         ("observer", observer.into()),
