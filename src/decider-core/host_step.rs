@@ -46,8 +46,8 @@ pub(super) fn run(
     output: &mut Output,
 ) {
     // The turn works on a copy of the incident, so that only a changed one is written to the database.
-    let before = state.stored.incidents.remove(name);
-    let mut incident = before.clone();
+    let stored_incident = state.stored.incidents.remove(name);
+    let mut incident = stored_incident.clone();
     if let Some(incident) = &mut incident {
         clock_jump::clamp(incident, context.timer.now);
     }
@@ -57,7 +57,7 @@ pub(super) fn run(
         .cloned()
         .collect();
     let running_twice = state.duplicates.on(name);
-    let (memory, case) = prepare(context, state, name, incident.as_mut(), &output.report);
+    let (memory, case) = prepare_case(context, state, name, incident.as_mut(), &output.report);
     let is_inherited = incident
         .as_ref()
         .is_some_and(|incident| context.is_inherited(state, incident));
@@ -100,7 +100,7 @@ pub(super) fn run(
         commands,
         output,
     );
-    let is_watched = summarize(&mut turn, incident.as_ref(), &mut output.report);
+    let keeps_memory = add_to_report(&mut turn, incident.as_ref(), &mut output.report);
     if turn.outbox.has_powered_off() {
         output.report.powered_off.insert(name.to_owned());
     }
@@ -114,18 +114,24 @@ pub(super) fn run(
     } = turn;
     let events = outbox.into_events();
     let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
-    if is_watched && is_known {
+    if keeps_memory && is_known {
         state.host_memories.insert(name.to_owned(), memory);
     } else if is_known && case.record.has_work() {
         state.unfinished.push(name.to_owned());
     }
     let incident_id = incident.as_ref().map(|incident| incident.id);
-    store(state, &mut output.report, &case, before.as_ref(), incident);
-    journal(&mut output.report, case, incident_id, events);
+    store_records(
+        state,
+        &mut output.report,
+        &case,
+        stored_incident.as_ref(),
+        incident,
+    );
+    journal_events(&mut output.report, case, incident_id, events);
 }
 
 /// Builds the host's case, and corrects what a clock jump or an earlier release has left in its records.
-fn prepare(
+fn prepare_case(
     context: &Context<'_>,
     state: &mut State,
     name: &str,
@@ -158,10 +164,10 @@ fn take_turn(
     duplicates::track(turn, incident.as_ref(), running_twice);
     open_and_apply_commands(turn, incident, commands, output);
     turn.refresh(incident.as_ref());
-    advance(turn, incident.as_mut());
+    advance_incident(turn, incident.as_mut());
     handle_crashes(turn, incident.as_ref(), new_crashes);
     turn.send_connection_queries();
-    explain(turn, incident.as_ref(), commands, output);
+    answer_explain(turn, incident.as_ref(), commands, output);
 }
 
 /// Moves the mark of the decider's own maintenance from the drain, where release 0.4 stored it, to the host's record.
@@ -187,7 +193,7 @@ fn open_and_apply_commands(
         *incident = phases::open(turn, next_id).or_else(|| degradation::open(turn, next_id));
     }
     if let Some(reboot) = boots::poll_for_reboot(turn) {
-        phases::resume(turn, incident, next_id, reboot);
+        phases::handle_reboot(turn, incident, next_id, reboot);
     }
     for command in commands.iter().filter(|command| !is_explain(command)) {
         let response = apply_command(turn, incident, next_id, command);
@@ -218,7 +224,7 @@ fn handle_crashes(turn: &mut Turn<'_>, incident: Option<&Incident>, new_crashes:
 }
 
 /// Adds the host to the report. Returns whether the host's `HostMemory` must be kept for the next step.
-fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Report) -> bool {
+fn add_to_report(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Report) -> bool {
     let timer = turn.timer;
     turn.memory.drill_checks.expire(drill::CHECKS_KEPT, timer);
     turn.memory.drain_checks.expire(drill::CHECKS_KEPT, timer);
@@ -249,7 +255,7 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
     if report.previews.len() < PREVIEWS_MAX
         && let Some(incident) = incident
     {
-        report.previews.extend(preview(turn, incident));
+        report.previews.extend(build_preview(turn, incident));
     }
 
     // The host's memory is dropped when its incident closes.
@@ -283,15 +289,17 @@ fn is_time_critical(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
     }
 }
 
-fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
+/// Runs the phases of the host's incident, replaces its needs by those of this turn, and journals the new ones. For a
+/// host without an incident, it only ends the decider's own maintenance and gathers evidence.
+fn advance_incident(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     let Some(incident) = incident else {
         wanted::set_maintenance(turn, false);
-        observing::gather(turn, None);
+        observing::gather_evidence(turn, None);
         return;
     };
     if incident.closed.is_none() {
         if incident.phase == Phase::Failed {
-            failed::gather(turn, incident);
+            failed::gather_for_incident(turn, incident);
         }
         phases::advance(turn, incident);
     }
@@ -301,20 +309,21 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     }
     turn.journal_waits();
     // Ignore `cause` in the comparison, because a `Need` stored by an earlier release has none.
-    let is_known = |need: &Need| {
+    let was_raised_before = |need: &Need| {
         incident
             .needs
             .iter()
-            .any(|known| known.code == need.code && known.message == need.message)
+            .any(|earlier| earlier.code == need.code && earlier.message == need.message)
     };
-    for need in needs.iter().filter(|need| !is_known(need)) {
+    for need in needs.iter().filter(|need| !was_raised_before(need)) {
         let message = format!("{}: {}", need.code, need.message);
         turn.log(EventKind::NeedsOperator, message);
     }
     incident.needs = needs;
 }
 
-fn preview(turn: &Turn<'_>, incident: &Incident) -> Option<Preview> {
+/// Describes the assessment and the instances of a host whose incident is open and in the phase `failed`.
+fn build_preview(turn: &Turn<'_>, incident: &Incident) -> Option<Preview> {
     if incident.phase != Phase::Failed || incident.closed.is_some() {
         return None;
     }
@@ -333,6 +342,7 @@ fn is_explain(command: &Command) -> bool {
     matches!(command.order, Order::Explain { .. })
 }
 
+/// Applies an operator's command other than `explain`. If it opens an incident, that gets the ID `next_id`.
 fn apply_command(
     turn: &mut Turn<'_>,
     incident: &mut Option<Incident>,
@@ -340,7 +350,7 @@ fn apply_command(
     command: &Command,
 ) -> Response {
     match &command.order {
-        Order::Drill(order) => return drill::order(turn, command, order, incident, next_id),
+        Order::Drill(order) => return drill::apply_order(turn, command, order, incident, next_id),
         Order::Drain(order) => {
             return drain_order::start(turn, command, order, incident, next_id);
         }
@@ -360,7 +370,7 @@ fn apply_command(
 
 /// Answers `explain` commands once the data for the benefit gate is available. For a healthy host, a survey must be
 /// requested first.
-fn explain(
+fn answer_explain(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
     commands: &[&Command],
@@ -392,7 +402,7 @@ fn explain(
 }
 
 /// Writes the host's records back to the state, and reports those that changed.
-fn store(
+fn store_records(
     state: &mut State,
     report: &mut Report,
     case: &Case,
@@ -429,7 +439,7 @@ fn store(
 }
 
 /// Adds the turn's journal entries to the report. They share one copy of the case and its assessment.
-fn journal(
+fn journal_events(
     report: &mut Report,
     case: Case,
     incident: Option<u64>,

@@ -35,6 +35,7 @@ const TRACE_AFTER: Duration = seconds(3);
 
 /// The same delay while more than [`FEW_EVACUATIONS`] are in progress.
 const BUSY_TRACE_AFTER: Duration = seconds(30);
+/// With more evacuations than this in progress, Nova counts as busy.
 const FEW_EVACUATIONS: usize = 8;
 
 /// How many running guests a survey includes while others are being evacuated. Each costs Nova a request, and the
@@ -52,7 +53,7 @@ impl Incident {
     }
 }
 
-/// Enters the host's instances and guests in the ledger, until the host is released.
+/// Enters the host's instances and guests in the incident's ledger, and updates their goals from the survey.
 pub(crate) fn enter_guests(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -84,7 +85,7 @@ pub(crate) fn enter_guests(
             continue;
         }
 
-        // The first survey decides.
+        // The first survey that shows the instance decides whether it should run.
         let was_running = host_instances.was_running(server, incident.failed_at, &turn.case.record);
         let first_goal = if was_running { goal_to_run } else { Goal::Off };
         let entry = incident
@@ -92,8 +93,8 @@ pub(crate) fn enter_guests(
             .entry(server.id.clone())
             .or_insert(Entry::new(first_goal, now));
 
-        // After that, only the owner does. An evacuation starts a guest too, so once one was requested, being in use no
-        // longer shows what the owner wants.
+        // After that, only its owner changes whether it should run. An evacuation starts a guest too, so once one was
+        // requested, being in use no longer shows what the owner wants.
         let instance = incident.instances.get(&server.id);
         let is_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
         let is_started_by_owner = is_here
@@ -131,8 +132,9 @@ fn runs_elsewhere(timer: Timer, server: &Server, host_instances: HostInstances<'
             .is_some_and(is_established)
 }
 
-/// Enters the guests that a reboot has stopped. That includes a fence, after which some have been moved.
-pub(crate) fn take_reboot(incident: &mut Incident, reboot: Reboot, now: UtcTime) {
+/// Gives the goal `start` to the guests that a reboot has stopped. A fence and the following boot count as a reboot
+/// too, but a guest that has moved since the fence keeps its goal.
+pub(crate) fn record_reboot(incident: &mut Incident, reboot: Reboot, now: UtcTime) {
     let is_fenced = incident.fenced_at.is_some();
     // The ledger's goals are newer than the boot in which the host failed, but older than any later one.
     let is_failed_boot =
@@ -151,9 +153,9 @@ pub(crate) fn take_reboot(incident: &mut Incident, reboot: Reboot, now: UtcTime)
 }
 
 /// Updates the ledger of a host that has come back without a fence. Only a reboot or a crash has stopped a guest.
-pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
-    // If restarts are enabled, the host's own ledger has the crashes.
-    let takes_crashes = turn.case.policy.crash_restarts_per_hour == 0;
+pub(crate) fn record_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
+    // If crash restarts are enabled, the crashed guests are in the host's own ledger instead of the incident's.
+    let restarts_are_disabled = turn.case.policy.crash_restarts_per_hour == 0;
     let has_crashed = |id: &str| {
         turn.host_instances()
             .and_then(|host_instances| host_instances.own_guest(id))
@@ -162,7 +164,7 @@ pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted
     for (id, entry) in &mut incident.ledger {
         match entry.goal {
             Goal::Running if has_rebooted => entry.set(Goal::Start, turn.timer.now),
-            Goal::Running if takes_crashes && has_crashed(id) => {
+            Goal::Running if restarts_are_disabled && has_crashed(id) => {
                 *entry = Entry::crashed(turn.timer.now);
             }
             _ => {}
@@ -193,9 +195,10 @@ impl Entry {
     }
 }
 
-/// Requests a survey of the host. It also reads by ID every instance that the incident or the agent knows, because a
-/// listing can be incomplete, and the history of those whose state alone decides nothing.
-pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut pace: Pace) {
+/// Requests a survey of the host, if one is due at `pace`. The survey also reads by ID the instances that the incident
+/// or the agent knows, because a listing can be incomplete. It reads the action history of an instance whose state is
+/// ambiguous, such as a stopped one that should run.
+pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut pace: Pace) {
     let mut to_read: BTreeSet<&String> = open_entries(turn, incident).map(|(id, _)| id).collect();
     let mut to_trace = BTreeSet::new();
     if let Some(incident) = incident {
@@ -276,7 +279,7 @@ fn instances_to_review<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a S
         .map(|(id, _)| id)
         .collect();
     if incident.any_instance(Instance::is_in_flight) {
-        keep_next(&mut ids, turn.memory.reads.surveyed());
+        keep_next_batch(&mut ids, turn.memory.reads.surveyed());
     }
     ids
 }
@@ -327,11 +330,13 @@ impl Instance {
     }
 }
 
-/// Keeps up to `REVIEWS_PER_SURVEY` instances: those that follow the ones in the last survey.
-fn keep_next(instances: &mut Vec<&String>, surveyed: &[String]) {
+/// Keeps up to `REVIEWS_PER_SURVEY` instances: those that follow the ones in the last survey, wrapping around at the
+/// end. For example, of `a` to `f`, it keeps `e`, `f`, `a` and `b` after `a` to `d` were surveyed.
+fn keep_next_batch(instances: &mut Vec<&String>, surveyed: &[String]) {
     let mut pairs = instances.iter().zip(instances.iter().cycle().skip(1));
-    let last = pairs.position(|(id, next)| surveyed.contains(id) && !surveyed.contains(next));
-    instances.rotate_left(last.map_or(0, |index| index + 1));
+    let end_of_last_batch =
+        pairs.position(|(id, next)| surveyed.contains(id) && !surveyed.contains(next));
+    instances.rotate_left(end_of_last_batch.map_or(0, |index| index + 1));
     instances.truncate(REVIEWS_PER_SURVEY);
 }
 
@@ -347,7 +352,7 @@ mod tests {
             let mut seen = BTreeSet::new();
             for _ in 0..count.div_ceil(REVIEWS_PER_SURVEY) {
                 let mut next: Vec<&String> = all.iter().collect();
-                keep_next(&mut next, &surveyed);
+                keep_next_batch(&mut next, &surveyed);
                 assert!(next.len() <= REVIEWS_PER_SURVEY);
                 surveyed = next.into_iter().cloned().collect();
                 seen.extend(surveyed.clone());

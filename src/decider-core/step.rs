@@ -72,7 +72,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     let last_old_request = state.requests.mark();
 
     let to_process = HostsToProcess::find(facts, state.read_at);
-    let rebooted = take_in(
+    let rebooted = apply_evidence_and_replies(
         policy,
         &mut state,
         facts,
@@ -96,7 +96,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     if state.stored.fleet != fleet_before {
         report.writes.push(Write::Fleet(state.stored.fleet.clone()));
     }
-    report.answers = merge(output.responses);
+    report.answers = merge_responses(output.responses);
     Decision {
         actions: state.requests.since(last_old_request),
         state,
@@ -104,8 +104,8 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     }
 }
 
-/// Takes in the new evidence and the replies to earlier steps. Returns the hosts that have rebooted.
-fn take_in(
+/// Updates the state from the new evidence and the replies to earlier steps. Returns the hosts that have rebooted.
+fn apply_evidence_and_replies(
     policy: &Policy,
     state: &mut State,
     facts: &Facts,
@@ -118,7 +118,7 @@ fn take_in(
         .services
         .follow_agents(&facts.hosts, &to_process.hosts);
     for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
-        receive(policy, state, facts, request, finished, report);
+        record_reply(policy, state, facts, request, finished, report);
     }
     state
         .stored
@@ -144,10 +144,10 @@ fn run_turns(
     timer: Timer,
     output: &mut Output,
 ) {
-    let mut agenda = agenda(policy, state, facts, &to_process.hosts, timer.now, output);
+    let mut agenda = build_agenda(policy, state, facts, &to_process.hosts, timer.now, output);
     state.unfinished.clear();
     defer_surplus(state, &mut agenda, &mut output.report);
-    let booted = rebooted.len();
+    let rebooted_count = rebooted.len();
     for name in rebooted {
         agenda.entry(name).or_default();
     }
@@ -159,7 +159,7 @@ fn run_turns(
             census: Census::take(policy, facts, to_process, state, timer),
             timer,
         };
-        if context.census.is_mostly_down(booted) {
+        if context.census.is_mostly_down(rebooted_count) {
             state.stored.fleet.outages.note_widespread(timer);
         }
         for (name, commands) in &agenda {
@@ -182,7 +182,7 @@ fn read_fleet(
         state.requests.send_once(search, timer.now);
     }
     check_devices(state, facts, timer);
-    ceph_witness::poll(state, facts, timer);
+    ceph_witness::poll_sessions(state, facts, timer);
 }
 
 /// Records when each cluster entered `auto` mode.
@@ -193,16 +193,16 @@ fn track_modes(policy: &Policy, state: &mut State, hosts: &[(&String, &Host)], n
     for since in auto_since.values_mut() {
         *since = now.min(*since);
     }
-    let mut seen = BTreeSet::new();
+    let mut seen_clusters = BTreeSet::new();
     for (_, host) in hosts {
-        if seen.insert(host.cluster_key()) && policy.mode_of(&host.cluster) == Mode::Auto {
+        if seen_clusters.insert(host.cluster_key()) && policy.mode_of(&host.cluster) == Mode::Auto {
             auto_since.entry(host.cluster.clone()).or_insert(now);
         }
     }
 }
 
 /// Journals a request's failure, and stores its result where the step will look for it.
-fn receive(
+fn record_reply(
     policy: &Policy,
     state: &mut State,
     facts: &Facts,
@@ -212,7 +212,11 @@ fn receive(
 ) {
     let mark = state.requests.mark();
     let at = finished.at;
-    let mut log = |kind, message| report.events.push(event(&request, at, kind, message));
+    let mut log = |kind, message| {
+        report
+            .events
+            .push(event_for_request(&request, at, kind, message))
+    };
     match &finished.result {
         Err(failure) if request.action.is_effect() && !has_taken_effect(state, &request) => {
             let name = request.action.name();
@@ -236,17 +240,19 @@ fn receive(
             return;
         }
         Action::ListDuplicates { known } => {
-            let found = finished.narrow(Outcome::try_as_duplicates_ref).result;
-            state.duplicates.record(found.ok(), known.is_none(), at);
+            let duplicates = finished.narrow(Outcome::try_as_duplicates_ref).result;
+            state
+                .duplicates
+                .record(duplicates.ok(), known.is_none(), at);
             return;
         }
         Action::ListSessions { cluster, .. } => {
             let sessions = finished.narrow(Outcome::try_as_sessions_ref);
-            ceph_witness::record(state, facts, &cluster, &sessions);
+            ceph_witness::record_sessions(state, facts, &cluster, &sessions);
             return;
         }
         Action::CheckDevices => {
-            record_check(state, facts, &request, finished, report);
+            record_device_check(state, facts, &request, finished, report);
             return;
         }
         Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {
@@ -279,7 +285,8 @@ fn has_taken_effect(state: &State, request: &Request) -> bool {
     }
 }
 
-fn event(request: &Request, at: UtcTime, kind: EventKind, message: String) -> Event {
+/// Builds a journal entry for the host and the incident of a request.
+fn event_for_request(request: &Request, at: UtcTime, kind: EventKind, message: String) -> Event {
     Event {
         at,
         host: request.host.clone(),
@@ -291,7 +298,7 @@ fn event(request: &Request, at: UtcTime, kind: EventKind, message: String) -> Ev
 }
 
 /// The hosts that need attention in this step, with the commands for each.
-fn agenda<'a>(
+fn build_agenda<'a>(
     policy: &Policy,
     state: &State,
     facts: &'a Facts,
@@ -315,7 +322,7 @@ fn agenda<'a>(
         .map(|name| (name.clone(), Vec::new()))
         .collect();
     for command in &facts.commands {
-        match orders::hosts(&command.order, policy, facts, &state.stored, now) {
+        match orders::resolve_hosts(&command.order, policy, facts, &state.stored, now) {
             Err(why) => output.responses.push((command.id, Response::Refused(why))),
             // A command that concerns no host is executed by the daemon.
             Ok(hosts) if hosts.is_empty() => {
@@ -346,7 +353,8 @@ fn shows_trouble(policy: &Policy, host: &Host) -> bool {
     may_be_failing || is_degraded || host.excuse.is_some()
 }
 
-/// Whether the host's last incident was abandoned. Such a host needs a turn even if it is healthy, to lose that mark.
+/// Whether the host's last incident was abandoned. Such a host needs a turn even if it is healthy, because the turn
+/// clears `HostRecord::is_abandoned`.
 fn is_abandoned(state: &State, name: &str) -> bool {
     // The index is much smaller than the map of all records.
     state.fenced_or_abandoned.contains(name)
@@ -364,11 +372,11 @@ fn defer_surplus(
     agenda: &mut BTreeMap<String, Vec<&Command>>,
     report: &mut Report,
 ) {
-    let steps = agenda.len().div_ceil(TURNS_MAX);
-    if steps < 2 {
+    let batch_count = agenda.len().div_ceil(TURNS_MAX);
+    if batch_count < 2 {
         return;
     }
-    state.rotation = (state.rotation + 1) % steps;
+    state.rotation = (state.rotation + 1) % batch_count;
     let mut incidents = state.stored.incidents.iter().peekable();
     let mut host_memories = state.host_memories.iter().peekable();
     let mut kept = Vec::new();
@@ -385,6 +393,8 @@ fn defer_surplus(
     *agenda = kept.into_iter().collect();
 }
 
+/// Requests Nova's service list every `interval`, and sooner after a failure or after the decider has changed a
+/// service.
 fn list_services(state: &mut State, facts: &Facts, timer: Timer, interval: Duration) {
     let is_due = match &state.services.attempt {
         None => true,
@@ -396,6 +406,8 @@ fn list_services(state: &mut State, facts: &Facts, timer: Timer, interval: Durat
     }
 }
 
+/// Requests the list of crashed guests when it is due. Drops that list if crash restarts are disabled, or the decider
+/// has no Nova credentials.
 fn list_crashes(policy: &Policy, state: &mut State, facts: &Facts, timer: Timer) {
     let listed_at = state.crashes.as_ref().map(|(at, _)| *at);
     if policy.crash_restarts_per_hour == 0 || !facts.decider.has_nova {
@@ -409,20 +421,20 @@ fn list_crashes(policy: &Policy, state: &mut State, facts: &Facts, timer: Timer)
 fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
     for command in &facts.commands {
         if let Order::CheckDevices { hosts } = &command.order {
-            let known = hosts
+            let with_devices = hosts
                 .iter()
                 .filter(|name| facts.devices.contains_key(*name));
-            state.devices_to_check.extend(known.cloned());
+            state.devices_to_check.extend(with_devices.cloned());
             state.devices_idle_at = None;
         }
     }
-    let pending: Vec<String> = state
+    let being_checked: Vec<String> = state
         .requests
-        .like(&Action::CheckDevices)
+        .pending_of_kind(&Action::CheckDevices)
         .map(|request| request.host.clone())
         .collect();
-    let free = DEVICE_CHECKS_MAX.saturating_sub(pending.len());
-    if free == 0 || !timer.is_due(state.devices_idle_at, DEVICE_SEARCH_INTERVAL) {
+    let free_slots = DEVICE_CHECKS_MAX.saturating_sub(being_checked.len());
+    if free_slots == 0 || !timer.is_due(state.devices_idle_at, DEVICE_SEARCH_INTERVAL) {
         return;
     }
 
@@ -431,9 +443,9 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
     let mut hosts = facts.hosts.range::<str, _>(rest).peekable();
     let mut records = state.stored.hosts.range::<str, _>(rest).peekable();
     let mut unsearched = facts.devices.range::<str, _>(rest);
-    let mut due = Vec::new();
+    let mut due_hosts = Vec::new();
     for (name, devices) in unsearched.by_ref().take(DEVICE_SEARCH_HOSTS_MAX) {
-        // A device is checked against a host that is known to run.
+        // Only the devices of a host that sends heartbeats are checked, since they must then report power on.
         let Some(host) = seek(&mut hosts, name).filter(|host| host.is_alive()) else {
             continue;
         };
@@ -443,18 +455,18 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
         if !is_due || devices.all_levels().next().is_none() {
             continue;
         }
-        if pending.contains(name) || state.stored.incidents.contains_key(name) {
+        if being_checked.contains(name) || state.stored.incidents.contains_key(name) {
             continue;
         }
-        due.push(name);
-        if due.len() == free {
+        due_hosts.push(name);
+        if due_hosts.len() == free_slots {
             break;
         }
     }
 
     // A search that has filled every slot may have left due hosts behind, so the next one covers the same batch.
     state.devices_idle_at = None;
-    if due.len() < free {
+    if due_hosts.len() < free_slots {
         match unsearched.next() {
             Some((name, _)) => state.devices_searched_from.clone_from(name),
             None => {
@@ -463,7 +475,7 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
             }
         }
     }
-    for name in due {
+    for name in due_hosts {
         state.devices_to_check.remove(name);
         state
             .requests
@@ -471,7 +483,9 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
     }
 }
 
-fn record_check(
+/// Stores the result of a check of a host's fence devices in its record, and journals each change. If the whole request
+/// has failed, each level counts as having failed with that error.
+fn record_device_check(
     state: &mut State,
     facts: &Facts,
     request: &Request,
@@ -501,15 +515,18 @@ fn record_check(
     let record = state.stored.hosts.entry(name.clone()).or_default();
     let changes = record.record_check(facts, name, host, devices, &checks, finished.at);
     for change in changes {
-        report
-            .events
-            .push(event(request, finished.at, EventKind::Device, change));
+        report.events.push(event_for_request(
+            request,
+            finished.at,
+            EventKind::Device,
+            change,
+        ));
     }
     report.write_host(name, record);
 }
 
 /// Joins the responses of a command that concerned several hosts.
-fn merge(responses: Vec<(u64, Response)>) -> Vec<Answer> {
+fn merge_responses(responses: Vec<(u64, Response)>) -> Vec<Answer> {
     let mut merged: BTreeMap<u64, Response> = BTreeMap::new();
     for (id, response) in responses {
         // The command counts as done if it succeeded on any host.

@@ -42,6 +42,7 @@ const NOVA_AGE_MAX: Duration = seconds(10);
 /// The interval between permission tests while all permissions are granted. Otherwise `DENIED_INTERVAL` applies. A test
 /// result is valid for twice `GRANTED_INTERVAL`.
 const GRANTED_INTERVAL: Duration = seconds(30);
+/// The interval between permission tests while some permission is not granted.
 const DENIED_INTERVAL: Duration = seconds(10);
 
 /// The polling interval of urgent reads, whose results an effect is waiting for.
@@ -70,8 +71,10 @@ impl Pace {
 pub(super) struct Turn<'a> {
     /// The host's case. Its `record` is stored after the turn.
     pub(super) case: Case,
+    /// The row of the verdict table that matches `case`.
     pub(super) finding: Finding,
     pub(super) timer: Timer,
+    /// What the leader remembers about this host between steps.
     pub(super) memory: Box<HostMemory>,
     /// The facts about the whole fleet. A storage fence searches them for addresses that another host also uses.
     pub(super) facts: &'a Facts,
@@ -89,8 +92,11 @@ pub(super) struct Turn<'a> {
 /// What a turn has sent, journalled and asked for. It changes only through the methods of [`Turn`].
 pub(super) struct Outbox<'a> {
     requests: &'a mut Requests,
+    /// The journal entries of this turn, in order.
     events: Vec<(EventKind, String)>,
+    /// The problems for which this turn asks an operator to act.
     needs: Vec<Need>,
+    /// The reasons why the incident makes no progress in this step.
     waits: BTreeSet<String>,
     /// The instances whose ports and volumes are read at the end of the turn.
     connection_queries: Vec<ConnectionQuery>,
@@ -143,14 +149,17 @@ impl<'a> Outbox<'a> {
 }
 
 impl<'a> Turn<'a> {
+    /// Adds an entry to the journal.
     pub(super) fn log(&mut self, kind: EventKind, message: impl Into<String>) {
         self.outbox.events.push((kind, message.into()));
     }
 
+    /// Raises a need, which asks an operator to act.
     pub(super) fn need(&mut self, code: NeedCode, message: impl Into<String>) {
         self.need_for(code, None, message.into());
     }
 
+    /// Like [`Turn::need`], and also records the cause, such as that of a closed gate.
     pub(super) fn need_for(&mut self, code: NeedCode, cause: Option<Cause>, message: String) {
         self.outbox.needs.push(Need {
             code,
@@ -230,6 +239,7 @@ impl<'a> Turn<'a> {
         });
     }
 
+    /// Moves the incident to `phase`, and journals the change with the reason `why`.
     pub(super) fn enter(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
         // A new phase does not act on earlier reads, except that the evacuation may use those of `fenced`.
         let begins_evacuation = incident.phase == Phase::Fenced && phase == Phase::Evacuating;
@@ -251,15 +261,17 @@ impl<'a> Turn<'a> {
         });
     }
 
-    /// Whether effects are allowed.
+    /// Whether effects are allowed. An effect is an action that changes something, such as a power-off, as opposed to a
+    /// read.
     pub(super) fn may_act(&self) -> bool {
         self.case.mode() != Mode::Observe
             && !self.case.decider.is_stopped
             && self.case.inability().is_none()
     }
 
-    /// Journals and sends an effect, unless it is pending or effects are not allowed. Every effect passes through here.
-    pub(super) fn act(&mut self, action: Action, what: impl Into<String>) -> bool {
+    /// Journals and sends an effect, unless it is pending, effects are not allowed, or it is a fence that would exceed
+    /// the hourly limit. Returns whether the effect was sent. Every effect passes through here.
+    pub(super) fn act(&mut self, action: Action, description: impl Into<String>) -> bool {
         if !self.may_act() || self.is_pending(&action) {
             return false;
         }
@@ -273,18 +285,19 @@ impl<'a> Turn<'a> {
                 self.outbox.has_powered_off = true;
             }
         }
-        self.log(EventKind::Action, what);
+        self.log(EventKind::Action, description);
         self.memory.attempts.begin(&action);
         self.send(action);
         true
     }
 
-    /// Whether a fence would repeat one on which evacuations rely. The hourly limit must not hold that back. Only Nova's
-    /// word counts here, because the limit guards against a forged database.
+    /// Whether a fence would repeat an earlier fence on which evacuations rely. The hourly limit must not block such a
+    /// repeat. Only Nova's answers count here, because the limit guards against a forged database.
     fn is_fenced_again(&self) -> bool {
         self.memory.observed.is_evacuated() && self.services.is_forced_down(&self.case.name)
     }
 
+    /// Raises the need `suspended` if the stop file or `observe` mode prevents all effects.
     pub(super) fn report_suspension(&mut self) {
         let message = if self.case.decider.is_stopped {
             "the stop file suspends all changes; remove it to continue"
@@ -304,16 +317,17 @@ impl<'a> Turn<'a> {
     }
 
     /// Like [`Turn::act`], but for an idempotent effect, which is repeated on the retry schedule.
-    pub(super) fn ensure(&mut self, action: Action, what: &str) -> bool {
+    pub(super) fn ensure(&mut self, action: Action, description: &str) -> bool {
         let ended_at = self.ended(&action).map(|ended| ended.at);
         let pause = retry_pause(self.memory.attempts.count(&action));
-        self.timer.is_due(ended_at, pause) && self.act(action, what)
+        self.timer.is_due(ended_at, pause) && self.act(action, description)
     }
 
     pub(super) fn is_pending(&self, action: &Action) -> bool {
         self.memory.attempts.get(action) == Some(&Attempt::Pending)
     }
 
+    /// Returns the result of the latest attempt at this effect; None if it is pending, or no attempt is remembered.
     pub(super) fn ended(&self, action: &Action) -> Option<&Finished<()>> {
         match self.memory.attempts.get(action)? {
             Attempt::Ended(finished, _) => Some(finished),
@@ -328,20 +342,21 @@ impl<'a> Turn<'a> {
             Pace::Urgent(_) => URGENT_READS_MAX,
         };
         let is_power_status = matches!(action, Action::PowerStatus { .. });
-        let mut pending = 0;
-        for request in self.outbox.requests.like(&action) {
-            pending += 1;
+        let mut pending_count = 0;
+        for request in self.outbox.requests.pending_of_kind(&action) {
+            pending_count += 1;
             // A fence level that hangs must not hold up the readings of the host's other levels.
             let is_other_level = is_power_status && request.action != action;
             let is_duplicate = request.host == self.case.name && !is_other_level;
-            if is_duplicate || pending >= limit {
+            if is_duplicate || pending_count >= limit {
                 return;
             }
         }
         self.send(action);
     }
 
-    /// A request belongs to the host's incident, like its journal entry, even if that incident has not caused it.
+    /// Queues a request for the executor. The request carries the ID of the host's incident, like its journal entry,
+    /// even if that incident has not caused it.
     fn send(&mut self, action: Action) {
         let incident = self.case.incident.as_ref().map(|incident| incident.id);
         self.outbox
@@ -360,7 +375,11 @@ impl<'a> Turn<'a> {
     }
 
     /// The result of a read that was sent after `Reads::read_mark` and answered within `age_max`.
-    fn fresh<'r, T>(&self, read: Option<&'r Finished<T>>, age_max: Duration) -> Option<&'r T> {
+    fn fresh_result<'r, T>(
+        &self,
+        read: Option<&'r Finished<T>>,
+        age_max: Duration,
+    ) -> Option<&'r T> {
         let read = read?;
         if read.id <= self.memory.reads.read_mark() || self.timer.age(read.at) > age_max {
             return None;
@@ -368,6 +387,8 @@ impl<'a> Turn<'a> {
         read.result.as_ref().ok()
     }
 
+    /// Reads the power state of a fence level, if a reading is due at `pace`. The other `poll_` methods work alike:
+    /// they only send a read, whose result arrives in a later step.
     pub(super) fn poll_power(&mut self, level: &str, pace: Pace) {
         if self.is_due(self.memory.reads.power(level), pace) {
             let level = level.to_owned();
@@ -375,8 +396,9 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Returns the level's power state, if the reading is recent enough to act on.
     pub(super) fn fresh_power(&self, level: &str) -> Option<Power> {
-        self.fresh(self.memory.reads.power(level), POWER_AGE_MAX)
+        self.fresh_result(self.memory.reads.power(level), POWER_AGE_MAX)
             .copied()
     }
 
@@ -396,8 +418,9 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Returns the blocklisted addresses, if the reading is recent enough to act on.
     pub(super) fn fresh_blocklist(&self) -> Option<&BTreeSet<IpAddr>> {
-        self.fresh(self.memory.reads.blocked(), POWER_AGE_MAX)
+        self.fresh_result(self.memory.reads.blocked(), POWER_AGE_MAX)
     }
 
     pub(super) fn poll_survey(&mut self, pace: Pace) {
@@ -449,7 +472,7 @@ impl<'a> Turn<'a> {
 
     /// The latest survey, if it is recent enough to act on.
     pub(super) fn fresh_host_instances(&self) -> Option<HostInstances<'a>> {
-        self.fresh(self.memory.reads.last_survey(), NOVA_AGE_MAX)
+        self.fresh_result(self.memory.reads.last_survey(), NOVA_AGE_MAX)
             .and(self.surveyed)
     }
 
@@ -483,7 +506,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Repeats an older test during the fence, since a service may have failed in the grace period. Nothing waits for it.
+    /// Repeats the permission test during the fence if it is `DENIED_INTERVAL` old, since an OpenStack service may have
+    /// failed in the grace period. The fence does not wait for the result.
     pub(super) fn refresh_rights(&mut self) {
         if let Some(test) = self.memory.reads.rights()
             && self.timer.age(test.at) >= DENIED_INTERVAL
@@ -493,10 +517,11 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn are_rights_recent(&self) -> bool {
-        let checked = self.memory.reads.rights();
-        checked.is_some_and(|test| self.timer.age(test.at) <= 2 * GRANTED_INTERVAL)
+        let last_test = self.memory.reads.rights();
+        last_test.is_some_and(|test| self.timer.age(test.at) <= 2 * GRANTED_INTERVAL)
     }
 
+    /// Asks for Nova's service list at least as often as `pace`. The step sends one listing for all hosts.
     pub(super) fn poll_services(&mut self, pace: Pace) {
         self.outbox.listing_interval = self.outbox.listing_interval.min(pace.interval());
     }

@@ -10,10 +10,10 @@ use super::rows::HostRow;
 use crate::{Mode, name_list};
 
 /// The reasons that concern the decider's access to the cloud.
-const OF_CLOUD: [Reason; 2] = [Reason::MissingRight, Reason::RightUnverified];
+const CLOUD_REASONS: [Reason; 2] = [Reason::MissingRight, Reason::RightUnverified];
 
 /// The reasons that prevent fencing of individual hosts.
-const OF_HOSTS: [Reason; 10] = [
+const HOST_REASONS: [Reason; 10] = [
     Reason::NoAgent,
     Reason::NoNovaService,
     Reason::AgentUntrusted,
@@ -41,20 +41,22 @@ pub struct Blocker {
 impl Blocker {
     /// Returns the coverage reasons that count as blockers.
     pub fn reasons() -> impl Iterator<Item = Reason> {
-        OF_CLOUD.into_iter().chain(OF_HOSTS)
+        CLOUD_REASONS.into_iter().chain(HOST_REASONS)
     }
 }
 
 /// Returns one blocker per reason, considering only hosts that have instances and are not in `observe` mode.
 pub fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
     // For each reason, its first finding and the hosts that have it.
-    let mut found: BTreeMap<Reason, (&Finding, Vec<&str>)> = BTreeMap::new();
+    let mut by_reason: BTreeMap<Reason, (&Finding, Vec<&str>)> = BTreeMap::new();
     let is_acted_on = |row: &&HostRow| row.mode != Mode::Observe && !row.instances.is_empty();
     for row in rows.iter().filter(is_acted_on) {
         let findings = row.instances.iter().flat_map(|instance| &instance.findings);
         for finding in row.findings.iter().chain(findings) {
             if Blocker::reasons().any(|reason| reason == finding.reason) {
-                let (_, hosts) = found.entry(finding.reason).or_insert((finding, Vec::new()));
+                let (_, hosts) = by_reason
+                    .entry(finding.reason)
+                    .or_insert((finding, Vec::new()));
                 // Several instances of one host can have the same reason.
                 if hosts.last() != Some(&row.host.as_str()) {
                     hosts.push(&row.host);
@@ -67,10 +69,10 @@ pub fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
         let why = &first.message;
         Blocker {
             code: reason.to_string(),
-            is_of_cloud: OF_CLOUD.contains(&reason),
+            is_of_cloud: CLOUD_REASONS.contains(&reason),
             message: format!("instances on {names} would not be recovered: {why}"),
             remedy: first.remedy.clone(),
         }
     };
-    found.into_iter().map(blocker).collect()
+    by_reason.into_iter().map(blocker).collect()
 }

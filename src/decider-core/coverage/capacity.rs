@@ -65,7 +65,7 @@ impl<'a> Spare<'a> {
             return (None, caveat(format!("capacity is not estimated: {cause}")));
         }
         let free = targets.iter().copied().collect();
-        // A reserved host counts only for the failed hosts that it matches, so `without` adds it.
+        // A reserved host counts only for the failed hosts that it matches, so `free_without` adds it.
         targets.retain(|(name, _)| services.get(*name).is_some_and(Service::is_target));
         let typical = average_size(cloud);
         targets.sort_by_key(|(_, free)| Reverse(free.room_for(typical)));
@@ -107,7 +107,7 @@ impl<'a> Spare<'a> {
     }
 
     /// Returns the free capacity that is left for the instances of these failed hosts, reserved hosts included.
-    pub(super) fn without(&self, failed: &BTreeSet<&str>) -> Vec<Resources> {
+    pub(super) fn free_without(&self, failed: &BTreeSet<&str>) -> Vec<Resources> {
         let mut reserves = Vec::new();
         for failed_name in failed {
             let Some(host) = self.agents.get(*failed_name) else {
@@ -136,7 +136,7 @@ impl<'a> Spare<'a> {
     /// Simulates placing the evacuable instances in the order that a failover would use. Adds a finding to each
     /// instance that does not fit.
     pub(super) fn place(&self, host: &str, residents: &mut [Resident<'_>], policy: &Policy) {
-        let mut free = self.without(&[host].into());
+        let mut free = self.free_without(&[host].into());
         let ranks = ranks(
             residents.iter().map(|resident| &resident.workload.server),
             policy,

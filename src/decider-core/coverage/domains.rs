@@ -52,27 +52,28 @@ impl Domains<'_> {
         let has_decider =
             deciders.any(|decider| !lost.iter().any(|host| is_same_host(decider, host)));
         let mut powered_off = decider.powered_off.clone();
-        let mut free = self.spare.map(|spare| spare.without(lost));
+        let mut free = self.spare.map(|spare| spare.free_without(lost));
         let mut outcome = DomainOutcome {
             domain: domain.to_owned(),
             ..DomainOutcome::default()
         };
-        for (row, mut case) in self.deaths(lost) {
+        for (row, mut case) in self.cases_after_loss(lost) {
             outcome.hosts += 1;
             // The fences of the earlier hosts count against the hourly limit.
             case.decider.powered_off.clone_from(&powered_off);
-            let closed = host::of_gates(&case);
-            let mut of_host = HostFailure::PowerLoss.obstacle(row.findings.iter().chain(&closed));
-            if of_host.is_none() && !has_decider {
-                of_host = Some(Reason::OwnHost);
+            let closed = host::gate_findings(&case);
+            let mut host_obstacle =
+                HostFailure::PowerLoss.obstacle(row.findings.iter().chain(&closed));
+            if host_obstacle.is_none() && !has_decider {
+                host_obstacle = Some(Reason::OwnHost);
             }
             for instance in row
                 .instances
                 .iter()
                 .filter(|instance| !instance.is_opted_out())
             {
-                let of_instance = HostFailure::PowerLoss.obstacle(instance.findings.iter());
-                let mut obstacle = of_host.into_iter().chain(of_instance).min();
+                let instance_obstacle = HostFailure::PowerLoss.obstacle(instance.findings.iter());
+                let mut obstacle = host_obstacle.into_iter().chain(instance_obstacle).min();
                 if obstacle.is_none() {
                     // The host is fenced for this instance, which then takes room if the capacity is known.
                     if case.may_be_working() {
@@ -96,14 +97,14 @@ impl Domains<'_> {
     }
 
     /// Returns the case of each lost compute host at the time when its Ceph sessions have ended.
-    fn deaths(&self, lost: &BTreeSet<&str>) -> Vec<(&HostRow, Case)> {
+    fn cases_after_loss(&self, lost: &BTreeSet<&str>) -> Vec<(&HostRow, Case)> {
         let mut deaths = Vec::new();
         let mut new_failures_by_cluster: HashMap<&str, usize> = HashMap::new();
         for name in lost {
             if let Some((row, impact)) = self.hosts.get(name)
                 && let Some(host) = self.rehearsal.input.facts.hosts.get(*name)
             {
-                deaths.push((*row, self.rehearsal.death(name, host, *impact)));
+                deaths.push((*row, self.rehearsal.case_after_death(name, host, *impact)));
                 if !self.rehearsal.counts_as_failed(&row.host) {
                     *new_failures_by_cluster.entry(&row.cluster).or_default() += 1;
                 }

@@ -16,13 +16,14 @@ pub(super) struct Member {
     pub(super) load: Vec<Resources>,
 }
 
+/// Returns how many host failures each cluster can absorb.
 pub(super) fn by_cluster(clusters: BTreeMap<String, Vec<Member>>) -> BTreeMap<String, usize> {
-    let estimate = |(name, members)| (name, failures(members));
+    let estimate = |(name, members)| (name, count_absorbable_failures(members));
     clusters.into_iter().map(estimate).collect()
 }
 
 /// Fails the largest hosts first, and counts them while the others have room for all their instances.
-fn failures(mut members: Vec<Member>) -> usize {
+fn count_absorbable_failures(mut members: Vec<Member>) -> usize {
     members.sort_by_cached_key(|member| {
         let sizes = member.load.iter().map(|size| size.memory_mb);
         let used = sizes.fold(0, u64::saturating_add);
@@ -79,7 +80,7 @@ mod tests {
                 load: vec![size(1); load],
             };
             let members = hosts.iter().map(member).collect();
-            assert_eq!(failures(members), expected, "{hosts:?}");
+            assert_eq!(count_absorbable_failures(members), expected, "{hosts:?}");
         }
     }
 }

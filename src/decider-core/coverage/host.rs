@@ -32,17 +32,17 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, impact: FenceImpac
     if input.policy.mode_of(&host.cluster) == Mode::Approve {
         findings.push(Reason::ApproveMode.because("the cluster is in approve mode"));
     }
-    let case = rehearsal.death(name, host, impact);
-    findings.extend(no_incident(&case));
+    let case = rehearsal.case_after_death(name, host, impact);
+    findings.extend(no_incident_finding(&case));
     let closed = closed_gates(&case, Verdict::FailedDead);
-    findings.extend(closed.iter().filter_map(|gate| of_gate(&case, gate)));
+    findings.extend(closed.iter().filter_map(|gate| gate_finding(&case, gate)));
     findings.extend(unusable_levels(&case));
     findings.extend(limits_of_levels(&case));
     if case.has_lost_an_observer() {
         let message = "an observer is silent, so a dead host gets the long grace period";
         findings.push(Reason::ObserverSilent.because(message));
     }
-    findings.extend(storage_failure(&case, host, &closed));
+    findings.extend(storage_failure_finding(&case, host, &closed));
     if host.relies_on_ping() {
         let message = "the storage is only pinged, so a hung server goes unnoticed and filtered pings look like a loss";
         findings.push(Reason::PingOnly.because(message));
@@ -56,11 +56,11 @@ pub(super) fn open_incident(incident: &Incident) -> Finding {
 }
 
 /// Returns the findings of the gates that are closed for a dead host.
-pub(super) fn of_gates(case: &Case) -> Vec<Finding> {
+pub(super) fn gate_findings(case: &Case) -> Vec<Finding> {
     let closed = closed_gates(case, Verdict::FailedDead);
     closed
         .iter()
-        .filter_map(|gate| of_gate(case, gate))
+        .filter_map(|gate| gate_finding(case, gate))
         .collect()
 }
 
@@ -71,10 +71,10 @@ fn closed_gates(case: &Case, verdict: Verdict) -> Vec<GateReport> {
 }
 
 /// Returns a finding if no incident would be opened when the host dies.
-fn no_incident(case: &Case) -> Option<Finding> {
-    let found = verdict::find(case);
-    let message = format!("the host is not evaluated: {}", found.evidence);
-    match (found.verdict, case.host.excuse) {
+fn no_incident_finding(case: &Case) -> Option<Finding> {
+    let matched_row = verdict::find(case);
+    let message = format!("the host is not evaluated: {}", matched_row.evidence);
+    match (matched_row.verdict, case.host.excuse) {
         (Verdict::NotEvaluated, Some(_)) => Some(Reason::Excused.because(message)),
         (Verdict::NotEvaluated, None) => Some(Reason::AgentUntrusted.because(message)),
         _ if case.record.is_abandoned => {
@@ -86,7 +86,7 @@ fn no_incident(case: &Case) -> Option<Finding> {
 
 /// Maps a closed gate to a finding.
 #[deny(clippy::wildcard_enum_match_arm)]
-fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
+fn gate_finding(case: &Case, gate: &GateReport) -> Option<Finding> {
     let sole_storage = case.devices.sole_storage().map(|level| &level.id);
     let mut levels = case.devices.levels.iter().chain(sole_storage);
     let has_only_problems = levels.all(|level| case.record.device_problems.contains_key(level));
@@ -112,9 +112,9 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
         cause @ Cause::NothingRunning => Reason::NothingRunning.because(cause.summary()),
         Cause::AgentStopped => Reason::AgentStopped.because(detail),
         Cause::TooFewObservers => {
-            let found = case.unreachable_since().len();
+            let observers = case.unreachable_since().len();
             let required = case.observers_required();
-            let message = format!("{found} of {required} required observers probe the host");
+            let message = format!("{observers} of {required} required observers probe the host");
             Reason::TooFewObservers.because(message)
         }
         Cause::NoStorageObserver => Reason::NoStorageObserver.because(detail),
@@ -195,7 +195,7 @@ fn limits_of_levels(case: &Case) -> Option<Finding> {
 
 /// Returns a finding if the host is less well protected against storage loss than against dying. `host` holds the
 /// host's real state, not the simulated failure.
-fn storage_failure(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
+fn storage_failure_finding(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
     let has_benefit =
         |closed: &[GateReport]| closed.iter().all(|report| report.gate != Gate::Benefit);
     let for_storage = closed_gates(case, Verdict::FailedStorage);

@@ -42,9 +42,9 @@ impl<'a> Reports<'a> {
             input,
             targets,
             lost: LostDisks::shared(),
-            by_instance: index(&input.guests, |guest| &guest.instance),
-            by_host: index(&input.guests, |guest| &guest.host),
-            migrations: index(&input.cloud.migrations, |row| &row.instance),
+            by_instance: index_by(&input.guests, |guest| &guest.instance),
+            by_host: index_by(&input.guests, |guest| &guest.host),
+            migrations: index_by(&input.cloud.migrations, |row| &row.instance),
             instances_paths: InstancesPaths::new(&input.facts.hosts),
         }
     }
@@ -55,10 +55,11 @@ impl<'a> Reports<'a> {
         host: &str,
         workloads: &[&'w Workload],
     ) -> (Vec<Resident<'w>>, FenceImpact) {
-        let own = self.by_host.get(host).into_iter().flatten();
+        let reported_guests = self.by_host.get(host).into_iter().flatten();
         // The loop removes Nova's instances, which leaves the guests that only the agent has on this host.
-        let mut strays: HashMap<&str, &Guest> =
-            own.map(|guest| (guest.instance.as_str(), *guest)).collect();
+        let mut strays: HashMap<&str, &Guest> = reported_guests
+            .map(|guest| (guest.instance.as_str(), *guest))
+            .collect();
         let mut residents = Vec::new();
         let mut impact = FenceImpact::default();
         let empty = HostInstances {
@@ -85,7 +86,7 @@ impl<'a> Reports<'a> {
                 guests: &guests,
                 ..empty
             };
-            add(&mut impact, host_instances.impact(&self.lost, None));
+            add_impact(&mut impact, host_instances.impact(&self.lost, None));
             strays.remove(&*server.id);
             let findings = self.findings(workload, host_instances);
             residents.push(Resident { workload, findings });
@@ -95,7 +96,7 @@ impl<'a> Reports<'a> {
                 guests: slice::from_ref(guest),
                 ..empty
             };
-            add(&mut impact, host_instances.impact(&self.lost, None));
+            add_impact(&mut impact, host_instances.impact(&self.lost, None));
         }
         (residents, impact)
     }
@@ -124,7 +125,7 @@ impl<'a> Reports<'a> {
             Some(Exclusion::OptedOut(why)) => {
                 return vec![Reason::OptedOut.because(why.to_string())];
             }
-            Some(Exclusion::Ineligible(obstacle)) => vec![ineligible(&obstacle)],
+            Some(Exclusion::Ineligible(obstacle)) => vec![obstacle_finding(&obstacle)],
             None => self.risks(server, host_instances),
         };
         let Input { state, facts, .. } = self.input;
@@ -138,7 +139,7 @@ impl<'a> Reports<'a> {
             findings.push(Reason::Flapping.because("it was evacuated twice within an hour"));
         }
         findings.extend(never_started(workload));
-        findings.extend(autostart(server, host_instances));
+        findings.extend(autostart_finding(server, host_instances));
         findings
     }
 
@@ -204,7 +205,7 @@ fn storage_of_targets(
         let message = "its agent is too old to report which storage another host would need";
         return Some(Reason::TargetsUnverified.because(message));
     }
-    let first = |fit| host_instances.candidates().that(fit, guest).next();
+    let first = |fit| host_instances.candidates().with_fit(fit, guest).next();
     if let Some(target) = first(Fit::Lacks) {
         let stores = guest.shared_store_list();
         let message = format!("{} does not have its storage, {stores}", target.host);
@@ -245,7 +246,7 @@ fn leftover_domain(server: &Server, host_instances: HostInstances<'_>) -> Option
     })
 }
 
-fn ineligible(obstacle: &Obstacle) -> Finding {
+fn obstacle_finding(obstacle: &Obstacle) -> Finding {
     let reason = match obstacle {
         Obstacle::State(_) => Reason::InstanceState,
         Obstacle::Disk(disk) if disk.starts_with("local:") => Reason::LocalDisk,
@@ -268,7 +269,7 @@ fn uefi_variables(guest: &Guest) -> Option<Finding> {
         .then(|| Reason::UefiVariables.because(message))
 }
 
-fn autostart(server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
+fn autostart_finding(server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
     let message =
         "libvirt starts it when its host boots, so it would run twice after an evacuation";
     let guest = host_instances.own_guest(&server.id)?;
@@ -284,7 +285,7 @@ fn never_started(workload: &Workload) -> Option<Finding> {
     never_launched.then(|| Reason::InstanceState.because(message))
 }
 
-fn add(total: &mut FenceImpact, part: FenceImpact) {
+fn add_impact(total: &mut FenceImpact, part: FenceImpact) {
     // The failure is only simulated, so duplicates and incoming migrations do not count.
     total.instances += part.instances;
     total.recoverable += part.recoverable;
@@ -297,7 +298,7 @@ fn add(total: &mut FenceImpact, part: FenceImpact) {
     total.is_unchecked |= part.is_unchecked;
 }
 
-fn index<T>(items: &[T], key: fn(&T) -> &String) -> HashMap<&str, Vec<&T>> {
+fn index_by<T>(items: &[T], key: fn(&T) -> &String) -> HashMap<&str, Vec<&T>> {
     let mut index: HashMap<&str, Vec<&T>> = HashMap::new();
     for item in items {
         index.entry(key(item)).or_default().push(item);

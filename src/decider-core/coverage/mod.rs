@@ -70,7 +70,7 @@ pub fn assess(input: &Input) -> Coverage {
     let Input { facts, cloud, .. } = input;
     let agents = facts.hosts.keys().map(String::as_str);
     let services = match_services(agents, cloud.services.clone());
-    let mut workloads = by_host(input, &services);
+    let mut workloads = workloads_by_host(input, &services);
     let names = host_names(input, &services, &workloads);
 
     let targets = Targets::new(services.iter(), &facts.hosts);
@@ -171,7 +171,7 @@ fn host_names(
 }
 
 /// Groups the instances by host, using the host name that appears in the report.
-fn by_host<'a>(
+fn workloads_by_host<'a>(
     input: &'a Input,
     services: &BTreeMap<String, Service>,
 ) -> BTreeMap<String, Vec<&'a Workload>> {

@@ -70,7 +70,7 @@ impl<'a> Rehearsal<'a> {
     }
 
     /// Builds the case of the host's death.
-    pub(super) fn death(&self, name: &str, host: &Host, impact: FenceImpact) -> Case {
+    pub(super) fn case_after_death(&self, name: &str, host: &Host, impact: FenceImpact) -> Case {
         let Input { facts, state, .. } = self.input;
         let mut decider = self.decider.clone();
         // If the leader's own host dies, a standby takes over.
@@ -84,11 +84,11 @@ impl<'a> Rehearsal<'a> {
             policy: self.policy.clone(),
             decider,
             name: name.to_owned(),
-            host: self.dead(name, host),
+            host: self.evidence_after_death(name, host),
             devices: facts.devices.get(name).cloned().unwrap_or_default(),
             record: state.stored.hosts.get(name).cloned().unwrap_or_default(),
             peers: self.peers(name, host),
-            nova: self.nova(name, host),
+            nova: self.nova_view(name, host),
             power: None,
             powered_at: None,
             crash: None,
@@ -109,7 +109,7 @@ impl<'a> Rehearsal<'a> {
     }
 
     /// Returns the evidence after the host's death: no heartbeat, and no answer to any observer that gets one now.
-    fn dead(&self, name: &str, host: &Host) -> Host {
+    fn evidence_after_death(&self, name: &str, host: &Host) -> Host {
         let mut host = host.clone();
         host.read_at = self.timer.now;
         if host.is_alive() {
@@ -136,7 +136,7 @@ impl<'a> Rehearsal<'a> {
         peers
     }
 
-    fn nova(&self, name: &str, host: &Host) -> NovaView {
+    fn nova_view(&self, name: &str, host: &Host) -> NovaView {
         let service = self.services.get(name);
         let now = self.timer.now;
         NovaView {

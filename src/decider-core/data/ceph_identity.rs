@@ -42,6 +42,7 @@ impl CephIdentity<'_> {
         monitors.any(|monitor| self.has_monitor(monitor))
     }
 
+    /// Whether `monitor`, an IP address with or without a port, is one of the cluster's monitors. A host name never is.
     fn has_monitor(self, monitor: &str) -> bool {
         if let Ok(address) = monitor.parse() {
             return self.monitors.contains(&address);

@@ -8,6 +8,7 @@ use ha_model::UtcTime;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timer {
     pub(crate) now: UtcTime,
+    /// Since when the decider has had evidence without a gap or a clock jump.
     pub(crate) continuous_since: UtcTime,
 }
 

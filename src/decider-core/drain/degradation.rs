@@ -94,9 +94,9 @@ fn is_shared(turn: &Turn<'_>, address: &str, is_affected: impl Fn(&Gateway) -> b
 /// The same path on each other live host of the cluster that uses it.
 fn peer_paths<'a>(turn: &'a Turn<'_>, address: &'a str) -> impl Iterator<Item = &'a Gateway> {
     let case = &turn.case;
-    let own = case.host.path(address);
+    let own_path = case.host.path(address);
     turn.facts.hosts.iter().filter_map(move |(name, host)| {
-        let source = &own?.source;
+        let source = &own_path?.source;
         let is_peer =
             host.cluster_key() == case.host.cluster_key() && host.is_alive() && *name != case.name;
         if !is_peer || turn.services.unknown_agents.contains(name) {

@@ -12,7 +12,7 @@ pub(crate) fn start(
     incident: &mut Option<Incident>,
     id: u64,
 ) -> Response {
-    if let Some(why) = refusal(turn, order, incident.as_ref()) {
+    if let Some(why) = reason_to_refuse(turn, order, incident.as_ref()) {
         return Response::Refused(why);
     }
     if !turn.memory.drain_checks.are_running() {
@@ -22,7 +22,7 @@ pub(crate) fn start(
         turn.memory.reads.discard_rights();
         turn.memory.reads.discard_room();
     }
-    let Some(mut report) = drain_plan::check(turn, order.moves_stopped) else {
+    let Some(mut report) = drain_plan::poll_plan(turn, order.moves_stopped) else {
         return Response::Pending;
     };
     turn.memory.drain_checks.end();
@@ -55,7 +55,11 @@ pub(crate) fn start(
 }
 
 /// Returns why the order is refused without a plan.
-fn refusal(turn: &Turn<'_>, order: &DrainOrder, incident: Option<&Incident>) -> Option<String> {
+fn reason_to_refuse(
+    turn: &Turn<'_>,
+    order: &DrainOrder,
+    incident: Option<&Incident>,
+) -> Option<String> {
     let case = &turn.case;
     let name = &case.name;
     if let Some(incident) = incident.filter(|incident| !incident.is_draining()) {
@@ -104,13 +108,13 @@ pub(crate) fn end(
         Phase::Draining => "returns to service; a migration in progress still completes",
         _ => "returns to service",
     };
-    decline(turn, incident);
+    record_declined(turn, incident);
     draining::end(turn, incident, &format!("ended by {by}"));
     Ok(format!("incident {}: {name} {effect}", incident.id))
 }
 
 /// Keeps a host that is still degraded from being drained again right after an operator has closed its drain.
-pub(crate) fn decline(turn: &mut Turn<'_>, incident: &Incident) {
+pub(crate) fn record_declined(turn: &mut Turn<'_>, incident: &Incident) {
     if incident.drain.is_some() && turn.case.host.lost_paths().next().is_some() {
         turn.case.record.drain_declined_at = Some(turn.timer.now);
     }

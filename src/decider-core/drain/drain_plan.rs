@@ -19,7 +19,7 @@ use crate::{
 const CHECK_AGE_MAX: Duration = seconds(30);
 
 /// Refreshes the host's instances, the rights and the free capacity. Returns the plan once all have arrived.
-pub(crate) fn check(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainReport> {
+pub(crate) fn poll_plan(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainReport> {
     turn.service()?;
     let is_room_measured = is_recent(turn.timer, turn.memory.reads.room());
     if !is_room_measured {
@@ -32,7 +32,7 @@ pub(crate) fn check(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainRep
     // The rights are tested on the surveyed instances, so that test has to follow the survey.
     let are_rights_tested = test_rights(turn);
     if are_rights_tested && is_room_measured {
-        Some(report(turn, moves_stopped))
+        Some(build_report(turn, moves_stopped))
     } else {
         None
     }
@@ -63,7 +63,7 @@ pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
     is_tested
 }
 
-fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
+fn build_report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
     let mut report = DrainReport {
         host: turn.case.name.clone(),
         ..DrainReport::default()
@@ -104,12 +104,12 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
             .preflight
             .and_then(|tested| missing_right(tested, Right::CleanUp));
     }
-    report.problem = problem(turn, must_move);
+    report.problem = find_problem(turn, must_move);
     report
 }
 
 /// Returns what prevents the whole drain.
-fn problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
+fn find_problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
     let tested = match &turn.memory.reads.rights()?.result {
         Ok(tested) => tested,
         Err(failure) => return Some(format!("the decider's rights are untested: {failure}")),

@@ -24,17 +24,18 @@ const REVIEW_INTERVAL: Duration = seconds(30);
 /// An operator is notified if a change in Nova or of the maintenance has failed for this long.
 const CHANGE_TIMEOUT: Duration = seconds(120);
 
-const EXCESS: &str = "too many hosts of the cluster are drained or have failed";
+/// The reason that is reported if `would_exceed_limit` holds.
+const LIMIT_EXCEEDED: &str = "too many hosts of the cluster are drained or have failed";
 
 /// Takes one step of the drain, unless a failure, an operator or a reboot has ended or interrupted it.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.case.host.excuse.is_none() {
-        observing::gather(turn, None);
+        observing::gather_evidence(turn, None);
     }
     if turn.needs_incident() {
         return interrupt(turn, incident);
     }
-    if incident.phase != Phase::Degraded && wanted::is_taken_back(turn, incident) {
+    if incident.phase != Phase::Degraded && wanted::was_drain_host_enabled(turn, incident) {
         return end(turn, incident, "ended, since someone has enabled the host");
     }
     if incident.owes_guests() {
@@ -42,13 +43,13 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     let drain = incident.drain.clone().unwrap_or_default();
     if incident.phase == Phase::Drained {
-        keep_empty(turn, incident);
+        advance_drained(turn, incident);
     } else if !turn.case.host.is_healthy() {
         turn.wait("the host does not report reachable storage");
     } else if incident.phase == Phase::Degraded {
-        consider(turn, incident, &drain);
+        advance_degraded(turn, incident, &drain);
     } else {
-        empty(turn, incident, &drain);
+        advance_draining(turn, incident, &drain);
     }
 }
 
@@ -89,7 +90,7 @@ pub(crate) fn end(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 }
 
 /// The `degraded` phase: starts the drain if the mode, the other hosts and their capacity allow it.
-fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
+fn advance_degraded(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     let Some(drain_mode) = turn.case.policy.drain_mode else {
         return end(turn, incident, "not started, since drain_mode is off");
     };
@@ -113,7 +114,7 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     if turn.other_incidents.values().any(is_busy) {
         return turn.wait("another host of the cluster is being drained");
     }
-    let Some(report) = drain_plan::check(turn, false) else {
+    let Some(report) = drain_plan::poll_plan(turn, false) else {
         // The earlier needs stay while the checks are repeated.
         turn.keep_needs(incident);
         return;
@@ -127,10 +128,12 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
 
 /// Journals what `auto` mode would do with the degraded host.
 fn predict_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport) {
-    if let Some(why) = objection(report) {
+    if let Some(why) = reason_not_to_start(report) {
         turn.wait(format!("auto mode would not drain the host: {why}"));
-    } else if is_excess(turn, incident) {
-        turn.wait(format!("auto mode would not drain the host: {EXCESS}"));
+    } else if would_exceed_limit(turn, incident) {
+        turn.wait(format!(
+            "auto mode would not drain the host: {LIMIT_EXCEEDED}"
+        ));
     } else {
         incident.drain.get_or_insert_default().would_start_at = Some(turn.timer.now);
         turn.log(EventKind::WouldDrain, "auto mode would drain the host now");
@@ -139,16 +142,16 @@ fn predict_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainRep
 
 /// Starts the drain of a degraded host, or raises the need that prevents it.
 fn try_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport, mode: Mode) {
-    if let Some(why) = objection(report) {
+    if let Some(why) = reason_not_to_start(report) {
         let message = format!("the degraded host is not drained: {why}");
         return turn.need(NeedCode::DrainStalled, message);
     }
-    let is_excess = is_excess(turn, incident);
+    let is_excess = would_exceed_limit(turn, incident);
     let needs_approval = is_excess || mode == Mode::Approve;
     if needs_approval && turn.case.approver().is_none() {
         let id = incident.id;
         let why = if is_excess {
-            format!(", since {EXCESS}")
+            format!(", since {LIMIT_EXCEEDED}")
         } else {
             String::new()
         };
@@ -164,7 +167,7 @@ fn try_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport,
 }
 
 /// Whether one more drained host would exceed the limit for failed hosts, which drained ones count towards.
-fn is_excess(turn: &Turn<'_>, incident: &Incident) -> bool {
+fn would_exceed_limit(turn: &Turn<'_>, incident: &Incident) -> bool {
     let is_drained =
         |other: &&Incident| other.cluster == incident.cluster && other.phase == Phase::Drained;
     let drained = turn.other_incidents.values().filter(is_drained).count();
@@ -174,7 +177,7 @@ fn is_excess(turn: &Turn<'_>, incident: &Incident) -> bool {
 }
 
 /// Returns why the decider does not start this drain by itself.
-fn objection(report: &DrainReport) -> Option<String> {
+fn reason_not_to_start(report: &DrainReport) -> Option<String> {
     if let Some(why) = report.problem.as_ref().or(report.warning.as_ref()) {
         return Some(why.clone());
     }
@@ -189,7 +192,7 @@ fn objection(report: &DrainReport) -> Option<String> {
 }
 
 /// The `draining` phase: closes the host to new instances, moves the others, and starts its maintenance.
-fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
+fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     // Only a drain that no operator has ordered ends by itself.
     if drain.by.is_none()
         && drain
@@ -234,7 +237,7 @@ fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
 }
 
 /// The `drained` phase: waits for the operator, unless a guest starts on the host.
-fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
+fn advance_drained(turn: &mut Turn<'_>, incident: &mut Incident) {
     let listed_at = turn
         .memory
         .reads

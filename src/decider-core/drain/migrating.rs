@@ -51,12 +51,12 @@ pub(crate) fn advance(
     incident: &mut Incident,
     moves_stopped: bool,
 ) -> Option<bool> {
-    evacuating::take_answers(turn, incident);
+    evacuating::apply_answers(turn, incident);
     let mut is_empty = None;
     if let Some(host_instances) = turn.fresh_host_instances() {
-        follow(turn, incident, host_instances, moves_stopped);
+        update_instances(turn, incident, host_instances, moves_stopped);
         halt_on_error(incident, host_instances);
-        request(turn, incident, host_instances);
+        request_next_migration(turn, incident, host_instances);
         let has_arrival = has_arrival(&turn.memory.reads, host_instances);
         if has_arrival {
             turn.wait("a migration to the host is in progress");
@@ -67,7 +67,7 @@ pub(crate) fn advance(
     }
     let quiet_for = turn.timer.age(incident.changed_at());
     let pace = Pace::Urgent(backoff(quiet_for).min(seconds(9)));
-    ledger::survey(turn, Some(incident), pace);
+    ledger::poll_survey(turn, Some(incident), pace);
     if is_empty != Some(true) {
         report_stall(turn, incident, quiet_for);
     }
@@ -81,7 +81,7 @@ pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
     if !incident.any_instance(is_cold) {
         return false;
     }
-    evacuating::take_answers(turn, incident);
+    evacuating::apply_answers(turn, incident);
     if let Some(host_instances) = turn.fresh_host_instances() {
         follow_requests(turn, incident, host_instances);
     }
@@ -135,13 +135,13 @@ pub(crate) fn retry_all(turn: &mut Turn<'_>, incident: &mut Incident) {
         if matches!(state, State::Refused | State::Failed | State::NoCapacity) {
             instance.refusals = 0;
             instance.failures = 0;
-            instances::apply(turn, id, instance, Some((State::Planned, String::new())));
+            instances::apply_change(turn, id, instance, Some((State::Planned, String::new())));
         }
     }
 }
 
 /// Updates each instance from the survey, and plans those that can be migrated.
-fn follow(
+fn update_instances(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
@@ -162,7 +162,7 @@ fn follow(
         let (state, detail) = host_instances.drain_outcome(server, moves_stopped);
         let is_delayed = state == State::Planned && !instance.may_migrate(timer);
         if !is_delayed {
-            instances::apply(turn, &server.id, instance, Some((state, detail)));
+            instances::apply_change(turn, &server.id, instance, Some((state, detail)));
         }
     }
 }
@@ -183,8 +183,8 @@ fn follow_requests(
             None => Some((State::Deleted, String::new())),
             Some(server) if !host_instances.is_here(server) => {
                 // Confirm only the drain's own cold migration, and never an owner's resize.
-                let is_own = instance.is_in_flight() && instance.is_cold;
-                if is_own && server.vm_state == "resized" {
+                let is_own_cold_migration = instance.is_in_flight() && instance.is_cold;
+                if is_own_cold_migration && server.vm_state == "resized" {
                     unconfirmed.push(id.clone());
                 }
                 instance.follow_elsewhere(server)
@@ -194,7 +194,7 @@ fn follow_requests(
             }
             Some(_) => None,
         };
-        instances::apply(turn, id, instance, change);
+        instances::apply_change(turn, id, instance, change);
     }
     for instance in unconfirmed {
         let what = format!("confirming the migration of {instance}");
@@ -265,7 +265,11 @@ impl Instance {
 }
 
 /// Requests the next migration, unless one is running.
-fn request(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
+fn request_next_migration(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+) {
     let timer = turn.timer;
     let is_finished = incident.instances.values().all(Instance::is_settled);
     let is_halted = incident

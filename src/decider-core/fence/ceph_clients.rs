@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::Action;
-use crate::judge::blocklist::reported;
+use crate::judge::blocklist::reported_subnets;
 use crate::turn::Turn;
 use ha_model::UnknownReason;
 
@@ -21,7 +21,7 @@ pub(crate) fn evict(turn: &mut Turn<'_>) {
     if !case.devices.has_ceph || is_ambiguous || case.has_outlived_its_agent() {
         return;
     }
-    let mut addresses: BTreeSet<IpAddr> = reported(&case.host)
+    let mut addresses: BTreeSet<IpAddr> = reported_subnets(&case.host)
         .map(|subnet| subnet.address())
         .collect();
     // A client at an address that another host has too may belong to that host.
@@ -29,7 +29,7 @@ pub(crate) fn evict(turn: &mut Turn<'_>) {
         if *name == case.name {
             continue;
         }
-        for subnet in reported(other) {
+        for subnet in reported_subnets(other) {
             addresses.remove(&subnet.address());
         }
     }

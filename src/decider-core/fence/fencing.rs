@@ -21,7 +21,8 @@ use crate::{
 /// Minimum interval between the two "off" readings that confirm a fence.
 const CONFIRM_GAP: Duration = seconds(2);
 
-/// How often a BMC is read while its fence agent is still at work, which pauses for seconds after the command.
+/// How often a BMC is read while its fence agent is still running. The agent pauses for seconds after it has sent
+/// `off`.
 const WATCH_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Timeout for confirming a power-off. Within this time, the level must report off and the host must become silent.
@@ -56,7 +57,7 @@ pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
 pub(crate) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
     match next_level(turn) {
         Some(level) => try_level(turn, incident, level),
-        None => pause(turn, incident),
+        None => wait_for_next_round(turn, incident),
     }
 }
 
@@ -87,26 +88,26 @@ pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
 }
 
 /// Waits after a round in which every level has failed, and then begins the next round.
-fn pause(turn: &mut Turn<'_>, incident: &Incident) {
+fn wait_for_next_round(turn: &mut Turn<'_>, incident: &Incident) {
     // A host that was fenced and has power may be booting with an evacuated guest. If it runs under its blocklist, its
     // guests are down only because of the fence.
     let has_power = turn.case.host.is_alive() || turn.case.power == Some(Power::On);
-    let length = if incident.fenced_at.is_some() && has_power {
+    let pause = if incident.fenced_at.is_some() && has_power {
         ROUND_PAUSE / 2
     } else {
         ROUND_PAUSE
     };
-    turn.memory.round.on_all_levels_failed(length, turn.timer);
+    turn.memory.round.on_all_levels_failed(pause, turn.timer);
 }
 
 /// Sends `off` to a level, and follows it until the fence is confirmed or the level has failed.
 fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
-    prepare_evacuation(turn, incident, &level);
-    let off = Action::PowerOff {
+    survey_once_seen_off(turn, incident, &level);
+    let power_off = Action::PowerOff {
         level: level.clone(),
     };
-    let Some(Attempt::Ended(ended, mark)) = turn.memory.attempts.get(&off).cloned() else {
-        send_power_off(turn, incident, off, level);
+    let Some(Attempt::Ended(ended, mark)) = turn.memory.attempts.get(&power_off).cloned() else {
+        send_power_off(turn, incident, power_off, level);
         return;
     };
     let is_unfenced_drill =
@@ -128,7 +129,7 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         turn.abort_drill(incident, why);
         return;
     }
-    turn.memory.attempts.forget(&off);
+    turn.memory.attempts.forget(&power_off);
     if ended.result.is_err() {
         incident.is_switched_off = false;
     }
@@ -209,14 +210,14 @@ fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
 
 /// When the level gave the first of its two "off" readings. That may precede the power-off, if the host had lost its
 /// power by itself.
-fn first_off(memory: &HostMemory, level: &str) -> Option<UtcTime> {
+fn first_off_time(memory: &HostMemory, level: &str) -> Option<UtcTime> {
     let off_since = memory.reads.off_since(level);
     off_since.into_iter().chain(memory.round.off_at()).min()
 }
 
 /// Surveys a host that has been seen off while its fence is still being confirmed.
-fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
-    if incident.fenced_at.is_some() || first_off(&turn.memory, level).is_none() {
+fn survey_once_seen_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
+    if incident.fenced_at.is_some() || first_off_time(&turn.memory, level).is_none() {
         turn.memory.round.discard_off_mark();
         return;
     }
@@ -235,9 +236,10 @@ fn prepare_evacuation(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     } else {
         Pace::Urgent(Duration::ZERO)
     };
-    ledger::survey(turn, Some(incident), pace);
+    ledger::poll_survey(turn, Some(incident), pace);
 }
 
+/// Whether the host may have power: it responds, its BMC reports on, or there is no reading and it was not found off.
 fn may_have_power(case: &Case, incident: &Incident) -> bool {
     if case.host.responds() {
         return true;
@@ -252,6 +254,7 @@ fn may_have_power(case: &Case, incident: &Incident) -> bool {
 enum Unconfirmed {
     /// The device has not returned a required power reading yet.
     Reading,
+    /// The device, the heartbeats or the pings do not show that the host is off. The text says which.
     Contradicted(String),
 }
 
@@ -265,7 +268,7 @@ fn poll_confirmation(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unco
         .power(level)
         .filter(|reading| reading.id > mark)
         .cloned();
-    let first_off_at = first_off(&turn.memory, level);
+    let first_off_at = first_off_time(&turn.memory, level);
     poll_second_reading(turn, level, reading.as_ref(), first_off_at);
     let Some(reading) = reading else {
         return Some(Unconfirmed::Reading);
@@ -280,7 +283,7 @@ fn poll_confirmation(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unco
     }
     turn.memory.round.on_reported_off(reading.at);
 
-    // The device's word is not enough, because it may control another machine.
+    // The device's reading is not enough, because the device may control another machine.
     let host = &turn.case.host;
     if host.is_alive() {
         return contradicted("heartbeats continue");
@@ -307,7 +310,8 @@ fn poll_second_reading(
     latest: Option<&Finished<Power>>,
     first_off_at: Option<UtcTime>,
 ) {
-    // An earlier reading could not be the second, and would delay it.
+    // A reading within `CONFIRM_GAP` of the first "off" could not count as the second, and would delay the one that
+    // does.
     if !turn.timer.is_due(first_off_at, CONFIRM_GAP) {
         return;
     }
@@ -335,6 +339,7 @@ fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
     let off_at = turn.memory.round.off_at();
     let has_long_reported_off = off_at.is_some_and(|at| turn.timer.held(at) >= CONFIRM_TIMEOUT / 2);
     if turn.case.host.is_alive() && has_long_reported_off {
+        // `true` marks the device as wrong at once, without a second check.
         let problem = DeviceProblem::off(true);
         if let Some(change) = turn.case.record.set_problem(level, Some(problem)) {
             turn.log(EventKind::Device, change);
@@ -404,7 +409,8 @@ fn record_drill_result(turn: &mut Turn<'_>, incident: &mut Incident, by: &Fenced
     }
 }
 
-/// Does what is due only once in an incident, however often its fence is repeated.
+/// Adds the fence to the host's history, and evicts the Ceph clients of a host that is off. Both happen only once in an
+/// incident, however often its fence is repeated.
 fn record_first_fence(turn: &mut Turn<'_>, incident: &mut Incident, by: &FencedBy) {
     let timer = turn.timer;
     // A drill is no failure, so the gate `flapping` and the probation must not count it.
@@ -438,7 +444,8 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         .report()
         .is_some_and(|report| report.after.id > turn.memory.reads.phase_mark());
     let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
-    // No device would contradict a confirmation from a backup.
+    // An operator's confirmation may come from a backup, and the host may have no device to contradict it. A new boot
+    // ID therefore counts as evidence too.
     let is_by_operator = incident.is_confirmed_by_operator();
     if turn.case.host.is_alive() {
         Some("its heartbeats arrive".to_owned())
@@ -456,14 +463,14 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
 }
 
 /// Returns the incident to the `fencing` phase, in which no further evacuations are requested.
-pub(crate) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
+pub(crate) fn fence_again(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     incident.fence = None;
     turn.memory.reads.discard_off_series();
     turn.enter(incident, Phase::Fencing, why);
 }
 
 /// Whether a fresh check shows that the host is still off.
-pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
+pub(crate) fn is_still_off(turn: &Turn<'_>, incident: &Incident) -> bool {
     // An unusable heartbeat counts as silence only if the collector is at fault. Any other reason indicates that data
     // still arrives from the host.
     let reason = turn.case.host.heartbeat.unknown_reason();
@@ -486,6 +493,7 @@ impl Turn<'_> {
             .any(|action| matches!(action, Action::PowerOff { .. }))
     }
 
+    /// Whether the host's boot ID differs from the one at its latest fence or, without that, at its failure.
     pub(crate) fn has_booted_since_fence(&self, incident: &Incident) -> bool {
         let fenced_boot = incident.fenced_boot_id.as_ref();
         self.has_rebooted(fenced_boot.or(incident.boot_id.as_ref()))

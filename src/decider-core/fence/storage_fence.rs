@@ -64,23 +64,23 @@ pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
     let cluster = level.cluster.clone();
     let pace = Pace::Routine(POWER_AGE_MAX);
     let unresponsive = fencing::unresponsive_level(turn);
-    let is_first = turn
+    let has_no_responsive_level = turn
         .case
         .levels()
         .all(|power_level| Some(power_level) == unresponsive.as_ref());
-    if is_first && turn.is_due(turn.memory.reads.ceph(), pace) {
+    if has_no_responsive_level && turn.is_due(turn.memory.reads.ceph(), pace) {
         turn.read(Action::InspectCeph { cluster }, pace);
     }
 }
 
 /// Inspects the cluster, blocklists the host, and reads the blocklist back.
 pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) {
-    let sent = incident.blocklist.as_ref().map(Blocklist::adding);
-    let attempt = sent
+    let add_action = incident.blocklist.as_ref().map(Blocklist::add_action);
+    let attempt = add_action
         .as_ref()
         .and_then(|action| turn.memory.attempts.get(action));
     let result = match attempt.cloned() {
-        None => send(turn, incident, level),
+        None => send_blocklist(turn, incident, level),
         Some(Attempt::Pending) => Ok(()),
         Some(Attempt::Ended(ended, mark)) => match ended.result {
             Ok(()) => read_back(turn, incident, mark, turn.timer.held(ended.at)),
@@ -90,7 +90,7 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
     let Err(why) = result else {
         return;
     };
-    if let Some(action) = &sent {
+    if let Some(action) = &add_action {
         turn.memory.attempts.forget(action);
     }
     let message = format!("{} did not fence the host: {why}", level.id);
@@ -104,7 +104,7 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
 }
 
 /// Blocklists a host that is off, so that it cannot write even if it is switched on while no decider can react.
-pub(crate) fn reinforce(turn: &mut Turn<'_>, incident: &mut Incident) {
+pub(crate) fn blocklist_while_off(turn: &mut Turn<'_>, incident: &mut Incident) {
     let Some(level) = turn.case.devices.storage.clone() else {
         return;
     };
@@ -121,8 +121,8 @@ pub(crate) fn reinforce(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(REINFORCE_INTERVAL));
         return;
     }
-    let result = send(turn, incident, &level);
-    let adding = incident.blocklist.as_ref().map(Blocklist::adding);
+    let result = send_blocklist(turn, incident, &level);
+    let adding = incident.blocklist.as_ref().map(Blocklist::add_action);
     if result.is_err() || adding.is_some_and(|action| turn.is_pending(&action)) {
         turn.memory.round.on_reinforcement_ended(turn.timer.now);
     }
@@ -137,7 +137,11 @@ pub(crate) fn reinforce(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Adds the host's addresses to the blocklist, once a fresh inspection of the cluster allows it. `Ok` may also mean
 /// that it is still waiting.
-fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> Result<(), String> {
+fn send_blocklist(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    level: &StorageLevel,
+) -> Result<(), String> {
     if !turn.may_act() {
         return Ok(());
     }
@@ -156,11 +160,11 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     let case = &mut turn.case;
     case.record
         .note_cluster(&case.name, &case.host, level, turn.facts, &cluster);
-    if let Some(why) = refusal(turn, incident, level, &cluster) {
+    if let Some(why) = reason_to_refuse(turn, incident, level, &cluster) {
         return Err(why);
     }
-    // Ceph must confirm the failure of a host that runs its daemons. They may return while the host is listed, so
-    // restoring an entry does not wait.
+    // If the host runs a monitor or an OSD, Ceph must first mark that daemon as down. The daemon may return while the
+    // host is blocklisted, so restoring a missing entry does not wait for that.
     let clients = level.clients(&turn.case.host, &turn.case.record);
     if incident.blocklist.is_none()
         && let Some(address) = clients.intersection(&cluster.daemons).next()
@@ -182,14 +186,14 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     blocklist.fsid = cluster.fsid;
     blocklist.monitors = cluster.monitors;
     let what = format!("blocklisting {}", blocklist.describe());
-    if turn.act(blocklist.adding(), what) {
+    if turn.act(blocklist.add_action(), what) {
         incident.blocklist = Some(blocklist);
     }
     Ok(())
 }
 
-/// Why the level must not be used now.
-fn refusal(
+/// Returns why the storage level must not be used now.
+fn reason_to_refuse(
     turn: &Turn<'_>,
     incident: &Incident,
     level: &StorageLevel,
@@ -199,7 +203,7 @@ fn refusal(
     if let Some(problem) = level.problem(&case.name, &case.host, &case.record, turn.facts) {
         return Some(problem);
     }
-    if let Some(address) = case.record.unconfirmed(level, &case.host) {
+    if let Some(address) = case.record.unconfirmed_address(level, &case.host) {
         let why = format!("{address} is not verified as an address of the host");
         return Some(why);
     }
@@ -220,14 +224,14 @@ fn refusal(
     if case.record.has_unlisted_clients {
         return Some(UNLISTED_CLIENTS.to_owned());
     }
-    if incident.drill.is_none() && releases_nothing(turn, cluster) {
+    if incident.drill.is_none() && allows_no_evacuation(turn, cluster) {
         return Some("it would release no instance".to_owned());
     }
     None
 }
 
 /// Whether each guest has a disk that the blocklist would not cover, and no migration to the host waits for the fence.
-fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
+fn allows_no_evacuation(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
     let Some(host_instances) = turn.host_instances() else {
         return false;
     };
@@ -282,7 +286,7 @@ pub(crate) fn restore_entries(turn: &mut Turn<'_>, incident: &mut Incident) -> b
         "{address} is not in the blocklist of ceph {}",
         blocklist.cluster
     );
-    fencing::repeat(turn, incident, &why);
+    fencing::fence_again(turn, incident, &why);
     // Try the storage level first, because the host may be writing now and the power levels have already failed.
     turn.memory.round.put_storage_first();
     true
@@ -337,7 +341,7 @@ fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
     if incident.any_instance(|instance| instance.is_held_by(Some(Hold::Withheld))) {
         return true;
     }
-    // While the blocklist cannot be read, it releases no instance at all.
+    // While the blocklist cannot be read, no instance at all may be evacuated under it.
     let is_unreadable = turn
         .memory
         .reads
@@ -380,7 +384,7 @@ fn unblocked_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
 }
 
 /// Whether a fresh read of the blocklist shows every address of the host.
-pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
+pub(crate) fn is_still_blocklisted(turn: &Turn<'_>, incident: &Incident) -> bool {
     let is_current = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
     incident.blocklist.as_ref().is_some_and(|blocklist| {
         is_current
@@ -390,7 +394,7 @@ pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
 }
 
 /// Returns the reason why the instance is unsafe to evacuate despite the storage fence, if any.
-pub(crate) fn withholds(
+pub(crate) fn reason_to_withhold(
     blocklist: &Blocklist,
     host_instances: HostInstances<'_>,
     id: &str,

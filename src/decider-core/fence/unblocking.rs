@@ -4,8 +4,9 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{EventKind, Guest, Incident, InstanceState, name_list};
 
-/// The host has booted while it was listed, and cephadm's units give up after five failed starts.
-const AFTERMATH: &str = "Ceph serves the host again; if it has gateways or CephFS mounts, check `ceph orch ps`, run \
+/// What is journalled once the entries are removed. The host has booted while it was blocklisted, and cephadm's units
+/// give up after five failed starts, so an operator may have to restart them.
+const REMOVAL_NOTE: &str = "Ceph serves the host again; if it has gateways or CephFS mounts, check `ceph orch ps`, run \
     `ceph orch daemon restart` for each failed daemon, and mount again";
 
 /// Removes the blocklist entries once the host has rebooted and has none of the evacuated guests. If something prevents
@@ -13,18 +14,18 @@ const AFTERMATH: &str = "Ceph serves the host again; if it has gateways or CephF
 ///
 /// `is_settled` indicates that the host has had enough time to clean up. `is_safe` indicates that a fresh survey
 /// shows no open or failed evacuation, and that no harmful request can be queued for the host.
-pub(crate) fn lift(
+pub(crate) fn remove_entries(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     is_settled: bool,
     is_safe: bool,
 ) -> Option<String> {
     let blocklist = incident.blocklist.as_mut()?;
-    let removal = blocklist.removal();
+    let removal = blocklist.remove_action();
     if let Some(ended) = turn.ended(&removal) {
         if ended.result.is_ok() {
             incident.blocklist = None;
-            turn.log(EventKind::Device, AFTERMATH);
+            turn.log(EventKind::Device, REMOVAL_NOTE);
             return None;
         }
         blocklist.has_removal_failed = true;
@@ -65,7 +66,7 @@ pub(crate) fn lift(
 
     let entries = blocklist.describe();
     // An addition that is still pending could overtake the removal.
-    if incident.fence.is_none() && is_safe && !turn.is_pending(&blocklist.adding()) {
+    if incident.fence.is_none() && is_safe && !turn.is_pending(&blocklist.add_action()) {
         let what = format!("removing {entries} from the blocklist");
         turn.ensure(removal, &what);
     }

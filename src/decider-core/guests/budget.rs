@@ -39,10 +39,10 @@ pub(crate) fn free_slots(
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> usize {
-    let own = Load::of(&[incident], turn.timer);
+    let own_load = Load::of(&[incident], turn.timer);
     let fixed_limit = turn.case.policy.parallel_evacuations as usize;
     if fixed_limit > 0 {
-        return fixed_limit.saturating_sub(own.in_progress);
+        return fixed_limit.saturating_sub(own_load.in_progress);
     }
 
     let is_in_cell = |host: &Host| host.hosting.cell == turn.case.host.hosting.cell;
@@ -54,8 +54,8 @@ pub(crate) fn free_slots(
         })
         .chain([incident])
         .collect();
-    let all = Load::of(&incidents, turn.timer);
-    let budget = if all.troubled >= REDUCED_BUDGET {
+    let cell_load = Load::of(&incidents, turn.timer);
+    let budget = if cell_load.troubled >= REDUCED_BUDGET {
         REDUCED_BUDGET
     } else {
         healthy_targets(turn, host_instances).max(1) * PER_TARGET
@@ -65,12 +65,15 @@ pub(crate) fn free_slots(
     let waiting = incidents
         .iter()
         .filter(|incident| incident.any_instance(|instance| instance.is_held_by(None)));
-    let sharers = waiting.count().max(1);
+    let sharing_hosts = waiting.count().max(1);
+    // Returns the slots left under one limit: the rest of this host's share, but no more than the cell has left.
     let free = |limit: usize, used: fn(&Load) -> usize| {
-        let share = limit.div_ceil(sharers).saturating_sub(used(&own));
-        share.min(limit.saturating_sub(used(&all)))
+        let share = limit
+            .div_ceil(sharing_hosts)
+            .saturating_sub(used(&own_load));
+        share.min(limit.saturating_sub(used(&cell_load)))
     };
-    let busiest_target = all.by_target.values().copied().max().unwrap_or(0);
+    let busiest_target = cell_load.by_target.values().copied().max().unwrap_or(0);
     let unscheduled_max = ONE_TARGET_MAX.saturating_sub(busiest_target);
     free(budget, |load| load.in_progress + load.refused)
         .min(free(UNANSWERED_MAX, |load| load.unanswered))
@@ -91,6 +94,7 @@ fn healthy_targets(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> usize 
 /// Counts of evacuations.
 #[derive(Default)]
 struct Load {
+    /// The evacuations that are requested or moving, and younger than `SLOT_TIME_MAX`.
     in_progress: usize,
     /// Those in progress that Nova's API has not answered.
     unanswered: usize,
@@ -98,9 +102,9 @@ struct Load {
     unscheduled: usize,
     /// The refused requests that still keep their slot.
     refused: usize,
-    /// Those that are slow, or were just refused or have just failed.
+    /// The evacuations that are slow, or were refused or have failed within `SLOW_AFTER`.
     troubled: usize,
-    /// Those in progress that have a target.
+    /// The number of evacuations in progress to each target.
     by_target: BTreeMap<String, usize>,
 }
 

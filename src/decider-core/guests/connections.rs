@@ -59,7 +59,7 @@ pub(crate) fn prepare_evacuation(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> Preparation {
-    let clean_up = clean_up(server, false);
+    let clean_up = clean_up_action(server, false);
     let what = format!("cleaning up after an unfinished move of {}", server.label());
     // A clean-up that has failed counts too, since the evacuation is still tried then.
     let is_cleaned_up = turn.ended(&clean_up).is_some();
@@ -70,7 +70,7 @@ pub(crate) fn prepare_evacuation(
     if server.volumes.is_empty() {
         return Preparation::Done;
     }
-    let Some(connections) = current(turn, server) else {
+    let Some(connections) = poll_current_connections(turn, server) else {
         return Preparation::InProgress;
     };
     let attachments = connections.attachments.items();
@@ -90,8 +90,8 @@ pub(crate) fn prepare_evacuation(
 }
 
 /// Returns why Cinder would refuse an evacuation, and the remedy. Nova asks Cinder only after it has moved the ports.
-pub(crate) fn obstacle(turn: &Turn<'_>, server: &Server) -> Option<String> {
-    let (volume, status) = latest(turn, &server.id)?.busy_volume()?;
+pub(crate) fn volume_obstacle(turn: &Turn<'_>, server: &Server) -> Option<String> {
+    let (volume, status) = latest_connections(turn, &server.id)?.busy_volume()?;
     // The volume may have been detached since the reading.
     if !server.volumes.contains(volume) {
         return None;
@@ -118,11 +118,11 @@ pub(crate) fn prepare_start(
     if !server.has_connections() || !may_have_moved {
         return Check::Connected;
     }
-    let Some(reading) = read(turn, server) else {
+    let Some(reading) = poll_reading(turn, server) else {
         return Check::Pending;
     };
     let needs_approval = !is_approved && are_volumes_in_doubt(turn, server, host_instances);
-    match judge(turn, server, &reading, host_instances) {
+    match check_and_rebind(turn, server, &reading, host_instances) {
         Check::Unchecked(why) if needs_approval => {
             let incident = turn.case.incident.as_ref();
             let approval = incident.map_or(String::new(), |incident| {
@@ -149,7 +149,7 @@ pub(crate) fn can_start_at_home(turn: &Turn<'_>, id: &str) -> bool {
     if server.volumes.is_empty() || !host_instances.has_touched_another_host(server) {
         return true;
     }
-    match latest(turn, id).map(|connections| &connections.attachments) {
+    match latest_connections(turn, id).map(|connections| &connections.attachments) {
         Some(Lookup::Found(attachments)) => attachments
             .iter()
             .all(|attachment| attachment.belongs_to(host_instances.nova_host)),
@@ -158,8 +158,9 @@ pub(crate) fn can_start_at_home(turn: &Turn<'_>, id: &str) -> bool {
     }
 }
 
-/// Checks a guest that runs, and repairs what can be repaired under it.
-pub(crate) fn confirm(
+/// Checks the ports and volumes of a guest that runs. Binds its ports again and removes unused attachments if
+/// necessary.
+pub(crate) fn check_running_guest(
     turn: &mut Turn<'_>,
     server: &Server,
     host_instances: HostInstances<'_>,
@@ -169,16 +170,17 @@ pub(crate) fn confirm(
     }
     // One good reading since the start is enough.
     let host = server.host.as_deref().unwrap_or_default();
-    let known = latest(turn, &server.id).filter(|connections| connections.fault(host).is_none());
-    let Some(connections) = known.cloned() else {
-        return match read(turn, server) {
-            Some(reading) => judge(turn, server, &reading, host_instances),
+    let good_reading = latest_connections(turn, &server.id)
+        .filter(|connections| connections.fault(host).is_none());
+    let Some(connections) = good_reading.cloned() else {
+        return match poll_reading(turn, server) {
+            Some(reading) => check_and_rebind(turn, server, &reading, host_instances),
             None => Check::Pending,
         };
     };
     // A reservation that remains would keep the volume from becoming available after a later detach.
     let mut attachments = connections.attachments.items().iter();
-    let clean_up = clean_up(server, true);
+    let clean_up = clean_up_action(server, true);
     if attachments.any(|volume| volume.has_unused_siblings) && turn.ended(&clean_up).is_none() {
         let what = format!("removing the unused attachments of {}", server.label());
         turn.act(clean_up, what);
@@ -190,7 +192,7 @@ pub(crate) fn confirm(
 }
 
 /// Keeps reading the volumes that decide whether a waiting instance can leave its fenced host, or could run there.
-pub(crate) fn watch(turn: &mut Turn<'_>, incident: &Incident) {
+pub(crate) fn watch_volumes(turn: &mut Turn<'_>, incident: &Incident) {
     let Some(host_instances) = turn.host_instances() else {
         return;
     };
@@ -204,10 +206,10 @@ pub(crate) fn watch(turn: &mut Turn<'_>, incident: &Incident) {
             && !can_start_at_home(turn, id);
         let read_at = turn.memory.reads.connections(id).map(|reading| reading.at);
         let interval = backoff(turn.timer.age(instance.since)).max(READING_AGE_MAX);
-        if (may_be_stranded || obstacle(turn, server).is_some())
+        if (may_be_stranded || volume_obstacle(turn, server).is_some())
             && turn.timer.is_due(read_at, interval)
         {
-            ask(turn, server);
+            queue_query(turn, server);
         }
     }
 }
@@ -222,14 +224,14 @@ pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
         .filter(|server| !server.volumes.is_empty())
         .take(QUERIES_MAX)
     {
-        read(turn, server);
+        poll_reading(turn, server);
     }
 }
 
 /// Discards what is known of an instance, because a request is about to change it.
 pub(crate) fn forget(turn: &mut Turn<'_>, server: &Server) {
     turn.memory.reads.discard_connections(&server.id);
-    for action in repairs(server) {
+    for action in repair_actions(server) {
         if !turn.is_pending(&action) {
             turn.memory.attempts.forget(&action);
         }
@@ -237,7 +239,7 @@ pub(crate) fn forget(turn: &mut Turn<'_>, server: &Server) {
 }
 
 /// Compares a reading with the instance's host, and binds the ports to that host if necessary.
-fn judge(
+fn check_and_rebind(
     turn: &mut Turn<'_>,
     server: &Server,
     reading: &Reading,
@@ -250,7 +252,7 @@ fn judge(
     let mut ports = connections.ports.items().iter();
     let can_rebind = ports.any(|port| !port.is_bound_to(host) && !port.is_passthrough);
     if can_rebind {
-        let action = bind_ports(server);
+        let action = bind_ports_action(server);
         let is_first_attempt = turn.ended(&action).is_none();
         if reading.is_current && is_at_rest {
             let what = format!("binding the ports of {} to {host}", server.label());
@@ -275,29 +277,30 @@ fn are_volumes_in_doubt(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let is_hidden = latest(turn, &server.id)
+    let is_hidden = latest_connections(turn, &server.id)
         .is_some_and(|connections| matches!(connections.attachments, Lookup::Hidden(_)));
     let mut moves = host_instances.unfinished_moves(&server.id);
     let has_failed_on_a_target = moves.any(|row| row.is_evacuation() && !row.is_unclaimed());
     is_hidden && has_failed_on_a_target && server.vm_state == "error"
 }
 
-fn latest<'a>(turn: &'a Turn<'_>, id: &str) -> Option<&'a Connections> {
+/// The latest reading of the instance's ports and volumes, however old it is.
+fn latest_connections<'a>(turn: &'a Turn<'_>, id: &str) -> Option<&'a Connections> {
     turn.memory.reads.connections(id)?.result.as_ref().ok()
 }
 
-/// Like [`read`], but returns only a current reading.
-fn current(turn: &mut Turn<'_>, server: &Server) -> Option<Connections> {
-    let reading = read(turn, server)?;
+/// Like [`poll_reading`], but returns only a current reading.
+fn poll_current_connections(turn: &mut Turn<'_>, server: &Server) -> Option<Connections> {
+    let reading = poll_reading(turn, server)?;
     reading.is_current.then_some(reading.connections)
 }
 
 /// Returns the latest reading, and asks for another unless it is current.
-fn read(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
+fn poll_reading(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
     let finished = turn.memory.reads.connections(&server.id);
     let mut is_current = finished.is_some_and(|read| turn.timer.age(read.at) <= READING_AGE_MAX);
     let mut is_repairing = false;
-    for action in repairs(server) {
+    for action in repair_actions(server) {
         match turn.memory.attempts.get(&action) {
             Some(Attempt::Pending) => is_repairing = true,
             // Only a read that was sent after the repair had ended shows its result.
@@ -308,16 +311,16 @@ fn read(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
         }
     }
     if !is_current && !is_repairing {
-        ask(turn, server);
+        queue_query(turn, server);
     }
     Some(Reading {
-        connections: latest(turn, &server.id)?.clone(),
+        connections: latest_connections(turn, &server.id)?.clone(),
         is_current: is_current && !is_repairing,
     })
 }
 
 /// Adds the instance to the read that [`Turn::send_connection_queries`] sends at the end of the turn.
-fn ask(turn: &mut Turn<'_>, server: &Server) {
+fn queue_query(turn: &mut Turn<'_>, server: &Server) {
     let queries = turn.outbox.connection_queries();
     let is_asked = queries.iter().any(|query| query.instance == server.id);
     if !is_asked && queries.len() < QUERIES_MAX {
@@ -330,22 +333,24 @@ fn ask(turn: &mut Turn<'_>, server: &Server) {
 }
 
 /// Every request with which the decider changes the instance's ports or volumes.
-fn repairs(server: &Server) -> [Action; 3] {
+fn repair_actions(server: &Server) -> [Action; 3] {
     [
-        clean_up(server, false),
-        clean_up(server, true),
-        bind_ports(server),
+        clean_up_action(server, false),
+        clean_up_action(server, true),
+        bind_ports_action(server),
     ]
 }
 
-fn clean_up(server: &Server, is_running: bool) -> Action {
+/// The action that removes what an unfinished move has left behind. `is_running` is true for the clean-up under a
+/// running guest, and false for the one before an evacuation.
+fn clean_up_action(server: &Server, is_running: bool) -> Action {
     Action::RemoveLeftovers {
         instance: server.id.clone(),
         is_running,
     }
 }
 
-fn bind_ports(server: &Server) -> Action {
+fn bind_ports_action(server: &Server) -> Action {
     Action::BindPorts {
         instance: server.id.clone(),
         host: server.host.clone().unwrap_or_default(),
@@ -431,7 +436,8 @@ impl Attachment {
         self.state == AttachmentState::Attaching
     }
 
-    /// An attachment without a host predates the attachment API, so no evacuation has made it.
+    /// Whether the volume is attached to this host. An attachment without a host counts too: it predates the attachment
+    /// API, so no evacuation has made it.
     fn belongs_to(&self, host: &str) -> bool {
         match &self.state {
             AttachmentState::Attached {

@@ -12,7 +12,8 @@ use crate::memory::reads::Reads;
 use crate::turn::{Pace, Turn};
 use crate::{Crash, Entry, EventKind, Goal, Incident, Server, backoff};
 
-/// Enters the new crashes. One stays new while an incident is to start its guest, which may end without having done so.
+/// Enters the new crashes in the host's ledger. A crash is skipped while an incident has the goal `start` for its
+/// guest. It then stays unhandled and is offered again, because that incident may end without having started the guest.
 pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
     let incidents = || turn.other_incidents.values().chain(incident);
     let is_owed = |id: &str| incidents().any(|incident| incident.goal(id) == Some(Goal::Start));
@@ -44,7 +45,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let entries = turn.case.record.ledger.values();
     let changes = entries.map(|entry| entry.started_at.unwrap_or(entry.since));
     let quiet_for = changes.map(|at| timer.age(at)).min().unwrap_or_default();
-    ledger::survey(turn, incident, Pace::Urgent(backoff(quiet_for)));
+    ledger::poll_survey(turn, incident, Pace::Urgent(backoff(quiet_for)));
 
     let host_instances = turn.fresh_host_instances();
     for (id, mut entry) in std::mem::take(&mut turn.case.record.ledger) {
@@ -72,7 +73,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
         let is_over = matches!(progress, Progress::Reached | Progress::Declined(_));
         if is_over || (is_overdue && !entry.is_reported) {
             let label = server.map_or(id.clone(), Server::label);
-            let outcome = describe(progress, &entry);
+            let outcome = describe_outcome(progress, &entry);
             turn.log(EventKind::Crash, format!("{label} crashed and {outcome}"));
             entry.is_reported = true;
         }
@@ -88,7 +89,8 @@ fn is_surveyed_since(reads: &Reads, id: &String, since: UtcTime) -> bool {
     reads.surveyed().contains(id) && survey.is_some_and(|survey| survey.sent_at >= since)
 }
 
-fn describe(progress: Progress, entry: &Entry) -> String {
+/// Completes the journal's sentence "NAME crashed and …".
+fn describe_outcome(progress: Progress, entry: &Entry) -> String {
     match progress {
         Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
         Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),

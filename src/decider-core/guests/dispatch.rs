@@ -45,7 +45,7 @@ impl FleetRecord {
 }
 
 /// Requests the evacuation of the planned instances in turn, as far as their holds and the budget allow.
-pub(crate) fn request(
+pub(crate) fn request_evacuations(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
@@ -70,13 +70,13 @@ pub(crate) fn request(
         let Some(mut instance) = incident.instances.get(&id).cloned() else {
             continue;
         };
-        let repeat = lost::repeat(turn, server, &instance, host_instances);
+        let repeat = lost::allowed_repeat(turn, server, &instance, host_instances);
         let hold = match &repeat {
             Repeat::Blocked(why) => Some((Hold::Busy, why.clone())),
             _ => find_hold(turn, incident, server, &instance, host_instances),
         };
-        let is_free = instance.set_hold(turn, &id, hold);
-        if is_free {
+        let is_unblocked = instance.set_hold(turn, &id, hold);
+        if is_unblocked {
             if let Some(reason) = find_delay(turn, incident, server, &instance, host_instances) {
                 turn.wait(reason);
             } else if free_slots == 0 {
@@ -99,7 +99,8 @@ pub(crate) fn request(
     }
 }
 
-/// Returns whether the instance takes a slot of the budget. One that is being prepared does, so that it keeps its turn.
+/// Prepares the instance's ports and volumes, and then requests its evacuation. Returns whether the instance takes a
+/// slot of the budget. One that is still being prepared takes a slot too, so that later instances do not overtake it.
 fn prepare_and_evacuate(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -108,7 +109,7 @@ fn prepare_and_evacuate(
     repeat: Repeat,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let named = match repeat {
+    let required_target = match repeat {
         Repeat::Anywhere => None,
         Repeat::OnlyTo(host) => Some(host),
         Repeat::NotYet | Repeat::Blocked(_) => {
@@ -120,9 +121,9 @@ fn prepare_and_evacuate(
     if preparation != Preparation::Done {
         return preparation == Preparation::InProgress;
     }
-    let destination = match named {
+    let destination = match required_target {
         Some(host) => Destination::Named(host),
-        None => placement::destination(turn, incident, server, instance, host_instances),
+        None => placement::choose_destination(turn, incident, server, instance, host_instances),
     };
     evacuate(
         turn,
@@ -135,6 +136,8 @@ fn prepare_and_evacuate(
     instance.is_in_flight()
 }
 
+/// Sends the evacuation request, unless its destination is still undecided, and records it in the instance and the
+/// ledger.
 fn evacuate(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -193,7 +196,7 @@ fn find_hold(
     // No disk may get a second writer.
     if incident.is_storage_fenced()
         && let Some(blocklist) = &incident.blocklist
-        && let Some(why) = storage_fence::withholds(blocklist, host_instances, id)
+        && let Some(why) = storage_fence::reason_to_withhold(blocklist, host_instances, id)
     {
         return Some((Hold::Withheld, why));
     }
@@ -250,9 +253,9 @@ fn find_delay(
     let id = &server.id;
     let timer = turn.timer;
     let is_fence_confirmed = if incident.is_storage_fenced() {
-        storage_fence::holds(turn, incident)
+        storage_fence::is_still_blocklisted(turn, incident)
     } else {
-        fencing::holds(turn, incident)
+        fencing::is_still_off(turn, incident)
     };
     let have_nfs_locks_expired = incident
         .fence

@@ -19,7 +19,9 @@ const LIST_DELAY: Duration = seconds(5);
 
 /// The two reports of a duplicate, and Nova's records about it.
 struct Copies<'a> {
+    /// The report of the turn's host.
     own: &'a Guest,
+    /// The report of another host that runs the guest.
     other: &'a Guest,
     server: &'a Server,
     /// The instance's latest migration from or to the turn's host.
@@ -28,16 +30,18 @@ struct Copies<'a> {
 
 /// Follows the host's duplicates, and sets `Case::misplaced`.
 pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Duplicates) {
-    let mut known = turn.memory.take_duplicates();
+    let mut earlier_sightings = turn.memory.take_duplicates();
     for (id, hosts) in listed {
         // A duplicate on other hosts than before is a new one.
-        let same = known.remove(&id).filter(|sighting| sighting.hosts == hosts);
-        let mut sighting = same.unwrap_or(Sighting {
+        let unchanged = earlier_sightings
+            .remove(&id)
+            .filter(|sighting| sighting.hosts == hosts);
+        let mut sighting = unchanged.unwrap_or(Sighting {
             since: turn.timer.now,
             hosts,
             ..Sighting::default()
         });
-        follow(turn, &id, &mut sighting);
+        assess_duplicate(turn, &id, &mut sighting);
         turn.memory.on_duplicate_seen(id, sighting);
     }
     let ages = turn
@@ -52,21 +56,21 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Du
         } else {
             backoff(age)
         };
-        ledger::survey(turn, incident, Pace::Urgent(interval));
+        ledger::poll_survey(turn, incident, Pace::Urgent(interval));
     }
 }
 
 /// Compares one duplicate with Nova's records, journals it, and counts it if the host must be fenced for it.
-fn follow(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
+fn assess_duplicate(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     let timer = turn.timer;
     let Some(host_instances) = survey_since_sighting(turn, id, sighting) else {
         if sighting.standing.is_none() && timer.age(sighting.since) >= NOVA_WAIT {
-            journal(turn, sighting, id, "Nova has not shown which copy is right");
+            journal_duplicate(turn, sighting, id, "Nova has not shown which copy is right");
         }
         return;
     };
     let Some(server) = host_instances.server(id) else {
-        return journal(turn, sighting, id, "Nova does not know the instance");
+        return journal_duplicate(turn, sighting, id, "Nova does not know the instance");
     };
     let Some(copies) = Copies::find(server, host_instances) else {
         sighting.standing = None;
@@ -74,11 +78,11 @@ fn follow(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     };
     let standing = copies.standing(turn, host_instances);
     // The confirmation starts again if the standing changes, or the clock was set back.
-    let same = sighting
+    let unchanged = sighting
         .standing
         .take()
         .filter(|(old, at)| *old == standing && *at <= timer.now);
-    let since = same.map_or(timer.now, |(_, since)| since);
+    let since = unchanged.map_or(timer.now, |(_, since)| since);
     let has_listed = |guest: &Guest| {
         let listed_at = host_instances.polled_at.get(&guest.host);
         listed_at.is_some_and(|at| between(since, *at) >= LIST_DELAY)
@@ -89,14 +93,14 @@ fn follow(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     match &standing {
         Standing::Misplaced(home) if is_reportable => {
             let detail = format!("Nova has it on {home}");
-            journal(turn, sighting, &server.label(), &detail);
-            if is_confirmed || copies.has_returned() {
+            journal_duplicate(turn, sighting, &server.label(), &detail);
+            if is_confirmed || copies.has_started_since_evacuation() {
                 turn.case.misplaced += 1;
             }
         }
         Standing::InDoubt(why) if is_reportable => {
             let detail = format!("this host is not fenced for it, since {why}");
-            journal(turn, sighting, &server.label(), &detail);
+            journal_duplicate(turn, sighting, &server.label(), &detail);
         }
         Standing::AtHome | Standing::Misplaced(_) | Standing::InDoubt(_) => {}
     }
@@ -119,7 +123,7 @@ fn survey_since_sighting<'a>(
 }
 
 /// Journals a duplicate, once.
-fn journal(turn: &mut Turn<'_>, sighting: &mut Sighting, label: &str, detail: &str) {
+fn journal_duplicate(turn: &mut Turn<'_>, sighting: &mut Sighting, label: &str, detail: &str) {
     if sighting.is_journalled {
         return;
     }
@@ -153,11 +157,12 @@ impl<'a> Copies<'a> {
         })
     }
 
+    /// Decides from Nova's records whether the copy on the turn's host is the right one, is misplaced, or is in doubt.
     fn standing(&self, turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Standing {
         if host_instances.is_here(self.server) {
             return Standing::AtHome;
         }
-        if let Some(why) = self.cloned_agent(turn) {
+        if let Some(why) = self.reason_for_false_duplicate(turn) {
             return Standing::InDoubt(why);
         }
         // Unless its latest migration has taken the instance away from this host, this copy may be the right one.
@@ -174,7 +179,7 @@ impl<'a> Copies<'a> {
     }
 
     /// Returns why both reports may be about one guest.
-    fn cloned_agent(&self, turn: &Turn<'_>) -> Option<String> {
+    fn reason_for_false_duplicate(&self, turn: &Turn<'_>) -> Option<String> {
         let own = &turn.case.host;
         let other = turn.facts.hosts.get(&self.other.host)?;
         for (name, host) in [(&self.own.host, own), (&self.other.host, other)] {
@@ -199,7 +204,7 @@ impl<'a> Copies<'a> {
     }
 
     /// Whether the host's copy has started since the instance was evacuated from it. No outdated report looks like that.
-    fn has_returned(&self) -> bool {
+    fn has_started_since_evacuation(&self) -> bool {
         self.migration.is_some_and(Migration::is_evacuation) && self.own.since > self.other.since
     }
 }

@@ -31,13 +31,13 @@ const IDLE_INTERVAL: Duration = seconds(60);
 
 /// Takes one step of the evacuation: follows Nova's records, sends the next requests, and schedules the next reads.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    take_answers(turn, incident);
+    apply_answers(turn, incident);
     let host_instances = turn.fresh_host_instances();
     if let Some(host_instances) = host_instances {
         forget_returned(incident, host_instances);
         ledger::enter_guests(turn, incident, host_instances);
-        plan(turn, incident, host_instances);
-        follow(turn, incident, host_instances);
+        plan_instances(turn, incident, host_instances);
+        update_instances(turn, incident, host_instances);
     }
     reconciler::advance(turn, incident);
     if incident.phase == Phase::Evacuated && incident.owes_evacuated_guests() {
@@ -51,17 +51,17 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         // Nova evacuates only a host whose service is down.
         if turn.services.is_forced_down(&turn.case.name) {
             lost::end_stuck(turn, incident, host_instances);
-            dispatch::request(turn, incident, host_instances);
+            dispatch::request_evacuations(turn, incident, host_instances);
         }
         if incident.phase == Phase::Evacuating && track_completion(turn, incident, host_instances) {
-            return turn.enter(incident, Phase::Evacuated, &summary(incident));
+            return turn.enter(incident, Phase::Evacuated, &summarize_evacuation(incident));
         }
     }
     if incident.phase == Phase::Evacuating && turn.memory.reads.survey().is_none() {
         turn.wait("Nova has not listed the host's instances");
     }
-    poll(turn, incident);
-    instance_needs::list(turn, incident);
+    schedule_reads(turn, incident);
+    instance_needs::raise_needs(turn, incident);
 }
 
 /// Forgets the instances that had left and are on the host again, as in an incident from a backup.
@@ -89,7 +89,7 @@ impl Incident {
 }
 
 /// Schedules the reads on which the next requests depend. They are frequent only while something is happening.
-fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
+fn schedule_reads(turn: &mut Turn<'_>, incident: &mut Incident) {
     let quiet_for = turn.timer.age(incident.changed_at());
     let is_planned = incident.any_instance(|instance| instance.is_held_by(None));
     let is_moving =
@@ -98,8 +98,9 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let interval = if is_moving && quiet_for < FAST_POLL_PERIOD {
         // A slow survey competes with the evacuations for Nova.
         let survey = turn.memory.reads.last_survey();
-        let took = survey.map_or(Duration::ZERO, |survey| between(survey.sent_at, survey.at));
-        took.clamp(seconds(1), seconds(3))
+        let survey_duration =
+            survey.map_or(Duration::ZERO, |survey| between(survey.sent_at, survey.at));
+        survey_duration.clamp(seconds(1), seconds(3))
     } else if is_planned {
         backoff(Duration::ZERO)
     } else {
@@ -113,10 +114,10 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
         } else {
             IDLE_INTERVAL
         };
-        ledger::survey(turn, Some(incident), Pace::Routine(idle_interval));
+        ledger::poll_survey(turn, Some(incident), Pace::Routine(idle_interval));
     } else {
         turn.poll_services(Pace::Routine(backoff(quiet_for)));
-        ledger::survey(turn, Some(incident), Pace::Urgent(interval));
+        ledger::poll_survey(turn, Some(incident), Pace::Urgent(interval));
         turn.poll_rights();
     }
 
@@ -133,7 +134,7 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let has_waited_too_long = is_planned && quiet_for >= UNCONFIRMED_MAX;
     if has_waited_too_long && is_fence_unreadable(&turn.memory.reads, incident, &level) {
         let why = format!("{level} no longer confirms that the host is off");
-        fencing::repeat(turn, incident, &why);
+        fencing::fence_again(turn, incident, &why);
     }
 }
 
@@ -146,7 +147,7 @@ fn is_fence_unreadable(reads: &Reads, incident: &Incident, level: &str) -> bool 
 }
 
 /// Applies the answers to evacuation and migration requests.
-pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
+pub(crate) fn apply_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
     let attempts = turn.memory.attempts.actions();
     let moves: Vec<Action> = attempts
         .filter(|action| action.moved_instance().is_some())
@@ -159,15 +160,15 @@ pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
             let result = ended.result.clone();
             turn.memory.attempts.forget(&action);
             if let Some(instance) = incident.instances.get_mut(id) {
-                let change = instance.answered(result, turn.timer.now);
-                instances::apply(turn, id, instance, change);
+                let change = instance.apply_answer(result, turn.timer.now);
+                instances::apply_change(turn, id, instance, change);
             }
         }
     }
 }
 
 /// Adds the host's instances to the incident, and the guests that only its agent knows.
-fn plan(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
+fn plan_instances(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     let now = turn.timer.now;
     // A failure has interrupted these migrations of a drain.
     incident.instances.retain(|_, instance| !instance.is_cold);
@@ -191,18 +192,22 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstan
             let mut instance = Instance::new("unknown to Nova", 0, floor, now);
             instance.hold = Some(Hold::Unlisted);
             let reason = "the agent reported this guest, but Nova does not list it".to_owned();
-            instances::apply(turn, id, &mut instance, Some((State::Ineligible, reason)));
+            instances::apply_change(turn, id, &mut instance, Some((State::Ineligible, reason)));
             incident.instances.insert(id.clone(), instance);
         }
     }
 }
 
 /// Updates each instance from the survey, and plans the retries that are due.
-fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
+fn update_instances(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+) {
     let has_new_target = turn.memory.evacuation.note_targets(turn.case.nova.targets);
     let staying: BTreeSet<&String> = host_instances
         .residents()
-        .filter(|server| stays(turn, incident, server, host_instances))
+        .filter(|server| stays_on_host(turn, incident, server, host_instances))
         .map(|server| &server.id)
         .collect();
 
@@ -224,12 +229,12 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInst
             }
             None => None,
         };
-        instances::apply(turn, id, instance, change);
+        instances::apply_change(turn, id, instance, change);
 
         if has_server_error_left_nothing(&turn.memory.reads, instance) {
             let change =
                 instance.refuse("Nova answered with an error, and has not begun it".to_owned());
-            instances::apply(turn, id, instance, Some(change));
+            instances::apply_change(turn, id, instance, Some(change));
         }
 
         let has_reserve = incident
@@ -240,7 +245,7 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInst
             && instance.poll_for_retry(turn, server, host_instances, has_new_target || has_reserve)
         {
             let change = instance.retry(id, host_instances);
-            instances::apply(turn, id, instance, change);
+            instances::apply_change(turn, id, instance, change);
         }
     }
 }
@@ -251,8 +256,8 @@ fn is_deleted(reads: &Reads, id: &String, instance: &Instance) -> bool {
     !instance.is_settled() && reads.surveyed().contains(id) && instance.hold != Some(Hold::Unlisted)
 }
 
-/// Whether Nova has answered the request with 500, and a later survey shows neither a task nor a migration. Nova creates
-/// the migration before it hands an evacuation on, so none can follow an answer that has left none.
+/// Whether Nova has answered the request with 500, and a later survey shows neither a task nor a migration. Nova
+/// creates the migration before it hands an evacuation on, so without a migration the evacuation cannot begin later.
 fn has_server_error_left_nothing(reads: &Reads, instance: &Instance) -> bool {
     let Some(error_at) = instance.server_error_at else {
         return false;
@@ -262,7 +267,7 @@ fn has_server_error_left_nothing(reads: &Reads, instance: &Instance) -> bool {
 }
 
 /// Whether an instance stays on its host, because it should not run and Nova cannot evacuate it without starting it.
-fn stays(
+fn stays_on_host(
     turn: &Turn<'_>,
     incident: &Incident,
     server: &Server,
@@ -301,7 +306,8 @@ fn track_completion(
     turn.memory.evacuation.note_settled(latest)
 }
 
-fn summary(incident: &Incident) -> String {
+/// Describes the result of the evacuation for the journal.
+fn summarize_evacuation(incident: &Incident) -> String {
     let instances = incident.instances.values();
     let count = |state| {
         instances

@@ -22,7 +22,7 @@ pub(crate) fn objection(
 
     // 1. Another host last reported the guest as active.
     if let Some(copy) = active_copy(server, host_instances, is_blocklisted) {
-        return Some(describe(copy));
+        return Some(describe_copy(copy));
     }
 
     // 2. The instance has an open migration, or is rebuilding or being deleted.
@@ -39,7 +39,7 @@ pub(crate) fn objection(
     }
 
     // 3. A live migration or an evacuation has failed, and its destination may have a copy.
-    for (row, destination) in host_instances.strays(server, given_up) {
+    for (row, destination) in host_instances.possible_stray_moves(server, given_up) {
         let has_no_copy = host_instances.is_destination_clear(row, down_since)
             || !may_run_guests(turn, destination, host_instances)
             || (!has_agent(turn, destination) && is_rolled_back(server, row, host_instances));
@@ -76,8 +76,8 @@ fn active_copy<'a>(
         .filter(|guest| guest.is_current && guest.is_active())
 }
 
-/// Whether Nova and the source agree that the guest has stayed after a failed migration. That has to do if the
-/// destination has no agent, and so never lists its guests.
+/// Whether Nova and the source agree that the guest has stayed on the source after a failed migration. This is the only
+/// evidence available if the destination has no agent, and so never lists its guests.
 fn is_rolled_back(server: &Server, row: &Migration, host_instances: HostInstances<'_>) -> bool {
     let Some(guest) = host_instances.guest_at_home(server) else {
         return false;
@@ -104,14 +104,15 @@ pub(crate) fn objection_after_fence(
     objection(turn, Some(incident), server, host_instances, since)
 }
 
-/// Returns what forbids moving an instance whose host is running.
+/// Returns what forbids moving an instance whose host is running. `ended_at` is a time by which its earlier live
+/// migrations are taken to have ended. With None, an open live migration blocks the move like any other.
 pub(crate) fn blocker(
     server: &Server,
     host_instances: HostInstances<'_>,
     ended_at: Option<UtcTime>,
 ) -> Option<String> {
     if let Some(copy) = host_instances.copies(&server.id).next() {
-        return Some(describe(copy));
+        return Some(describe_copy(copy));
     }
     let is_cut_short = |row: &Migration| {
         row.is_live() && ended_at.is_some_and(|at| host_instances.is_cut_short(row, server, at))
@@ -119,7 +120,7 @@ pub(crate) fn blocker(
     unfinished_work(server, host_instances, 0, is_cut_short)
 }
 
-fn describe(copy: &Guest) -> String {
+fn describe_copy(copy: &Guest) -> String {
     let verb = if copy.is_current {
         "reports"
     } else {

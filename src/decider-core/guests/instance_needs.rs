@@ -22,16 +22,17 @@ const RETRY_WAIT_MAX: Duration = seconds(90);
 const DISKS_WAIT_MAX: Duration = seconds(300);
 
 /// Raises one need for each kind of problem among the instances that the incident waits for.
-pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
+pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
     // Gaps in the evidence restart other timers, but must not delay notifying an operator.
     let now = turn.timer.now;
     let is_unchanged = || between(incident.changed_at(), now) >= BLOCKED_MAX;
     // While the decider may not act, a stall raises no new need, but an existing one stays.
     let reports_stall = turn.may_act() || incident.has_need(NeedCode::InstanceBlocked);
-    let is_stalled = reports_stall && !owed(incident).any(Instance::is_in_flight) && is_unchanged();
+    let is_stalled =
+        reports_stall && !owed_instances(incident).any(Instance::is_in_flight) && is_unchanged();
     let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
-    for instance in owed(incident) {
-        if let Some(code) = code(instance, now, is_stalled) {
+    for instance in owed_instances(incident) {
+        if let Some(code) = need_code(instance, now, is_stalled) {
             groups.entry(code).or_default().push(instance);
         }
     }
@@ -61,14 +62,15 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
-fn owed(incident: &Incident) -> impl Iterator<Item = &Instance> {
+fn owed_instances(incident: &Incident) -> impl Iterator<Item = &Instance> {
     incident.owed_instances().map(|(_, instance)| instance)
 }
 
 /// Returns the earlier needs that last through a slow retry, or through the repeat of a lost request. Those that this
 /// step has already raised are left out.
 fn lasting_needs(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
-    let retried = || owed(incident).filter(|instance| is_being_retried(instance, turn.timer.now));
+    let retried =
+        || owed_instances(incident).filter(|instance| is_being_retried(instance, turn.timer.now));
     if retried().next().is_none() {
         return Vec::new();
     }
@@ -95,10 +97,10 @@ fn is_being_retried(instance: &Instance, now: UtcTime) -> bool {
 }
 
 /// Returns the need that an instance raises. `is_stalled` is about the whole incident.
-fn code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<NeedCode> {
-    let held = between(instance.since, now);
-    let is_blocked = held >= BLOCKED_MAX && instance.hold.is_some();
-    let are_disks_open = !instance.are_disks_accepted;
+fn need_code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<NeedCode> {
+    let time_in_state = between(instance.since, now);
+    let is_blocked = time_in_state >= BLOCKED_MAX && instance.hold.is_some();
+    let are_disks_unaccepted = !instance.are_disks_accepted;
     Some(match instance.state {
         State::Planned if instance.hold == Some(Hold::Withheld) => NeedCode::FenceFailed,
         State::Planned if instance.hold == Some(Hold::Repeated) => NeedCode::Approval,
@@ -107,19 +109,22 @@ fn code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<NeedCode>
             NeedCode::InstanceBlocked
         }
         State::Moving if instance.is_stuck(now) => NeedCode::InstanceBlocked,
-        State::Moved if held >= DISKS_WAIT_MAX && are_disks_open => NeedCode::NotRunning,
+        State::Moved if time_in_state >= DISKS_WAIT_MAX && are_disks_unaccepted => {
+            NeedCode::NotRunning
+        }
         State::NoCapacity => NeedCode::NoCapacity,
         State::Refused => NeedCode::NovaRefuses,
         State::Unanswered => NeedCode::EvacuationUnanswered,
-        State::Failed if !instance.will_be_retried() || held >= RETRY_WAIT_MAX => {
+        State::Failed if !instance.will_be_retried() || time_in_state >= RETRY_WAIT_MAX => {
             NeedCode::EvacuationFailed
         }
-        State::DiskReplaced if are_disks_open => NeedCode::DiskReplaced,
+        State::DiskReplaced if are_disks_unaccepted => NeedCode::DiskReplaced,
         State::Ineligible => NeedCode::InstancesLeft,
         _ => return None,
     })
 }
 
+/// Tells the operator what a need means for the instances that have it, and what to do.
 fn advice(code: NeedCode, incident: &Incident) -> String {
     let id = incident.id;
     match code {

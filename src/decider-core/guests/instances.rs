@@ -122,7 +122,11 @@ impl Instance {
     }
 
     /// Applies Nova's answer to the request.
-    pub(crate) fn answered(&mut self, result: Result<(), Failure>, now: UtcTime) -> Option<Change> {
+    pub(crate) fn apply_answer(
+        &mut self,
+        result: Result<(), Failure>,
+        now: UtcTime,
+    ) -> Option<Change> {
         if self.state != State::Requested {
             return None;
         }
@@ -212,7 +216,7 @@ impl Instance {
         if let Some(guest) = host_instances.own_guest(id)
             && candidates.are_mixed(guest)
         {
-            candidates.that(Fit::Has, guest).nth(tried).is_some()
+            candidates.with_fit(Fit::Has, guest).nth(tried).is_some()
         } else {
             // The request named a target only to avoid another.
             tried < NAMED_ATTEMPTS && self.target.is_some()
@@ -246,15 +250,15 @@ impl Instance {
             return None;
         }
         let host = server.host.as_deref()?;
-        let old = host_instances.own_guest(&server.id);
-        let new = host_instances.guest_at_home(server);
+        let old_guest = host_instances.own_guest(&server.id);
+        let new_guest = host_instances.guest_at_home(server);
         let clusters = NovaClusters {
             source: host_instances
                 .hosting
                 .and_then(|hosting| hosting.ceph_fsid.as_deref()),
             target: host_instances.targets.ceph_fsid(host),
         };
-        match disks::compare(old, new, clusters, host_instances.policy) {
+        match disks::compare(old_guest, new_guest, clusters, host_instances.policy) {
             Comparison::Kept => self.are_disks_accepted = true,
             Comparison::Pending => {}
             Comparison::Replaced(how) => {
@@ -321,6 +325,7 @@ impl Instance {
         }
     }
 
+    /// Derives the instance's state from the record of its evacuation, and counts each error or failure once.
     fn follow_migration(
         &mut self,
         row: &Migration,
@@ -364,6 +369,7 @@ impl Instance {
         (State::Failed, detail)
     }
 
+    /// Derives the instance's state while Nova has no record of its current evacuation.
     fn follow_without_migration(
         &mut self,
         turn: &Turn<'_>,
@@ -393,7 +399,7 @@ impl Instance {
                 Some((State::Unanswered, detail.to_owned()))
             }
             State::Planned | State::Ineligible | State::OptedOut => {
-                Some(eligibility(turn, server, host_instances))
+                Some(state_by_eligibility(turn, server, host_instances))
             }
             _ => None,
         }
@@ -415,6 +421,7 @@ impl Instance {
         (self.was_reset || self.unanswered_target.is_some()) && self.destination.is_none()
     }
 
+    /// When the evacuation last made progress, or else when the instance entered its state.
     pub(super) fn last_progress(&self) -> UtcTime {
         self.progressed_at
             .map_or(self.since, |at| at.max(self.since))
@@ -433,14 +440,18 @@ fn is_orphaned(row: &Migration, server: &Server, host_instances: HostInstances<'
 }
 
 /// Returns the state of an instance whose evacuation has yet to be requested.
-fn eligibility(turn: &Turn<'_>, server: &Server, host_instances: HostInstances<'_>) -> Change {
+fn state_by_eligibility(
+    turn: &Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Change {
     match host_instances.exclusion(server) {
         Some(Exclusion::OptedOut(_)) => (State::OptedOut, String::new()),
         Some(Exclusion::Ineligible(obstacle)) => (
             State::Ineligible,
             format!("{obstacle}; {}", obstacle.remedy()),
         ),
-        None => match connections::obstacle(turn, server) {
+        None => match connections::volume_obstacle(turn, server) {
             Some(why) => (State::Ineligible, why),
             None => (State::Planned, String::new()),
         },
@@ -448,7 +459,7 @@ fn eligibility(turn: &Turn<'_>, server: &Server, host_instances: HostInstances<'
 }
 
 /// Updates an instance's state or detail, and journals the change.
-pub(crate) fn apply(
+pub(crate) fn apply_change(
     turn: &mut Turn<'_>,
     id: &str,
     instance: &mut Instance,

@@ -46,24 +46,25 @@ pub(crate) fn end_stuck(
         let is_overdue = turn.timer.held(instance.last_progress()) >= LOST_AFTER;
         if instance.state == State::Moving && is_overdue {
             if let Some(why) = reason_to_wait(&turn.case, server, instance, host_instances) {
-                instances::apply(turn, id, instance, Some((State::Moving, why)));
+                instances::apply_change(turn, id, instance, Some((State::Moving, why)));
             } else if server.is_rebuilding() {
-                reset(turn, server, instance);
+                reset_state(turn, server, instance);
             }
         } else if instance.state == State::Planned && instance.was_reset && server.is_rebuilding() {
-            // A request that has lost has set the task again, unless the old one is still at work.
+            // The task is `rebuilding` again after the reset. Either a request that lost the race for the launch has
+            // set it, or the old request is still at work.
             let open_rebuilds = server.open_rebuilds.as_ref();
             let has_ended = open_rebuilds.is_some_and(|open| open.is_empty());
             let has_domain = leftover_domain(server, host_instances, None).is_some();
             if (has_ended || is_overdue) && !has_domain {
-                reset(turn, server, instance);
+                reset_state(turn, server, instance);
             }
         }
     }
 }
 
-/// Returns where an instance may go.
-pub(crate) fn repeat(
+/// Returns where the next evacuation request may send an instance, given that an earlier request may still be running.
+pub(crate) fn allowed_repeat(
     turn: &Turn<'_>,
     server: &Server,
     instance: &Instance,
@@ -116,7 +117,7 @@ pub(crate) fn repeat(
 }
 
 /// Clears the task of an instance whose evacuation is given up.
-fn reset(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
+fn reset_state(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
     let action = Action::ResetState {
         instance: server.id.clone(),
     };
@@ -201,6 +202,7 @@ fn leftover_domain(
     ))
 }
 
+/// Whether a target has begun an evacuation of the instance, and has not ended it.
 fn is_claimed(id: &str, host_instances: HostInstances<'_>) -> bool {
     host_instances
         .evacuations_of(id)

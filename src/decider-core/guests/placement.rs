@@ -12,6 +12,7 @@ use crate::{Action, Incident, Instance, Resources, Server, Storage, seconds};
 
 /// How long Nova may still schedule to a dead host: its default `service_down_time`, and the age of a listing.
 const DOWN_WITHIN: Duration = seconds(90);
+/// How often the hosts' free resources are read from Placement.
 const ROOM_INTERVAL: Duration = seconds(30);
 
 /// Where an evacuation goes.
@@ -117,8 +118,9 @@ pub(crate) fn free_resources<'a>(
     })
 }
 
-/// Avoids the hosts that are unfit, have failed to rebuild the instance, or are in maintenance.
-pub(crate) fn destination(
+/// Chooses where an evacuation goes. It avoids the hosts that cannot run the instance, have failed to rebuild it, or
+/// are in maintenance.
+pub(crate) fn choose_destination(
     turn: &mut Turn<'_>,
     incident: &Incident,
     server: &Server,
@@ -126,7 +128,7 @@ pub(crate) fn destination(
     host_instances: HostInstances<'_>,
 ) -> Destination {
     let id = &server.id;
-    let failed = host_instances.failed_destinations(id);
+    let failed_targets = host_instances.failed_destinations(id);
     let mut avoided = Vec::new();
     let mut unfit = Vec::new();
     // Nova soon drops a dead target by itself, but it keeps one that has only lost its storage.
@@ -135,7 +137,7 @@ pub(crate) fn destination(
         let unfit_for = unfit_for(turn, target, id, host_instances);
         let host = turn.facts.hosts.get(&target.agent);
         let is_excused = host.is_some_and(|host| host.excuse.is_some());
-        if unfit_for.is_some() || is_excused || failed.contains(&&target.host) {
+        if unfit_for.is_some() || is_excused || failed_targets.contains(&&target.host) {
             avoided.push(&target.host);
         }
         if let Some(age) = unfit_for {
@@ -206,12 +208,12 @@ pub(crate) fn choose_target(
     };
     let best = if are_mixed {
         candidates
-            .that(Fit::Has, guest)
+            .with_fit(Fit::Has, guest)
             .min_by_key(|target| drawbacks(target))?
     } else {
         candidates.all().min_by_key(|target| drawbacks(target))?
     };
-    if must_name || drawbacks(best).allow_replacement() {
+    if must_name || drawbacks(best).allows_replacement() {
         Some(best.host.clone())
     } else {
         None
@@ -235,7 +237,7 @@ struct Drawbacks {
 
 impl Drawbacks {
     /// Whether the target is good enough to be named only to avoid another host.
-    fn allow_replacement(&self) -> bool {
+    fn allows_replacement(&self) -> bool {
         !self.is_unhealthy && !self.is_in_other_zone && !self.is_avoided
     }
 }

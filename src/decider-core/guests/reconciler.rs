@@ -21,7 +21,9 @@ use crate::{
 /// A guest that shuts down this long after its start and after its host's return was shut down by its owner.
 const SETTLED_AFTER: Duration = seconds(120);
 
+/// The reason in the need of a guest that is overdue on another host.
 const NOT_SEEN: &str = "the target's agent has not seen it run";
+/// The reason in the need of a guest that is overdue on the incident's own host.
 const NOT_RETURNED: &str = "it has not run since the host's return";
 
 /// Advances the guests that have left the host and, in `releasing`, those that have stayed.
@@ -74,7 +76,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         overdue.note(turn, server, is_here, progress, waited);
         if !is_here && let Some(instance) = incident.instances.get_mut(&id) {
             let change = instance.follow_guest(&entry, server, host_instances);
-            instances::apply(turn, &id, instance, change);
+            instances::apply_change(turn, &id, instance, change);
         }
         incident.ledger.insert(id, entry);
     }
@@ -113,14 +115,14 @@ pub(super) fn reconcile(
         return Progress::Reached;
     }
     if entry.goal == Goal::Stop {
-        return stop(turn, server, host_instances, entry);
+        return stop_guest(turn, server, host_instances, entry);
     }
 
     // The guest should run.
     if let Some(guest) = guest {
         // Nova stops a running guest whose instance a late request has marked as stopped.
         if guest.is_active() && !is_marked_stopped(turn.timer, server, guest) {
-            return confirm(turn, server, guest, host_instances, entry);
+            return confirm_running(turn, server, guest, host_instances, entry);
         }
         if server.vm_state != "error" && was_shut_down_unseen(turn, incident, guest, entry) {
             let message = format!("{} has run and was shut down", server.label());
@@ -139,6 +141,7 @@ struct Overdue<'a> {
     not_usable: Vec<Problem<'a>>,
 }
 
+/// An overdue guest's name, and why it has not reached its goal.
 struct Problem<'a> {
     name: &'a str,
     why: String,
@@ -184,18 +187,21 @@ impl<'a> Overdue<'a> {
         if let Some(Problem { name, why }) = self.not_running.first() {
             let message = format!(
                 "{}: not running as it should ({name}: {why}); check the guest, then start it or run `compute-ha approve {incident}`",
-                names(&self.not_running)
+                list_names(&self.not_running)
             );
             turn.need(NeedCode::NotRunning, message);
         }
         if let Some(Problem { name, why }) = self.not_usable.first() {
-            let message = format!("{}: not usable ({name}: {why})", names(&self.not_usable));
+            let message = format!(
+                "{}: not usable ({name}: {why})",
+                list_names(&self.not_usable)
+            );
             turn.need(NeedCode::NotRunning, message);
         }
     }
 }
 
-fn names(problems: &[Problem<'_>]) -> String {
+fn list_names(problems: &[Problem<'_>]) -> String {
     let names: Vec<&str> = problems.iter().map(|problem| problem.name).collect();
     name_list(&names)
 }
@@ -207,16 +213,16 @@ fn is_marked_stopped(timer: Timer, server: &Server, guest: &Guest) -> bool {
 }
 
 /// Ends the entry of a guest that is active, once it has run for long enough and is usable.
-fn confirm(
+fn confirm_running(
     turn: &mut Turn<'_>,
     server: &Server,
     guest: &Guest,
     host_instances: HostInstances<'_>,
     entry: &mut Entry,
 ) -> Progress {
-    let progress = follow_run(server, guest, entry, turn.timer);
+    let progress = assess_run(server, guest, entry, turn.timer);
     // A port that is bound elsewhere is repaired at once, not after the 30 s.
-    let check = connections::confirm(turn, server, host_instances);
+    let check = connections::check_running_guest(turn, server, host_instances);
     if !matches!(progress, Progress::Reached) {
         return progress;
     }
@@ -240,8 +246,9 @@ fn confirm(
     Progress::Reached
 }
 
-/// Returns whether an active guest has run for long enough, and notes its start and its I/O errors in the entry.
-fn follow_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -> Progress {
+/// Returns `Reached` if an active guest has run for long enough without I/O errors. Notes its start and its I/O errors
+/// in the entry.
+fn assess_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -> Progress {
     if guest.state == GuestState::IoError {
         entry.io_error_at = Some(guest.since);
     }
@@ -287,7 +294,7 @@ fn was_shut_down_unseen(
 }
 
 /// Stops a guest that should not run, and that its evacuation has started.
-fn stop(
+fn stop_guest(
     turn: &mut Turn<'_>,
     server: &Server,
     host_instances: HostInstances<'_>,
@@ -332,7 +339,7 @@ fn leave_stopped(
     host_instances: HostInstances<'_>,
     entry: &mut Entry,
 ) -> Progress {
-    // Nothing is started here, so no approval is needed.
+    // Nothing is started here, so no approval is needed, and `is_approved` is passed as true.
     match connections::prepare_start(turn, server, host_instances, true) {
         Check::Pending => return Progress::AWAITS_CONNECTIONS,
         Check::Disconnected(why) if server.vm_state == "error" => {

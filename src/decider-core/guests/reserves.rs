@@ -46,7 +46,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     let mut reserves = std::mem::take(&mut incident.reserves);
     for reserve in reserves.iter_mut().filter(|reserve| !reserve.is_released) {
-        follow(turn, incident, reserve);
+        advance_reserve(turn, incident, reserve);
     }
     // Enable one host at a time: the next only when the instances have tried the previous one.
     let needs_room =
@@ -67,13 +67,13 @@ fn has_yet_to_try(incident: &Incident, reserve: &Reserve) -> bool {
 
 /// Enables the best reserved host that has neither been `tried` nor has an incident of its own.
 fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
-    let found = targets::matching_reserves(
+    let candidates = targets::matching_reserves(
         turn.services.reserves(),
         &turn.facts.hosts,
         &turn.case.host,
         turn.service()?,
     );
-    let (name, service) = found.into_iter().find(|(name, _)| {
+    let (name, service) = candidates.into_iter().find(|(name, _)| {
         tried.iter().all(|reserve| reserve.host != **name)
             && !turn.other_incidents.contains_key(*name)
     })?;
@@ -87,17 +87,17 @@ fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
         enabled_at: None,
         is_released: false,
     };
-    enable(turn, &reserve, service).then_some(reserve)
+    enable_reserve(turn, &reserve, service).then_some(reserve)
 }
 
-fn enable(turn: &mut Turn<'_>, reserve: &Reserve, service: &Service) -> bool {
+fn enable_reserve(turn: &mut Turn<'_>, reserve: &Reserve, service: &Service) -> bool {
     let service = service.id.clone();
     let what = format!("enabling the reserved host {}", reserve.host);
     turn.ensure(Action::Enable { service }, &what)
 }
 
 /// Waits until the host is enabled, and later until it has received an instance or is reserved again.
-fn follow(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
+fn advance_reserve(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
     let Some(service) = turn.services.of(&reserve.host) else {
         reserve.is_released = turn.services.listing.is_some();
         return;
@@ -123,7 +123,7 @@ fn follow(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
         (false, None)
             if service.is_reserved() && turn.timer.held(reserve.requested_at) < ENABLE_TIMEOUT =>
         {
-            enable(turn, reserve, service);
+            enable_reserve(turn, reserve, service);
         }
         // It is reserved again, someone else has disabled it, or Nova has not enabled it in time.
         (false, _) => reserve.is_released = true,

@@ -81,7 +81,7 @@ pub(super) fn start(
         Check::Connected | Check::Unchecked(_) => {}
     }
     match choose_action(turn, server, host_instances, entry, &guest) {
-        Ok(action) => send(turn, action, server, entry, &guest),
+        Ok(action) => send_start(turn, action, server, entry, &guest),
         Err(progress) => progress,
     }
 }
@@ -163,7 +163,7 @@ fn wait_for_host(
     }
 }
 
-/// Whether that host's incident, or its own ledger of crashes, has to get the guest running.
+/// Whether the incident of the host `agent`, or that host's own ledger of crashes, has to get the guest running.
 fn is_owed_by(agent: &str, id: &str, host_instances: HostInstances<'_>) -> bool {
     let fences = host_instances.fences;
     let in_incident = fences
@@ -378,7 +378,7 @@ fn check_reboot_rights(
 }
 
 /// Sends a new start at once, and repeats one that has had no effect on the retry schedule.
-fn send(
+fn send_start(
     turn: &mut Turn<'_>,
     action: Action,
     server: &Server,
@@ -389,7 +389,7 @@ fn send(
     let last_failure = turn
         .ended(&action)
         .and_then(|ended| ended.result.clone().err());
-    let is_new = entry.started_at.is_none() || guest.died_at.is_some() || entry.is_approved;
+    let is_new_start = entry.started_at.is_none() || guest.died_at.is_some() || entry.is_approved;
     let is_reboot = matches!(action, Action::Reboot { .. });
     let verb = if guest.has_crashed {
         "restarting the crashed guest"
@@ -406,7 +406,7 @@ fn send(
         .and_then(|report| reachable_since(turn, &report.host));
     let may_have_worked =
         is_reboot && !timer.is_due(entry.started_at.max(reporting_since), REBOOT_RETRY);
-    let is_sent = if is_new {
+    let is_sent = if is_new_start {
         turn.act(action, what)
     } else if may_have_worked {
         false
@@ -417,6 +417,7 @@ fn send(
     if is_sent {
         entry.note_start(timer.now);
         connections::forget(turn, server);
+        // `true` records a restart, which counts against `crash_restarts_per_hour`.
         if guest.is_restart {
             turn.case
                 .record
@@ -424,7 +425,9 @@ fn send(
         }
     }
     match last_failure {
-        Some(failure) if !is_new => Progress::Blocked(format!("Nova did not start it: {failure}")),
+        Some(failure) if !is_new_start => {
+            Progress::Blocked(format!("Nova did not start it: {failure}"))
+        }
         _ => Progress::AWAITS_RUNNING_PERIOD,
     }
 }

@@ -15,7 +15,7 @@ use crate::{Facts, Guest, GuestState, Host, Mode, Policy, Report, Stored, second
 const LIST_WAIT: Duration = seconds(120);
 
 /// Maximum number of hosts whose first boot ID is stored in one step. Many hosts are new at once after an installation.
-const ADOPTIONS_MAX: usize = 200;
+const FIRST_BOOT_IDS_MAX: usize = 200;
 
 /// If the stored records outnumber the hosts to check by more than this factor, individual lookups are faster than one
 /// scan of all records.
@@ -31,7 +31,7 @@ pub(crate) fn track_boots(
     report: &mut Report,
 ) -> (Vec<String>, bool) {
     let mut rebooted = Vec::new();
-    let mut adopted = Vec::new();
+    let mut to_store = Vec::new();
     let mut records = stored.hosts.iter().peekable();
     let is_sparse = hosts.len() * SPARSE_RATIO < stored.hosts.len();
     for &(name, host) in hosts {
@@ -40,27 +40,27 @@ pub(crate) fn track_boots(
         } else {
             seek(&mut records, name)
         };
-        let known = record.and_then(|record| record.boot_id.as_ref());
-        let is_new = host.boot_id.is_some() && host.boot_id.as_ref() != known;
+        let stored_boot_id = record.and_then(|record| record.boot_id.as_ref());
+        let is_new = host.boot_id.is_some() && host.boot_id.as_ref() != stored_boot_id;
         if !is_new || !host.is_compute || !host.is_alive() {
             continue;
         }
         let is_left_to_operator = record.is_some_and(|record| record.is_abandoned)
             || policy.mode_of(&host.cluster) == Mode::Observe
             || !facts.decider.has_nova;
-        if known.is_none() {
+        if stored_boot_id.is_none() {
             // A host's first boot ID shows no reboot.
-            if adopted.len() < ADOPTIONS_MAX {
-                adopted.push((name, host));
+            if to_store.len() < FIRST_BOOT_IDS_MAX {
+                to_store.push((name, host));
             }
         } else if is_left_to_operator {
-            adopted.push((name, host));
+            to_store.push((name, host));
         } else {
             rebooted.push(name.clone());
         }
     }
-    let has_backlog = adopted.len() >= ADOPTIONS_MAX;
-    for (name, host) in adopted {
+    let has_backlog = to_store.len() >= FIRST_BOOT_IDS_MAX;
+    for (name, host) in to_store {
         let record = stored.hosts.entry(name.clone()).or_default();
         record.boot_id.clone_from(&host.boot_id);
         report.write_host(name, record);

@@ -16,6 +16,7 @@ impl Turn<'_> {
         self.finding.verdict.is_failure() || self.case.has_duplicates()
     }
 
+    /// Whether the host must be fenced, or has been in trouble for so long that an operator must be notified.
     pub(crate) fn needs_incident(&self) -> bool {
         self.must_be_fenced() || self.is_missing() || self.has_lost_its_agent()
     }
@@ -73,6 +74,8 @@ impl Turn<'_> {
         }
     }
 
+    /// When the host's failure began or, if that is unknown, when this leader began to watch it. It is never in the
+    /// future.
     pub(crate) fn failed_at(&self) -> UtcTime {
         let since = self.case.trouble_since().unwrap_or(self.memory.since());
         since.min(self.timer.now)
@@ -85,7 +88,8 @@ impl Turn<'_> {
             && !self.case.decider.standbys.is_empty()
     }
 
-    pub(crate) fn refer_own_host(&mut self) {
+    /// Raises the need `own_host`, unless a standby can take over and fence this decider's host.
+    pub(crate) fn report_own_host(&mut self) {
         if !self.is_handing_over() {
             let message =
                 "the only decider runs on this host and never fences it; start one on another host";

@@ -50,7 +50,10 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 
 /// Reads what the verdict table and the gates need about a host that has not been fenced. The survey for an incident is
 /// left to the caller, at the returned pace.
-pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Option<Pace> {
+pub(crate) fn gather_evidence(
+    turn: &mut Turn<'_>,
+    incident: Option<&mut Incident>,
+) -> Option<Pace> {
     let has_incident = incident.is_some();
     if !has_incident {
         discard_unused_survey(turn);
@@ -102,7 +105,8 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
     Some(pace)
 }
 
-/// Drops the survey of an excused host unless something uses it. Such a host is not surveyed, so it would go stale.
+/// Drops the survey of a host that is in maintenance or has announced a reboot or power-off, unless something uses the
+/// survey. Such a host is not surveyed again, so the survey would go stale.
 fn discard_unused_survey(turn: &mut Turn<'_>) {
     let is_in_use = !turn.case.record.ledger.is_empty()
         || !turn.memory.duplicates().is_empty()
@@ -172,6 +176,7 @@ fn would_show_stale_service(turn: &Turn<'_>) -> bool {
     nova.error.is_none() && has_period_passed && is_listing_too_old
 }
 
+/// Keeps listening for the host's kdump notices, and journals the first one in its incident.
 fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     match turn.case.kdump {
         KdumpWait::Over => {}

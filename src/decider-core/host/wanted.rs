@@ -24,15 +24,17 @@ const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
 /// An earlier leader's drain is outdated if its host is enabled and nothing has happened for this long.
 const OUTDATED_AFTER: Duration = seconds(300);
 
+/// The state in which an incident wants its host's Nova service.
 #[derive(Clone, Copy)]
 enum ServiceGoal {
     Untouched,
     Disabled,
     ForcedDown,
+    /// The decider's own changes are undone.
     Restored,
 }
 
-/// Sends what the host lacks of its wanted state. Returns whether it lacks nothing.
+/// Sends the requests that bring the host to its wanted state. Returns whether the host is in that state.
 pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     if incident.phase == Phase::Releasing && !incident.levels_off.is_empty() {
         power_on(turn, incident);
@@ -51,9 +53,9 @@ pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let is_maintenance_as_wanted = set_maintenance(turn, wants_maintenance);
     let is_service_as_wanted = match service_goal(turn, incident) {
         ServiceGoal::Untouched => true,
-        ServiceGoal::Disabled => disable(turn, incident),
+        ServiceGoal::Disabled => disable_service(turn, incident),
         ServiceGoal::ForcedDown => force_down(turn, incident),
-        ServiceGoal::Restored => is_maintenance_as_wanted && restore(turn, incident),
+        ServiceGoal::Restored => is_maintenance_as_wanted && restore_service(turn, incident),
     };
     is_maintenance_as_wanted && is_service_as_wanted
 }
@@ -73,13 +75,15 @@ fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
             ServiceGoal::ForcedDown
         }
         Phase::Releasing if !incident.resumes_drain() => ServiceGoal::Restored,
-        Phase::Draining | Phase::Drained if !is_taken_back(turn, incident) => ServiceGoal::Disabled,
+        Phase::Draining | Phase::Drained if !was_drain_host_enabled(turn, incident) => {
+            ServiceGoal::Disabled
+        }
         _ => ServiceGoal::Untouched,
     }
 }
 
 /// Whether someone has enabled the host of a drain, which ends the drain. That includes a drain from a backup.
-pub(crate) fn is_taken_back(turn: &Turn<'_>, incident: &Incident) -> bool {
+pub(crate) fn was_drain_host_enabled(turn: &Turn<'_>, incident: &Incident) -> bool {
     let was_disabled = incident
         .drain
         .as_ref()
@@ -104,7 +108,7 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
 }
 
 fn start_maintenance(turn: &mut Turn<'_>) -> bool {
-    // The case shows a drained host as in maintenance in any event, so this reads the facts.
+    // The case always shows a drained host as in maintenance, so the real state has to come from the facts.
     let host = turn.facts.hosts.get(&turn.case.name);
     if host.is_none_or(|host| host.is_in_maintenance()) {
         return true;
@@ -153,7 +157,7 @@ fn is_seen_empty(turn: &Turn<'_>) -> Option<bool> {
 
 /// Disables the service, so that the scheduler places no instances on the host. A failover does not wait for the
 /// result, because Nova may block while it contacts the dead host.
-fn disable(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let Some(service) = turn.service() else {
         return false;
     };
@@ -183,7 +187,7 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         .service()
         .filter(|service| has_confirmed_fence || !service.is_up);
     if dead_service.is_some() {
-        disable(turn, incident);
+        disable_service(turn, incident);
         if turn.services.is_forced_down(&turn.case.name) {
             return true;
         }
@@ -191,7 +195,10 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     turn.poll_services(Pace::URGENT);
     turn.wait("the Nova service is not forced down yet");
     if let Some(service) = dead_service
-        && turn.ensure(forcing(service, true), "forcing the Nova service down")
+        && turn.ensure(
+            force_down_action(service, true),
+            "forcing the Nova service down",
+        )
     {
         incident.has_forced_down = true;
     }
@@ -207,13 +214,14 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     false
 }
 
-fn forcing(service: &Service, is_down: bool) -> Action {
+/// The action that sets the service's `forced_down` to `is_down`.
+fn force_down_action(service: &Service, is_down: bool) -> Action {
     let service = service.id.clone();
     Action::ForceDown { service, is_down }
 }
 
 /// Reverts the decider's changes to the Nova service. Returns whether all are reverted.
-fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+fn restore_service(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     let Some(service) = turn.fresh_service() else {
         // A host without a Nova service has nothing to restore.
         return !incident.has_disabled && !incident.has_forced_down && turn.is_unknown_to_nova();
@@ -221,7 +229,7 @@ fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     let id = service.id.clone();
     let (action, what) = if incident.has_forced_down && service.is_forced_down {
         let what = "clearing forced_down on the Nova service";
-        (forcing(service, false), what)
+        (force_down_action(service, false), what)
     } else if service.is_disabled_for(incident.id) && !incident.is_on_probation {
         (Action::Enable { service: id }, "enabling the Nova service")
     } else {

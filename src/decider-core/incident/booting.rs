@@ -11,6 +11,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{Goal, Hold, Incident, InstanceState, Power, Server, seconds};
 
+/// How often the power state of a silent, booting host is read.
 const POWER_INTERVAL: Duration = seconds(10);
 /// How long a BMC may still report off after it has accepted `on`.
 const POWER_ON_LAG: Duration = seconds(30);
@@ -35,7 +36,8 @@ pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) ->
     {
         return Some("someone has evacuated the starting host".to_owned());
     }
-    // Both checks send reads, so they run even while the boot cannot be interrupted.
+    // Both checks can send reads, so they come before the test of whether the boot may be interrupted. The `?` returns
+    // None if neither finds a reason.
     let why = match poll_for_off(turn, incident) {
         Some(why) => why,
         None => poll_for_overdue_boot(turn, incident)?.to_owned(),
@@ -70,7 +72,7 @@ fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'s
         .residents()
         .filter(|server| incident.goal(&server.id) == Some(Goal::Start))
         .collect();
-    let movable = waiting
+    let movable_count = waiting
         .iter()
         .filter(|server| poll_movability(turn, incident, server, host_instances))
         .count();
@@ -81,7 +83,7 @@ fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'s
 
     // An approval asks for the evacuation now, so it does not wait for the boot time.
     let awaited_approval = incident.any_instance(|instance| instance.hold == Some(Hold::Repeated));
-    let may_all_move = movable == waiting.len() || awaited_approval;
+    let may_all_move = movable_count == waiting.len() || awaited_approval;
     if !host.is_alive() && is_evacuation_approved(incident) && may_all_move {
         return Some("the host has not come back yet, and its instances may now run elsewhere");
     }
@@ -98,7 +100,7 @@ fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'s
         1
     };
     let boot_time = turn.case.policy.domain_grace * attempt;
-    if movable > 0 && turn.timer.held(incident.phase_since) >= boot_time {
+    if movable_count > 0 && turn.timer.held(incident.phase_since) >= boot_time {
         return Some("the host has not come back, and its instances may run elsewhere");
     }
     // Guests that can run nowhere else gain only from another boot.
@@ -142,8 +144,8 @@ fn poll_movability(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let is_eligible =
-        host_instances.exclusion(server).is_none() && connections::obstacle(turn, server).is_none();
+    let is_eligible = host_instances.exclusion(server).is_none()
+        && connections::volume_obstacle(turn, server).is_none();
     if !is_eligible || !placement::has_target(turn, &server.id, host_instances) {
         return false;
     }

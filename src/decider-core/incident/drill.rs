@@ -22,13 +22,14 @@ pub(crate) const CHECKS_KEPT: Duration = seconds(120);
 /// How long a drill waits for Nova to disable the service.
 const PREPARE_TIMEOUT: Duration = seconds(120);
 
-const CLOSED: &str = "the host is closed to new instances";
+/// The reason that is journalled when a drill enters `fencing`.
+const FENCING_REASON: &str = "the host is closed to new instances";
 
 /// The description of a check that has passed or failed.
-type Checked = Result<String, String>;
+type CheckResult = Result<String, String>;
 
 /// Runs the checks. If they pass and this is not a dry run, opens an incident with the given ID.
-pub(crate) fn order(
+pub(crate) fn apply_order(
     turn: &mut Turn<'_>,
     command: &Command,
     order: &DrillOrder,
@@ -44,7 +45,7 @@ pub(crate) fn order(
         let evidence = &turn.finding.evidence;
         return Response::Refused(format!("{name} is {verdict}: {evidence}"));
     }
-    if !gather(turn) {
+    if !poll_check_inputs(turn) {
         return Response::Pending;
     }
     turn.memory.drill_checks.end();
@@ -56,7 +57,7 @@ pub(crate) fn order(
         .and_then(|index| devices.all_levels().nth(index))
         .cloned();
     let mut report = DrillReport {
-        checks: checks(turn, order, level.as_ref(), host_instances),
+        checks: run_checks(turn, order, level.as_ref(), host_instances),
         instances: host_instances.map_or(Vec::new(), HostInstances::prospects),
         host: name.clone(),
         is_storage_level: level
@@ -91,7 +92,7 @@ pub(crate) fn order(
 }
 
 /// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results have arrived.
-fn gather(turn: &mut Turn<'_>) -> bool {
+fn poll_check_inputs(turn: &mut Turn<'_>) -> bool {
     // Only results from after the command count.
     if !turn.memory.drill_checks.are_running() {
         turn.memory.reads.discard_survey();
@@ -116,7 +117,8 @@ fn gather(turn: &mut Turn<'_>) -> bool {
     are_devices_checked && turn.memory.reads.rights().is_some()
 }
 
-fn checks(
+/// Evaluates all checks that the drill's report lists. `level` is None if the ordered level does not exist.
+fn run_checks(
     turn: &Turn<'_>,
     order: &DrillOrder,
     level: Option<&String>,
@@ -127,8 +129,8 @@ fn checks(
         mode => Ok(format!("the cluster is in {mode} mode")),
     };
     let mut checks = vec![
-        named("mode", mode),
-        named("cluster", check_cluster(&turn.case, 0)),
+        named_check("mode", mode),
+        named_check("cluster", check_cluster(&turn.case, 0)),
     ];
     for gate in relevant_gates(&turn.case) {
         checks.push(DrillCheck {
@@ -137,22 +139,25 @@ fn checks(
             detail: gate.detail,
         });
     }
-    checks.push(named(
+    checks.push(named_check(
         "fence_device",
         check_device(&turn.case, order, level),
     ));
-    checks.push(named("rights", check_rights(&turn.memory.reads)));
+    checks.push(named_check("rights", check_rights(&turn.memory.reads)));
     let instances = check_instances(&turn.case, &order.instances, host_instances);
-    checks.push(named("instances", instances));
+    checks.push(named_check("instances", instances));
     if level.is_some_and(|level| turn.case.devices.is_storage_level(level))
         && let Some(host_instances) = host_instances
     {
-        checks.push(named("disks", check_disks(&turn.case, host_instances)));
+        checks.push(named_check(
+            "disks",
+            check_disks(&turn.case, host_instances),
+        ));
     }
     checks
 }
 
-fn named(name: &str, result: Checked) -> DrillCheck {
+fn named_check(name: &str, result: CheckResult) -> DrillCheck {
     DrillCheck {
         name: name.to_owned(),
         is_ok: result.is_ok(),
@@ -173,9 +178,10 @@ fn relevant_gates(case: &Case) -> impl Iterator<Item = GateReport> {
     })
 }
 
-/// Checks that no other host has failed. `own` is the number of failures that the drill itself contributes: 0 or 1.
-fn check_cluster(case: &Case, own: usize) -> Checked {
-    let failed = case.peers.failed.saturating_sub(own);
+/// Checks that no other host has failed. `own_failures` is the number of failures that the drill itself contributes: 0
+/// before its incident is open, and 1 afterwards.
+fn check_cluster(case: &Case, own_failures: usize) -> CheckResult {
+    let failed = case.peers.failed.saturating_sub(own_failures);
     if failed > 0 {
         return Err(format!(
             "other hosts that failed or were fenced recently: {failed}"
@@ -184,7 +190,8 @@ fn check_cluster(case: &Case, own: usize) -> Checked {
     Ok("no other host has failed".to_owned())
 }
 
-fn check_device(case: &Case, order: &DrillOrder, level: Option<&String>) -> Checked {
+/// Checks that the ordered level exists and has no problem, and that a storage level is verified.
+fn check_device(case: &Case, order: &DrillOrder, level: Option<&String>) -> CheckResult {
     let Some(level) = level else {
         return Err(match case.devices.all_levels().count() {
             0 => "no fence device is configured".to_owned(),
@@ -212,7 +219,7 @@ fn check_device(case: &Case, order: &DrillOrder, level: Option<&String>) -> Chec
 }
 
 /// Checks that the storage level would release every instance.
-fn check_disks(case: &Case, host_instances: HostInstances<'_>) -> Checked {
+fn check_disks(case: &Case, host_instances: HostInstances<'_>) -> CheckResult {
     for server in host_instances.residents() {
         let guest = host_instances.own_guest(&server.id);
         if let Some(why) = unfenced_instance(Some(server), guest, case.record.ceph()) {
@@ -222,7 +229,8 @@ fn check_disks(case: &Case, host_instances: HostInstances<'_>) -> Checked {
     Ok("all are on the level's cluster".to_owned())
 }
 
-fn check_rights(reads: &Reads) -> Checked {
+/// Checks that every tested right is granted, and lists the rights that were not tested.
+fn check_rights(reads: &Reads) -> CheckResult {
     let Some(test) = reads.rights() else {
         return Err("Nova lists no service for this host".to_owned());
     };
@@ -257,16 +265,16 @@ fn check_instances(
     case: &Case,
     names: &[String],
     host_instances: Option<HostInstances<'_>>,
-) -> Checked {
+) -> CheckResult {
     let host_instances = host_instances.ok_or("the host's instances could not be listed")?;
     let mut chosen = BTreeSet::new();
     for name in names {
-        let found: Vec<&Server> = host_instances
+        let matching: Vec<&Server> = host_instances
             .residents()
             .filter(|server| server.id.eq_ignore_ascii_case(name) || server.name == *name)
             .collect();
-        let count = found.len();
-        match found[..] {
+        let count = matching.len();
+        match matching[..] {
             [] => return Err(format!("{name} is not on this host")),
             [server] => chosen.insert(server.id.clone()),
             _ => {
@@ -341,7 +349,7 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
         .and_then(|()| check_cluster(&turn.case, 1))
     {
         Err(why) => turn.abort_drill(incident, why),
-        Ok(_) if is_ready => turn.enter(incident, Phase::Fencing, CLOSED),
+        Ok(_) if is_ready => turn.enter(incident, Phase::Fencing, FENCING_REASON),
         Ok(_) => {}
     }
 }

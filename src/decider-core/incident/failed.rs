@@ -23,6 +23,7 @@ const OPENSTACK_WAIT: Duration = seconds(30);
 /// How long before the end of the grace period a storage fence is prepared.
 const READ_AHEAD_SECONDS: u64 = 2;
 
+/// Takes one step of the phase: towards `fencing` if the host must be fenced, and otherwise towards cancelling.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let verdict = turn.finding.verdict;
     // An approval concerns the boot in which the host failed.
@@ -49,18 +50,18 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 /// Reads the evidence about a host that has not been fenced, and enters its guests in the ledger.
-pub(crate) fn gather(turn: &mut Turn<'_>, incident: &mut Incident) {
+pub(crate) fn gather_for_incident(turn: &mut Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
         incident
             .migration_floor
             .get_or_insert(host_instances.last_evacuation());
         ledger::enter_guests(turn, incident, host_instances);
-        let lost = turn.case.host.lost_disks();
-        turn.case.impact = Some(host_instances.impact(&lost, Some(incident)));
+        let lost_disks = turn.case.host.lost_disks();
+        turn.case.impact = Some(host_instances.impact(&lost_disks, Some(incident)));
     }
     turn.case.peers.is_room_needed = power::is_room_needed(turn, incident);
-    if let Some(pace) = observing::gather(turn, Some(incident)) {
-        ledger::survey(turn, Some(incident), pace);
+    if let Some(pace) = observing::gather_evidence(turn, Some(incident)) {
+        ledger::poll_survey(turn, Some(incident), pace);
     }
 }
 
@@ -68,7 +69,7 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: &mut Incident) {
 fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     let assessment = turn.case.assess();
     if assessment.mode == Mode::Observe {
-        observe(turn, incident, &assessment);
+        record_would_fence(turn, incident, &assessment);
         return;
     }
     if !assessment.is_due() {
@@ -83,8 +84,8 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if assessment.closed_gates().next().is_some() {
-        if log_hold(turn, incident, &assessment) {
-            list_needs(turn, incident, &assessment);
+        if journal_closed_gates(turn, incident, &assessment) {
+            raise_gate_needs(turn, incident, &assessment);
         }
         return;
     }
@@ -111,7 +112,7 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// Refreshes the stale evidence behind the verdict and the gates.
 fn poll_evidence(turn: &mut Turn<'_>, incident: &Incident) {
     turn.poll_services(Pace::URGENT);
-    ledger::survey(turn, Some(incident), Pace::URGENT);
+    ledger::poll_survey(turn, Some(incident), Pace::URGENT);
     if let Some(level) = level_to_reread(turn).cloned() {
         turn.poll_power(&level, Pace::URGENT);
     }
@@ -124,7 +125,8 @@ fn is_evidence_fresh(turn: &Turn<'_>) -> bool {
     is_power_fresh && turn.fresh_service().is_some() && turn.fresh_host_instances().is_some()
 }
 
-/// A host that is off skips the grace period and several gates, so the "off" of this level must be recent too.
+/// Returns the first usable power level of a host whose verdict is `failed_powered_off`. Such a host skips the grace
+/// period and several gates, so that level's "off" must be recent too.
 fn level_to_reread<'a>(turn: &'a Turn<'_>) -> Option<&'a String> {
     if turn.finding.verdict != Verdict::FailedPoweredOff {
         return None;
@@ -134,13 +136,13 @@ fn level_to_reread<'a>(turn: &'a Turn<'_>) -> Option<&'a String> {
 
 /// In `observe` mode, records that `auto` mode would have fenced the host now. A gate that is closed only because of
 /// missing configuration is treated as open.
-fn observe(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment) {
+fn record_would_fence(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment) {
     if !assessment.is_due() || incident.would_fence_at.is_some() {
         return;
     }
     let is_assumed = |gate: &GateReport| gate.opened_by == Some(Opener::Configuration);
     if !assessment.closed_gates().all(is_assumed) {
-        log_hold(turn, incident, assessment);
+        journal_closed_gates(turn, incident, assessment);
         return;
     }
     incident.would_fence_at = Some(turn.timer.now);
@@ -152,7 +154,7 @@ fn observe(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment
 }
 
 /// Journals a change of the closed gates. Returns false while it is too early to report them.
-fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -> bool {
+fn journal_closed_gates(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -> bool {
     if turn.timer.age(incident.opened_at) < HOLD_AFTER {
         return false;
     }
@@ -173,7 +175,7 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
 }
 
 /// Raises a need for each closed gate that an operator can open.
-fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
+fn raise_gate_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
     if turn.case.impact.is_some_and(|impact| impact.instances == 0) {
         // Do not escalate for an empty host: fencing it has no benefit, and monitoring already reports its failure.
         return;
@@ -205,7 +207,7 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
                 );
                 turn.need(NeedCode::NovaRefuses, message);
             }
-            Cause::OwnHost => turn.refer_own_host(),
+            Cause::OwnHost => turn.report_own_host(),
             Cause::PowerOffLimit => turn.report_power_off_limit(),
             Cause::StopFile => turn.report_suspension(),
             _ => {}
@@ -245,11 +247,11 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     let outage = between(incident.failed_at, returned_at).as_secs();
     let how = if has_rebooted { "rebooted and " } else { "" };
     let why = format!("the host {how}came back by itself after {outage} s");
-    ledger::take_return(turn, incident, has_rebooted);
+    ledger::record_return(turn, incident, has_rebooted);
     let has_changes_to_undo =
         incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
-    let has_guests = incident.owes_guests() || !incident.instances.is_empty();
-    if has_changes_to_undo || has_guests || incident.resumes_drain() {
+    let has_tracked_guests = incident.owes_guests() || !incident.instances.is_empty();
+    if has_changes_to_undo || has_tracked_guests || incident.resumes_drain() {
         turn.enter(incident, Phase::Releasing, &why);
     } else {
         turn.close(incident, Ending::Cancelled, why);

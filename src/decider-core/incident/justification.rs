@@ -43,9 +43,10 @@ pub(crate) fn recheck(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 }
 
 /// Whether a fence that has never been confirmed is still due. Nothing has been evacuated yet, so the verdict, the
-/// grace period and the gates still apply.
+/// grace period and the gates still apply. `is_paused` means that no level is left in this round, so that proceeding
+/// sends nothing.
 fn recheck_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -> bool {
-    failed::gather(turn, incident);
+    failed::gather_for_incident(turn, incident);
     let assessment = turn.case.assess();
     if !assessment.is_due() {
         // The host may have been powered off, perhaps by an operator who is about to run `confirm-off`.
@@ -87,7 +88,7 @@ fn recheck_protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
         Pace::Urgent(seconds(30))
     };
     turn.poll_services(pace);
-    ledger::survey(turn, Some(incident), pace);
+    ledger::poll_survey(turn, Some(incident), pace);
     if turn.case.misplaced > 0 || power::runs_stray_guest(turn, incident) {
         return true;
     }
@@ -97,13 +98,15 @@ fn recheck_protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
         return true;
     }
     match (turn.fresh_host_instances(), turn.fresh_service()) {
-        (Some(host_instances), Some(service)) => with_nova(turn, incident, host_instances, service),
-        _ => without_nova(turn, incident),
+        (Some(host_instances), Some(service)) => {
+            recheck_with_nova(turn, incident, host_instances, service)
+        }
+        _ => recheck_without_nova(turn, incident),
     }
 }
 
 /// Decides from Nova's fresh data whether to repeat the fence. If the host may stay on, the incident changes its phase.
-fn with_nova(
+fn recheck_with_nova(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
@@ -142,7 +145,7 @@ fn with_nova(
         if !turn.has_rebooted(blocklist.boot_id.as_ref()) && !was_returned {
             return true;
         }
-        // Only this phase removes the entries.
+        // Only `recovering` removes the blocklist entries.
         Phase::Recovering
     } else {
         Phase::Releasing
@@ -178,7 +181,7 @@ fn may_run_evacuated_guest(
 }
 
 /// Decides whether to repeat the fence when Nova's data is unavailable, and only the agent's list is left.
-fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+fn recheck_without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     turn.wait("Nova has not shown whether the host has evacuated guests");
     let will_nova_answer = turn.case.nova.error.is_none() && turn.service().is_some();
     if will_nova_answer {

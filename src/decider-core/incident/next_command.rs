@@ -131,6 +131,7 @@ impl Incident {
         })
     }
 
+    /// Returns `approve` if an evacuation has not succeeded, and the incident's phase accepts a retry.
     fn retry_command(&self) -> Option<NextCommand> {
         use InstanceState::{Failed, NoCapacity, Refused, Unanswered};
         let has_failed = self.any_instance(|instance| {

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Returns the hosts to which a command applies, or the reason why the command is refused.
-pub(crate) fn hosts(
+pub(crate) fn resolve_hosts(
     order: &Order,
     policy: &Policy,
     facts: &Facts,
@@ -31,23 +31,26 @@ pub(crate) fn hosts(
         Order::Approve { incidents, .. } => {
             return incidents
                 .iter()
-                .map(|id| approvable(active_incident(stored, policy, *id)?, now))
+                .map(|id| approvable_host(find_active_incident(stored, policy, *id)?, now))
                 .collect();
         }
         Order::Explain { host } | Order::ConfirmIdentity { host } | Order::EndDrain { host } => {
-            compute_host(facts, host)?
+            resolve_compute_host(facts, host)?
         }
-        Order::Drain(drain) => compute_host(facts, &drain.host)?,
+        Order::Drain(drain) => resolve_compute_host(facts, &drain.host)?,
         Order::ConfirmOff { incident } | Order::Recover { incident, .. } => {
-            active_incident(stored, policy, *incident)?.host.clone()
+            find_active_incident(stored, policy, *incident)?
+                .host
+                .clone()
         }
-        Order::Drill(drill) => compute_host(facts, &drill.host)?,
-        Order::Abandon { incident } => open_incident(stored, *incident)?.host.clone(),
+        Order::Drill(drill) => resolve_compute_host(facts, &drill.host)?,
+        Order::Abandon { incident } => find_open_incident(stored, *incident)?.host.clone(),
     };
     Ok(vec![host])
 }
 
-fn open_incident(stored: &Stored, id: u64) -> Result<&Incident, String> {
+/// Returns the open incident with this ID. The error says whether it is closed or has never existed.
+fn find_open_incident(stored: &Stored, id: u64) -> Result<&Incident, String> {
     if let Some(incident) = stored.incidents.values().find(|incident| incident.id == id) {
         Ok(incident)
     } else if (1..=stored.fleet.last_incident).contains(&id) {
@@ -58,22 +61,23 @@ fn open_incident(stored: &Stored, id: u64) -> Result<&Incident, String> {
 }
 
 /// Returns an open incident on which the decider may act.
-fn active_incident<'a>(
+fn find_active_incident<'a>(
     stored: &'a Stored,
     policy: &Policy,
     id: u64,
 ) -> Result<&'a Incident, String> {
-    let incident = open_incident(stored, id)?;
+    let incident = find_open_incident(stored, id)?;
     if policy.mode_of(&incident.cluster) == Mode::Observe {
         return Err(format!("incident {id} is in a cluster in observe mode"));
     }
     Ok(incident)
 }
 
-fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
+/// Resolves the name that an operator has typed to the name of a compute host's agent.
+fn resolve_compute_host(facts: &Facts, name: &str) -> Result<String, String> {
     let names: HostNames<'_> = facts.hosts.keys().map(String::as_str).collect();
     match names.resolve(name) {
-        Resolved::Host(host) if facts.hosts.get(host).is_some_and(|found| found.is_compute) => {
+        Resolved::Host(host) if facts.hosts.get(host).is_some_and(|agent| agent.is_compute) => {
             Ok(host.to_owned())
         }
         Resolved::Host(host) => Err(format!(
@@ -85,7 +89,7 @@ fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
 }
 
 /// Returns the incident's host, if the incident has something to approve.
-fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
+fn approvable_host(incident: &Incident, now: UtcTime) -> Result<String, String> {
     let may_evacuate = incident.is_evacuating() || incident.is_returning_by_itself();
     let can_retry = may_evacuate && incident.any_instance(|instance| instance.is_retryable(now));
     if incident.awaits_consent() || can_retry || incident.has_need(NeedCode::NotRunning) {
@@ -126,7 +130,7 @@ pub(crate) fn apply(
         ) => {
             // The assurances apply to a copy, because a refused command must change nothing.
             let mut assured = incident.clone();
-            queued::track(turn, &mut assured);
+            queued::track_departures(turn, &mut assured);
             if is_queue_purged {
                 assured.clear_queue();
             }
@@ -142,6 +146,7 @@ pub(crate) fn apply(
     }
 }
 
+/// Stores an approval that is valid up to `until`, and describes it.
 fn approve_fence_or_drain(
     timer: Timer,
     incident: &mut Incident,
@@ -211,7 +216,7 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
         // The operator vouches that no earlier request is left.
         instance.was_reset = false;
         instance.unanswered_target = None;
-        instances::apply(turn, id, instance, change);
+        instances::apply_change(turn, id, instance, change);
     }
     for entry in incident.ledger.values_mut() {
         if can_start && entry.goal == Goal::Start {
@@ -224,6 +229,7 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
     ))
 }
 
+/// Records an operator's confirmation that the host is off as its fence, unless there is a sign of the host.
 fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
     let id = incident.id;
     let host = incident.host.clone();
@@ -243,7 +249,10 @@ fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result
     ))
 }
 
-/// `assured` is the incident with the operator's assurances applied. It replaces `incident` if the command succeeds.
+/// Begins to return a fenced host to service, unless something requires it to stay off.
+///
+/// `assured` is a copy of the incident with `--accept-disks` and `--queue-purged` applied, if they were given. It
+/// replaces `incident` only if the command succeeds.
 fn recover(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -267,7 +276,7 @@ fn recover(
         });
     }
     if let Some(requests) = assured.queued_requests() {
-        let remedy = queued::remedy(turn, incident);
+        let remedy = queued::recovery_advice(turn, incident);
         return Err(format!("{host} must stay off: {requests}; {remedy}"));
     }
     // The next phase checks again with a fresh survey.
@@ -289,10 +298,11 @@ fn recover(
     ))
 }
 
+/// Closes the incident without undoing its fence, and describes what is left to the operator.
 fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
     // A drained host may be switched off when its maintenance ends.
     turn.case.record.is_abandoned = !incident.is_draining() || turn.case.record.has_maintenance;
-    drain_order::decline(turn, incident);
+    drain_order::record_declined(turn, incident);
     turn.close(incident, Ending::Abandoned, format!("ordered by {by}"));
     let id = incident.id;
     let host = &incident.host;
@@ -313,12 +323,14 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
         problem = Some("its queue may hold a request for an evacuated instance".to_owned());
     }
     if let Some(problem) = problem {
-        let deletion = queued::deletion(turn);
+        let deletion = queued::deletion_advice(turn);
         text += &format!(". Before the host starts, {deletion}: {problem}");
     }
     text
 }
 
+/// Verifies all of the host's fence levels in the operator's name, unless a power level is known to be the wrong
+/// device.
 fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
     let name = turn.case.name.clone();
     let case = &mut turn.case;

@@ -38,7 +38,8 @@ use crate::{Action, EventKind, Incident, Phase, Verdict, backoff};
 /// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let case = &turn.case;
-    // Any other host was surveyed only for a query, which must change nothing.
+    // A host that meets none of these conditions was surveyed only for a query such as `explain`, which must not open
+    // an incident.
     let is_observed = turn.finding.verdict.is_failure()
         || case.host.is_silent()
         || turn.memory.observed.service_down_at().is_some();
@@ -67,7 +68,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
 }
 
 /// Schedules a restart of the guests that a reboot has stopped. Uses the host's open incident, or opens a new one.
-pub(crate) fn resume(
+pub(crate) fn handle_reboot(
     turn: &mut Turn<'_>,
     incident: &mut Option<Incident>,
     id: u64,
@@ -83,7 +84,7 @@ pub(crate) fn resume(
             ..turn.new_incident(id, Verdict::Rebooted)
         }
     });
-    ledger::take_reboot(incident, reboot, turn.timer.now);
+    ledger::record_reboot(incident, reboot, turn.timer.now);
     // An earlier survey may still show these guests as running.
     turn.memory.reads.discard_survey();
 }
@@ -93,8 +94,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.is_handing_over() && (turn.must_be_fenced() || incident.phase == Phase::Fencing) {
         turn.read(Action::HandOver, Pace::URGENT);
     }
-    queued::track(turn, incident);
-    power::track(turn, incident);
+    queued::track_departures(turn, incident);
+    power::track_power_and_evacuations(turn, incident);
     turn.refresh(Some(incident));
     // The bound ensures that the step ends even if two phases keep entering each other.
     for _ in Phase::ALL {
@@ -112,8 +113,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     reserves::advance(turn, incident);
     queued::advance(turn, incident);
     if incident.fenced_at.is_some() && incident.phase < Phase::Releasing {
-        connections::watch(turn, incident);
-        shared_directory::report(turn, incident);
+        connections::watch_volumes(turn, incident);
+        shared_directory::report_hazard(turn, incident);
     }
     let needs_effects = !matches!(
         incident.phase,
@@ -128,6 +129,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     watchdog::check(turn, incident);
 }
 
+/// Runs the incident's current phase once: checks the host, brings it to its wanted state, and does the phase's work.
 fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
     // A fence turns a drain into a failover for good.
     if incident.fenced_at.is_some() {
@@ -188,7 +190,7 @@ fn watch_fenced_host(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
     } else if let Some(sign) = fencing::evidence_of_running(turn, incident) {
         let why = format!("the fenced host is running: {sign}");
-        fencing::repeat(turn, incident, &why);
+        fencing::fence_again(turn, incident, &why);
     }
 }
 
@@ -199,9 +201,9 @@ fn watch_recovering_host(turn: &mut Turn<'_>, incident: &mut Incident) {
         && incident.blocklist.is_none()
         && let Some(why) = turn.case.duplication()
     {
-        fencing::repeat(turn, incident, why);
+        fencing::fence_again(turn, incident, why);
     } else if power::runs_stray_guest(turn, incident) {
-        fencing::repeat(turn, incident, "the host runs a guest of another host");
+        fencing::fence_again(turn, incident, "the host runs a guest of another host");
     }
 }
 
@@ -216,6 +218,7 @@ fn watch_released_host(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
+/// Runs the phase `failed`, either for a drill or for a real failure.
 fn advance_failed(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_real_failure = turn.finding.verdict.is_failure() || turn.case.misplaced > 0;
     if !is_real_failure && let Some(drill) = incident.drill.clone() {
@@ -229,9 +232,9 @@ fn advance_failed(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 fn advance_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
-    evacuating::take_answers(turn, incident);
+    evacuating::apply_answers(turn, incident);
     turn.refresh_rights();
-    fence(turn, incident);
+    try_fence_levels(turn, incident);
     if incident.tried_return_at.is_some() && turn.outbox.needs().is_empty() {
         // The guests for which the host was powered on are still down.
         turn.keep_needs(incident);
@@ -241,7 +244,7 @@ fn advance_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// Reads what the first evacuation request needs, while the Nova service is being forced down.
 fn read_for_evacuation(turn: &mut Turn<'_>, incident: &Incident) {
     let pace = Pace::Urgent(backoff(turn.timer.age(incident.phase_since)));
-    ledger::survey(turn, Some(incident), pace);
+    ledger::poll_survey(turn, Some(incident), pace);
     connections::read_ahead(turn);
     if let Some(level) = fencing::watched_level(&turn.case, incident) {
         turn.poll_power(&level, pace);
@@ -249,9 +252,9 @@ fn read_for_evacuation(turn: &mut Turn<'_>, incident: &Incident) {
 }
 
 /// Tries the verified power levels in order, the storage level, and last a deferred level, until a level confirms the fence.
-fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
+fn try_fence_levels(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.case.is_own_host() {
-        turn.refer_own_host();
+        turn.report_own_host();
         return;
     }
     if justification::recheck(turn, incident) {

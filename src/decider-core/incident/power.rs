@@ -43,13 +43,13 @@ impl Incident {
 pub(crate) fn assess_boot(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
         incident.is_boot_safe = is_boot_safe(turn, incident, host_instances);
-        incident.must_stay_off =
-            !incident.is_boot_safe && firm_blocker(turn, incident, host_instances).is_some();
+        incident.must_stay_off = !incident.is_boot_safe
+            && unconditional_blocker(turn, incident, host_instances).is_some();
     }
 }
 
 /// Records when the host was found off, and whether Nova has evacuated it.
-pub(crate) fn track(turn: &mut Turn<'_>, incident: &mut Incident) {
+pub(crate) fn track_power_and_evacuations(turn: &mut Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
         turn.memory
             .observed
@@ -93,7 +93,8 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
         && !incident.any_instance(can_leave)
 }
 
-/// Lets a fenced host that is starting recover, unless it must be off. Returns whether it does.
+/// Moves the incident of a fenced host that is starting to `recovering`, unless the host must be off. Returns whether
+/// the host is left on.
 pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     assess_boot(turn, incident);
     // A host that someone has returned to service has nothing to recover from.
@@ -138,8 +139,8 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !incident.is_evacuating() || !turn.may_act() || turn.case.host.excuse.is_some() {
         return;
     }
-    let is_scheduled = has_rested(turn.timer, incident, turn.case.policy.auto_recover_after);
-    let demand = demand(turn, incident);
+    let is_scheduled = is_evacuated_for(turn.timer, incident, turn.case.policy.auto_recover_after);
+    let demand = reason_to_power_on(turn, incident);
     if !is_scheduled && demand.is_none() {
         return;
     }
@@ -161,6 +162,7 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
+/// Enters `recovering` for a return that no operator has ordered, and counts the attempt.
 fn begin_return(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     incident.returns += 1;
     incident.tried_return_at = Some(turn.timer.now);
@@ -168,13 +170,13 @@ fn begin_return(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 }
 
 /// Whether the evacuation ended at least `period` ago. Without a period, that is never the case.
-fn has_rested(timer: Timer, incident: &Incident, period: Option<Duration>) -> bool {
+fn is_evacuated_for(timer: Timer, incident: &Incident, period: Option<Duration>) -> bool {
     incident.phase == Phase::Evacuated
         && period.is_some_and(|period| timer.held(incident.phase_since) >= period)
 }
 
 /// Returns why a host that is off should be powered on now.
-fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
+fn reason_to_power_on(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
     let policy = &turn.case.policy;
     let fence = incident.fence.as_ref()?;
     // An operator who has confirmed the fence may be working on the machine.
@@ -201,7 +203,7 @@ fn demand(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
     }
     // If `auto_recover_after` is set, it replaces `return_fenced_after`.
     let returns_routinely = incident.is_switched_off && policy.auto_recover_after.is_none();
-    if returns_routinely && has_rested(turn.timer, incident, policy.return_fenced_after) {
+    if returns_routinely && is_evacuated_for(turn.timer, incident, policy.return_fenced_after) {
         return Some("automatic recovery is due");
     }
     None
@@ -254,13 +256,13 @@ pub(crate) fn is_room_needed(turn: &Turn<'_>, incident: &Incident) -> bool {
     if !would_be_enabled || turn.case.nova.reserves > 0 {
         return false;
     }
-    let own = &turn.case.host;
+    let this_host = &turn.case.host;
     turn.other_incidents.values().any(|other| {
         let host = turn.facts.hosts.get(&other.host);
         let is_failed_peer = host.is_some_and(|host| {
             !host.is_healthy()
-                && host.cluster == own.cluster
-                && host.hosting.cell == own.hosting.cell
+                && host.cluster == this_host.cluster
+                && host.hosting.cell == this_host.hosting.cell
         });
         if !is_failed_peer {
             return false;
@@ -313,7 +315,8 @@ pub(crate) fn runs_stray_guest(turn: &Turn<'_>, incident: &Incident) -> bool {
         && stray_domains(incident, host_instances).any(has_started)
 }
 
-/// The host's domains whose instance has left. A blocklist keeps the guests that it has released from writing.
+/// The host's domains whose instance has left, except those whose disks are all covered by the host's blocklist
+/// entries, and which therefore cannot write.
 fn stray_domains<'a>(
     incident: &Incident,
     host_instances: HostInstances<'a>,
@@ -335,7 +338,7 @@ pub(crate) fn power_on_blocker(
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
-    firm_blocker(turn, incident, host_instances).or_else(|| missing_assurance(incident))
+    unconditional_blocker(turn, incident, host_instances).or_else(|| missing_assurance(incident))
 }
 
 /// Returns a reason to keep the host off that an option of `recover` lifts.
@@ -352,7 +355,7 @@ fn missing_assurance(incident: &Incident) -> Option<String> {
 }
 
 /// Returns a reason to keep the host off that no command lifts.
-fn firm_blocker(
+fn unconditional_blocker(
     turn: &Turn<'_>,
     incident: &Incident,
     host_instances: HostInstances<'_>,
@@ -373,7 +376,7 @@ fn firm_blocker(
             instance.name
         ));
     }
-    if let Some(hazard) = shared_directory::hazard(turn, incident, host_instances) {
+    if let Some(hazard) = shared_directory::find_hazard(turn, incident, host_instances) {
         return Some(hazard.description);
     }
     let failed = host_instances
@@ -402,6 +405,6 @@ fn may_have_left_a_copy(
             return false;
         }
     }
-    // Migrations up to the floor predate this incident.
+    // Migrations with an ID up to `migration_floor` predate this incident.
     migration.id > incident.migration_floor.unwrap_or(0)
 }

@@ -75,7 +75,7 @@ impl Incident {
 }
 
 /// Updates the incident's departures from the latest survey and the latest search.
-pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
+pub(crate) fn track_departures(turn: &Turn<'_>, incident: &mut Incident) {
     if incident.fenced_at.is_none() {
         return;
     }
@@ -95,13 +95,14 @@ fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(search) = turn.memory.reads.queued()
         && let Ok(results) = &search.result
     {
-        for (id, found) in results {
-            // A result applies only to the evacuation that was searched, and never revives a doubt that has ended.
+        for (id, searched) in results {
+            // A result applies only to the evacuation that was searched. It is ignored once the queue is known to hold
+            // nothing for that instance.
             if let Some(departure) = incident.departures.get_mut(id)
-                && departure.migration == found.migration
+                && departure.migration == searched.migration
                 && departure.queued != Queued::Nothing
             {
-                departure.queued.clone_from(&found.queued);
+                departure.queued.clone_from(&searched.queued);
             }
         }
     }
@@ -126,10 +127,10 @@ fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
     let floor = incident.migration_floor.unwrap_or(u64::MAX);
     let rows = host_instances.evacuations();
     for row in rows.filter(|row| row.id > floor || row.status == "done") {
-        let known = incident.departures.get(&row.instance);
+        let recorded = incident.departures.get(&row.instance);
         if host_instances.resident(&row.instance).is_some() {
             incident.departures.remove(&row.instance);
-        } else if known.is_none_or(|known| known.migration < row.id) {
+        } else if recorded.is_none_or(|recorded| recorded.migration < row.id) {
             let departure = Departure {
                 migration: row.id,
                 requested_at: row.created_at,
@@ -147,11 +148,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     if incident.phase == Phase::Releasing {
         if incident.queued_stops().next().is_some() {
-            search(turn, incident);
+            search_action_histories(turn, incident);
         }
         return;
     }
-    search(turn, incident);
+    search_action_histories(turn, incident);
     let has_failed = turn
         .memory
         .reads
@@ -159,7 +160,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         .is_some_and(|search| search.result.is_err());
     let is_overdue = between(incident.changed_at(), turn.timer.now) >= UNKNOWN_MAX;
     let problem = if let Some(requests) = incident.queued_requests() {
-        storage_fence::reinforce(turn, incident);
+        storage_fence::blocklist_while_off(turn, incident);
         requests
     } else if incident.is_queue_unknown() && has_failed && is_overdue {
         "Nova does not list the actions of its evacuated instances, so its queue may hold a request for one".to_owned()
@@ -168,14 +169,14 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     };
     let message = format!(
         "do not start the host: {problem}; {}",
-        remedy(turn, incident)
+        recovery_advice(turn, incident)
     );
     turn.need(NeedCode::QueuedRequest, message);
 }
 
 /// Tells an operator how to delete the host's queue. Purging it would miss the messages that the broker has delivered
 /// to the dead host, and will deliver again.
-pub(crate) fn deletion(turn: &Turn<'_>) -> String {
+pub(crate) fn deletion_advice(turn: &Turn<'_>) -> String {
     let host = turn
         .service()
         .map_or(&turn.case.name, |service| &service.host);
@@ -184,16 +185,17 @@ pub(crate) fn deletion(turn: &Turn<'_>) -> String {
     )
 }
 
-pub(crate) fn remedy(turn: &Turn<'_>, incident: &Incident) -> String {
+/// Tells an operator how to delete the host's queue, and then to recover the host.
+pub(crate) fn recovery_advice(turn: &Turn<'_>, incident: &Incident) -> String {
     format!(
         "{}, then `compute-ha recover {} --queue-purged`",
-        deletion(turn),
+        deletion_advice(turn),
         incident.id
     )
 }
 
 /// Reads the action histories of the instances that have left, for as long as a request may be queued for them.
-fn search(turn: &mut Turn<'_>, incident: &Incident) {
+fn search_action_histories(turn: &mut Turn<'_>, incident: &Incident) {
     // The evacuations come first, since they need the same API.
     let is_busy = |instance: &Instance| instance.is_in_flight() || instance.is_held_by(None);
     let is_evacuating = incident.phase == Phase::Evacuating

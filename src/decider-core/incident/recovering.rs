@@ -34,11 +34,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         if incident.phase != Phase::Recovering {
             return;
         }
-        instance_needs::list(turn, incident);
+        instance_needs::raise_needs(turn, incident);
     }
 
     let pace = Pace::Urgent(backoff(waited).min(seconds(10)));
-    ledger::survey(turn, Some(incident), pace);
+    ledger::poll_survey(turn, Some(incident), pace);
     let host_instances = turn.fresh_host_instances();
     if let Some(host_instances) = host_instances {
         // An owner can start an instance before the probation has ended.
@@ -50,7 +50,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let mut is_safe = false;
     if let Some(host_instances) = host_instances {
         if let Some(why) = reason_to_fence_again(turn, incident, host_instances) {
-            fencing::repeat(turn, incident, &why);
+            fencing::fence_again(turn, incident, &why);
             return;
         }
         let blocker = power_on_blocker(turn, incident, host_instances);
@@ -90,7 +90,7 @@ fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if let Some(why) = booting::poll_for_interruption(turn, incident) {
-        fencing::repeat(turn, incident, &why);
+        fencing::fence_again(turn, incident, &why);
         return;
     }
     // Until nova-compute has cleaned up, only the entries may stand between an old guest and its disks.
@@ -123,13 +123,13 @@ fn reason_to_fence_again(
         return Some(requests);
     }
     // A blocklist does not protect a shared directory.
-    let hazard = shared_directory::hazard(turn, incident, host_instances)?;
+    let hazard = shared_directory::find_hazard(turn, incident, host_instances)?;
     Some(hazard.description)
 }
 
 /// Removes any blocklist entries, and enters `releasing` once the host is back. Otherwise reports what it lacks.
 ///
-/// `waited` is the time in this phase, and `is_safe` is as for [`unblocking::lift`].
+/// `waited` is the time in this phase, and `is_safe` is as for [`unblocking::remove_entries`].
 fn await_return(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -140,7 +140,9 @@ fn await_return(
     let is_stable = turn.has_passed_probation();
     let extension = turn.probation() - turn.case.policy.recovery_probation;
     let is_overdue = waited >= BOOT_TIMEOUT + extension;
-    if let Some(stall) = unblocking::lift(turn, incident, is_stable || is_overdue, is_safe) {
+    if let Some(stall) =
+        unblocking::remove_entries(turn, incident, is_stable || is_overdue, is_safe)
+    {
         turn.need(NeedCode::RecoveryStalled, stall);
         return;
     }
@@ -166,7 +168,7 @@ fn await_return(
         return;
     }
 
-    // Only the removal of the entries is left, and `lift` reports its problems.
+    // Only the removal of the entries is left, and `remove_entries` reports its problems.
     if has_recovered && is_new_boot && incident.blocklist.is_some() {
         return;
     }

@@ -12,7 +12,8 @@ use crate::{Ending, Incident, NeedCode, Verdict, backoff, between, seconds};
 /// Delay before an operator is notified if the host's Nova service cannot be restored.
 const RELEASE_TIMEOUT: Duration = seconds(120);
 
-/// `is_restored` tells whether the host is in its wanted state.
+/// Starts the guests that should run on the host, and ends the incident once nothing is left to do. `is_restored` is
+/// whether the host is in its wanted state.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored: bool) {
     let waited = turn.timer.age(incident.phase_since);
     let pace = Pace::Urgent(backoff(waited).min(seconds(10)));
@@ -36,7 +37,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
                 .is_some_and(HostInstances::is_cleaned_up)
         {
             reconciler::advance(turn, incident);
-            ledger::survey(turn, Some(incident), pace);
+            ledger::poll_survey(turn, Some(incident), pace);
         }
         return;
     }
@@ -47,7 +48,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
         if turn.memory.reads.survey().is_none() {
             turn.wait("Nova has not listed the host's instances");
         }
-        ledger::survey(turn, Some(incident), pace);
+        ledger::poll_survey(turn, Some(incident), pace);
     } else if incident.is_on_probation {
         turn.wait("the host has to pass its probation");
     } else if turn.may_act()
@@ -58,6 +59,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     }
 }
 
+/// Closes the incident, or resumes the drain that the failure has interrupted.
 fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.resumes_drain() {
         draining::resume(turn, incident);

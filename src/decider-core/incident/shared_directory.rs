@@ -12,26 +12,29 @@ use crate::{Guest, Host, Incident, InstanceState, NeedCode};
 /// A destination that could deny sharing an instance's directory.
 pub(crate) struct Hazard {
     pub(crate) description: String,
-    /// Whether its agent reports that. Otherwise it only reports nothing reliable.
+    /// Whether the destination's agent reports that the directory is missing, or has another path. If false, the
+    /// destination is only unhealthy, and may have lost the directory.
     is_confirmed: bool,
 }
 
-pub(crate) fn hazard(
+/// Returns the first evacuated instance's hazard: a reason why the host's boot could delete that instance's disks.
+pub(crate) fn find_hazard(
     turn: &Turn<'_>,
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> Option<Hazard> {
     // nova-compute looks only at the instances of which it still has a domain.
     let mut domains = host_instances.own_guests();
-    domains.find_map(|guest| hazard_of(turn, incident, guest, host_instances))
+    domains.find_map(|guest| find_hazard_for_guest(turn, incident, guest, host_instances))
 }
 
-/// Tells an operator, who might otherwise switch the host on.
-pub(crate) fn report(turn: &mut Turn<'_>, incident: &Incident) {
+/// Raises a need for a confirmed hazard, since an operator might otherwise switch the host on. Any other hazard is only
+/// recorded as a wait.
+pub(crate) fn report_hazard(turn: &mut Turn<'_>, incident: &Incident) {
     let Some(host_instances) = turn.host_instances() else {
         return;
     };
-    match hazard(turn, incident, host_instances) {
+    match find_hazard(turn, incident, host_instances) {
         Some(hazard) if hazard.is_confirmed => {
             let message = format!(
                 "do not start the host: {}; mount the directory there, or stop its nova-compute",
@@ -44,7 +47,7 @@ pub(crate) fn report(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
-fn hazard_of(
+fn find_hazard_for_guest(
     turn: &Turn<'_>,
     incident: &Incident,
     guest: &Guest,
@@ -78,7 +81,7 @@ fn hazard_of(
     let destination = newest.destination.as_ref().or(new_host)?;
     let host = answering_host(turn, destination)?;
     let name = instance.map_or(id, |instance| &instance.name);
-    // The question names the old host's absolute path.
+    // nova-compute asks the destination about the directory's absolute path on the old host.
     if let Some(own_path) = &turn.case.host.instances_path
         && let Some(path) = &host.instances_path
         && path != own_path

@@ -20,6 +20,7 @@ const STALLED_AFTER: Duration = seconds(15 * 60);
 /// How long the next step may take after the cause of a need has gone.
 const RESUMED_WITHIN: Duration = seconds(120);
 
+/// Raises a need if the host stays unfenced, or the incident has not changed for the time limit of its phase.
 pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     report_missing_fence(turn, incident);
     let Some((code, limit)) = stall_limit(turn, incident) else {
@@ -37,7 +38,7 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     };
     // Another need explains the lack of progress, both while it lasts and shortly after.
     let has_other_need =
-        !turn.outbox.needs().is_empty() || incident.needs.iter().any(|known| *known != need);
+        !turn.outbox.needs().is_empty() || incident.needs.iter().any(|earlier| *earlier != need);
     if has_other_need {
         turn.memory.watchdog.on_other_need(timer.now);
     }

@@ -7,7 +7,7 @@ use crate::{Assessment, GateReport};
 impl Case {
     /// Evaluates the verdict table and all gates.
     pub fn assess(&self) -> Assessment {
-        let found = verdict::find(self);
+        let finding = verdict::find(self);
         let mut missing = Vec::new();
         if !self.decider.has_nova {
             missing.push("Nova's services and instances: no OpenStack credentials".to_owned());
@@ -20,11 +20,11 @@ impl Case {
         }
         Assessment {
             mode: self.mode(),
-            row: found.row,
-            verdict: found.verdict,
-            evidence: found.evidence,
-            grace: grace::grace(self, found.verdict),
-            gates: gates::check_all(self, found.verdict),
+            row: finding.row,
+            verdict: finding.verdict,
+            evidence: finding.evidence,
+            grace: grace::grace(self, finding.verdict),
+            gates: gates::check_all(self, finding.verdict),
             missing,
         }
     }

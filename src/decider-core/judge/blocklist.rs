@@ -28,14 +28,14 @@ impl StorageLevel {
     /// The addresses to blocklist: the host's own among those that the agent reports, and the configured ones.
     pub(crate) fn clients(&self, host: &Host, record: &HostRecord) -> BTreeSet<IpAddr> {
         let reported = self.subnets(host).map(|subnet| subnet.address());
-        let own = reported.filter(|address| !record.shared_addresses.contains(address));
-        own.chain(self.addresses.iter().copied()).collect()
+        let unshared = reported.filter(|address| !record.shared_addresses.contains(address));
+        unshared.chain(self.addresses.iter().copied()).collect()
     }
 
     /// Returns a configured address that the agent does not report. Such an address may belong to another machine.
-    pub(crate) fn unreported(&self, host: &Host) -> Option<IpAddr> {
+    pub(crate) fn unreported_address(&self, host: &Host) -> Option<IpAddr> {
         let mut addresses = self.addresses.iter().copied();
-        addresses.find(|address| !reported(host).any(|subnet| subnet.address() == *address))
+        addresses.find(|address| !reported_subnets(host).any(|subnet| subnet.address() == *address))
     }
 
     /// Returns the reason why blocklisting the host's addresses is unsafe, if any. It might miss one of the host's Ceph
@@ -102,8 +102,9 @@ impl StorageLevel {
         is_configured || is_on_subnet
     }
 
+    /// The addresses that the agent reports, with their prefix lengths, except those that the level ignores.
     fn subnets(&self, host: &Host) -> impl Iterator<Item = Subnet> {
-        reported(host).filter(|subnet| !self.ignored.contains(&subnet.address()))
+        reported_subnets(host).filter(|subnet| !self.ignored.contains(&subnet.address()))
     }
 }
 
@@ -144,13 +145,13 @@ impl HostRecord {
     }
 
     /// A configured address that neither the agent nor an operator has confirmed as the host's.
-    pub(crate) fn unconfirmed(&self, level: &StorageLevel, host: &Host) -> Option<IpAddr> {
+    pub(crate) fn unconfirmed_address(&self, level: &StorageLevel, host: &Host) -> Option<IpAddr> {
         let verification = self.verified.get(&level.id);
         let is_by_operator = verification.is_some_and(|verification| verification.by.is_some());
         if is_by_operator && self.is_verified(&level.id, host) {
             return None;
         }
-        level.unreported(host)
+        level.unreported_address(host)
     }
 }
 
@@ -160,14 +161,16 @@ impl Blocklist {
         format!("{} on ceph {}", address_list(&self.addresses), self.cluster)
     }
 
-    pub(crate) fn adding(&self) -> Action {
+    /// The action that adds these addresses to Ceph's blocklist.
+    pub(crate) fn add_action(&self) -> Action {
         Action::Blocklist {
             cluster: self.cluster.clone(),
             addresses: self.addresses.clone(),
         }
     }
 
-    pub(crate) fn removal(&self) -> Action {
+    /// The action that removes these addresses from Ceph's blocklist.
+    pub(crate) fn remove_action(&self) -> Action {
         Action::Unblocklist {
             cluster: self.cluster.clone(),
             addresses: self.addresses.clone(),
@@ -187,7 +190,8 @@ impl CephCluster {
     }
 }
 
-pub(crate) fn reported(host: &Host) -> impl Iterator<Item = Subnet> {
+/// The addresses that the host's agent reports, with their prefix lengths. Malformed ones are skipped.
+pub(crate) fn reported_subnets(host: &Host) -> impl Iterator<Item = Subnet> {
     let addresses = host.addresses.iter();
     addresses.filter_map(|text| Subnet::from_cidr(text))
 }
@@ -207,7 +211,7 @@ fn addresses_of_others<'a>(
             .into_iter()
             .flat_map(|level| &level.addresses)
             .copied();
-        let all = reported(host)
+        let all = reported_subnets(host)
             .map(|subnet| subnet.address())
             .chain(configured);
         all.map(move |address| (other, address))

@@ -146,7 +146,7 @@ impl Case {
         {
             return Some(&approval.by);
         }
-        // Only completing the fence gets the guests of such a host running again.
+        // Once the decider has switched the host off, only completing the fence gets its guests running again.
         let is_switched_off =
             incident.has_sent_off && self.power == Some(Power::Off) && !self.host.responds();
         if is_switched_off {
@@ -181,16 +181,19 @@ impl Case {
         }
     }
 
+    /// Whether Nova has evacuated, or is evacuating, a guest that this host's agent last reported as active. That does
+    /// not count while the host is in maintenance, or has announced a reboot or a power-off.
     fn has_evacuated_guests(&self) -> bool {
         self.host.excuse.is_none() && self.impact.is_some_and(|impact| impact.duplicates > 0)
     }
 
-    /// Whether another host reports one of those guests as active.
+    /// Whether another host reports a guest as active that this host runs, or may still run.
     pub(crate) fn has_second_copy(&self) -> bool {
         self.misplaced > 0 || self.impact.is_some_and(|impact| impact.second_copies > 0)
     }
 
-    /// Whether a fence of the host counts against the hourly limit.
+    /// Whether the host may be working: neither its BMC shows it off, nor Ceph and Nova show it gone. The fence of such
+    /// a host counts against the hourly limit.
     pub(crate) fn may_be_working(&self) -> bool {
         self.power != Some(Power::Off) && !self.is_gone
     }
@@ -210,9 +213,9 @@ impl Case {
     /// Whether the host is short of observers that report it unreachable, and silent observers account for the
     /// shortfall.
     pub(crate) fn has_lost_an_observer(&self) -> bool {
-        let found = self.unreachable_since().len();
+        let confirming = self.unreachable_since().len();
         let required = self.observers_required();
-        (1..required).contains(&found) && found + self.peers.observers_silent >= required
+        (1..required).contains(&confirming) && confirming + self.peers.observers_silent >= required
     }
 
     /// When the host's current failure began.
@@ -282,9 +285,9 @@ impl Case {
         let history = self.nova.history.as_ref()?;
         let listing = self.nova.listing?;
         // The service may have reported since the listing was requested, so that time does not count.
-        let unseen = self.timer().age(listing.sent_at);
+        let listing_age = self.timer().age(listing.sent_at);
         let still_for = self.timer().held(history.still_since);
-        Some(still_for.saturating_sub(unseen))
+        Some(still_for.saturating_sub(listing_age))
     }
 
     /// Whether the host's Nova service has not reported for `period`, while another host's service keeps reporting.

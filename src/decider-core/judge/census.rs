@@ -20,8 +20,8 @@ use crate::{
 /// The number of observers, and of witnesses, that must confirm a failure if the cluster has that many.
 const CONFIRMATIONS: usize = 2;
 
-/// How long a host still counts toward a mass failure after it was fenced or failed without instances, and toward
-/// that of a host that fails later.
+/// How long a host still counts toward a mass failure after it was fenced, or after it failed without instances. An
+/// unfenced host that failed more than this long before another host does not count for that host either.
 const RECENT_FENCE: Duration = seconds(30 * 60);
 
 /// A host that was fenced this long ago is not part of a new outage.
@@ -89,27 +89,31 @@ pub(crate) struct Census<'a> {
     silent: Vec<&'a str>,
     /// The hosts that count as failed, sorted by name.
     failed: Vec<&'a str>,
-    /// Their failures by failure domain.
+    /// When the hosts in `failed` failed, by failure domain.
     domains: BTreeMap<&'a str, Failures>,
-    /// The start time and host of each of their outages, earliest first.
+    /// The start time and host of each ongoing outage of a failed or abandoned host, earliest first.
     outages: Vec<(UtcTime, &'a str)>,
-    attendance: Attendance,
+    fleet_counts: FleetCounts,
 }
 
 /// Counts the compute hosts of all clusters that were working until recently.
 #[derive(Debug, Default)]
-struct Attendance {
+struct FleetCounts {
+    /// The number of hosts that should be working, including the `silent` and `unknown` ones.
     expected: usize,
+    /// How many of the expected hosts are silent.
     silent: usize,
-    /// Those without usable readings.
+    /// How many of the expected hosts have no usable readings.
     unknown: usize,
 }
 
+/// The counts and witness candidates of one cluster.
 #[derive(Debug, Default)]
 struct Cluster<'a> {
+    /// The number of compute hosts that Nova knows, and that are in service or failed.
     size: usize,
     failed: Failures,
-    gateways: BTreeMap<Target<'a>, Users<'a>>,
+    gateways: BTreeMap<Target<'a>, GatewayUsers<'a>>,
 }
 
 /// When each of some hosts failed, earliest first. One that is fenced, or has no known outage, counts as failing now.
@@ -118,15 +122,16 @@ struct Failures(Vec<UtcTime>);
 
 impl Failures {
     fn add(&mut self, began: UtcTime) {
-        let place = self.0.partition_point(|at| *at <= began);
-        self.0.insert(place, began);
+        let index = self.0.partition_point(|at| *at <= began);
+        self.0.insert(index, began);
     }
 
     fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// Counts the failures that may share a cause with one that began then.
+    /// Counts the failures that may share a cause with a failure that started at `began`: all but those that started
+    /// over `RECENT_FENCE` earlier.
     fn count_for(&self, began: UtcTime) -> usize {
         let much_earlier = self
             .0
@@ -140,7 +145,7 @@ type Target<'a> = (&'a str, Option<&'a str>);
 
 /// The hosts in service that use one gateway.
 #[derive(Debug, Default)]
-struct Users<'a> {
+struct GatewayUsers<'a> {
     count: usize,
     witnesses: Vec<Candidate<'a>>,
 }
@@ -182,7 +187,7 @@ impl<'a> Census<'a> {
         let mut census = Census::default();
         for (name, size) in &to_process.cluster_sizes {
             census.clusters.entry(*name).or_default().size = *size;
-            census.attendance.expected += size;
+            census.fleet_counts.expected += size;
         }
         let mut records = state
             .fenced_or_abandoned
@@ -191,18 +196,18 @@ impl<'a> Census<'a> {
             .peekable();
         let mut incidents = state.stored.incidents.iter().peekable();
         let mut host_memories = state.host_memories.iter().peekable();
-        for (name, host) in exceptions(facts, to_process, state) {
-            let known = HostState {
+        for (name, host) in hosts_to_count(facts, to_process, state) {
+            let host_state = HostState {
                 record: seek(&mut records, name),
                 incident: seek(&mut incidents, name),
                 memory: seek(&mut host_memories, name).map(Box::as_ref),
             };
-            if known.is_absent(host) {
+            if host_state.is_absent(host) {
                 census.absent.push(name);
             } else if host.is_silent() {
                 census.silent.push(name);
             }
-            census.count_roles(name, host, known.verdict());
+            census.count_roles(name, host, host_state.verdict());
             let cluster = census.clusters.entry(host.cluster_key()).or_default();
             if !host.is_compute {
                 continue;
@@ -210,12 +215,14 @@ impl<'a> Census<'a> {
             // Anyone with an agent's secret can invent hosts, but cannot invent their Nova services.
             if state.services.unknown_agents.contains(name) {
                 cluster.size -= 1;
-                census.attendance.expected -= 1;
+                census.fleet_counts.expected -= 1;
                 continue;
             }
-            let is_old = known.has_old_outage(host, policy, timer);
-            census.attendance.count(host, known.verdict(), is_old);
-            census.count_failure(name, host, &known, timer);
+            let is_old = host_state.has_old_outage(host, policy, timer);
+            census
+                .fleet_counts
+                .count(host, host_state.verdict(), is_old);
+            census.count_failure(name, host, &host_state, timer);
         }
         census.outages.sort_by_key(|(began, _)| *began);
         census.find_witnesses(facts, to_process, state, timer);
@@ -243,15 +250,16 @@ impl<'a> Census<'a> {
         &mut self,
         name: &'a str,
         host: &'a Host,
-        known: &HostState<'_>,
+        host_state: &HostState<'_>,
         timer: Timer,
     ) {
-        let is_in_service = known.is_in_service(host, timer);
-        let is_back = known.is_back(host, timer);
-        let is_failing =
-            is_in_service && !is_back && is_failing(host, known.incident, known.verdict());
-        let is_recently_fenced = !is_back && has_recent_fence(known.record, timer);
-        let down_since = known.down_since();
+        let is_in_service = host_state.is_in_service(host, timer);
+        let is_back = host_state.is_back(host, timer);
+        let is_failing = is_in_service
+            && !is_back
+            && is_failing(host, host_state.incident, host_state.verdict());
+        let is_recently_fenced = !is_back && has_recent_fence(host_state.record, timer);
+        let down_since = host_state.down_since();
         let cluster = self.clusters.entry(host.cluster_key()).or_default();
         if is_failing || is_recently_fenced {
             let since = if is_recently_fenced {
@@ -270,7 +278,7 @@ impl<'a> Census<'a> {
         } else if !is_in_service {
             cluster.size -= 1;
             // An abandoned host still shows that an outage is shared.
-            if known.is_abandoned()
+            if host_state.is_abandoned()
                 && let Some(began) = down_since
             {
                 self.outages.push((began, name));
@@ -287,14 +295,14 @@ impl<'a> Census<'a> {
         state: &State,
         timer: Timer,
     ) {
-        let mut lost = to_process
+        let mut lacking_candidates = to_process
             .hosts
             .iter()
             .map(|(_, host)| *host)
             .filter(|host| has_lost_storage(host))
             .peekable();
         for (name, host) in &facts.hosts {
-            if lost.peek().is_none() {
+            if lacking_candidates.peek().is_none() {
                 return;
             }
             if !host.is_compute
@@ -307,11 +315,11 @@ impl<'a> Census<'a> {
             cluster.add_user(name, host, timer);
             // Only a healthy host can have added a candidate.
             if host.is_healthy() {
-                while lost
+                while lacking_candidates
                     .peek()
                     .is_some_and(|other| self.has_enough_candidates(other))
                 {
-                    lost.next();
+                    lacking_candidates.next();
                 }
             }
         }
@@ -319,7 +327,7 @@ impl<'a> Census<'a> {
 
     fn has_enough_candidates(&self, host: &Host) -> bool {
         let cluster = self.clusters.get(&host.cluster_key());
-        cluster.is_none_or(|cluster| cluster.has_full_choice(host))
+        cluster.is_none_or(|cluster| cluster.has_complete_candidates(host))
     }
 
     pub(crate) fn counts_as_failed(&self, name: &str) -> bool {
@@ -331,14 +339,15 @@ impl<'a> Census<'a> {
         has_companion(&self.outages, name, began)
     }
 
-    /// Whether over half of the fleet has just gone down or booted. Missing readings alone show nothing, but beside a
-    /// new boot they are what a cold start looks like.
+    /// Whether over half of the fleet, and at least two hosts, have just gone down or booted. `booted` is the number of
+    /// hosts that have just rebooted. Hosts without usable readings count only if some host has booted, because that is
+    /// what the return from a site's power loss looks like.
     pub(crate) fn is_mostly_down(&self, booted: usize) -> bool {
-        let Attendance {
+        let FleetCounts {
             expected,
             silent,
             unknown,
-        } = self.attendance;
+        } = self.fleet_counts;
         let mut affected = silent + booted;
         if booted > 0 {
             affected += unknown;
@@ -492,7 +501,7 @@ impl HostState<'_> {
     }
 }
 
-impl Attendance {
+impl FleetCounts {
     fn count(&mut self, host: &Host, verdict: Option<Verdict>, is_old: bool) {
         if host.is_alive() || host.is_agent_stopped || verdict == Some(Verdict::AgentDown) {
             return;
@@ -510,21 +519,23 @@ impl Attendance {
 impl<'a> Cluster<'a> {
     /// Whether the candidate list is complete, so that no additional host could be a better witness. All witnesses that
     /// had access to the storage before the loss are equally good.
-    fn has_full_choice(&self, host: &Host) -> bool {
+    fn has_complete_candidates(&self, host: &Host) -> bool {
         let Storage::Lost { since: lost_at, .. } = host.storage else {
             return true;
         };
         host.lost_gateways().all(|gateway| {
-            let users = self.gateways.get(&target(gateway));
+            let users = self.gateways.get(&probe_target(gateway));
             let last = users.and_then(|users| users.witnesses.get(WITNESS_CHOICES_MAX - 1));
             last.is_some_and(|candidate| candidate.since <= lost_at)
         })
     }
 
+    /// Counts the host as a user of each of its gateways. It also becomes a witness candidate for each gateway that it
+    /// has reached for `WITNESS_AFTER`.
     fn add_user(&mut self, name: &'a str, host: &'a Host, timer: Timer) {
         // A local disk has no witness.
         for gateway in host.gateways.iter().filter(|gateway| !gateway.is_local()) {
-            let users = self.gateways.entry(target(gateway)).or_default();
+            let users = self.gateways.entry(probe_target(gateway)).or_default();
             users.count += 1;
             if host.is_alive()
                 && let Storage::Reachable { since } = host.storage
@@ -545,10 +556,10 @@ impl<'a> Cluster<'a> {
         lost_backend: &'b str,
         lost_at: UtcTime,
     ) -> BackendWitnesses<'b> {
-        let users: Vec<&Users<'_>> = host
+        let users: Vec<&GatewayUsers<'_>> = host
             .lost_gateways()
             .filter(|gateway| backend(&gateway.address) == lost_backend)
-            .filter_map(|gateway| self.gateways.get(&target(gateway)))
+            .filter_map(|gateway| self.gateways.get(&probe_target(gateway)))
             .collect();
         let other_users = users.iter().map(|users| users.count.saturating_sub(1));
         let required = other_users.max().unwrap_or(0).clamp(1, CONFIRMATIONS);
@@ -587,22 +598,22 @@ impl<'a> Cluster<'a> {
     }
 }
 
-impl<'a> Users<'a> {
+impl<'a> GatewayUsers<'a> {
     /// Adds a witness candidate. The list keeps the hosts that have had access to the storage the longest, in that
     /// order.
     fn add_witness(&mut self, candidate: Candidate<'a>) {
-        let place = self
+        let index = self
             .witnesses
             .partition_point(|other| other.since <= candidate.since);
-        if place < WITNESS_CHOICES_MAX {
+        if index < WITNESS_CHOICES_MAX {
             self.witnesses.truncate(WITNESS_CHOICES_MAX - 1);
-            self.witnesses.insert(place, candidate);
+            self.witnesses.insert(index, candidate);
         }
     }
 }
 
 /// Returns the hosts that may be unhealthy or out of service, sorted by name.
-fn exceptions<'a>(
+fn hosts_to_count<'a>(
     facts: &'a Facts,
     to_process: &HostsToProcess<'a>,
     state: &State,
@@ -614,21 +625,21 @@ fn exceptions<'a>(
         &mut state.services.unknown_agents.iter(),
     ];
     // Each list is sorted, so one pass over `to_process` finds the names that it lacks.
-    let mut further = BTreeMap::new();
+    let mut additional = BTreeMap::new();
     for names in lists {
-        let mut known = to_process.hosts.iter().copied().peekable();
-        let new = names.filter(|name| seek(&mut known, name).is_none());
-        further.extend(new.filter_map(|name| facts.hosts.get_key_value(name)));
+        let mut processed = to_process.hosts.iter().copied().peekable();
+        let unprocessed = names.filter(|name| seek(&mut processed, name).is_none());
+        additional.extend(unprocessed.filter_map(|name| facts.hosts.get_key_value(name)));
     }
     let mut hosts = to_process.hosts.clone();
-    if !further.is_empty() {
-        hosts.extend(further);
+    if !additional.is_empty() {
+        hosts.extend(additional);
         hosts.sort_by_key(|(name, _)| *name);
     }
     hosts
 }
 
-fn target(gateway: &Gateway) -> Target<'_> {
+fn probe_target(gateway: &Gateway) -> Target<'_> {
     (&gateway.address, gateway.source.as_deref())
 }
 

@@ -14,8 +14,10 @@ use crate::{
     seconds,
 };
 
-/// How long a host is down before the sessions are read. Most are fenced by then, and their own sessions still exist.
+/// How long a host is down before the sessions are read. Most failed hosts are fenced by then, and until then even a
+/// dead host's sessions still exist.
 const READ_AFTER: Duration = seconds(60);
+/// The interval between readings while some host has been down for less than `ANSWER_WAIT`.
 const READ_INTERVAL: Duration = seconds(10);
 /// The interval once every host has been down for `ANSWER_WAIT`.
 const IDLE_INTERVAL: Duration = seconds(30);
@@ -46,18 +48,20 @@ impl Case {
 }
 
 impl HostRecord {
+    /// Whether a monitor has shown a session at the host's addresses during its current boot.
     fn has_had_sessions(&self, host: &Host) -> bool {
         host.boot_id.is_some() && self.ceph_client_boot == host.boot_id
     }
 
-    /// Whether the guest cannot work without a session on the cluster of the host's storage level.
+    /// Whether Ceph's sessions can show that the guest is not working: it is inactive anyway, or it has a disk on the
+    /// cluster of the host's storage level, and so needs a session there.
     pub(crate) fn is_witnessed(&self, guest: &Guest) -> bool {
         !guest.is_active() || guest.uses_ceph(self.ceph())
     }
 }
 
 /// Returns what the sessions show about the case's host. Notes in its record if they show one of its clients.
-pub(crate) fn consult(
+pub(crate) fn assess_sessions(
     case: &mut Case,
     state: &State,
     host_instances: Option<HostInstances<'_>>,
@@ -82,10 +86,10 @@ pub(crate) fn consult(
     let have_sessions_ended = !is_connected
         && has_had_sessions
         && history.is_some_and(|history| history.is_conclusive(case.timer()));
-    let is_witnessed =
+    let do_all_guests_need_sessions =
         host_instances.is_some_and(|surveyed| all_guests_need_sessions(&case.record, surveyed));
     if have_sessions_ended {
-        return if is_witnessed {
+        return if do_all_guests_need_sessions {
             CephClients::Gone
         } else {
             CephClients::Absent
@@ -93,7 +97,7 @@ pub(crate) fn consult(
     }
     // For a host that answers nowhere, the end of its sessions is an answer even if some guests never had one.
     let is_dead_client = !case.host.responds() && has_had_sessions;
-    let may_answer = is_witnessed || is_dead_client || host_instances.is_none();
+    let may_answer = do_all_guests_need_sessions || is_dead_client || host_instances.is_none();
     if may_answer && case.timer().age(since) < ANSWER_WAIT {
         CephClients::Awaited
     } else if is_connected {
@@ -118,7 +122,7 @@ fn all_guests_need_sessions(record: &HostRecord, host_instances: HostInstances<'
 }
 
 /// Reads the sessions of each cluster on which a host with instances is down, and is not fenced or has returned since.
-pub(crate) fn poll(state: &mut State, facts: &Facts, timer: Timer) {
+pub(crate) fn poll_sessions(state: &mut State, facts: &Facts, timer: Timer) {
     let intervals = read_intervals(state, facts, timer);
     state
         .sessions
@@ -128,7 +132,7 @@ pub(crate) fn poll(state: &mut State, facts: &Facts, timer: Timer) {
         if timer.is_due(history.attempted_at, interval)
             && !state.requests.is_listing_sessions(cluster)
         {
-            let action = list_sessions(state, facts, cluster);
+            let action = list_sessions_action(state, facts, cluster);
             state.requests.send("", None, action, timer.now);
         }
     }
@@ -176,7 +180,7 @@ fn may_need_a_fence(state: &State, name: &str) -> bool {
 
 /// Builds the request for a cluster's sessions. It names some healthy hosts that have had sessions, so that a reading
 /// that lacks them can be recognised as incomplete.
-fn list_sessions(state: &State, facts: &Facts, cluster: &str) -> Action {
+fn list_sessions_action(state: &State, facts: &Facts, cluster: &str) -> Action {
     let is_bystander = |name: &str, record: &HostRecord| {
         storage_level(facts, name).is_some_and(|level| level.cluster == cluster)
             && facts
@@ -210,7 +214,7 @@ fn storage_level<'a>(facts: &'a Facts, name: &str) -> Option<&'a StorageLevel> {
 }
 
 /// Records a reading. It is incomplete if it lacks a healthy host that runs a guest on the cluster.
-pub(crate) fn record(
+pub(crate) fn record_sessions(
     state: &mut State,
     facts: &Facts,
     cluster: &str,

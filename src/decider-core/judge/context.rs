@@ -17,8 +17,8 @@ use crate::{
     Phase, Policy, Power, State, Timer, seconds,
 };
 
-/// Margin added to the maximum wait for a previous leader, which is otherwise twice the duration of the longest effect.
-/// The maximum matters if the clock was set back.
+/// A new leader waits for its predecessor's last request for at most twice the duration of the longest effect, plus
+/// this margin. That maximum matters if the clock was set back.
 const SETTLE_SLACK: Duration = seconds(60);
 
 /// The data that all hosts share during one step.
@@ -40,7 +40,7 @@ impl Context<'_> {
         incident: Option<&Incident>,
     ) -> (Box<HostMemory>, Case) {
         let timer = self.timer;
-        let host = self.host(name, incident);
+        let host = self.host_evidence(name, incident);
         let mut memory = self.take_memory(state, name, &host, incident);
         let peers = self.peers(state, name, &host, &mut memory);
         let devices = self.facts.devices.get(name).cloned().unwrap_or_default();
@@ -99,7 +99,7 @@ impl Context<'_> {
         };
         memory.doubt.keep(&mut case.host, timer);
         // These two findings are derived from the rest of the case.
-        case.ceph_clients = ceph_witness::consult(&mut case, state, host_instances);
+        case.ceph_clients = ceph_witness::assess_sessions(&mut case, state, host_instances);
         case.is_gone = case.ceph_clients.has_no_session()
             && !case.host.responds()
             && case.is_service_stale(case.stale_period());
@@ -107,10 +107,10 @@ impl Context<'_> {
     }
 
     /// Returns the evidence about the host.
-    fn host(&self, name: &str, incident: Option<&Incident>) -> Host {
+    fn host_evidence(&self, name: &str, incident: Option<&Incident>) -> Host {
         let mut host = match self.facts.hosts.get(name) {
             Some(host) => host.clone(),
-            None => forgotten(incident, self.timer),
+            None => forgotten_host(incident, self.timer),
         };
         if incident.is_some_and(|incident| incident.phase == Phase::Drained) {
             // The stored maintenance window may be an operator's, and expire.
@@ -166,6 +166,7 @@ impl Context<'_> {
         peers
     }
 
+    /// Collects what Nova's service list shows about the host, and counts the hosts that could take its instances.
     fn nova_view(&self, state: &State, name: &str, host: &Host, memory: &HostMemory) -> NovaView {
         let services = &state.services;
         let service = services.of(name);
@@ -242,6 +243,7 @@ fn long_grace_start(
         .max(peers.returned_at)
 }
 
+/// Derives the state of the wait for kdump from the latest `AwaitKdump` read, which returns whether a notice arrived.
 fn kdump_wait(reads: &Reads, devices: &Devices, incident: Option<&Incident>) -> KdumpWait {
     if !devices.has_kdump {
         return KdumpWait::Over;
@@ -258,7 +260,7 @@ fn kdump_wait(reads: &Reads, devices: &Devices, incident: Option<&Incident>) -> 
 }
 
 /// Returns a placeholder for a host that `compute-ha forget` has removed.
-fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
+fn forgotten_host(incident: Option<&Incident>, timer: Timer) -> Host {
     Host {
         read_at: timer.now,
         cluster: incident.map_or(String::new(), |incident| incident.cluster.clone()),

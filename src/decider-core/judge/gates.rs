@@ -12,26 +12,29 @@ use crate::{
 /// open, `Err` if it is closed. It must test first for the causes that an approval cannot override.
 type Check = fn(&Case, Verdict) -> Result<String, Closed>;
 
+/// Each gate with the function that evaluates it, in the order in which they are reported.
 const GATES: [(Gate, Check); 9] = [
-    (Gate::Startup, startup),
-    (Gate::SelfCheck, self_check),
-    (Gate::Identity, identity),
-    (Gate::MassFailure, mass_failure),
-    (Gate::ConvergedRole, converged_role),
-    (Gate::Flapping, flapping),
-    (Gate::ForeignChange, foreign_change),
-    (Gate::Benefit, benefit),
-    (Gate::Operator, operator),
+    (Gate::Startup, check_startup),
+    (Gate::SelfCheck, check_self),
+    (Gate::Identity, check_identity),
+    (Gate::MassFailure, check_mass_failure),
+    (Gate::ConvergedRole, check_converged_role),
+    (Gate::Flapping, check_flapping),
+    (Gate::ForeignChange, check_foreign_change),
+    (Gate::Benefit, check_benefit),
+    (Gate::Operator, check_operator),
 ];
 
 /// Fencing a host that still runs needs approval once it was fenced this many times within `FLAPPING_PERIOD`.
 const FENCES_MAX: usize = 2;
+/// How long a past fence counts for the gate `flapping`, and lengthens the host's probation.
 pub(crate) const FLAPPING_PERIOD: Duration = seconds(24 * 3600);
 
 /// Nova counts as unresponsive when its last service listing is older than this. The value equals two idle poll
 /// intervals.
 const LISTING_AGE_MAX: Duration = seconds(60);
 
+/// Why a gate is closed.
 struct Closed {
     cause: Cause,
     detail: String,
@@ -42,20 +45,22 @@ fn closed<T>(cause: Cause) -> Result<T, Closed> {
     closed_with(cause, cause.summary())
 }
 
+/// Closes a gate, with a detail of its own.
 fn closed_with<T>(cause: Cause, detail: impl Into<String>) -> Result<T, Closed> {
     let detail = detail.into();
     Err(Closed { cause, detail })
 }
 
+/// Evaluates every gate, also those after the first closed one.
 pub(crate) fn check_all(case: &Case, verdict: Verdict) -> Vec<GateReport> {
     GATES
         .into_iter()
-        .map(|(gate, check)| report(case, gate, check(case, verdict)))
+        .map(|(gate, check)| report_gate(case, gate, check(case, verdict)))
         .collect()
 }
 
 /// Applies any approval to the result of a gate's check, and describes the gate.
-fn report(case: &Case, gate: Gate, result: Result<String, Closed>) -> GateReport {
+fn report_gate(case: &Case, gate: Gate, result: Result<String, Closed>) -> GateReport {
     let open = |detail| GateReport {
         gate,
         is_open: true,
@@ -74,7 +79,7 @@ fn report(case: &Case, gate: Gate, result: Result<String, Closed>) -> GateReport
     {
         return open(format!("{detail}; approved by {approver}"));
     }
-    let (opener, remedy) = remedy(case, cause);
+    let (opener, remedy) = opener_and_remedy(case, cause);
     GateReport {
         gate,
         is_open: false,
@@ -85,7 +90,8 @@ fn report(case: &Case, gate: Gate, result: Result<String, Closed>) -> GateReport
     }
 }
 
-fn remedy(case: &Case, cause: Cause) -> (Opener, String) {
+/// Returns what opens a gate that is closed for `cause`, and the instruction for the operator.
+fn opener_and_remedy(case: &Case, cause: Cause) -> (Opener, String) {
     match (cause.remedy(), &case.incident) {
         (Some((opener, how)), _) => (opener, how.replace("HOST", &case.name)),
         (None, Some(incident)) => (
@@ -96,11 +102,14 @@ fn remedy(case: &Case, cause: Cause) -> (Opener, String) {
     }
 }
 
-fn startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+/// The gate `startup`: the decider needs continuous evidence for the startup period, unless the host is off. The gate
+/// is also closed if the host failed before `auto` mode was enabled.
+fn check_startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let held = case.timer().held(case.decider.continuous_since);
-    let have = held.as_secs();
-    let need = case.policy.startup.as_secs();
-    let mut detail = format!("{have} s of continuous evidence, {need} s required");
+    let held_seconds = held.as_secs();
+    let required_seconds = case.policy.startup.as_secs();
+    let mut detail =
+        format!("{held_seconds} s of continuous evidence, {required_seconds} s required");
     if held < case.policy.startup {
         if verdict != Verdict::FailedPoweredOff {
             return closed_with(Cause::StartupPeriod, detail);
@@ -116,7 +125,9 @@ fn startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     Ok(detail)
 }
 
-fn self_check(case: &Case, _: Verdict) -> Result<String, Closed> {
+/// The gate `self_check`: the decider needs the lease, current evidence and a recent answer from Nova, and must not run
+/// on the failed host.
+fn check_self(case: &Case, _: Verdict) -> Result<String, Closed> {
     let timer = case.timer();
     if let Some(cause) = case.inability() {
         return closed(cause);
@@ -158,24 +169,25 @@ fn require_listing(case: &Case) -> Result<(), Closed> {
     Ok(())
 }
 
-fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
+/// The gate `identity`: the host needs a verified fence level, and a Nova service that matches its agent's name.
+fn check_identity(case: &Case, _: Verdict) -> Result<String, Closed> {
     let levels = &case.devices.levels;
     // A storage level counts only if the operator has chosen to list it alone.
-    let (verified, all) = match case.devices.sole_storage() {
+    let (verified, configured) = match case.devices.sole_storage() {
         Some(level) if case.record.is_verified(&level.id, &case.host) => (1, 1),
         Some(_) => (0, 1),
         None => (case.levels().count(), levels.len()),
     };
-    if all == 0 {
+    if configured == 0 {
         return closed(Cause::NoFenceDevice);
     }
-    let mut detail = format!("{verified} of {all} fence levels verified");
+    let mut detail = format!("{verified} of {configured} fence levels verified");
     for (level, problem) in &case.record.device_problems {
         detail += &format!("; {level}: {}", problem.message);
     }
     if verified == 0 {
         let wrong = levels.iter().filter(|level| case.record.is_wrong(level));
-        return if wrong.count() == all {
+        return if wrong.count() == configured {
             closed_with(Cause::WrongFenceDevice, detail)
         } else {
             closed_with(Cause::IdentityUnverified, detail)
@@ -188,7 +200,8 @@ fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
     }
 }
 
-fn mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+/// The gate `mass_failure`: closed at the hourly limit of power-offs, or if too many hosts of the cluster have failed.
+fn check_mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let remark = case.ceph_clients.remark();
     if case.exceeds_power_off_limit() {
         let count = case.decider.powered_off.len();
@@ -234,7 +247,8 @@ fn closed_until_ceph_answers<T>(case: &Case, cause: Cause, detail: String) -> Re
     }
 }
 
-fn converged_role(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+/// The gate `converged_role`: closed if the host may still be part of a quorum, and another host with its role is down.
+fn check_converged_role(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if case.host.roles.is_empty() {
         return Ok("the host has no storage or control role".to_owned());
     }
@@ -268,7 +282,9 @@ fn is_dead(verdict: Verdict) -> bool {
     matches!(verdict, Verdict::FailedDead | Verdict::FailedPoweredOff)
 }
 
-fn flapping(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+/// The gate `flapping`: closed if the host was fenced `FENCES_MAX` times within `FLAPPING_PERIOD`, unless it is dead or
+/// off.
+fn check_flapping(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let count = case.recent_fences();
     let detail = format!("{count} of {FENCES_MAX} automatic fences used in 24 h");
     if count < FENCES_MAX {
@@ -282,7 +298,9 @@ fn flapping(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
 }
 
-fn foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+/// The gate `foreign_change`: closed if someone else has forced the host's Nova service down, or may have disabled it
+/// after the failure began.
+fn check_foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     require_listing(case)?;
     let Some(history) = &case.nova.history else {
         return Ok("the host has no Nova service".to_owned());
@@ -318,7 +336,9 @@ fn foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     ))
 }
 
-fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+/// The gate `benefit`: closed unless the fence helps some guest, by an evacuation, by a power cycle, or by ending a
+/// migration for which another incident waits.
+fn check_benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     require_listing(case)?;
     let Some(impact) = case.impact else {
         return closed_with(Cause::AwaitingNova, "its instances have not been listed");
@@ -332,7 +352,8 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
     let detail = describe_impact(case, impact);
 
-    // Until the fence, its last report of a migrating guest would block that guest's evacuation.
+    // Another incident waits for a migration to this host. Until this host is fenced, its last report of the migrating
+    // guest would block that guest's evacuation.
     let stops_working_guests = verdict == Verdict::FailedStorage && impact.unaffected > 0;
     if impact.incoming > 0 && !stops_working_guests {
         return Ok(format!("{detail}; a migration to it was cut short"));
@@ -429,8 +450,8 @@ fn weigh_storage_failure(
         detail += &format!(", of which {} must never be stopped", impact.never_stop);
     } else if rescued > impact.unaffected {
         // The fence does more good than harm, so an operator gets only a limited time to decide.
-        let held = case.timer().held(case.trouble_since().unwrap_or(case.at));
-        let wait = (case.policy.grace + case.policy.benefit_wait).saturating_sub(held);
+        let failed_for = case.timer().held(case.trouble_since().unwrap_or(case.at));
+        let wait = (case.policy.grace + case.policy.benefit_wait).saturating_sub(failed_for);
         if wait.is_zero() {
             return Ok(format!("{detail}; more are recovered than stopped"));
         }
@@ -439,7 +460,8 @@ fn weigh_storage_failure(
     closed_with(Cause::UnaffectedGuests, detail)
 }
 
-fn operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+/// The gate `operator`: closed by the stop file, by `approve` mode, or if the host may still be working.
+fn check_operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if case.decider.is_stopped {
         return closed(Cause::StopFile);
     }
@@ -468,6 +490,7 @@ fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
     }
 }
 
+/// Fails if a host that has lost its storage has no power level, or if its pings may only be filtered.
 fn check_storage_loss(case: &Case) -> Result<(), Closed> {
     if case.devices.sole_storage().is_some() {
         return closed(Cause::NoPowerLevel);
@@ -478,6 +501,8 @@ fn check_storage_loss(case: &Case) -> Result<(), Closed> {
     Ok(())
 }
 
+/// Fails if a host that looks dead may still be working: too few observers confirm the failure, it still has a Ceph
+/// session, or no observer finds it unreachable on the storage network.
 fn check_dead(case: &Case) -> Result<(), Closed> {
     let observers = case.unreachable_since().len();
     let required = case.observers_required();
@@ -513,6 +538,8 @@ fn check_not_failed(case: &Case) -> Result<(), Closed> {
     Ok(())
 }
 
+/// Fails unless the hung host is gone from Ceph, or `fence_hung_hosts` is set and a storage level is not its only
+/// level.
 fn check_hung(case: &Case) -> Result<(), Closed> {
     // Its guests have stopped working, so it needs no approval even without a power level.
     if case.ceph_clients == CephClients::Gone {

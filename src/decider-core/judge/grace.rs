@@ -17,9 +17,9 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     let may_be_switched_on = case.peers.is_widespread && case.approver().is_none();
     let is_off = verdict == Verdict::FailedPoweredOff;
     if (is_off && !may_be_switched_on) || case.has_duplicates() {
-        return Some(report(Duration::ZERO, Duration::ZERO, &[]));
+        return Some(describe_grace(Duration::ZERO, Duration::ZERO, &[]));
     }
-    let held = failed_for(case, verdict)?;
+    let failure_age = failed_for(case, verdict)?;
 
     let mut period = case.policy.grace;
     let mut notes = Vec::new();
@@ -27,7 +27,7 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         period *= 2;
         notes.push(note.to_owned());
     }
-    let mut remaining = period.saturating_sub(held);
+    let mut remaining = period.saturating_sub(failure_age);
 
     let has_crashed = verdict == Verdict::FailedDead && case.proven_crash().is_some();
     if has_crashed && !may_be_switched_on {
@@ -37,7 +37,7 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     } else if let Some(why) = reason_for_long_period(case, verdict) {
         notes = vec![format!("extended because {why}")];
         // The long period starts again when the host's power returns, and when another host returns.
-        let mut elapsed = held;
+        let mut elapsed = failure_age;
         if let Some(powered_at) = case.powered_at {
             elapsed = elapsed.min(case.timer().held(powered_at));
         }
@@ -51,12 +51,12 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         period = period.max(long_period(case));
         remaining = remaining.max(period.saturating_sub(elapsed));
     }
-    if let Some((wait, note)) = kdump(case, verdict, held) {
+    if let Some((wait, note)) = remaining_kdump_wait(case, verdict, failure_age) {
         remaining = remaining.max(wait);
-        period = period.max(held + wait);
+        period = period.max(failure_age + wait);
         notes.push(note.to_owned());
     }
-    Some(report(period, remaining, &notes))
+    Some(describe_grace(period, remaining, &notes))
 }
 
 /// Returns how long all the evidence for a failure verdict has held; None for any other verdict.
@@ -87,6 +87,7 @@ fn failed_for(case: &Case, verdict: Verdict) -> Option<Duration> {
     Some(shortest.unwrap_or_default())
 }
 
+/// Returns a note if only one witness or observer confirms the failure, which doubles the grace period.
 fn reason_for_doubling(case: &Case, verdict: Verdict) -> Option<&'static str> {
     match verdict {
         Verdict::FailedStorage if case.peers.witnesses.len() == 1 => {
@@ -99,6 +100,7 @@ fn reason_for_doubling(case: &Case, verdict: Verdict) -> Option<&'static str> {
     }
 }
 
+/// The length of the long grace period.
 fn long_period(case: &Case) -> Duration {
     if case.is_recovering_late() {
         case.policy.domain_grace.max(LATE_RECOVERY_GRACE)
@@ -134,7 +136,8 @@ fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
     Some(why.to_owned())
 }
 
-/// Whether the power of a host has returned that could not be fenced without it, and some of its guests cannot move.
+/// Whether the host's power has returned after the usual grace period, and some of its guests cannot move. Those guests
+/// can run again only if the host is left to boot.
 fn boots_for_its_guests(case: &Case) -> bool {
     let Some(powered_at) = case.powered_at else {
         return false;
@@ -149,8 +152,13 @@ fn boots_for_its_guests(case: &Case) -> bool {
     has_power_after_usual_period && has_guests_that_cannot_move
 }
 
-/// Returns how much longer the fence may wait for kdump. `held` is how long the host has been down.
-fn kdump(case: &Case, verdict: Verdict, held: Duration) -> Option<(Duration, &'static str)> {
+/// Returns how much longer the fence may wait for kdump, and a note that explains the wait; None if there is no wait.
+/// `held` is how long the host has been down.
+fn remaining_kdump_wait(
+    case: &Case,
+    verdict: Verdict,
+    held: Duration,
+) -> Option<(Duration, &'static str)> {
     // A host that sends heartbeats or is off is not writing a dump.
     if matches!(verdict, Verdict::FailedStorage | Verdict::FailedPoweredOff) {
         return None;
@@ -172,7 +180,7 @@ fn kdump(case: &Case, verdict: Verdict, held: Duration) -> Option<(Duration, &'s
     }
 }
 
-fn report(period: Duration, remaining: Duration, notes: &[String]) -> Grace {
+fn describe_grace(period: Duration, remaining: Duration, notes: &[String]) -> Grace {
     // Round up, because zero means that the period has ended.
     let mut remaining_seconds = remaining.as_secs();
     if remaining.subsec_nanos() > 0 {

@@ -8,7 +8,9 @@ use crate::{
 };
 use ha_model::UtcTime;
 
+/// The interval between checks of a host's fence devices while none has a problem.
 const CHECK_EVERY: Duration = seconds(3600);
+/// The interval between checks while some device has a problem.
 const RECHECK_PROBLEM_EVERY: Duration = seconds(300);
 
 /// The delay before a device that reported off is checked again. A host that has just lost power still counts as
@@ -31,7 +33,8 @@ impl DeviceProblem {
         }
     }
 
-    /// A device that reports off while its host runs.
+    /// The problem of a device that reports off while its host runs. With `is_proven`, the device counts as the wrong
+    /// one for this host. Otherwise it is only checked again.
     pub(crate) fn off(is_proven: bool) -> DeviceProblem {
         let message = if is_proven {
             "reports power off while the host is running"
@@ -55,12 +58,15 @@ impl HostRecord {
         })
     }
 
+    /// Whether the level is known to be the wrong device for this host, and so may control another machine.
     pub(crate) fn is_wrong(&self, level: &str) -> bool {
         self.device_problems
             .get(level)
             .is_some_and(|problem| problem.is_wrong_device)
     }
 
+    /// Whether the host's fence devices must be checked now: the interval has passed, an input of the check has
+    /// changed, or a reboot has outdated the mark in the BMC's log.
     pub(crate) fn is_check_due(&self, host: &Host, devices: &Devices, timer: Timer) -> bool {
         let has_unconfirmed_off = self
             .device_problems
@@ -99,7 +105,10 @@ impl HostRecord {
         // Record the levels that were actually checked. If the configuration changed during the check, the mismatch
         // triggers another check.
         let levels = checks.iter().map(|check| &check.level);
-        self.checked = levels.chain(evidence(host, devices)).cloned().collect();
+        self.checked = levels
+            .chain(agent_identity(host, devices))
+            .cloned()
+            .collect();
         let is_configured =
             |level: &String| devices.all_levels().any(|configured| configured == level);
         self.verified.retain(|level, _| is_configured(level));
@@ -126,6 +135,8 @@ impl HostRecord {
         changes
     }
 
+    /// Records the check of one power level, and verifies the level if it reports the host's unique system UUID.
+    /// Returns a description of each change.
     fn record_power_check(
         &mut self,
         facts: &Facts,
@@ -150,6 +161,8 @@ impl HostRecord {
         changes
     }
 
+    /// Records the check of the storage level, and verifies the level if it has no problem and all its addresses are
+    /// confirmed as the host's. Returns a description of each change.
     fn record_storage_check(
         &mut self,
         facts: &Facts,
@@ -163,13 +176,13 @@ impl HostRecord {
             Some(cluster) => self.record_inspection(facts, name, host, level, cluster, now),
             None => check.power.clone().err(),
         };
-        let is_sound = message.is_none();
+        let has_no_problem = message.is_none();
         let problem = message.map(|message| DeviceProblem::new(message, false));
         let mut changes = Vec::new();
         changes.extend(self.set_problem(&level.id, problem));
-        if self.unconfirmed(level, host).is_some() {
+        if self.unconfirmed_address(level, host).is_some() {
             self.verified.remove(&level.id);
-        } else if is_sound && !self.is_verified(&level.id, host) {
+        } else if has_no_problem && !self.is_verified(&level.id, host) {
             self.verify(&level.id, host, None, now);
             changes.push(format!("{} verified by the agent's addresses", level.id));
         }
@@ -227,10 +240,10 @@ impl HostRecord {
             self.unrelated_uuids.remove(level);
             return None;
         }
-        let known = self
+        let previous_uuid = self
             .unrelated_uuids
             .insert(level.clone(), device_uuid.clone());
-        if known.as_ref() == Some(device_uuid) {
+        if previous_uuid.as_ref() == Some(device_uuid) {
             return None;
         }
         self.verified.remove(level);
@@ -292,6 +305,8 @@ impl HostRecord {
         is_new.then(|| format!("{level} failed its check: {}", problem.message))
     }
 
+    /// Marks a level as verified for the host's current hardware. `by` names the operator; it is None if a device check
+    /// has verified the level.
     pub(crate) fn verify(&mut self, level: &str, host: &Host, by: Option<&str>, at: UtcTime) {
         let verification = Verification {
             at,
@@ -308,11 +323,11 @@ fn check_inputs<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item 
     devices
         .all_levels()
         .chain(mon_host)
-        .chain(evidence(host, devices))
+        .chain(agent_identity(host, devices))
 }
 
 /// Returns the agent's data against which the levels are verified: addresses and system UUID.
-fn evidence<'a>(host: &'a Host, devices: &Devices) -> impl Iterator<Item = &'a String> {
+fn agent_identity<'a>(host: &'a Host, devices: &Devices) -> impl Iterator<Item = &'a String> {
     // Only a storage level depends on the addresses.
     let addresses: &[String] = if devices.storage.is_some() {
         &host.addresses
@@ -335,9 +350,9 @@ fn other_owner<'a>(check: &LevelCheck, host: &Host, facts: &'a Facts) -> Option<
     if uuids_match(check, host) == Some(true) {
         return None;
     }
-    let device_uuid = byte_orders(check.system_uuid.as_ref()?)?;
+    let device_uuid = uuid_byte_orders(check.system_uuid.as_ref()?)?;
     let has_uuid = |other: &Host| {
-        let uuid = other.system_uuid.as_deref().and_then(bytes);
+        let uuid = other.system_uuid.as_deref().and_then(parse_uuid);
         uuid.is_some_and(|uuid| device_uuid.contains(&uuid))
     };
     let (name, _) = facts.hosts.iter().find(|(_, other)| has_uuid(other))?;
@@ -351,13 +366,13 @@ fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
 
 /// Whether a BMC's UUID is a host's system UUID, in any byte order; None if either is malformed.
 pub fn is_same_uuid(of_bmc: &str, of_host: &str) -> Option<bool> {
-    Some(byte_orders(of_bmc)?.contains(&bytes(of_host)?))
+    Some(uuid_byte_orders(of_bmc)?.contains(&parse_uuid(of_host)?))
 }
 
 /// Returns the UUID in all four byte orders that a BMC may use. BMCs send the first three fields in either byte order,
 /// and IPMI reverses all 16 bytes.
-fn byte_orders(uuid: &str) -> Option<[[u8; 16]; 4]> {
-    let given = bytes(uuid)?;
+fn uuid_byte_orders(uuid: &str) -> Option<[[u8; 16]; 4]> {
+    let given = parse_uuid(uuid)?;
     let mut reversed = given;
     reversed.reverse();
     Some([
@@ -368,7 +383,8 @@ fn byte_orders(uuid: &str) -> Option<[[u8; 16]; 4]> {
     ])
 }
 
-fn bytes(uuid: &str) -> Option<[u8; 16]> {
+/// Parses a UUID of 32 hexadecimal digits, ignoring hyphens.
+fn parse_uuid(uuid: &str) -> Option<[u8; 16]> {
     let digits = uuid.replace('-', "");
     if digits.len() != 32 {
         return None;
@@ -377,6 +393,7 @@ fn bytes(uuid: &str) -> Option<[u8; 16]> {
     Some(number.to_be_bytes())
 }
 
+/// Reverses the byte order within each of the UUID's first three fields.
 fn fields_swapped(mut uuid: [u8; 16]) -> [u8; 16] {
     for (left, right) in [(0, 3), (1, 2), (4, 5), (6, 7)] {
         uuid.swap(left, right);

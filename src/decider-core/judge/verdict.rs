@@ -18,6 +18,7 @@ const NOTICE_PERIOD: Duration = seconds(10);
 /// One row of the verdict table. If the row matches, it returns its verdict and the supporting evidence.
 type Row = fn(&Case) -> Option<(Verdict, String)>;
 
+/// Rows 1 to 9 of the table in `docs/reference/decider.md`. Row 10, `unknown`, applies if none of them matches.
 const ROWS: [Row; 9] = [
     not_evaluated,
     storage_failed,
@@ -38,6 +39,7 @@ pub(crate) struct Finding {
     pub(crate) evidence: String,
 }
 
+/// Returns the first row that matches the case.
 pub(crate) fn find(case: &Case) -> Finding {
     for (row, evaluate) in (1..).zip(ROWS) {
         if let Some((verdict, evidence)) = evaluate(case) {
@@ -51,10 +53,11 @@ pub(crate) fn find(case: &Case) -> Finding {
     Finding {
         row: 10,
         verdict: Verdict::Unknown,
-        evidence: silence(case),
+        evidence: describe_silence(case),
     }
 }
 
+/// Matches a host that is expected to be down, or whose readings cannot be trusted.
 fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
     let reason = match (case.host.excuse, &case.host.heartbeat) {
         (Some(Excuse::Maintenance), _) => "in maintenance".to_owned(),
@@ -69,16 +72,16 @@ fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
 }
 
 /// Returns when a reporting host lost its storage, if enough polls have failed.
-fn lost_since(case: &Case) -> Option<UtcTime> {
+fn confirmed_loss_since(case: &Case) -> Option<UtcTime> {
     let Storage::Lost { since, rounds, .. } = case.host.storage else {
         return None;
     };
-    let is_confirmed = case.host.is_alive() && suspicion(case, rounds).is_none();
+    let is_confirmed = case.host.is_alive() && reason_to_doubt_loss(case, rounds).is_none();
     is_confirmed.then_some(since)
 }
 
 /// Returns why the failed polls do not count as a storage loss; None if they do.
-fn suspicion(case: &Case, rounds: u32) -> Option<String> {
+fn reason_to_doubt_loss(case: &Case, rounds: u32) -> Option<String> {
     if rounds < LOST_ROUNDS {
         return Some(format!("storage lost in {rounds} of {LOST_ROUNDS} polls"));
     }
@@ -88,17 +91,17 @@ fn suspicion(case: &Case, rounds: u32) -> Option<String> {
     let age = case.timer().age(case.trouble_since()?);
     let has_lost_service_or_path = !case.host.lost_storage.is_empty();
     if has_lost_service_or_path && age < NOTICE_PERIOD {
-        let have = age.as_secs();
-        let need = NOTICE_PERIOD.as_secs();
+        let lost_seconds = age.as_secs();
+        let required_seconds = NOTICE_PERIOD.as_secs();
         return Some(format!(
-            "storage lost for {have} s; other hosts have {need} s to notice it too"
+            "storage lost for {lost_seconds} s; other hosts have {required_seconds} s to notice it too"
         ));
     }
     None
 }
 
 /// Describes the loss, with the failed services or path and the guests that confirm it.
-fn loss(case: &Case, since: UtcTime) -> String {
+fn describe_loss(case: &Case, since: UtcTime) -> String {
     let seconds = between(since, case.at).as_secs();
     let mut details = Vec::new();
     if !case.host.lost_storage.is_empty() {
@@ -120,8 +123,9 @@ fn loss(case: &Case, since: UtcTime) -> String {
     }
 }
 
+/// Matches a host that sends heartbeats and has lost storage that enough witnesses still reach.
 fn storage_failed(case: &Case) -> Option<(Verdict, String)> {
-    let since = lost_since(case)?;
+    let since = confirmed_loss_since(case)?;
     let witnesses = &case.peers.witnesses;
     if witnesses.len() < case.peers.witnesses_required.max(1) {
         return None;
@@ -132,27 +136,31 @@ fn storage_failed(case: &Case) -> Option<(Verdict, String)> {
         .collect();
     let evidence = format!(
         "{}, but reachable from {}",
-        loss(case, since),
+        describe_loss(case, since),
         names.join(" and ")
     );
     Some((Verdict::FailedStorage, evidence))
 }
 
+/// Matches a host that has lost storage, but has too few witnesses for the previous row.
 fn shared_storage_outage(case: &Case) -> Option<(Verdict, String)> {
-    let loss = loss(case, lost_since(case)?);
-    let found = case.peers.witnesses.len();
+    let loss = describe_loss(case, confirmed_loss_since(case)?);
+    let witness_count = case.peers.witnesses.len();
     let required = case.peers.witnesses_required;
-    let evidence = format!("{loss}; {found} of {required} required witnesses reach it");
+    let evidence = format!("{loss}; {witness_count} of {required} required witnesses reach it");
     Some((Verdict::SharedStorageOutage, evidence))
 }
 
+/// Matches a host that sends heartbeats, and whose storage is reachable or does not count as lost yet.
 fn healthy_or_suspect(case: &Case) -> Option<(Verdict, String)> {
     if !case.host.is_alive() {
         return None;
     }
     match case.host.storage {
         Storage::Reachable { .. } => Some((Verdict::Healthy, "storage reachable".to_owned())),
-        Storage::Lost { rounds, .. } => Some((Verdict::Suspect, suspicion(case, rounds)?)),
+        Storage::Lost { rounds, .. } => {
+            Some((Verdict::Suspect, reason_to_doubt_loss(case, rounds)?))
+        }
         Storage::Unknown => None,
     }
 }
@@ -170,7 +178,7 @@ fn no_storage_reading(case: &Case) -> Option<(Verdict, String)> {
 /// reports.
 fn powered_off(case: &Case) -> Option<(Verdict, String)> {
     let is_off = case.power == Some(Power::Off) && !case.host.answers_pings();
-    is_off.then(|| (Verdict::FailedPoweredOff, silence(case)))
+    is_off.then(|| (Verdict::FailedPoweredOff, describe_silence(case)))
 }
 
 /// Matches a host that is unreachable and whose Nova service has stopped reporting, or whose BMC has recorded
@@ -183,16 +191,18 @@ fn dead(case: &Case) -> Option<(Verdict, String)> {
     let is_unreachable = !case.unreachable_since().is_empty() && !case.host.answers_pings();
     let is_stale = !case.decider.has_nova || case.is_service_stale(case.stale_period());
     let is_dead = is_unreachable && (is_stale || case.proven_crash().is_some());
-    is_dead.then(|| (Verdict::FailedDead, silence(case)))
+    is_dead.then(|| (Verdict::FailedDead, describe_silence(case)))
 }
 
+/// Matches a silent host that answers pings, and whose Nova service has been stale for `hung_after`.
 fn hung(case: &Case) -> Option<(Verdict, String)> {
     let is_hung = case.host.answers_pings() && case.is_service_stale(case.policy.hung_after);
-    is_hung.then(|| (Verdict::Hung, silence(case)))
+    is_hung.then(|| (Verdict::Hung, describe_silence(case)))
 }
 
+/// Matches a silent host whose Nova service still reports.
 fn agent_down(case: &Case) -> Option<(Verdict, String)> {
-    is_service_alive(case).then(|| (Verdict::AgentDown, silence(case)))
+    is_service_alive(case).then(|| (Verdict::AgentDown, describe_silence(case)))
 }
 
 /// Whether the host's Nova service has reported since its agent fell silent, and still reports.
@@ -209,36 +219,37 @@ fn is_service_alive(case: &Case) -> bool {
     has_reported_since && still_reports
 }
 
-/// All the evidence about a silent host.
-fn silence(case: &Case) -> String {
+/// Describes all the evidence about a silent host.
+fn describe_silence(case: &Case) -> String {
     let since = case.trouble_since().unwrap_or(case.at);
     let seconds = between(since, case.at).as_secs();
-    let mut parts = vec![format!("silent for {seconds} s"), probe_evidence(case)];
+    let mut parts = vec![format!("silent for {seconds} s"), describe_probes(case)];
     if let Some(power) = case.power {
         parts.push(format!("its fence device reports power {power}"));
     }
     if let Some(crash) = case.proven_crash() {
         parts.push(crash.describe().to_owned());
     }
-    parts.extend(service_evidence(case));
+    parts.extend(describe_service(case));
     parts.join("; ")
 }
 
-fn probe_evidence(case: &Case) -> String {
-    let down = case.unreachable_since().len();
-    let all = case.host.probes.len();
+fn describe_probes(case: &Case) -> String {
+    let unreachable_count = case.unreachable_since().len();
+    let observer_count = case.host.probes.len();
     if case.host.answers_pings() {
         "answers pings".to_owned()
-    } else if all == 0 {
+    } else if observer_count == 0 {
         "no observer probes it".to_owned()
-    } else if down == 0 {
+    } else if unreachable_count == 0 {
         "no observer has confirmed it yet".to_owned()
     } else {
-        format!("unreachable from {down} of {all} observers")
+        format!("unreachable from {unreachable_count} of {observer_count} observers")
     }
 }
 
-fn service_evidence(case: &Case) -> Option<String> {
+/// Describes the reports of the host's Nova service; None if they show nothing yet.
+fn describe_service(case: &Case) -> Option<String> {
     let still = case.service_still_for()?;
     let seconds = still.as_secs();
     let is_stale = still >= case.stale_period();

@@ -16,7 +16,9 @@ const FULL_SEARCH_INTERVAL: Duration = seconds(60);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct DuplicateSearch {
     found: Duplicates,
+    /// When the latest search ended, even if it failed.
     ended_at: Option<UtcTime>,
+    /// When the latest search of the whole fleet ended, even if it failed.
     full_search_at: Option<UtcTime>,
 }
 
@@ -55,8 +57,10 @@ impl DuplicateSearch {
 
     /// The duplicates that one host runs.
     pub(crate) fn on(&self, host: &str) -> Duplicates {
-        let own = self.found.iter().filter(|(_, hosts)| hosts.contains(host));
-        own.map(|(id, hosts)| (id.clone(), hosts.clone())).collect()
+        let on_host = self.found.iter().filter(|(_, hosts)| hosts.contains(host));
+        on_host
+            .map(|(id, hosts)| (id.clone(), hosts.clone()))
+            .collect()
     }
 }
 
@@ -66,6 +70,7 @@ pub(crate) type Sightings = BTreeMap<String, Sighting>;
 /// A guest that one host runs while another host runs it too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Sighting {
+    /// When the duplicate was first found on these hosts.
     pub(crate) since: UtcTime,
     /// All hosts that run it.
     pub(crate) hosts: BTreeSet<String>,

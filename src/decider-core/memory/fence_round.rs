@@ -11,8 +11,8 @@ use crate::Timer;
 pub(crate) struct FenceRound {
     /// The levels that failed in this round.
     failed: Vec<String>,
-    /// When the current level first reported off after its `off`. Unlike `Reads::off_since`, this dates a
-    /// contradiction.
+    /// When the current level first reported off after its `off` was sent. Unlike `Reads::off_since`, a sign of the
+    /// host does not clear it, so it shows how long the device has reported off for a running host.
     off_at: Option<UtcTime>,
     /// Reads with a greater request ID were sent after the host was seen off, so the evacuation may use them.
     off_mark: Option<u64>,

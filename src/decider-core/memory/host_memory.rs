@@ -21,16 +21,19 @@ pub(crate) struct HostMemory {
     since: UtcTime,
     duplicates: Sightings,
     pub(crate) observed: Observations,
+    /// Measures `Case::unreachable_for`.
     pub(crate) unreachable: Stopwatch,
     pub(crate) losses: Losses,
     pub(crate) doubt: Doubt,
     pub(crate) faulty_paths: FaultyPaths,
     pub(crate) reads: Reads,
     pub(crate) attempts: Attempts,
+    /// The progress of the fence through the host's levels.
     pub(crate) round: FenceRound,
     pub(crate) evacuation: Evacuation,
     pub(crate) release: Release,
     pub(crate) watchdog: Watchdog,
+    /// Whether an `explain` command waits for reads. The next two fields do the same for `drain` and `drill`.
     pub(crate) explain_checks: Checks,
     pub(crate) drain_checks: Checks,
     pub(crate) drill_checks: Checks,

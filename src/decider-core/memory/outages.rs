@@ -9,7 +9,7 @@ use crate::Outages;
 use crate::data::timer::{Timer, between, seconds};
 
 /// Failures that start within this interval are assumed to have a common cause.
-const TOGETHER: Duration = seconds(15);
+const SHARED_CAUSE_WINDOW: Duration = seconds(15);
 
 /// Minimum duration of an outage that is remembered after it ends. Otherwise the frequent short glitches in a large
 /// cluster would delay its failovers.
@@ -24,9 +24,9 @@ pub(crate) fn has_companion(
     host: &str,
     began: UtcTime,
 ) -> bool {
-    let earlier = outages.partition_point(|(at, _)| between(*at, began) > TOGETHER);
+    let earlier = outages.partition_point(|(at, _)| between(*at, began) > SHARED_CAUSE_WINDOW);
     let later = outages.iter().skip(earlier);
-    let mut close = later.take_while(|(at, _)| between(began, *at) <= TOGETHER);
+    let mut close = later.take_while(|(at, _)| between(began, *at) <= SHARED_CAUSE_WINDOW);
     close.any(|(_, other)| other.as_ref() != host)
 }
 
@@ -52,7 +52,7 @@ impl Outages {
         let shared = self
             .returns
             .iter()
-            .filter(|(start, end)| between(began, *start) <= TOGETHER && *end > began);
+            .filter(|(start, end)| between(began, *start) <= SHARED_CAUSE_WINDOW && *end > began);
         shared.map(|(_, end)| *end).max()
     }
 
@@ -69,7 +69,7 @@ impl Outages {
 
     /// Records that most hosts are down now. The record changes only every few seconds, since each change is committed.
     pub(crate) fn note_widespread(&mut self, timer: Timer) {
-        if timer.is_due(self.widespread_at, TOGETHER) {
+        if timer.is_due(self.widespread_at, SHARED_CAUSE_WINDOW) {
             self.widespread_at = Some(timer.now);
         }
     }
@@ -77,6 +77,6 @@ impl Outages {
     /// Whether a host that has been down since `began` was down together with most others.
     pub(crate) fn is_widespread(&self, began: UtcTime) -> bool {
         self.widespread_at
-            .is_some_and(|at| between(at, began) <= TOGETHER)
+            .is_some_and(|at| between(at, began) <= SHARED_CAUSE_WINDOW)
     }
 }

@@ -15,11 +15,13 @@ use crate::{
 /// The results of the reads about one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Reads {
+    /// The latest power reading of each fence level.
     power: BTreeMap<String, Finished<Power>>,
     /// By level, when the current series of "off" readings began.
     off_since: BTreeMap<String, UtcTime>,
     bmc_log: Option<Finished<BmcLog>>,
     ceph: Option<Finished<CephCluster>>,
+    /// The addresses in Ceph's blocklist.
     blocked: Option<Finished<BTreeSet<IpAddr>>>,
     survey: Option<Finished<Arc<Survey>>>,
     /// The additional instances that were requested in `survey`.
@@ -27,9 +29,11 @@ pub(crate) struct Reads {
     guests: Option<Finished<GuestList>>,
     /// The latest search for queued requests: the departures that it covered, each with its result.
     queued: Option<Finished<BTreeMap<String, Departure>>>,
+    /// The latest wait for kdump: whether a notice arrived.
     kdump: Option<Finished<bool>>,
     /// The latest reading of each instance's ports and volumes. A failed read is stored as a reading that says so.
     connections: BTreeMap<String, Finished<Connections>>,
+    /// The free resources of each of Placement's providers.
     room: Option<Finished<BTreeMap<String, Resources>>>,
     rights: Option<Finished<Arc<Preflight>>>,
     /// Reads with a request ID up to this value were sent before the incident's current phase began.

@@ -31,7 +31,8 @@ pub(crate) struct Finished<T> {
 }
 
 impl Requests {
-    /// Returns the latest request ID. Every later request has a greater ID.
+    /// Returns the latest request ID. Every later request has a greater ID, so a stored mark shows whether a read was
+    /// sent before or after an event.
     pub(crate) fn mark(&self) -> u64 {
         self.last_id
     }
@@ -49,7 +50,7 @@ impl Requests {
 
     /// Sends an action that concerns no particular host, unless it is pending.
     pub(crate) fn send_once(&mut self, action: Action, now: UtcTime) {
-        if self.like(&action).next().is_none() {
+        if self.pending_of_kind(&action).next().is_none() {
             self.send("", None, action, now);
         }
     }
@@ -61,7 +62,10 @@ impl Requests {
     }
 
     /// The pending requests with the same kind of action.
-    pub(crate) fn like<'a>(&'a self, action: &Action) -> impl Iterator<Item = &'a Request> + 'a {
+    pub(crate) fn pending_of_kind<'a>(
+        &'a self,
+        action: &Action,
+    ) -> impl Iterator<Item = &'a Request> + 'a {
         let kind = discriminant(action);
         let pending = self.pending.iter().map(|(request, _)| request);
         pending.filter(move |request| discriminant(&request.action) == kind)
@@ -98,7 +102,7 @@ impl Requests {
         let finished = ended.map(|(request, sent_at)| {
             let result = match results.get(&request.id) {
                 Some(result) => result.as_ref().map_err(Failure::clone),
-                None => Err(unknown("no reply")),
+                None => Err(unknown_outcome("no reply")),
             };
             let finished = Finished {
                 id: request.id,
@@ -115,7 +119,7 @@ impl Requests {
 impl<O> Finished<O> {
     /// Extracts the expected kind of outcome. Any other kind is a failure.
     pub(crate) fn narrow<T>(self, extract: impl FnOnce(O) -> Option<T>) -> Finished<T> {
-        let unexpected = || unknown("unexpected reply");
+        let unexpected = || unknown_outcome("unexpected reply");
         let result = self.result;
         Finished {
             id: self.id,
@@ -149,7 +153,7 @@ fn timeout(action: &Action, policy: &Policy) -> Duration {
 }
 
 /// A failure after which the action may or may not have taken effect.
-fn unknown(message: &str) -> Failure {
+fn unknown_outcome(message: &str) -> Failure {
     Failure {
         kind: FailureKind::Unknown,
         message: message.to_owned(),

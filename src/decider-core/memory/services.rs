@@ -72,8 +72,8 @@ pub struct ServiceReport {
 }
 
 impl Listing {
-    /// Whether the listing is recent. A slow listing stays valid until the next listing has had time to arrive.
-    /// Otherwise a hung cell, which slows every listing, would block all failovers.
+    /// Whether the listing is recent. A slow listing stays valid for twice the time that it took, so that the next
+    /// listing has time to arrive. Otherwise a hung cell, which slows every listing, would block all failovers.
     pub(crate) fn is_recent(self, timer: Timer, age_max: Duration) -> bool {
         timer.age(self.at) <= age_max.max(2 * between(self.sent_at, self.at))
     }
@@ -201,6 +201,7 @@ impl Services {
         }
     }
 
+    /// Rebuilds the list of agents without a Nova service, and the evacuation targets.
     fn match_agents(&mut self, hosts: &BTreeMap<String, Host>) {
         let mut services = self.by_host.iter().peekable();
         let unknown = hosts
@@ -215,6 +216,7 @@ impl Services {
         self.agents = hosts.len();
     }
 
+    /// Returns the Nova service of the agent with this name.
     pub(crate) fn of(&self, host: &str) -> Option<&Service> {
         self.by_host.get(host).map(|history| &history.service)
     }

@@ -9,7 +9,9 @@ use crate::Timer;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Stopwatch {
+    /// The start that was last passed to `read`. Another value resets the watch.
     start: Option<UtcTime>,
+    /// When `elapsed` was last updated.
     read_at: Option<UtcTime>,
     elapsed: Duration,
 }

@@ -111,6 +111,7 @@ impl Host {
         })
     }
 
+    /// Whether the agent's `lost_storage` includes the backend that a probe of this kind tests.
     fn is_backend_lost(&self, kind: ProbeKind) -> bool {
         let mut entries = self.lost_storage.iter();
         match kind.disk_prefix() {
@@ -200,7 +201,8 @@ pub(crate) struct Doubt {
 }
 
 impl Doubt {
-    /// Keeps a loss doubtful until all observers have stopped contradicting it. An observer that falls silent has not.
+    /// Marks the host's storage loss as doubtful until all observers have stopped contradicting it. An observer
+    /// contradicts the loss by reaching the host on the storage network. One that falls silent does not end the doubt.
     pub(crate) fn keep(&mut self, host: &mut Host, timer: Timer) {
         let is_contradicted = host.may_have_filtered_pings();
         let Storage::Lost {
@@ -232,6 +234,8 @@ impl Doubt {
     }
 }
 
+/// Whether the host's storage has been lost for `LOST_ROUNDS` polls, and no responding service or path contradicts
+/// that.
 pub(crate) fn has_lost_storage(host: &Host) -> bool {
     matches!(host.storage, Storage::Lost { rounds, .. } if rounds >= LOST_ROUNDS)
         && host.ping_veto().is_none()

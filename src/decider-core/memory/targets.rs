@@ -63,21 +63,21 @@ impl Targets {
         // Nothing is to be done if the target is already in its group, and unchanged.
         if let Some((hosting, target)) = &target
             && let Some(group) = self.0.get(hosting)
-            && find(group).is_ok_and(|place| group.get(place) == Some(target))
+            && find(group).is_ok_and(|index| group.get(index) == Some(target))
         {
             return;
         }
         // Its old group is unknown, since its cell or storage may have changed.
         self.0.retain(|_, group| {
-            if let Ok(place) = find(group) {
-                group.remove(place);
+            if let Ok(index) = find(group) {
+                group.remove(index);
             }
             !group.is_empty()
         });
         if let Some((hosting, target)) = target {
             let group = self.0.entry(hosting).or_default();
-            let place = group.partition_point(|member| member.agent.as_str() < name);
-            group.insert(place, target);
+            let index = group.partition_point(|member| member.agent.as_str() < name);
+            group.insert(index, target);
         }
     }
 
@@ -148,7 +148,7 @@ impl<'a> Candidates<'a> {
     }
 
     /// Returns the candidates whose storage has the given `fit` for the guest.
-    pub(crate) fn that(self, fit: Fit, guest: &'a Guest) -> impl Iterator<Item = &'a Target> {
+    pub(crate) fn with_fit(self, fit: Fit, guest: &'a Guest) -> impl Iterator<Item = &'a Target> {
         self.with_hosting(move |hosting| self.fit(hosting, guest) == fit)
     }
 
@@ -165,7 +165,7 @@ impl<'a> Candidates<'a> {
     /// Whether some candidate lacks the guest's storage. Unless the request names a target, the scheduler might choose
     /// that host, which would rebuild a disk from the image.
     pub(crate) fn are_mixed(self, guest: &'a Guest) -> bool {
-        self.that(Fit::Lacks, guest).next().is_some()
+        self.with_fit(Fit::Lacks, guest).next().is_some()
     }
 
     fn fit(self, target: Option<&Hosting>, guest: &Guest) -> Fit {
@@ -189,15 +189,15 @@ impl<'a> Candidates<'a> {
 
     /// Whether Nova's disks of the guest may be on the Ceph cluster with this fsid.
     fn may_be_on(self, fsid: &str, guest: &Guest) -> bool {
-        let of_source = self
+        let source_fsid = self
             .hosting
             .and_then(|hosting| hosting.ceph_fsid.as_deref());
         // The source's Nova may have been pointed at another cluster since the guest started.
         let is_only_on_others = !guest.rbd_fsids.is_empty()
             && guest
                 .ceph_clusters()
-                .all(|cluster| cluster.fsid.is_some_and(|own| own != fsid));
-        of_source.is_none_or(|own| own == fsid) && !is_only_on_others
+                .all(|cluster| cluster.fsid.is_some_and(|other_fsid| other_fsid != fsid));
+        source_fsid.is_none_or(|other_fsid| other_fsid == fsid) && !is_only_on_others
     }
 }
 
@@ -231,17 +231,17 @@ pub(crate) fn matching_reserves<'a>(
     let is_usable = |host: &Host| {
         host.is_healthy() && host.excuse.is_none() && host.hosting.cell == failed.hosting.cell
     };
-    let mut found: Vec<_> = services
+    let mut reserves: Vec<_> = services
         .filter(|(_, service)| service.is_reserved() && service.id != failed_service.id)
         .filter(|(name, service)| is_nearby(service) && hosts.get(*name).is_some_and(is_usable))
         .collect();
     // Prefer the failed host's cluster, and then the host that shares the most aggregates with it.
-    found.sort_by_key(|(name, service)| {
+    reserves.sort_by_key(|(name, service)| {
         let is_other_cluster = hosts
             .get(*name)
             .is_none_or(|host| host.cluster != failed.cluster);
         let shared = service.shared_aggregates(failed_service);
         (is_other_cluster, Reverse(shared))
     });
-    found
+    reserves
 }

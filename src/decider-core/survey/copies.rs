@@ -12,7 +12,8 @@ use crate::{FencedBy, Guest, Migration, Phase, Server, Verdict, between, seconds
 
 /// How far Nova's clock may be behind the database's.
 pub(crate) const CLOCK_SKEW_MAX: Duration = seconds(30);
-/// The same margin for a migration that has left its instance in error, which is the likely cause of a copy.
+/// Replaces `CLOCK_SKEW_MAX` as the margin for a migration that has left its instance in error, since such a migration
+/// is the likely cause of a copy.
 const SUSPECT_FOR: Duration = seconds(24 * 3600);
 
 impl Fences<'_> {
@@ -204,7 +205,7 @@ impl<'a> HostInstances<'a> {
 
     /// Returns the migrations since the last successful one that may have left a guest on another host, each with that
     /// host. Evacuations with an ID up to `given_up` are ignored.
-    pub(crate) fn strays(
+    pub(crate) fn possible_stray_moves(
         self,
         server: &Server,
         given_up: u64,

@@ -60,7 +60,7 @@ pub(crate) fn compare(
     };
     // An old agent does not report `nova_storage`, and both sides must be compared by the same field.
     let has_stores = old.nova_storage.is_some() && new.is_none_or(|new| new.nova_storage.is_some());
-    let places = |guest: &Guest| {
+    let locations_of = |guest: &Guest| {
         if has_stores {
             guest.nova_storage.clone()
         } else {
@@ -68,7 +68,7 @@ pub(crate) fn compare(
         }
     };
     let is_local = |place: &str| place.starts_with(LOCAL_DISK) && !policy.evacuate_local_disks;
-    let mut before = places(old).unwrap_or_default();
+    let mut before = locations_of(old).unwrap_or_default();
     before.retain(|place| is_shared_store(place) || is_local(place));
     if before.is_empty() {
         return Comparison::Kept;
@@ -76,7 +76,7 @@ pub(crate) fn compare(
     let Some(new) = new else {
         return Comparison::Pending;
     };
-    let Some(after) = places(new) else {
+    let Some(after) = locations_of(new) else {
         return Comparison::Pending;
     };
     // A local disk has stayed behind, even if the new host has one at the same place.

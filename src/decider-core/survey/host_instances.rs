@@ -7,7 +7,7 @@ use ha_model::{UtcTime, is_same_host};
 use serde::{Deserialize, Serialize};
 
 use super::obstacle::Obstacle;
-use super::selection::{OptOut, boolean};
+use super::selection::{OptOut, parse_boolean};
 use super::{disks, sampling};
 use crate::memory::services::Services;
 use crate::memory::storage_loss::LostDisks;
@@ -181,7 +181,7 @@ impl<'a> HostInstances<'a> {
 
     /// The permissions needed to evacuate an instance.
     pub(crate) fn rights(self, server: &Server) -> impl Iterator<Item = Right> + use<> {
-        sampling::needed(server, self.own_guest(&server.id), self.policy)
+        sampling::needed_rights(server, self.own_guest(&server.id), self.policy)
     }
 
     /// Whether all permissions needed to evacuate the instance have been tested, regardless of the result.
@@ -253,7 +253,7 @@ impl<'a> HostInstances<'a> {
     /// Returns an obstacle if some target lacks the guest's storage, and none is known to have it.
     fn missing_storage(self, guest: &'a Guest) -> Option<Obstacle> {
         let candidates = self.candidates();
-        if candidates.are_mixed(guest) && candidates.that(Fit::Has, guest).next().is_none() {
+        if candidates.are_mixed(guest) && candidates.with_fit(Fit::Has, guest).next().is_none() {
             Some(Obstacle::NoStorage(guest.shared_store_list()))
         } else {
             None
@@ -403,7 +403,10 @@ impl Guest {
 
 impl Server {
     pub(crate) fn priority(&self) -> i64 {
-        let number = |key| self.values(key).find_map(|value| value.parse::<i64>().ok());
+        let number = |key| {
+            self.metadata_values(key)
+                .find_map(|value| value.parse::<i64>().ok())
+        };
         if let Some(priority) = number(PRIORITY_KEY) {
             priority
         } else if let Some(priority) = number(INSTANCEHA_PRIORITY_KEY) {
@@ -446,7 +449,7 @@ impl Server {
 
     /// Whether the instance is marked `ha_never_stop`. Any value except a recognised "false" counts as set.
     fn must_never_stop(&self) -> bool {
-        self.values(NEVER_STOP_KEY)
-            .any(|value| boolean(value) != Some(false))
+        self.metadata_values(NEVER_STOP_KEY)
+            .any(|value| parse_boolean(value) != Some(false))
     }
 }

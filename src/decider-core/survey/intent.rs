@@ -86,7 +86,7 @@ impl<'a> HostInstances<'a> {
             return false;
         }
         // With every evacuation counted as given up, only live migrations remain.
-        self.strays(server, u64::MAX).any(|(row, _)| {
+        self.possible_stray_moves(server, u64::MAX).any(|(row, _)| {
             !self.has_listed_since_its_stop(row) || self.guests_of(&server.id).any(Guest::is_active)
         })
     }
@@ -112,7 +112,7 @@ impl<'a> HostInstances<'a> {
             .find(|guest| is_same_host(&guest.host, host))
     }
 
-    /// The same report, unless it is stale.
+    /// Like [`Self::guest_at_home`], but None if the report is stale.
     pub(crate) fn current_guest_at_home(self, server: &Server) -> Option<&'a Guest> {
         self.guest_at_home(server).filter(|guest| guest.is_current)
     }
@@ -128,8 +128,8 @@ impl Server {
         self.task() == "powering-on" || self.task().starts_with("reboot")
     }
 
-    /// Whether a user has stopped, deleted or put aside the instance. Nova also stops an instance when its guest is
-    /// down, and only the action history distinguishes the two cases.
+    /// Whether a user has stopped, deleted, suspended or shelved the instance. Nova also stops an instance when its
+    /// guest is down, and only the action history distinguishes that from a user's stop.
     pub(crate) fn is_unwanted(&self) -> bool {
         if self.is_starting() {
             return false;

@@ -191,7 +191,8 @@ impl<'a> HostInstances<'a> {
         })
     }
 
-    /// Whether such a move has reached another host, which may have taken over the ports and volumes.
+    /// Whether one of [`Self::unfinished_moves`] has reached another host, which may have taken over the ports and
+    /// volumes.
     pub(crate) fn has_touched_another_host(self, server: &Server) -> bool {
         let mut moves = self.unfinished_moves(&server.id);
         moves.any(|row| !row.is_unclaimed() && row.destination.is_some())

@@ -8,7 +8,7 @@ use crate::{Guest, Policy, Right, Sample, Samples, Server};
 const SAMPLES_MAX: usize = 5;
 
 /// The permissions needed to evacuate an instance.
-pub(crate) fn needed(
+pub(crate) fn needed_rights(
     server: &Server,
     guest: Option<&Guest>,
     policy: &Policy,
@@ -41,10 +41,10 @@ pub(crate) fn samples<'a>(
     let mut samples = Samples::new();
     for (server, guest) in instances {
         let is_active = server.vm_state == "active" && server.task_state.is_none();
-        let rights = needed(server, guest, policy).chain(is_active.then_some(Right::Start));
+        let rights = needed_rights(server, guest, policy).chain(is_active.then_some(Right::Start));
         let rights = rights.chain([Right::Actions]);
         for right in rights.filter(|right| is_thorough || right.is_always_tested()) {
-            add(samples.entry(right).or_default(), server);
+            add_sample(samples.entry(right).or_default(), server);
         }
     }
     samples
@@ -55,7 +55,7 @@ pub fn all_samples<'a>(servers: impl Iterator<Item = &'a Server> + Clone) -> Sam
     let instances = servers.clone().map(|server| (server, None));
     let mut samples = samples(instances, &Policy::default(), true);
     for server in servers {
-        add(samples.entry(Right::Migrate).or_default(), server);
+        add_sample(samples.entry(Right::Migrate).or_default(), server);
     }
     samples
 }
@@ -66,7 +66,7 @@ pub(crate) fn drain_samples<'a>(
     policy: &Policy,
 ) -> Samples {
     let mut migrated = Vec::new();
-    let instances = instances.inspect(|(server, _)| add(&mut migrated, server));
+    let instances = instances.inspect(|(server, _)| add_sample(&mut migrated, server));
     let mut samples = samples(instances, policy, false);
     if !migrated.is_empty() {
         samples.insert(Right::Migrate, migrated.clone());
@@ -77,7 +77,7 @@ pub(crate) fn drain_samples<'a>(
 
 /// Adds a sample. If the list is full, an instance from a new project replaces a sample whose project occurs more than
 /// once.
-fn add(samples: &mut Vec<Sample>, server: &Server) {
+fn add_sample(samples: &mut Vec<Sample>, server: &Server) {
     if samples.len() == SAMPLES_MAX {
         let count = |project: &str| {
             samples

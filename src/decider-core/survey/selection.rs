@@ -41,13 +41,13 @@ impl Server {
         // `false` sorts before `true`, so the minimum is an exclusion if there is one.
         let metadata = METADATA_KEYS
             .iter()
-            .flat_map(|key| self.values(key))
-            .filter_map(boolean)
+            .flat_map(|key| self.metadata_values(key))
+            .filter_map(parse_boolean)
             .min();
         let mark = self
             .marks
             .iter()
-            .filter_map(|(source, text)| Some((boolean(text.trim())?, *source)))
+            .filter_map(|(source, text)| Some((parse_boolean(text.trim())?, *source)))
             .min();
         if metadata == Some(false) {
             return Some(OptOut::Metadata);
@@ -78,7 +78,7 @@ impl Server {
     }
 
     /// The values of a metadata key, in any letter case.
-    pub(crate) fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn metadata_values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         let entries = self
             .metadata
             .iter()
@@ -88,7 +88,7 @@ impl Server {
 }
 
 /// Parses a boolean in the spellings that oslo.utils accepts.
-pub(crate) fn boolean(value: &str) -> Option<bool> {
+pub(crate) fn parse_boolean(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" | "on" | "y" | "yes" => Some(true),
         "0" | "f" | "false" | "off" | "n" | "no" => Some(false),
