@@ -31,7 +31,7 @@ const BOOTED_STATES: [&str; 3] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogEntry(pub [u8; 16]);
 
-/// What a BMC reports about the life of its host.
+/// What a BMC has recorded about its host's crashes and boots.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BmcLog {
@@ -123,9 +123,10 @@ impl BmcLog {
     /// Returns the newest crash that this reading shows after `mark`, and its age by the BMC's clock.
     pub fn crash_since(&self, mark: &BmcLog) -> Option<(CrashKind, Duration)> {
         match (mark, self) {
-            (BmcLog::BootProgress(then), BmcLog::BootProgress(now)) => {
-                let is_reset = BOOTED_STATES.contains(&then.as_str())
-                    && FIRMWARE_STATES.contains(&now.as_str());
+            (BmcLog::BootProgress(marked_state), BmcLog::BootProgress(current_state)) => {
+                // A host that had booted and is now back in its firmware has been reset.
+                let is_reset = BOOTED_STATES.contains(&marked_state.as_str())
+                    && FIRMWARE_STATES.contains(&current_state.as_str());
                 is_reset.then_some((CrashKind::Reset, Duration::ZERO))
             }
             (
@@ -135,11 +136,13 @@ impl BmcLog {
                 },
                 BmcLog::Events { clock, entries },
             ) => {
-                // A clock that stands still would make every entry look new.
+                // An entry's age is measured by the BMC's clock. If that clock has not advanced since the mark, an old
+                // entry would look new, so the log is not used.
                 if clock <= marked_clock {
                     return None;
                 }
-                // If the marked entry is gone, the log was cleared or has wrapped, and positions mean nothing.
+                // The reading must begin with the marked entries. If it does not, the log was cleared or has wrapped
+                // around, and it is unknown which entries are new.
                 let newer = entries.strip_prefix(marked_entries.as_slice())?;
                 let (kind, entry) = newer
                     .iter()

@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-/// The time of one step.
+/// The time of one step, with the ways to measure from an earlier time to it.
+///
+/// The methods differ in how they treat a gap in the evidence (such as a database outage) and a clock that was set
+/// back. Use [`Timer::held`] for a wait that must not end early, such as a grace period. Use [`Timer::age`] to test
+/// whether a reading is still fresh.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timer {
     pub(crate) now: UtcTime,
@@ -68,7 +72,8 @@ pub(crate) const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-/// The polling interval for something that last changed `age` ago: 2 s at first, and 30 s after five minutes.
+/// The polling interval for something that last changed `age` ago: 2 s in the first minute, and then a tenth of the
+/// age, up to 30 s.
 pub(crate) fn backoff(age: Duration) -> Duration {
     if age < seconds(60) {
         seconds(2)
@@ -83,7 +88,8 @@ const RETRY_PAUSE_MIN: Duration = seconds(10);
 /// The longest pause between attempts. It bounds how long a guest stays down after the cause has ended.
 pub(crate) const RETRY_PAUSE_MAX: Duration = seconds(120);
 
-/// The one retry schedule: the pause after this many attempts. It doubles with each.
+/// Returns the pause before the next attempt, after `attempts` failed ones. It starts at 10 s and doubles up to
+/// `RETRY_PAUSE_MAX`.
 pub(crate) fn retry_pause(attempts: u32) -> Duration {
     let Some(doublings) = attempts.checked_sub(1) else {
         return Duration::ZERO;

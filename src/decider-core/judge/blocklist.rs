@@ -74,7 +74,8 @@ impl StorageLevel {
         host: &Host,
         monitors: &BTreeSet<SocketAddr>,
     ) -> Option<IpAddr> {
-        // A client keeps the address that its first monitor saw, so only the monitors that the host is given matter.
+        // The agent reports its source address for each monitor that the host is configured with. A client keeps the
+        // address that its first monitor saw, so those are enough, unless the level ignores one of them.
         let has_reported_sources = monitors
             .iter()
             .any(|monitor| host.ceph_monitors.contains(&monitor.ip()));
@@ -91,7 +92,8 @@ impl StorageLevel {
             .find(|monitor| !self.has_source_for(host, *monitor))
     }
 
-    /// Whether the operator has listed an address of the monitor's family, or the host is on the monitor's IPv4 subnet.
+    /// Whether the blocklist is taken to include the address from which the host reaches `monitor`. That is so if the
+    /// operator has listed an address of the same IP version, or if the host is on the monitor's IPv4 subnet.
     fn has_source_for(&self, host: &Host, monitor: IpAddr) -> bool {
         let is_configured = self
             .addresses
@@ -127,17 +129,19 @@ impl HostRecord {
                     .iter()
                     .any(|monitor| subnet.contains(monitor.ip()))
         };
-        // An address that another host has too is left out of the fence, unless this host may use it for Ceph.
-        let unused: BTreeSet<IpAddr> = level
+        // Several hosts can have the same address, on a local bridge for example. Blocklisting it could cut off the
+        // other hosts too, so it is left out of the fence, unless this host may use it for Ceph.
+        let unused_for_ceph: BTreeSet<IpAddr> = level
             .subnets(host)
             .filter(|subnet| !may_be_source(subnet))
             .map(|subnet| subnet.address())
             .collect();
         self.shared_addresses = addresses_of_others(name, facts)
             .map(|(_, address)| address)
-            .filter(|address| unused.contains(address))
+            .filter(|address| unused_for_ceph.contains(address))
             .collect();
-        // Ceph forgets a dead metadata server before its host is fenced, so an earlier finding is kept.
+        // A blocklist must not hit a metadata server. Ceph drops a dead one from its map before its host is fenced, so
+        // an earlier finding is kept even if this inspection shows none.
         let clients = level.clients(host, self);
         if let Some(address) = clients.intersection(&cluster.metadata_servers).next() {
             self.metadata_server = Some(*address);

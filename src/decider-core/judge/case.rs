@@ -18,6 +18,7 @@ pub(crate) const EVIDENCE_AGE_MAX: Duration = seconds(3);
 /// The whole input of one assessment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Case {
+    /// The time of the assessment.
     pub at: UtcTime,
     pub policy: Policy,
     pub decider: Decider,
@@ -35,8 +36,8 @@ pub struct Case {
     pub crash: Option<HostCrash>,
     /// When the host last answered a ping, if that was during the current failure.
     pub answered_at: Option<UtcTime>,
-    /// How long this leader has seen no sign of the host since its long grace period last started. A gap in the evidence
-    /// does not count, but does not restart it.
+    /// How long this leader has seen no sign of the host since its long grace period last started. A gap in the
+    /// evidence, such as a database outage, pauses this count but does not restart it.
     #[serde(default)]
     pub unreachable_for: Duration,
     /// The instances that fencing would recover or stop; None until a survey has succeeded.
@@ -92,6 +93,7 @@ pub struct IncidentView {
     pub id: u64,
     pub failed_at: UtcTime,
     pub approval: Option<Approval>,
+    /// Whether the decider itself has forced down the host's Nova service for this incident.
     pub has_forced_down: bool,
     /// Whether an `off` may have been sent.
     #[serde(default)]
@@ -111,15 +113,20 @@ impl NovaView {
 }
 
 impl Case {
-    /// Whether the host is silent but went on running after its agent's last report.
+    /// Whether the host sends no heartbeats, but went on running after its agent's last report.
+    ///
+    /// That is so if the agent was stopped, or if nova-compute still reported more than `stale_period` after the
+    /// heartbeats ended. What the agent last said about the host may then be out of date.
     pub(crate) fn has_outlived_its_agent(&self) -> bool {
         let Some(silent_since) = self.host.silent_since() else {
             return false;
         };
-        let has_reported_long_after = self.nova.report().is_some_and(|report| {
-            between(silent_since, report.after.sent_at) > self.stale_period()
+        let nova_reported_long_after_silence = self.nova.report().is_some_and(|report| {
+            let reported_no_earlier_than = report.after.sent_at;
+            let ran_without_agent_for = between(silent_since, reported_no_earlier_than);
+            ran_without_agent_for > self.stale_period()
         });
-        self.host.is_agent_stopped || has_reported_long_after
+        self.host.is_agent_stopped || nova_reported_long_after_silence
     }
 
     pub(crate) fn timer(&self) -> Timer {
@@ -133,23 +140,29 @@ impl Case {
         self.policy.mode_of(&self.host.cluster)
     }
 
+    /// Whether this decider runs on the host that is being assessed.
     pub(crate) fn is_own_host(&self) -> bool {
         is_same_host(&self.decider.host, &self.name)
     }
 
-    /// Returns who approved the fence. A duplicate counts as approval, except in `approve` mode. For a host that
-    /// responds, it does so only once the second copy has been seen.
+    /// Returns who or what has approved the fence, as a phrase that follows "approved by"; None without approval.
+    ///
+    /// There are three sources, in this order: an operator's approval that is valid now, a power-off that this incident
+    /// has already carried out, and a duplicate (a guest that may run here although it belongs on another host). A
+    /// duplicate does not count in `approve` mode. If the host still responds, a duplicate counts only once the second
+    /// copy has been seen running.
     pub(crate) fn approver(&self) -> Option<&str> {
         let incident = self.incident.as_ref()?;
+        // An approval is valid from when it was given until it expires.
         if let Some(approval) = &incident.approval
             && (approval.at..approval.until).contains(&self.at)
         {
             return Some(&approval.by);
         }
         // Once the decider has switched the host off, only completing the fence gets its guests running again.
-        let is_switched_off =
+        let is_off_after_our_request =
             incident.has_sent_off && self.power == Some(Power::Off) && !self.host.responds();
-        if is_switched_off {
+        if is_off_after_our_request {
             return Some("the earlier power-off");
         }
         if !self.has_duplicates() || self.mode() == Mode::Approve {
@@ -170,7 +183,8 @@ impl Case {
         self.duplication().is_some()
     }
 
-    /// Describes the host's duplicates, if it has any.
+    /// Returns a sentence for messages that says why the host may run guests that belong elsewhere; None if there is no
+    /// such guest.
     pub(crate) fn duplication(&self) -> Option<&'static str> {
         if self.has_evacuated_guests() {
             Some("Nova has evacuated guests that may still run on the host")
@@ -192,33 +206,43 @@ impl Case {
         self.misplaced > 0 || self.impact.is_some_and(|impact| impact.second_copies > 0)
     }
 
-    /// Whether the host may be working: neither its BMC shows it off, nor Ceph and Nova show it gone. The fence of such
-    /// a host counts against the hourly limit.
+    /// Whether the host may still be working, because nothing proves otherwise. Proof would be a BMC that reports off,
+    /// or Ceph and Nova both showing that the host is gone. Only the fence of a host that may be working counts against
+    /// the hourly limit of power-offs.
     pub(crate) fn may_be_working(&self) -> bool {
         self.power != Some(Power::Off) && !self.is_gone
     }
 
-    /// Whether the host may be working and this decider has reached its hourly limit of power-offs.
+    /// Whether powering this host off would exceed the decider's hourly limit. The limit applies only to a host that
+    /// may be working, and a host that is already counted does not count a second time.
     pub(crate) fn exceeds_power_off_limit(&self) -> bool {
-        let hosts = &self.decider.powered_off;
-        self.may_be_working()
-            && !hosts.contains(&self.name)
-            && hosts.len() >= self.policy.power_offs_per_hour as usize
+        let powered_off_hosts = &self.decider.powered_off;
+        let is_already_counted = powered_off_hosts.contains(&self.name);
+        let is_limit_reached = powered_off_hosts.len() >= self.policy.power_offs_per_hour as usize;
+        self.may_be_working() && !is_already_counted && is_limit_reached
     }
 
+    /// The number of observers (other hosts that ping this one) that must find the host unreachable; at least one.
     pub(crate) fn observers_required(&self) -> usize {
         self.peers.observers_required.max(1)
     }
 
-    /// Whether the host is short of observers that report it unreachable, and silent observers account for the
-    /// shortfall.
+    /// Whether too few observers confirm that the host is unreachable, only because the other observers are silent
+    /// themselves.
+    ///
+    /// For example, two observers are required and a rack loses power together with one of them. The remaining observer
+    /// confirms the failure, and the silent one can neither confirm nor contradict it. At least one observer must
+    /// confirm.
     pub(crate) fn has_lost_an_observer(&self) -> bool {
         let confirming = self.unreachable_since().len();
         let required = self.observers_required();
-        (1..required).contains(&confirming) && confirming + self.peers.observers_silent >= required
+        let some_but_too_few_confirm = (1..required).contains(&confirming);
+        let silent_ones_fill_the_gap = confirming + self.peers.observers_silent >= required;
+        some_but_too_few_confirm && silent_ones_fill_the_gap
     }
 
-    /// When the host's current failure began.
+    /// When the host's current failure began: when its heartbeats stopped or, if they still arrive, when it lost its
+    /// storage. None if neither has happened, or if its readings are unusable.
     pub(crate) fn trouble_since(&self) -> Option<UtcTime> {
         match (&self.host.heartbeat, self.host.storage) {
             (Heartbeat::Silent { since }, _) => Some(*since),
@@ -229,33 +253,35 @@ impl Case {
         }
     }
 
-    /// Whether the host has lost a storage service or path, and a witness regained access only after that loss. If so,
-    /// the host may just be the last to recover from a shared outage.
+    /// Whether the host has lost a storage service or path, and a witness (another host that reaches it) gained access
+    /// only after that loss.
+    ///
+    /// For example, an NFS server restarts and its clients reconnect one by one. The last client then looks like a host
+    /// that has failed alone, although it is about to recover too.
     pub(crate) fn is_recovering_late(&self) -> bool {
-        let Storage::Lost { since, .. } = self.host.storage else {
+        let Storage::Lost { since: lost_at, .. } = self.host.storage else {
             return false;
         };
-        !self.host.lost_storage.is_empty()
-            && self
-                .peers
-                .witnesses
-                .iter()
-                .any(|witness| witness.since > since)
+        let has_lost_service_or_path = !self.host.lost_storage.is_empty();
+        let witnesses = &self.peers.witnesses;
+        let has_witness_with_later_access = witnesses.iter().any(|witness| witness.since > lost_at);
+        has_lost_service_or_path && has_witness_with_later_access
     }
 
-    /// Returns the usable power levels in order: first the level that a drill tests, then the verified levels.
+    /// Returns the power levels (fence devices) that may be used, in order: first the level that a drill tests, then
+    /// the verified levels.
     pub(crate) fn levels(&self) -> impl Iterator<Item = &String> {
         let drilled = self
             .incident
             .as_ref()
             .and_then(|incident| incident.drill_level.as_ref());
         // A drill may use a level that is not verified yet, but none that is known to be wrong.
-        let first = drilled
+        let usable_drilled = drilled
             .filter(|level| !self.record.is_wrong(level) && !self.devices.is_storage_level(level));
-        let others = self.devices.levels.iter().filter(move |level| {
+        let other_verified = self.devices.levels.iter().filter(move |level| {
             Some(*level) != drilled && self.record.is_verified(level, &self.host)
         });
-        first.into_iter().chain(others)
+        usable_drilled.into_iter().chain(other_verified)
     }
 
     /// Returns the time at which each observer first found the host unreachable, earliest first.
@@ -270,8 +296,9 @@ impl Case {
         times
     }
 
-    /// Returns the times that restart a dead host's grace period. These are the host's last ping reply, its last report
-    /// to Nova, and the times at which the first two observers found it unreachable.
+    /// Returns the last times at which the host may still have been running, according to each source: its last ping
+    /// reply, its last report to Nova, and when the first two observers found it unreachable. The grace period of a
+    /// dead host counts from the most recent of them.
     pub(crate) fn last_signs(&self) -> Vec<UtcTime> {
         let mut signs = self.unreachable_since();
         signs.truncate(2);
@@ -280,36 +307,46 @@ impl Case {
         signs
     }
 
-    /// How long Nova's service listings have shown no new report from the host's service.
+    /// How long the host's Nova service is known to have made no report; None if Nova has not listed the service.
+    ///
+    /// The decider sees reports only by listing Nova's services. If it saw the last report 40 s ago and requested the
+    /// latest listing 5 s ago, the result is 35 s, because the service may have reported in those last 5 s.
     pub(crate) fn service_still_for(&self) -> Option<Duration> {
         let history = self.nova.history.as_ref()?;
         let listing = self.nova.listing?;
-        // The service may have reported since the listing was requested, so that time does not count.
         let listing_age = self.timer().age(listing.sent_at);
-        let still_for = self.timer().held(history.still_since);
-        Some(still_for.saturating_sub(listing_age))
+        let no_report_seen_for = self.timer().held(history.still_since);
+        Some(no_report_seen_for.saturating_sub(listing_age))
     }
 
-    /// Whether the host's Nova service has not reported for `period`, while another host's service keeps reporting.
+    /// Whether the host's Nova service has not reported for `period`, and the fault lies with the host.
+    ///
+    /// Reports also stop when Nova's control plane fails, for example its message broker. A silent service therefore
+    /// counts only if another host's service keeps reporting.
     pub(crate) fn is_service_stale(&self, period: Duration) -> bool {
         let nova = &self.nova;
-        let (Some(history), Some(listing), Some(other)) =
+        let (Some(history), Some(listing), Some(other_report)) =
             (&nova.history, nova.listing, nova.other_report)
         else {
             return false;
         };
         let has_stopped_reporting = self
             .service_still_for()
-            .is_some_and(|still| still >= period);
-        // Services reconnect one by one after an outage of the message broker.
+            .is_some_and(|no_report_for| no_report_for >= period);
+        // After an outage of all services, they reconnect one by one. This service gets a full `period` from when the
+        // first of them reported again.
         let has_had_time_to_reconnect = nova
             .resumed_at
-            .is_none_or(|at| self.timer().age(at) >= period);
-        // If no other service reports either, the fault may be in the control plane.
-        let other_has_reported_since = other.after.at >= history.still_since.min(listing.at);
-        let other_still_reports =
-            between(other.seen_at, listing.at) <= 2 * self.policy.nova_report_interval;
-        let is_control_plane_working = other_has_reported_since && other_still_reports;
+            .is_none_or(|resumed_at| self.timer().age(resumed_at) >= period);
+        // The other service must have reported after this one stopped. Its report was still missing from the listing
+        // `other_report.after`, so that listing must be no older than this service's silence.
+        let silence_began_at = history.still_since.min(listing.at);
+        let other_report_was_missing_at = other_report.after.at;
+        let other_reported_during_silence = other_report_was_missing_at >= silence_began_at;
+        // The other service must also not have stopped since.
+        let other_silent_for = between(other_report.seen_at, listing.at);
+        let other_still_reports = other_silent_for <= 2 * self.policy.nova_report_interval;
+        let is_control_plane_working = other_reported_during_silence && other_still_reports;
         has_stopped_reporting && has_had_time_to_reconnect && is_control_plane_working
     }
 
@@ -318,7 +355,10 @@ impl Case {
         3 * self.policy.nova_report_interval
     }
 
-    /// Returns the cause that prevents any action on this host, regardless of the host's state.
+    /// Returns why this decider must not act on the host at all, whatever state the host is in; None if it may act.
+    ///
+    /// It must not act if it is not the leader, if a request of the previous leader may still arrive while the host is
+    /// being returned to service, or if its own evidence is older than `EVIDENCE_AGE_MAX`.
     pub(crate) fn inability(&self) -> Option<Cause> {
         if self.decider.lease.is_none() {
             Some(Cause::NoLease)
@@ -336,7 +376,8 @@ impl Case {
     }
 }
 
-/// What the monitors' sessions show about a host that is down.
+/// What the client sessions on Ceph's monitors show about a host that is down. A running guest with a Ceph disk keeps a
+/// session open, so a session that has ended is evidence that the guest has stopped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CephClients {
@@ -345,6 +386,7 @@ pub enum CephClients {
     Unknown,
     /// The sessions would not have timed out yet.
     Awaited,
+    /// A monitor shows a session from one of the host's addresses.
     Connected,
     /// The host has no session, but it ran no guest, or one that works without a session.
     Absent,

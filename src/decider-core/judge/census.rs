@@ -57,8 +57,11 @@ pub struct Peers {
     pub is_room_needed: bool,
     /// One of the host's roles, and another host with that role that is down.
     pub role_down: Option<(String, String)>,
+    /// Other hosts that still reach the storage that this host has lost; at most two.
     pub witnesses: Vec<Witness>,
+    /// How many witnesses are needed to blame a storage loss on the host.
     pub witnesses_required: usize,
+    /// How many observers must find the host unreachable: two, or fewer if it has no two that are expected to be up.
     pub observers_required: usize,
     /// The number of the host's observers that are unexpectedly silent.
     pub observers_silent: usize,
@@ -73,7 +76,9 @@ pub struct Peers {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witness {
     pub host: String,
+    /// Since when the witness has had access to the storage.
     pub since: UtcTime,
+    /// When the witness's readings were read.
     pub read_at: UtcTime,
 }
 
@@ -132,11 +137,11 @@ impl Failures {
 
     /// Counts the failures that may share a cause with a failure that started at `began`: all but those that started
     /// over `RECENT_FENCE` earlier.
-    fn count_for(&self, began: UtcTime) -> usize {
-        let much_earlier = self
+    fn count_related_to(&self, began: UtcTime) -> usize {
+        let unrelated_count = self
             .0
-            .partition_point(|at| between(*at, began) > RECENT_FENCE);
-        self.count() - much_earlier
+            .partition_point(|other_began| between(*other_began, began) > RECENT_FENCE);
+        self.count() - unrelated_count
     }
 }
 
@@ -176,6 +181,8 @@ struct HostState<'a> {
 }
 
 impl<'a> Census<'a> {
+    /// Counts the fleet for this step. To stay cheap in a large fleet, it examines only the hosts that may be unhealthy
+    /// or out of service, and assumes that all others work.
     pub(crate) fn take(
         policy: &Policy,
         facts: &'a Facts,
@@ -212,16 +219,17 @@ impl<'a> Census<'a> {
             if !host.is_compute {
                 continue;
             }
-            // Anyone with an agent's secret can invent hosts, but cannot invent their Nova services.
+            // A host that Nova does not know is not counted. Anyone with an agent's secret could invent healthy hosts,
+            // and so make a mass failure look small, but could not invent their Nova services.
             if state.services.unknown_agents.contains(name) {
                 cluster.size -= 1;
                 census.fleet_counts.expected -= 1;
                 continue;
             }
-            let is_old = host_state.has_old_outage(host, policy, timer);
+            let is_outage_old = host_state.has_old_outage(host, policy, timer);
             census
                 .fleet_counts
-                .count(host, host_state.verdict(), is_old);
+                .count(host, host_state.verdict(), is_outage_old);
             census.count_failure(name, host, &host_state, timer);
         }
         census.outages.sort_by_key(|(began, _)| *began);
@@ -254,14 +262,14 @@ impl<'a> Census<'a> {
         timer: Timer,
     ) {
         let is_in_service = host_state.is_in_service(host, timer);
-        let is_back = host_state.is_back(host, timer);
-        let is_failing = is_in_service
-            && !is_back
+        let is_stably_healthy = host_state.is_stably_healthy(host, timer);
+        let counts_as_failing = is_in_service
+            && !is_stably_healthy
             && is_failing(host, host_state.incident, host_state.verdict());
-        let is_recently_fenced = !is_back && has_recent_fence(host_state.record, timer);
+        let is_recently_fenced = !is_stably_healthy && has_recent_fence(host_state.record, timer);
         let down_since = host_state.down_since();
         let cluster = self.clusters.entry(host.cluster_key()).or_default();
-        if is_failing || is_recently_fenced {
+        if counts_as_failing || is_recently_fenced {
             let since = if is_recently_fenced {
                 timer.now
             } else {
@@ -325,6 +333,7 @@ impl<'a> Census<'a> {
         }
     }
 
+    /// Whether the search for witnesses can stop for this host, because no further candidate could be better.
     fn has_enough_candidates(&self, host: &Host) -> bool {
         let cluster = self.clusters.get(&host.cluster_key());
         cluster.is_none_or(|cluster| cluster.has_complete_candidates(host))
@@ -382,13 +391,13 @@ impl<'a> Census<'a> {
         };
         peers.cluster_size = cluster.size;
         peers.failed = cluster.failed.count();
-        peers.failed_earlier = peers.failed - cluster.failed.count_for(began);
+        peers.failed_earlier = peers.failed - cluster.failed.count_related_to(began);
         peers.worst_domain = host
             .domains
             .iter()
             .filter_map(|domain| {
                 let failures = self.domains.get(domain.as_str())?;
-                Some((domain.clone(), failures.count_for(began)))
+                Some((domain.clone(), failures.count_related_to(began)))
             })
             .max_by_key(|(_, count)| *count);
         peers
@@ -454,7 +463,8 @@ impl HostState<'_> {
         self.record.is_some_and(|record| record.is_abandoned)
     }
 
-    /// Whether the host is expected to be down.
+    /// Whether the host is expected to be down: it is in maintenance, has announced a reboot or a power-off, was
+    /// abandoned by an operator, or is fenced and not yet being returned to service.
     fn is_absent(&self, host: &Host) -> bool {
         let is_fenced = self.incident.is_some_and(|incident| {
             incident.fenced_at.is_some() && incident.phase != Phase::Releasing
@@ -462,7 +472,8 @@ impl HostState<'_> {
         host.excuse.is_some() || self.is_abandoned() || is_fenced
     }
 
-    /// Whether the host is expected to work. An empty one no longer is once it has been down for `RECENT_FENCE`.
+    /// Whether the host is expected to work. Besides the hosts that are expected to be down, this excludes a host that
+    /// has no instances and has been down for `RECENT_FENCE`, which is taken to be retired.
     fn is_in_service(&self, host: &Host, timer: Timer) -> bool {
         let is_empty = self
             .memory
@@ -474,8 +485,9 @@ impl HostState<'_> {
         !self.is_absent(host) && !is_retired
     }
 
-    /// Whether the host is healthy, and has been for `WITNESS_AFTER` if it was in trouble.
-    fn is_back(&self, host: &Host, timer: Timer) -> bool {
+    /// Whether the host is healthy and has not only just recovered. A host whose recovery this leader has seen must
+    /// have been healthy for `WITNESS_AFTER`. If no such time is known, the host must have no incident.
+    fn is_stably_healthy(&self, host: &Host, timer: Timer) -> bool {
         if !host.is_healthy() {
             return false;
         }
@@ -483,7 +495,7 @@ impl HostState<'_> {
             .memory
             .and_then(|memory| memory.observed.healthy_since())
         {
-            Some(at) => timer.age(at) >= WITNESS_AFTER,
+            Some(healthy_since) => timer.age(healthy_since) >= WITNESS_AFTER,
             None => self.incident.is_none(),
         }
     }
@@ -496,17 +508,21 @@ impl HostState<'_> {
             .map(|incident| incident.failed_at);
         let began = self.down_since().or(failed_at).or(host.silent_since());
         let fenced_at = self.incident.and_then(|incident| incident.fenced_at);
-        began.is_some_and(|at| !timer.is_within(at, policy.domain_grace))
-            || fenced_at.is_some_and(|at| !timer.is_within(at, HANDLED_AFTER))
+        let failed_long_ago = began.is_some_and(|at| !timer.is_within(at, policy.domain_grace));
+        let was_fenced_long_ago = fenced_at.is_some_and(|at| !timer.is_within(at, HANDLED_AFTER));
+        failed_long_ago || was_fenced_long_ago
     }
 }
 
 impl FleetCounts {
-    fn count(&mut self, host: &Host, verdict: Option<Verdict>, is_old: bool) {
+    /// Corrects the counts for one host, which so far counts as expected and working. A host that sends heartbeats, or
+    /// lacks only its agent, stays that way. One that is down on purpose or since an old outage is no longer expected.
+    /// Any other host is silent or unknown.
+    fn count(&mut self, host: &Host, verdict: Option<Verdict>, is_outage_old: bool) {
         if host.is_alive() || host.is_agent_stopped || verdict == Some(Verdict::AgentDown) {
             return;
         }
-        if is_old || host.excuse.is_some() {
+        if is_outage_old || host.excuse.is_some() {
             self.expected -= 1;
         } else if host.is_silent() {
             self.silent += 1;
@@ -517,8 +533,10 @@ impl FleetCounts {
 }
 
 impl<'a> Cluster<'a> {
-    /// Whether the candidate list is complete, so that no additional host could be a better witness. All witnesses that
-    /// had access to the storage before the loss are equally good.
+    /// Whether no further host could be a better witness for any gateway that `host` has lost.
+    ///
+    /// All witnesses that had access before the loss are equally good. The list is sorted by when access began, so it
+    /// cannot improve once it is full and even its last entry had access before the loss.
     fn has_complete_candidates(&self, host: &Host) -> bool {
         let Storage::Lost { since: lost_at, .. } = host.storage else {
             return true;
@@ -561,16 +579,20 @@ impl<'a> Cluster<'a> {
             .filter(|gateway| backend(&gateway.address) == lost_backend)
             .filter_map(|gateway| self.gateways.get(&probe_target(gateway)))
             .collect();
+        // The host is itself a user of each gateway. Two witnesses are required if some gateway has two other users.
         let other_users = users.iter().map(|users| users.count.saturating_sub(1));
         let required = other_users.max().unwrap_or(0).clamp(1, CONFIRMATIONS);
 
         // Prefer the candidates that let the grace period begin earliest, and then those in other failure domains.
         let mut candidates: Vec<&Candidate<'_>> =
             users.iter().flat_map(|users| &users.witnesses).collect();
+        // The grace period begins once the host has lost the storage and the witness has access to it. Prefer the
+        // candidates for which that is earliest, and then those in other failure domains.
         candidates.sort_by_key(|candidate| {
             let domains = &candidate.host.domains;
             let shares_domain = domains.iter().any(|domain| host.domains.contains(domain));
-            (lost_at.max(candidate.since), shares_domain)
+            let grace_start = lost_at.max(candidate.since);
+            (grace_start, shares_domain)
         });
         let mut witnesses: Vec<Witness> = Vec::new();
         for candidate in candidates {
@@ -639,11 +661,12 @@ fn hosts_to_count<'a>(
     hosts
 }
 
+/// Returns the key under which hosts that probe the same storage are grouped.
 fn probe_target(gateway: &Gateway) -> Target<'_> {
     (&gateway.address, gateway.source.as_deref())
 }
 
-/// Whether the host was fenced within `RECENT_FENCE`, unless it had been found off.
+/// Whether the host was fenced within `RECENT_FENCE`. A fence of a host that was already off does not count.
 fn has_recent_fence(record: Option<&HostRecord>, timer: Timer) -> bool {
     let Some(record) = record else {
         return false;

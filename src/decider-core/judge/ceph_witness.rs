@@ -29,14 +29,16 @@ const ANSWER_WAIT: Duration = seconds(7 * 60);
 const BYSTANDERS_MAX: usize = 5;
 
 impl Case {
-    /// Whether the host has a session that would have timed out, had it died at its last sign.
+    /// Whether something on the host still talks to Ceph. Had the host died at its last sign of life, its sessions
+    /// would have timed out within `ANSWER_WAIT`, so a session that outlasts that time belongs to a running client.
     pub(crate) fn has_live_ceph_client(&self) -> bool {
         let mut signs = self.last_signs().into_iter().chain(self.trouble_since());
         self.ceph_clients == CephClients::Connected
             && signs.all(|at| self.timer().held(at) >= ANSWER_WAIT)
     }
 
-    /// Whether the addresses of the host's Ceph clients are known.
+    /// Whether the decider knows all addresses from which the host talks to Ceph. That needs a verified storage level,
+    /// no client at an unlisted address, and an agent whose last report is not out of date.
     pub(crate) fn knows_ceph_clients(&self) -> bool {
         let Some(level) = &self.devices.storage else {
             return false;
@@ -69,7 +71,7 @@ pub(crate) fn assess_sessions(
     let Some(level) = &case.devices.storage else {
         return CephClients::Unknown;
     };
-    let Some(since) = case.trouble_since() else {
+    let Some(failed_at) = case.trouble_since() else {
         return CephClients::Unknown;
     };
     if !case.knows_ceph_clients() {
@@ -81,7 +83,8 @@ pub(crate) fn assess_sessions(
     if is_connected {
         case.record.ceph_client_boot.clone_from(&case.host.boot_id);
     }
-    // A missing session shows nothing unless a monitor has shown one at these addresses since the host's last boot.
+    // A missing session is evidence only if a monitor has shown one at these addresses since the host's last boot.
+    // Otherwise the decider may be looking for the wrong addresses.
     let has_had_sessions = case.record.has_had_sessions(&case.host);
     let have_sessions_ended = !is_connected
         && has_had_sessions
@@ -95,10 +98,13 @@ pub(crate) fn assess_sessions(
             CephClients::Absent
         };
     }
-    // For a host that answers nowhere, the end of its sessions is an answer even if some guests never had one.
-    let is_dead_client = !case.host.responds() && has_had_sessions;
-    let may_answer = do_all_guests_need_sessions || is_dead_client || host_instances.is_none();
-    if may_answer && case.timer().age(since) < ANSWER_WAIT {
+    // No conclusion is possible yet, so decide whether to wait for the sessions to time out. Waiting is useful if every
+    // guest needs a session, or if the guests are not known yet. It is also useful for a host that had sessions and now
+    // answers nowhere, even if some of its guests never had one.
+    let is_unresponsive_former_client = !case.host.responds() && has_had_sessions;
+    let is_answer_worth_awaiting =
+        do_all_guests_need_sessions || is_unresponsive_former_client || host_instances.is_none();
+    if is_answer_worth_awaiting && case.timer().age(failed_at) < ANSWER_WAIT {
         CephClients::Awaited
     } else if is_connected {
         CephClients::Connected
@@ -107,8 +113,10 @@ pub(crate) fn assess_sessions(
     }
 }
 
-/// Whether the agent has reported each active instance, the host ran a guest, and each running guest had a disk on the
-/// cluster.
+/// Whether the end of the host's Ceph sessions would show that all of its guests have stopped.
+///
+/// That needs three things: the agent has reported every instance that Nova has as active there, at least one guest was
+/// running, and every running guest had a disk on this Ceph cluster.
 fn all_guests_need_sessions(record: &HostRecord, host_instances: HostInstances<'_>) -> bool {
     let are_all_reported = host_instances
         .residents()

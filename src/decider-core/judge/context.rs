@@ -97,6 +97,7 @@ impl Context<'_> {
             devices,
             record,
         };
+        // Mark a storage loss as doubtful if the host's pings may only be filtered.
         memory.doubt.keep(&mut case.host, timer);
         // These two findings are derived from the rest of the case.
         case.ceph_clients = ceph_witness::assess_sessions(&mut case, state, host_instances);
@@ -106,14 +107,15 @@ impl Context<'_> {
         (memory, case)
     }
 
-    /// Returns the evidence about the host.
+    /// Returns this step's readings of the host, or a placeholder if the host has been removed.
     fn host_evidence(&self, name: &str, incident: Option<&Incident>) -> Host {
         let mut host = match self.facts.hosts.get(name) {
             Some(host) => host.clone(),
             None => forgotten_host(incident, self.timer),
         };
         if incident.is_some_and(|incident| incident.phase == Phase::Drained) {
-            // The stored maintenance window may be an operator's, and expire.
+            // A drained host always counts as in maintenance. The stored maintenance window cannot be relied on for
+            // that, because it may be one that an operator has set, and may expire.
             host.excuse = Some(Excuse::Maintenance);
         }
         host
@@ -155,8 +157,10 @@ impl Context<'_> {
             peers.has_companion = self.census.has_companion(name, began)
                 || has_companion(&outages.ended, name, began)
                 || memory.observed.shared_outage() == Some(began);
-            // After the usual grace period, the outage stays shared whatever becomes of the other host.
-            if peers.has_companion && !self.timer.is_within(began, self.policy.grace) {
+            // Another host has shared this outage for the whole usual grace period. Remember that, so that the outage
+            // still counts as shared if the other host is later put into maintenance, for example.
+            let has_usual_grace_passed = !self.timer.is_within(began, self.policy.grace);
+            if peers.has_companion && has_usual_grace_passed {
                 memory.observed.on_outage_shared(began);
             }
             peers.returned_at = outages.last_return_from(began);
@@ -194,17 +198,21 @@ impl Context<'_> {
     /// first, so only incidents that the previous leader left open qualify.
     pub(crate) fn is_inherited(&self, state: &State, incident: &Incident) -> bool {
         let timer = self.timer;
-        let limit = 2 * self.policy.longest_effect() + SETTLE_SLACK;
-        incident.id <= state.inherited
-            && self
-                .decider
-                .lease
-                .is_some_and(|lease| timer.now < lease.settled_at)
-            && timer.held(state.started_at.unwrap_or(timer.now)) < limit
+        let was_opened_by_predecessor = incident.id <= state.inherited;
+        let may_have_requests_in_flight = self
+            .decider
+            .lease
+            .is_some_and(|lease| timer.now < lease.settled_at);
+        // If the clock was set back, `settled_at` may lie far in the future, so the wait has a limit of its own.
+        let wait_max = 2 * self.policy.longest_effect() + SETTLE_SLACK;
+        let waited_for = timer.held(state.started_at.unwrap_or(timer.now));
+        was_opened_by_predecessor && may_have_requests_in_flight && waited_for < wait_max
     }
 }
 
-/// Returns the latest answer of the first verified power level, if it was asked after the host fell silent.
+/// Returns the latest answer of the host's first verified fence device; None if there is none, or the host is not
+/// silent. An answer that was requested before the host fell silent is ignored, since it may describe the host before
+/// its failure.
 fn power_reading(
     host: &Host,
     devices: &Devices,
@@ -224,6 +232,9 @@ fn power_reading(
 }
 
 /// Returns when the long grace period of a host that answers nowhere last started; None for a host that responds.
+///
+/// That is the latest of these events: the outage began, the host answered a ping, its power returned, it was found
+/// off, or another host returned from the same outage.
 fn long_grace_start(
     host: &Host,
     memory: &HostMemory,

@@ -26,7 +26,8 @@ impl LogMark {
         }
     }
 
-    /// Returns the newest crash that a reading shows after the mark.
+    /// Returns the newest crash that the BMC has logged after the marked entry. Its age is the age that the log showed,
+    /// plus the time since the log was read.
     pub(crate) fn crash(&self, reading: &Finished<BmcLog>, timer: Timer) -> Option<HostCrash> {
         let (kind, age) = reading.result.as_ref().ok()?.crash_since(&self.log)?;
         let age = age.saturating_add(timer.age(reading.at));
@@ -35,16 +36,18 @@ impl LogMark {
 }
 
 impl Case {
-    /// Returns the recorded crash, unless a heartbeat, ping reply or Nova report is newer.
+    /// Returns the crash that the BMC has recorded, if it explains the host's current silence.
+    ///
+    /// The crash must be the last thing known of the host. If a heartbeat, a ping reply or a Nova report came more than
+    /// `SIGN_DELAY` after it, the host has run again since, and its guests may be running too.
     pub(crate) fn proven_crash(&self) -> Option<CrashKind> {
         let crash = self.crash?;
         if !self.host.is_silent() || self.host.answers_pings() {
             return None;
         }
         let signs = self.last_signs().into_iter().chain(self.trouble_since());
-        let quiet_for = signs.map(|at| self.timer().held(at)).min()?;
-        // The host has run again since an older crash, so that one proves nothing.
-        let follows_last_sign = crash.age <= quiet_for + SIGN_DELAY;
-        follows_last_sign.then_some(crash.kind)
+        let last_sign_age = signs.map(|at| self.timer().held(at)).min()?;
+        let is_crash_after_last_sign = crash.age <= last_sign_age + SIGN_DELAY;
+        is_crash_after_last_sign.then_some(crash.kind)
     }
 }

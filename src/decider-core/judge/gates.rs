@@ -1,4 +1,7 @@
 //! The gates, all of which must be open before a failed host is fenced.
+//!
+//! The verdict says whether a host has failed. Each gate then checks one reason not to fence it anyway, such as too
+//! many failures at once. An operator's approval overrides some of these reasons, but not all.
 
 use std::time::Duration;
 
@@ -73,7 +76,8 @@ fn report_gate(case: &Case, gate: Gate, result: Result<String, Closed>) -> GateR
         Ok(detail) => return open(detail),
         Err(closed) => closed,
     };
-    // An approval overrides exactly the causes that have no remedy of their own.
+    // A cause with a remedy of its own, such as missing credentials, must really be fixed. Every other cause only asks
+    // for a decision, so an approval opens the gate.
     if cause.remedy().is_none()
         && let Some(approver) = case.approver()
     {
@@ -105,12 +109,12 @@ fn opener_and_remedy(case: &Case, cause: Cause) -> (Opener, String) {
 /// The gate `startup`: the decider needs continuous evidence for the startup period, unless the host is off. The gate
 /// is also closed if the host failed before `auto` mode was enabled.
 fn check_startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
-    let held = case.timer().held(case.decider.continuous_since);
-    let held_seconds = held.as_secs();
+    let evidence_for = case.timer().held(case.decider.continuous_since);
+    let evidence_seconds = evidence_for.as_secs();
     let required_seconds = case.policy.startup.as_secs();
     let mut detail =
-        format!("{held_seconds} s of continuous evidence, {required_seconds} s required");
-    if held < case.policy.startup {
+        format!("{evidence_seconds} s of continuous evidence, {required_seconds} s required");
+    if evidence_for < case.policy.startup {
         if verdict != Verdict::FailedPoweredOff {
             return closed_with(Cause::StartupPeriod, detail);
         }
@@ -172,7 +176,8 @@ fn require_listing(case: &Case) -> Result<(), Closed> {
 /// The gate `identity`: the host needs a verified fence level, and a Nova service that matches its agent's name.
 fn check_identity(case: &Case, _: Verdict) -> Result<String, Closed> {
     let levels = &case.devices.levels;
-    // A storage level counts only if the operator has chosen to list it alone.
+    // Normally only the power levels count here. A storage level (a Ceph blocklist) counts only if the operator has
+    // configured it as the host's only level.
     let (verified, configured) = match case.devices.sole_storage() {
         Some(level) if case.record.is_verified(&level.id, &case.host) => (1, 1),
         Some(_) => (0, 1),
@@ -215,15 +220,17 @@ fn check_mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let allowed = case.policy.failures_allowed(size);
     let detail =
         format!("{failed} of {size} hosts failed or were fenced recently, {allowed} allowed");
-    // A dead rack must not use up the hourly limit in the minute before Ceph exempts it.
+    // When a rack dies, fencing its hosts at once could use up the hourly limit of power-offs. A host no longer counts
+    // against that limit once Ceph shows that its sessions have ended, so the gate waits for that answer.
     let would_exhaust_limit = failed > 1 && failed >= case.policy.power_offs_per_hour as usize;
-    let may_become_exempt =
+    let is_dead_and_awaits_ceph =
         verdict == Verdict::FailedDead && case.ceph_clients == CephClients::Awaited;
-    let must_wait_for_ceph = would_exhaust_limit && may_become_exempt;
+    let must_wait_for_ceph = would_exhaust_limit && is_dead_and_awaits_ceph;
     if failed <= allowed && !must_wait_for_ceph {
         return Ok(detail);
     }
-    // Ceph can open the gate only for a host that is dead or off, and only if fewer than half have failed.
+    // The gate would be closed now. Ended Ceph sessions can still open it, because they are independent evidence of the
+    // failure. That applies only to a host that is dead or off, and only if fewer than half of the hosts have failed.
     let is_minority = 2 * failed < size;
     if !is_minority || !is_dead(verdict) {
         return closed_with(Cause::MassFailure, detail);
@@ -235,7 +242,11 @@ fn check_mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
 }
 
-/// Closes a gate that Ceph's sessions could open. No approval is asked for while they may still end.
+/// Closes a gate that would open if the host's Ceph sessions ended.
+///
+/// While they may still time out, the cause is `AwaitingCeph`, so that no operator is asked for an approval that may
+/// soon be needless. The given `cause` applies once that wait is over, if the fence is already approved, or in
+/// `approve` mode.
 fn closed_until_ceph_answers<T>(case: &Case, cause: Cause, detail: String) -> Result<T, Closed> {
     if case.ceph_clients == CephClients::Awaited
         && case.approver().is_none()
@@ -321,13 +332,15 @@ fn check_foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed>
     let failed_at = incident
         .map(|incident| incident.failed_at)
         .or(case.trouble_since());
-    let may_follow_failure = failed_at.is_some_and(|failed_at| {
+    // Someone else has disabled the service. If that happened after the failure, they may be working on the host. Only
+    // an upper bound for that time is known, so a doubt closes the gate.
+    let may_be_disabled_after_failure = failed_at.is_some_and(|failed_at| {
         history
             .disabled_no_later
-            .is_some_and(|disabled_at| disabled_at > failed_at)
+            .is_some_and(|disabled_by| disabled_by > failed_at)
     });
     // A drill must disable the service itself, so a service that someone else disabled always blocks a drill.
-    if verdict == Verdict::Drill || may_follow_failure {
+    if verdict == Verdict::Drill || may_be_disabled_after_failure {
         let detail = format!("{} ({reason})", Cause::Disabled.summary());
         return closed_with(Cause::Disabled, detail);
     }
@@ -352,13 +365,15 @@ fn check_benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
     let detail = describe_impact(case, impact);
 
-    // Another incident waits for a migration to this host. Until this host is fenced, its last report of the migrating
-    // guest would block that guest's evacuation.
+    // A guest was being migrated to this host, and the incident of its source host waits to evacuate it. This host's
+    // last report of the guest blocks that evacuation until this host is fenced. The fence is therefore useful, unless
+    // it would stop guests that still work.
     let stops_working_guests = verdict == Verdict::FailedStorage && impact.unaffected > 0;
     if impact.incoming > 0 && !stops_working_guests {
         return Ok(format!("{detail}; a migration to it was cut short"));
     }
-    // If no evacuation would get a guest running, the fence can still be the first half of a power cycle.
+    // An evacuation gets no guest running if there is no target host, or if all instances that can move are stopped.
+    // The fence can then still help as the first half of a power cycle, after which the guests start on this host.
     let has_target = case.nova.targets + case.nova.reserves > 0;
     let no_recoverable_should_run = impact.recoverable == impact.stopped;
     let is_evacuation_futile = no_recoverable_should_run || !has_target;
@@ -377,7 +392,8 @@ fn check_benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if !has_target {
         return closed_with(Cause::NoTarget, detail);
     }
-    // Instances that should not run count only if the host is already off.
+    // Moving only stopped instances does not justify cutting a host's power. If the host is already off, the fence
+    // costs nothing, so they are moved.
     if no_recoverable_should_run && !is_off {
         return closed_with(Cause::NothingRunning, format!("{detail}; none was running"));
     }
@@ -401,7 +417,10 @@ fn describe_impact(case: &Case, impact: FenceImpact) -> String {
     detail
 }
 
-/// Whether guests wait for a host that has had the time to come back by itself, and that its BMC can restart.
+/// Whether the host should be power-cycled for guests that wait for it, because it has not come back by itself.
+///
+/// A host that is off gets `return_stranded_after` to do so. One that is dead or hung with its power on gets the long
+/// grace period, and is left alone if it has a guest that must never be stopped.
 fn is_power_cycle_due(case: &Case, verdict: Verdict, impact: FenceImpact) -> bool {
     // Without this option, no host is powered on for a guest.
     let Some(return_after) = case.policy.return_stranded_after else {
@@ -432,6 +451,7 @@ fn weigh_storage_failure(
     impact: FenceImpact,
     detail: String,
 ) -> Result<String, Closed> {
+    // The fence rescues the instances that can move, except those that are stopped or do not need the lost storage.
     let rescued = impact
         .recoverable
         .saturating_sub(impact.independent + impact.stopped);
@@ -451,7 +471,8 @@ fn weigh_storage_failure(
     } else if rescued > impact.unaffected {
         // The fence does more good than harm, so an operator gets only a limited time to decide.
         let failed_for = case.timer().held(case.trouble_since().unwrap_or(case.at));
-        let wait = (case.policy.grace + case.policy.benefit_wait).saturating_sub(failed_for);
+        let time_to_decide = case.policy.grace + case.policy.benefit_wait;
+        let wait = time_to_decide.saturating_sub(failed_for);
         if wait.is_zero() {
             return Ok(format!("{detail}; more are recovered than stopped"));
         }
@@ -530,7 +551,8 @@ fn check_dead(case: &Case) -> Result<(), Closed> {
     Ok(())
 }
 
-/// A host that has not failed is fenced only for its duplicates.
+/// Checks a host whose verdict is not a failure. Such a host is fenced only because it may run guests that belong
+/// elsewhere. Closes the gate while that is only suspected, and no second copy has been seen running.
 fn check_not_failed(case: &Case) -> Result<(), Closed> {
     if case.has_duplicates() && !case.has_second_copy() {
         return closed(Cause::CopyUnseen);
@@ -541,7 +563,8 @@ fn check_not_failed(case: &Case) -> Result<(), Closed> {
 /// Fails unless the hung host is gone from Ceph, or `fence_hung_hosts` is set and a storage level is not its only
 /// level.
 fn check_hung(case: &Case) -> Result<(), Closed> {
-    // Its guests have stopped working, so it needs no approval even without a power level.
+    // Every guest had a Ceph session and all have ended, so the guests have stopped working. The fence then needs no
+    // approval, even if the host has no power level.
     if case.ceph_clients == CephClients::Gone {
         return Ok(());
     }

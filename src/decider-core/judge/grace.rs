@@ -11,15 +11,20 @@ use crate::{Grace, KDUMP_WAIT, Verdict, between, seconds};
 /// path. NFS and iSCSI clients can wait a minute or more between retries.
 const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
 
-/// The grace period of a failed host: none, the usual one, or the long one.
+/// Returns the host's grace period and how much of it remains; None if there is no failure to wait out.
+///
+/// A host that is off or has provably crashed normally gets no time to recover, and one that runs duplicates never
+/// does. Other hosts get the usual period, or the long one if they may not have failed alone. A wait for a crash dump
+/// can extend the result.
 pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
-    // After most hosts were down at once, even one that is off or has crashed may be about to boot.
-    let may_be_switched_on = case.peers.is_widespread && case.approver().is_none();
+    // When a whole site loses power, its hosts boot one by one. A host that is still off, or that has recorded a crash,
+    // may then be about to boot, so it keeps a grace period unless its fence is approved.
+    let is_unapproved_widespread_outage = case.peers.is_widespread && case.approver().is_none();
     let is_off = verdict == Verdict::FailedPoweredOff;
-    if (is_off && !may_be_switched_on) || case.has_duplicates() {
+    if (is_off && !is_unapproved_widespread_outage) || case.has_duplicates() {
         return Some(describe_grace(Duration::ZERO, Duration::ZERO, &[]));
     }
-    let failure_age = failed_for(case, verdict)?;
+    let failure_age = failure_evidence_age(case, verdict)?;
 
     let mut period = case.policy.grace;
     let mut notes = Vec::new();
@@ -29,24 +34,27 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     }
     let mut remaining = period.saturating_sub(failure_age);
 
-    let has_crashed = verdict == Verdict::FailedDead && case.proven_crash().is_some();
-    if has_crashed && !may_be_switched_on {
+    let has_proven_crash = verdict == Verdict::FailedDead && case.proven_crash().is_some();
+    if has_proven_crash && !is_unapproved_widespread_outage {
         period = Duration::ZERO;
         remaining = Duration::ZERO;
         notes.clear();
     } else if let Some(why) = reason_for_long_period(case, verdict) {
         notes = vec![format!("extended because {why}")];
-        // The long period starts again when the host's power returns, and when another host returns.
+        // A host whose power has just returned needs time to boot, so the long period counts from then.
         let mut elapsed = failure_age;
         if let Some(powered_at) = case.powered_at {
             elapsed = elapsed.min(case.timer().held(powered_at));
         }
-        // Fencing a host that is off stops no guest, so it need not wait for the others.
+        // When another host returns from the same outage, this one may follow soon, so the period starts again. A host
+        // that is off is exempt, since fencing it stops no guest.
         if !is_off && let Some(returned_at) = case.peers.returned_at {
             elapsed = elapsed.min(case.timer().held(returned_at));
             notes.push("restarted when another host returned".to_owned());
         }
-        // For a host that answers nowhere, a gap in the evidence only pauses it.
+        // The durations above restart after a gap in the evidence, such as a database outage, so repeated gaps could
+        // delay the fence for ever. For a host that answers nowhere, `unreachable_for` has kept counting between the
+        // gaps.
         elapsed = elapsed.max(case.unreachable_for);
         period = period.max(long_period(case));
         remaining = remaining.max(period.saturating_sub(elapsed));
@@ -59,9 +67,12 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     Some(describe_grace(period, remaining, &notes))
 }
 
-/// Returns how long all the evidence for a failure verdict has held; None for any other verdict.
-fn failed_for(case: &Case, verdict: Verdict) -> Option<Duration> {
-    let starts: Vec<UtcTime> = match verdict {
+/// Returns how long all the evidence for a failure has held, which is the age of its newest piece; None if the verdict
+/// is not a failure.
+///
+/// For example, if the heartbeats stopped 40 s ago but the host answered a ping 25 s ago, the result is 25 s.
+fn failure_evidence_age(case: &Case, verdict: Verdict) -> Option<Duration> {
+    let evidence_starts: Vec<UtcTime> = match verdict {
         Verdict::FailedStorage => case
             .peers
             .witnesses
@@ -79,7 +90,7 @@ fn failed_for(case: &Case, verdict: Verdict) -> Option<Duration> {
     };
     // Compare elapsed durations instead of timestamps. If the clock was set back, the highest timestamp may not belong
     // to the most recent event.
-    let shortest = starts
+    let shortest = evidence_starts
         .into_iter()
         .chain(case.trouble_since())
         .map(|start| case.timer().held(start))
@@ -109,7 +120,10 @@ fn long_period(case: &Case) -> Duration {
     }
 }
 
-/// Returns the evidence that the host has not failed alone, or is about to come back.
+/// Returns why the host gets the long grace period; None if the usual one applies.
+///
+/// The reasons are signs that the host has not failed alone, or is about to come back. An approved fence never waits
+/// for the long period.
 fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
     if case.approver().is_some() {
         return None;
@@ -126,7 +140,7 @@ fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
         "most hosts were down at once"
     } else if is_dead && case.has_lost_an_observer() {
         "an observer is silent too"
-    } else if is_dead && boots_for_its_guests(case) {
+    } else if is_dead && is_booting_with_immovable_guests(case) {
         "its power has returned, and guests can run nowhere else"
     } else if verdict == Verdict::FailedStorage && case.is_recovering_late() {
         "the storage has only just returned for other hosts"
@@ -138,14 +152,16 @@ fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
 
 /// Whether the host's power has returned after the usual grace period, and some of its guests cannot move. Those guests
 /// can run again only if the host is left to boot.
-fn boots_for_its_guests(case: &Case) -> bool {
+fn is_booting_with_immovable_guests(case: &Case) -> bool {
     let Some(powered_at) = case.powered_at else {
         return false;
     };
-    let has_power_after_usual_period = case
-        .trouble_since()
-        .is_some_and(|lost_at| between(lost_at, powered_at) > case.policy.grace);
-    // Of the `wanted` guests, `recoverable - stopped` can move.
+    let has_power_after_usual_period = case.trouble_since().is_some_and(|failed_at| {
+        let without_power_for = between(failed_at, powered_at);
+        without_power_for > case.policy.grace
+    });
+    // `wanted` guests should run, and `recoverable - stopped` of them can be evacuated. This tests `wanted >
+    // recoverable - stopped` without a subtraction.
     let has_guests_that_cannot_move = case
         .impact
         .is_some_and(|impact| impact.wanted + impact.stopped > impact.recoverable);
@@ -153,11 +169,11 @@ fn boots_for_its_guests(case: &Case) -> bool {
 }
 
 /// Returns how much longer the fence may wait for kdump, and a note that explains the wait; None if there is no wait.
-/// `held` is how long the host has been down.
+/// `down_for` is how long the host has been down.
 fn remaining_kdump_wait(
     case: &Case,
     verdict: Verdict,
-    held: Duration,
+    down_for: Duration,
 ) -> Option<(Duration, &'static str)> {
     // A host that sends heartbeats or is off is not writing a dump.
     if matches!(verdict, Verdict::FailedStorage | Verdict::FailedPoweredOff) {
@@ -166,20 +182,25 @@ fn remaining_kdump_wait(
     match case.kdump {
         KdumpWait::Over => None,
         KdumpWait::Listening => {
-            // The kdump listener starts after the host falls silent, and later still if it is busy.
-            let wait = KDUMP_WAIT.saturating_sub(held).max(Duration::from_secs(1));
-            (held < case.policy.kdump_max).then_some((wait, "waiting for a kdump notice"))
+            // The listener for kdump notices starts after the host falls silent, and later still if it is busy. It may
+            // therefore still be listening after `KDUMP_WAIT`, so at least a second remains until it has finished or
+            // `kdump_max` has passed.
+            let wait = KDUMP_WAIT
+                .saturating_sub(down_for)
+                .max(Duration::from_secs(1));
+            (down_for < case.policy.kdump_max).then_some((wait, "waiting for a kdump notice"))
         }
-        KdumpWait::Dumping(since) => {
+        KdumpWait::Dumping(first_notice_at) => {
             let wait = case
                 .policy
                 .kdump_max
-                .saturating_sub(case.timer().held(since));
+                .saturating_sub(case.timer().held(first_notice_at));
             (!wait.is_zero()).then_some((wait, "the host is writing a crash dump"))
         }
     }
 }
 
+/// Builds the reported form of a grace period, in whole seconds.
 fn describe_grace(period: Duration, remaining: Duration, notes: &[String]) -> Grace {
     // Round up, because zero means that the period has ended.
     let mut remaining_seconds = remaining.as_secs();

@@ -1,4 +1,7 @@
 //! Checks fence devices while their host is healthy, and records which devices are known to control that host.
+//!
+//! A device that is configured for the wrong host would power off another machine. A level is therefore used only once
+//! it is *verified*, for example because its BMC reports the same system UUID as the host's agent.
 
 use std::time::Duration;
 
@@ -49,7 +52,8 @@ impl DeviceProblem {
 }
 
 impl HostRecord {
-    /// Returns the mark in the BMC's log, if that BMC is verified and the host has not rebooted since.
+    /// Returns where the BMC's event log ended at the last check, so that later entries can be searched for a crash.
+    /// None if that BMC is no longer configured or verified, or if the host has rebooted since.
     pub(crate) fn valid_log_mark(&self, host: &Host, devices: &Devices) -> Option<&LogMark> {
         self.log_mark.as_deref().filter(|mark| {
             mark.boot_id == host.boot_id
@@ -145,16 +149,17 @@ impl HostRecord {
         now: UtcTime,
     ) -> Vec<String> {
         let level = &check.level;
-        let owner = other_owner(check, host, facts);
-        let problem = self.problem(check, owner);
-        let is_match = problem.is_none() && uuids_match(check, host) == Some(true);
+        let owner = find_other_uuid_owner(check, host, facts);
+        let problem = self.find_power_problem(check, owner);
+        let works_and_has_host_uuid = problem.is_none() && uuids_match(check, host) == Some(true);
         let mut changes = Vec::new();
         changes.extend(self.set_problem(level, problem));
         if owner.is_none() {
             changes.extend(self.note_uuid(check, host));
         }
         // Some vendors use the same system UUID in every machine, so only a unique UUID verifies a device.
-        if is_match && !self.is_verified(level, host) && has_unique_uuid(host, facts) {
+        if works_and_has_host_uuid && !self.is_verified(level, host) && has_unique_uuid(host, facts)
+        {
             self.verify(level, host, None, now);
             changes.push(format!("{level} verified by its system UUID"));
         }
@@ -199,7 +204,9 @@ impl HostRecord {
         cluster: &CephCluster,
         now: UtcTime,
     ) -> Option<String> {
-        // A metadata server is forgotten only once it would have had the time to appear in Ceph's map again.
+        // After a boot or an outage, a metadata server on this host takes a while to appear in Ceph's map. An earlier
+        // finding is therefore dropped only once the host has reached its storage for `DAEMON_START_MAX`.
+        // `note_cluster` records the server again if it is still there.
         if let Storage::Reachable { since } = host.storage
             && between(since, now) >= DAEMON_START_MAX
         {
@@ -207,6 +214,7 @@ impl HostRecord {
         }
         self.note_cluster(name, host, level, facts, cluster);
         let addresses = level.clients(host, self);
+        // None unless the host runs a guest on this cluster, since only then must it have a session.
         let has_session = cluster
             .clients
             .as_ref()
@@ -231,8 +239,10 @@ impl HostRecord {
         None
     }
 
-    /// Records a device's system UUID if it matches no host. A mismatch alone is inconclusive, because some BMCs report
-    /// a UUID of their own. A change of that UUID, however, may indicate a different device.
+    /// Records a device's system UUID if it matches no host. Returns a message for the operator if that UUID is new.
+    ///
+    /// A mismatch alone does not show a wrong device, because some BMCs report a UUID of their own. A new or changed
+    /// UUID may mean that the device was replaced, so the level loses its verification until an operator confirms it.
     fn note_uuid(&mut self, check: &LevelCheck, host: &Host) -> Option<String> {
         let level = &check.level;
         let device_uuid = check.system_uuid.as_ref()?;
@@ -259,9 +269,17 @@ impl HostRecord {
         ))
     }
 
-    /// Returns the problem that a check found. `owner` is another host whose UUID the level reports.
-    fn problem(&self, check: &LevelCheck, owner: Option<&String>) -> Option<DeviceProblem> {
-        let old = self.device_problems.get(&check.level);
+    /// Returns the problem that the check of a power level has found, if any. `owner` is another host whose system UUID
+    /// the device reports.
+    ///
+    /// The device counts as the wrong one if it reports another host's UUID, or if it reports off for the running host
+    /// a second time.
+    fn find_power_problem(
+        &self,
+        check: &LevelCheck,
+        owner: Option<&String>,
+    ) -> Option<DeviceProblem> {
+        let previous_problem = self.device_problems.get(&check.level);
         if let Some(owner) = owner
             && let Some(uuid) = &check.system_uuid
         {
@@ -270,10 +288,10 @@ impl HostRecord {
         }
         match &check.power {
             // A wrong device does not become trustworthy by failing to answer.
-            Err(_) if self.is_wrong(&check.level) => old.cloned(),
+            Err(_) if self.is_wrong(&check.level) => previous_problem.cloned(),
             Err(error) => Some(DeviceProblem::new(error.clone(), false)),
             Ok(Power::Off) => {
-                let is_second_off = old.is_some_and(|old| old.reports_off);
+                let is_second_off = previous_problem.is_some_and(|previous| previous.reports_off);
                 let mut problem = DeviceProblem::off(is_second_off);
                 if !check.outlets_off.is_empty() {
                     problem.message += &format!(" ({})", check.outlets_off.join(", "));
@@ -337,6 +355,7 @@ fn agent_identity<'a>(host: &'a Host, devices: &Devices) -> impl Iterator<Item =
     addresses.iter().chain(&host.system_uuid)
 }
 
+/// Whether no other known host has this host's system UUID.
 fn has_unique_uuid(host: &Host, facts: &Facts) -> bool {
     let owners = facts
         .hosts
@@ -346,7 +365,11 @@ fn has_unique_uuid(host: &Host, facts: &Facts) -> bool {
 }
 
 /// Returns the other host whose system UUID this host's fence level reports.
-fn other_owner<'a>(check: &LevelCheck, host: &Host, facts: &'a Facts) -> Option<&'a String> {
+fn find_other_uuid_owner<'a>(
+    check: &LevelCheck,
+    host: &Host,
+    facts: &'a Facts,
+) -> Option<&'a String> {
     if uuids_match(check, host) == Some(true) {
         return None;
     }

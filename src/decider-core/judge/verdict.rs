@@ -11,8 +11,8 @@ use super::case::Case;
 use crate::memory::storage_loss::LOST_ROUNDS;
 use crate::{Excuse, Heartbeat, Power, Storage, Verdict, between, seconds};
 
-/// How long a service or path must be lost before witnesses are considered. Hosts detect a hung storage server several
-/// seconds apart.
+/// How long a storage service or path must be lost before the loss counts. Hosts detect a hung storage server several
+/// seconds apart, so without this wait the first host to notice would seem to have failed alone.
 const NOTICE_PERIOD: Duration = seconds(10);
 
 /// One row of the verdict table. If the row matches, it returns its verdict and the supporting evidence.
@@ -71,7 +71,8 @@ fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
     Some((Verdict::NotEvaluated, reason))
 }
 
-/// Returns when a reporting host lost its storage, if enough polls have failed.
+/// Returns when the host lost its storage, if it still sends heartbeats and [`reason_to_doubt_loss`] finds no reason to
+/// doubt the loss.
 fn confirmed_loss_since(case: &Case) -> Option<UtcTime> {
     let Storage::Lost { since, rounds, .. } = case.host.storage else {
         return None;
@@ -80,7 +81,10 @@ fn confirmed_loss_since(case: &Case) -> Option<UtcTime> {
     is_confirmed.then_some(since)
 }
 
-/// Returns why the failed polls do not count as a storage loss; None if they do.
+/// Returns why `rounds` failed storage polls do not count as a loss; None if they do.
+///
+/// There may be too few of them, a storage service may respond although pings are lost, or the loss may be too recent
+/// for other hosts to have noticed it too.
 fn reason_to_doubt_loss(case: &Case, rounds: u32) -> Option<String> {
     if rounds < LOST_ROUNDS {
         return Some(format!("storage lost in {rounds} of {LOST_ROUNDS} polls"));
@@ -88,10 +92,10 @@ fn reason_to_doubt_loss(case: &Case, rounds: u32) -> Option<String> {
     if let Some(service) = case.host.ping_veto() {
         return Some(format!("pings are lost, but {} responds", service.address));
     }
-    let age = case.timer().age(case.trouble_since()?);
+    let lost_for = case.timer().age(case.trouble_since()?);
     let has_lost_service_or_path = !case.host.lost_storage.is_empty();
-    if has_lost_service_or_path && age < NOTICE_PERIOD {
-        let lost_seconds = age.as_secs();
+    if has_lost_service_or_path && lost_for < NOTICE_PERIOD {
+        let lost_seconds = lost_for.as_secs();
         let required_seconds = NOTICE_PERIOD.as_secs();
         return Some(format!(
             "storage lost for {lost_seconds} s; other hosts have {required_seconds} s to notice it too"
@@ -189,8 +193,10 @@ fn powered_off(case: &Case) -> Option<(Verdict, String)> {
 /// that case.
 fn dead(case: &Case) -> Option<(Verdict, String)> {
     let is_unreachable = !case.unreachable_since().is_empty() && !case.host.answers_pings();
-    let is_stale = !case.decider.has_nova || case.is_service_stale(case.stale_period());
-    let is_dead = is_unreachable && (is_stale || case.proven_crash().is_some());
+    let is_service_stale_or_unchecked =
+        !case.decider.has_nova || case.is_service_stale(case.stale_period());
+    let is_dead =
+        is_unreachable && (is_service_stale_or_unchecked || case.proven_crash().is_some());
     is_dead.then(|| (Verdict::FailedDead, describe_silence(case)))
 }
 
@@ -210,13 +216,15 @@ fn is_service_alive(case: &Case) -> bool {
     let Some(report) = case.nova.report() else {
         return false;
     };
-    let has_reported_since = case
+    // The report was missing from the listing `report.after`, so it was made after that listing was requested.
+    let reported_no_earlier_than = report.after.sent_at;
+    let has_reported_since_failure = case
         .trouble_since()
-        .is_none_or(|since| report.after.sent_at >= since);
+        .is_none_or(|failed_at| reported_no_earlier_than >= failed_at);
     let still_reports = case
         .service_still_for()
-        .is_none_or(|still| still < case.stale_period());
-    has_reported_since && still_reports
+        .is_none_or(|no_report_for| no_report_for < case.stale_period());
+    has_reported_since_failure && still_reports
 }
 
 /// Describes all the evidence about a silent host.
@@ -234,6 +242,7 @@ fn describe_silence(case: &Case) -> String {
     parts.join("; ")
 }
 
+/// Describes what the observers' pings show about the host.
 fn describe_probes(case: &Case) -> String {
     let unreachable_count = case.unreachable_since().len();
     let observer_count = case.host.probes.len();
@@ -250,15 +259,15 @@ fn describe_probes(case: &Case) -> String {
 
 /// Describes the reports of the host's Nova service; None if they show nothing yet.
 fn describe_service(case: &Case) -> Option<String> {
-    let still = case.service_still_for()?;
-    let seconds = still.as_secs();
-    let is_stale = still >= case.stale_period();
+    let no_report_for = case.service_still_for()?;
+    let seconds = no_report_for.as_secs();
+    let is_silent_for_stale_period = no_report_for >= case.stale_period();
     let silence = format!("no report to Nova for {seconds} s");
     if is_service_alive(case) {
         Some(format!("its Nova service reported about {seconds} s ago"))
-    } else if is_stale && !case.is_service_stale(case.stale_period()) {
+    } else if is_silent_for_stale_period && !case.is_service_stale(case.stale_period()) {
         Some(format!("{silence}, but none from other hosts either"))
-    } else if still > case.policy.nova_report_interval {
+    } else if no_report_for > case.policy.nova_report_interval {
         Some(silence)
     } else {
         None

@@ -1,4 +1,5 @@
-//! Tracks the effects that were sent for a host, and how they ended.
+//! Tracks the effects that were sent for a host, and how they ended. An effect is an action that changes
+//! something, such as a power-off, as opposed to a read.
 
 use std::collections::BTreeMap;
 
@@ -72,8 +73,9 @@ impl Attempts {
         self.latest.remove(action);
     }
 
+    /// Forgets the attempts that have ended, and resets all counts, so that the new phase starts afresh.
     pub(crate) fn on_phase_change(&mut self) {
-        // Keep the answers to moves across the phase change, because they determine whether a request may be retried.
+        // The result of a request to move an instance is kept, because it decides whether that request may be repeated.
         self.latest.retain(|action, attempt| {
             *attempt == Attempt::Pending || action.moved_instance().is_some()
         });

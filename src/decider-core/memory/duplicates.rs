@@ -23,15 +23,17 @@ pub(crate) struct DuplicateSearch {
 }
 
 impl DuplicateSearch {
-    /// Returns the next search if it is due.
+    /// Returns the next search if one is due. A search with `known` may be limited to those duplicates and the guests
+    /// that have just started. One without it covers the whole fleet.
     pub(crate) fn due(&self, timer: Timer) -> Option<Action> {
         if !timer.is_due(self.ended_at, SEARCH_INTERVAL) {
             return None;
         }
         // A gap in the evidence makes a full search due at once.
-        let has_recent_full_search = self
-            .full_search_at
-            .is_some_and(|at| at >= timer.continuous_since && timer.age(at) < FULL_SEARCH_INTERVAL);
+        let has_recent_full_search = self.full_search_at.is_some_and(|searched_at| {
+            let is_after_last_gap = searched_at >= timer.continuous_since;
+            is_after_last_gap && timer.age(searched_at) < FULL_SEARCH_INTERVAL
+        });
         let known = if has_recent_full_search {
             Some(self.found.keys().cloned().collect())
         } else {

@@ -25,6 +25,8 @@ impl FaultyPaths {
         *self = FaultyPaths::default();
     }
 
+    /// Records the paths that are lost now, and forgets those that have worked for `STABLE_AFTER`. A path that fails
+    /// every few seconds therefore keeps the time of its first loss.
     pub(crate) fn update(&mut self, host: &Host, timer: Timer) {
         self.0.retain(|address, fault| {
             timer.age(fault.last_lost_at) < STABLE_AFTER
@@ -48,13 +50,16 @@ impl FaultyPaths {
         self.0
             .iter()
             .filter(move |(_, fault)| {
-                fault.last_lost_at == timer.now && timer.held(fault.first_lost_at) >= period
+                let is_lost_now = fault.last_lost_at == timer.now;
+                let faulty_for = timer.held(fault.first_lost_at);
+                is_lost_now && faulty_for >= period
             })
             .map(|(address, _)| address)
     }
 }
 
 impl Gateway {
+    /// Whether the path is lost, or came back less than `STABLE_AFTER` ago.
     pub(crate) fn is_faulty(&self, timer: Timer) -> bool {
         self.is_lost || self.up_since.is_some_and(|at| timer.age(at) < STABLE_AFTER)
     }

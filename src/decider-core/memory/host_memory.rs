@@ -23,10 +23,14 @@ pub(crate) struct HostMemory {
     pub(crate) observed: Observations,
     /// Measures `Case::unreachable_for`.
     pub(crate) unreachable: Stopwatch,
+    /// When each of the host's storage backends was lost.
     pub(crate) losses: Losses,
+    /// Whether a storage loss may only be filtered pings.
     pub(crate) doubt: Doubt,
     pub(crate) faulty_paths: FaultyPaths,
+    /// The latest result of each kind of read, such as the power state.
     pub(crate) reads: Reads,
+    /// The effects that were sent, such as a power-off, and how they ended.
     pub(crate) attempts: Attempts,
     /// The progress of the fence through the host's levels.
     pub(crate) round: FenceRound,

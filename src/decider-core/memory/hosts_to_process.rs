@@ -18,7 +18,8 @@ pub(crate) struct HostsToProcess<'a> {
 impl<'a> HostsToProcess<'a> {
     /// Scans the fleet. If `read_since` is None, all hosts count as recently read.
     pub(crate) fn find(facts: &'a Facts, read_since: Option<UtcTime>) -> HostsToProcess<'a> {
-        // The clock may have been set back.
+        // If the clock was set back, `read_since` lies in the future and no host would count as recently read. It is
+        // therefore limited to the time of this step's reading.
         let since = read_since.map(|at| at.min(facts.decider.read_at));
         let mut cluster_sizes = BTreeMap::new();
         let mut hosts = Vec::new();
@@ -53,6 +54,7 @@ impl<'a> HostsToProcess<'a> {
     }
 }
 
+/// Whether the host is unhealthy, has lost storage, or is expected to be down.
 fn is_troubled(host: &Host) -> bool {
     // `is_healthy` ignores the storage of a host that only probes.
     !host.is_healthy() || matches!(host.storage, Storage::Lost { .. }) || host.excuse.is_some()

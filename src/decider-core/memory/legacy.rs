@@ -13,6 +13,7 @@ const WITHHELD: &str = "not released by the storage fence";
 const UNLISTED: &str = "the agent reported this guest, but Nova does not list it";
 const NOT_REMOVED: &str = "failed to remove";
 
+/// Fills in the fields that an earlier release did not store, from what it did store.
 pub(crate) fn upgrade(stored: &mut Stored) {
     for record in stored.hosts.values_mut() {
         for problem in record.device_problems.values_mut() {
@@ -44,6 +45,7 @@ pub(crate) fn upgrade(stored: &mut Stored) {
     }
 }
 
+/// Derives why an instance is held back from the message that an earlier release stored for it.
 fn hold_from_detail(instance: &Instance) -> Option<Hold> {
     if instance.detail == UNLISTED {
         Some(Hold::Unlisted)

@@ -38,6 +38,7 @@ pub(crate) struct Observations {
     is_evacuated: bool,
     /// The latest verdict and the time at which it was first reached.
     verdict: Option<(Verdict, UtcTime)>,
+    /// Since when the verdict has been `healthy`. A `suspect` verdict in between does not reset it.
     healthy_since: Option<UtcTime>,
     /// When a ping was last answered.
     answered_at: Option<UtcTime>,
@@ -125,7 +126,11 @@ impl Observations {
         }
     }
 
-    /// Notices that the power of a silent host has returned. `reading` is its BMC's latest answer.
+    /// Notices when the power of a host without heartbeats returns, which suggests that it is booting. `reading` is its
+    /// BMC's latest answer.
+    ///
+    /// The power has returned if the BMC first reported off or failed to answer, and now reports on or the host answers
+    /// pings. Only the first such moment is kept, until the heartbeats resume.
     pub(crate) fn follow_power(
         &mut self,
         host: &Host,
@@ -148,7 +153,10 @@ impl Observations {
         }
     }
 
-    /// Updates `down_since`. If an outage has just ended without a fence, returns the start time of that outage.
+    /// Updates `down_since` from this step's readings. If the host has just recovered without being fenced, returns
+    /// when that outage began, so that the caller can record it.
+    ///
+    /// A host that is down on purpose, or lacks only its agent, has no outage.
     pub(crate) fn follow_outage(
         &mut self,
         host: &Host,
@@ -169,7 +177,8 @@ impl Observations {
             (Heartbeat::Unusable { .. }, _) => None,
             _ => return None,
         };
-        // A new leader learns from the incident when the outage began.
+        // A new leader has no verdict for the host yet, and has not seen the outage begin. It takes that time from the
+        // incident that its predecessor stored.
         let is_first_turn = self.verdict.is_none();
         if is_first_turn
             && let Some(incident) = incident
@@ -197,6 +206,8 @@ impl Observations {
         since
     }
 
+    /// Records when the host's Nova service was last down, or the host was last excused (in maintenance, for example).
+    /// That time is forgotten after `SERVICE_DOWN_SLACK`.
     pub(crate) fn follow_service(&mut self, is_down_or_excused: bool, timer: Timer) {
         if is_down_or_excused {
             self.service_down_at = Some(timer.now);
@@ -228,7 +239,8 @@ impl Observations {
         self.booted_at = None;
     }
 
-    /// Records a new fence, from which on a return of power is noticed anew.
+    /// Records that a fence was confirmed now, and forgets any earlier return of power. Unless the host still
+    /// `shows_power`, the next sign of power counts as a new return.
     pub(crate) fn on_fence_confirmed(&mut self, now: UtcTime, shows_power: bool) {
         self.confirmed_at = Some(now);
         self.powered_at = None;

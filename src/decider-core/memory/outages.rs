@@ -24,10 +24,15 @@ pub(crate) fn has_companion(
     host: &str,
     began: UtcTime,
 ) -> bool {
-    let earlier = outages.partition_point(|(at, _)| between(*at, began) > SHARED_CAUSE_WINDOW);
-    let later = outages.iter().skip(earlier);
-    let mut close = later.take_while(|(at, _)| between(began, *at) <= SHARED_CAUSE_WINDOW);
-    close.any(|(_, other)| other.as_ref() != host)
+    // The window reaches `SHARED_CAUSE_WINDOW` to both sides of `began`. Skip the outages that began before it, and
+    // stop at the first that began after it.
+    let before_window_count = outages
+        .partition_point(|(other_began, _)| between(*other_began, began) > SHARED_CAUSE_WINDOW);
+    outages
+        .iter()
+        .skip(before_window_count)
+        .take_while(|(other_began, _)| between(began, *other_began) <= SHARED_CAUSE_WINDOW)
+        .any(|(_, other_host)| other_host.as_ref() != host)
 }
 
 impl Outages {
@@ -41,18 +46,23 @@ impl Outages {
         let excess = self.ended.len().saturating_sub(ENDED_MAX);
         self.ended.drain(..excess);
         self.returned_at = Some(now);
-        // An ended outage that did not start earlier lies within this one.
+        // A stored outage that started no earlier than this one has also ended no later. It can never be the result of
+        // `last_return_from` again, so it is dropped.
         self.returns.retain(|(start, _)| *start < began);
         self.returns.push((began, now));
     }
 
-    /// When a host last returned that was down when, or just after, an outage `began`. An outage that began later does
-    /// not count, so each host can delay another's failover only once.
+    /// Returns when a host last came back from the same outage as a host that has been down since `began`.
+    ///
+    /// An ended outage is the same one if it started no later than `SHARED_CAUSE_WINDOW` after `began`, and ended after
+    /// `began`. A return restarts the long grace period. Later outages do not count, since a host that fails again and
+    /// again could otherwise delay a failover for ever.
     pub(crate) fn last_return_from(&self, began: UtcTime) -> Option<UtcTime> {
-        let shared = self
-            .returns
-            .iter()
-            .filter(|(start, end)| between(began, *start) <= SHARED_CAUSE_WINDOW && *end > began);
+        let shared = self.returns.iter().filter(|(start, end)| {
+            let started_later_by = between(began, *start);
+            let ended_after_ours_began = *end > began;
+            started_later_by <= SHARED_CAUSE_WINDOW && ended_after_ours_began
+        });
         shared.map(|(_, end)| *end).max()
     }
 
@@ -74,9 +84,12 @@ impl Outages {
         }
     }
 
-    /// Whether a host that has been down since `began` was down together with most others.
+    /// Whether a host that has been down since `began` was down together with most others. That is so if most hosts
+    /// were seen down at some time after `began`, or up to `SHARED_CAUSE_WINDOW` before it.
     pub(crate) fn is_widespread(&self, began: UtcTime) -> bool {
-        self.widespread_at
-            .is_some_and(|at| between(at, began) <= SHARED_CAUSE_WINDOW)
+        self.widespread_at.is_some_and(|widespread_at| {
+            let began_later_by = between(widespread_at, began);
+            began_later_by <= SHARED_CAUSE_WINDOW
+        })
     }
 }

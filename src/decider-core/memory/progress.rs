@@ -22,7 +22,8 @@ impl Evacuation {
         previous.is_some_and(|previous| targets > previous)
     }
 
-    /// Notes that the survey with this request ID shows nothing left to do. Returns whether an earlier one did too.
+    /// Notes that the `latest` survey, given by its request ID, shows nothing left to evacuate. Returns whether an
+    /// earlier survey showed the same, so that the finding rests on two surveys.
     pub(crate) fn note_settled(&mut self, latest: Option<u64>) -> bool {
         self.settled_survey = self.settled_survey.or(latest);
         self.settled_survey != latest

@@ -159,14 +159,16 @@ impl Reads {
         }
     }
 
+    /// Stores a power reading of one fence level, and updates since when that level has reported off.
     fn record_power(&mut self, level: String, reading: Finished<Power>) {
-        // Any other result ends a series of "off" readings, and so does a gap, in which the host may have been on.
+        // `off_since` is the start of an unbroken series of "off" readings. Any other result ends the series. So does a
+        // pause of over `POWER_AGE_MAX` between two readings, because the host may have been on meanwhile.
         let series_start = self.off_since.remove(&level);
         if reading.result == Ok(Power::Off) {
-            let has_no_gap = self
-                .power
-                .get(&level)
-                .is_some_and(|previous| between(previous.at, reading.sent_at) <= POWER_AGE_MAX);
+            let has_no_gap = self.power.get(&level).is_some_and(|previous| {
+                let unobserved_for = between(previous.at, reading.sent_at);
+                unobserved_for <= POWER_AGE_MAX
+            });
             let off_since = match series_start {
                 Some(start) if has_no_gap => start,
                 _ => reading.at,
@@ -200,24 +202,29 @@ impl Reads {
         }
     }
 
-    /// Discards the results that this step's evidence has overtaken.
+    /// Discards the stored results that newer evidence contradicts. For example, a BMC's "off" no longer counts once
+    /// the host has sent a heartbeat after it.
     pub(crate) fn discard_contradicted(&mut self, host: &Host, now: UtcTime) {
         if host.is_alive() {
             self.kdump = None;
             self.bmc_log = None;
         }
-        // An "off" counts only if no sign of the host has followed it.
+        // A host that responds is not off. A host whose heartbeat is overdue is an exception: it does not count as
+        // silent yet, but may just have lost power. Its "off" readings are kept if they began no earlier than its last
+        // sign of life.
         if host.responds() && !host.is_late() {
             self.off_since.clear();
         }
         if let Some(last_sign) = host.silent_since().max(host.late_since) {
-            self.off_since.retain(|_, at| *at >= last_sign);
+            self.off_since
+                .retain(|_, off_since| *off_since >= last_sign);
         }
-        // The clock may have been set back.
+        // A series that begins in the future predates a clock that was set back, so its length is unknown.
         self.off_since.retain(|_, at| *at <= now);
     }
 
-    /// Outdates the reads with a request ID up to `mark`, unless the new phase keeps them.
+    /// Notes that the incident has entered a new phase when `mark` was the latest request ID. Reads that were requested
+    /// up to then count as outdated, unless `keeps_reads` is set.
     pub(crate) fn on_phase_change(&mut self, mark: u64, keeps_reads: bool) {
         self.phase_mark = mark;
         if !keeps_reads {

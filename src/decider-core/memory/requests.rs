@@ -25,7 +25,9 @@ pub(crate) struct Requests {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Finished<T> {
     pub(crate) id: u64,
+    /// When the request was sent.
     pub(crate) sent_at: UtcTime,
+    /// When the reply was processed, or the request timed out.
     pub(crate) at: UtcTime,
     pub(crate) result: Result<T, Failure>,
 }
@@ -96,8 +98,9 @@ impl Requests {
             .map(|reply| (reply.id, &reply.result))
             .collect();
         let ended = self.pending.extract_if(.., |(request, sent_at)| {
-            results.contains_key(&request.id)
-                || timer.held(*sent_at) > timeout(&request.action, policy) + REPLY_SLACK
+            let waited_for = timer.held(*sent_at);
+            let wait_max = timeout(&request.action, policy) + REPLY_SLACK;
+            results.contains_key(&request.id) || waited_for > wait_max
         });
         let finished = ended.map(|(request, sent_at)| {
             let result = match results.get(&request.id) {

@@ -22,7 +22,8 @@ pub(crate) struct Services {
     pub(crate) listing: Option<Listing>,
     /// When the latest attempt ended, and its error.
     pub(crate) attempt: Option<(UtcTime, Option<String>)>,
-    /// Listings up to this request ID may predate one of the decider's changes.
+    /// Listings with a request ID up to this value may have been requested before the decider last changed a service,
+    /// and so may not show that change.
     pub(crate) changed: u64,
     /// The agents whose services Nova has forced down, until a listing shows that.
     pub(crate) just_forced_down: BTreeSet<String>,
@@ -43,11 +44,13 @@ pub(crate) struct Services {
     pub(crate) evacuable: Vec<String>,
 }
 
-/// The request ID and times of one service listing.
+/// The request ID and times of one service listing, that is, one request for Nova's list of compute services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Listing {
     pub id: u64,
+    /// When the listing was requested.
     pub sent_at: UtcTime,
+    /// When the answer arrived.
     pub at: UtcTime,
 }
 
@@ -55,7 +58,8 @@ pub struct Listing {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct History {
     pub service: Service,
-    /// The service has not reported since this time.
+    /// When a listing last showed a new report of the service, or first showed the service. It has not been seen to
+    /// report since.
     pub still_since: UtcTime,
     /// The service's latest report, if one was seen.
     pub report: Option<ServiceReport>,
@@ -63,11 +67,13 @@ pub struct History {
     pub disabled_no_later: Option<UtcTime>,
 }
 
-/// A report that a service made between two listings.
+/// A periodic report of a service to Nova, which the decider notices as a change of `updated_at` between two listings.
+/// Its exact time is unknown: it lies between `after` and `seen_at`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ServiceReport {
     /// The last listing that did not show this report.
     pub after: Listing,
+    /// When the first listing that showed this report arrived.
     pub seen_at: UtcTime,
 }
 
@@ -98,18 +104,20 @@ impl Services {
         let previous_attempt = self.attempt.replace((at, error));
         let previous_attempt_at = previous_attempt.map_or(at, |(ended_at, _)| ended_at);
         let reported_at = *self.reported_at.get_or_insert(at);
-        let quiet_for = between(reported_at, previous_attempt_at);
+        // How long no service is known to have reported, as of the previous attempt to list them.
+        let all_silent_for = between(reported_at, previous_attempt_at);
         let Ok(services) = result else { return };
 
         let previous = self.listing.replace(Listing { id, sent_at, at });
         if self.shows_own_changes() {
             self.just_forced_down.clear();
         }
-        // A new leader cannot tell whether the services reported while Nova did not answer it. It assumes an outage of
-        // theirs only if none reports within one interval from now.
+        // This is the leader's first successful listing. If earlier attempts failed, it cannot tell whether the
+        // services reported meanwhile. It assumes a report at most one interval ago, so an outage of all services (two
+        // intervals without a report) is inferred only if none reports within one more interval.
         if previous.is_none() {
-            let assumed_at = at.before(report_interval.as_secs_f64());
-            self.reported_at = self.reported_at.max(Some(assumed_at));
+            let assumed_report_at = at.before(report_interval.as_secs_f64());
+            self.reported_at = self.reported_at.max(Some(assumed_report_at));
         }
         if previous.is_none() || !self.by_host.keys().eq(services.keys()) {
             self.by_host.retain(|host, _| services.contains_key(host));
@@ -123,7 +131,8 @@ impl Services {
         let has_new_report = self.update_histories(services, hosts, previous, at);
         if has_new_report {
             self.reported_at = Some(at);
-            if quiet_for >= 2 * report_interval {
+            // No service had reported for two intervals, so this report ends an outage of all of them.
+            if all_silent_for >= 2 * report_interval {
                 self.resumed_at = Some(at);
             }
         }
@@ -146,6 +155,7 @@ impl Services {
             if history.update(service, previous, now) {
                 self.targets.update(name, service, hosts.get(name));
             }
+            // A report is new if the previous listing was the last one without it.
             if let Some(report) = history.report
                 && Some(report.after) == previous
             {
@@ -161,6 +171,7 @@ impl Services {
         last.is_some()
     }
 
+    /// Rebuilds the lists `reserved` and `evacuable` from a listing.
     fn index_reserved_and_evacuable(
         &mut self,
         services: &BTreeMap<String, Service>,
@@ -264,6 +275,8 @@ impl History {
         // Copy `updated_at` first, so that the comparison ignores it.
         let old_updated_at = std::mem::replace(&mut self.service.updated_at, service.updated_at);
         let has_changed = self.service != *service;
+        // A service with a new ID starts a new history. Otherwise a new `updated_at` is a report, unless an edit
+        // through the API explains it.
         if has_changed && self.service.id != service.id {
             *self = History::new(service, now);
         } else if let Some(after) = previous
@@ -279,7 +292,8 @@ impl History {
         if service.is_open() {
             self.disabled_no_later = None;
         } else if self.disabled_no_later.is_none() {
-            // Disabling the service also updated `updated_at`.
+            // Nova does not say when a service was disabled. Disabling it sets `updated_at`, though, so it was disabled
+            // no later than that, and no later than now.
             self.disabled_no_later = Some(service.updated_at.map_or(now, |at| at.min(now)));
         }
         if has_changed {

@@ -9,7 +9,8 @@ use ha_model::UtcTime;
 use super::requests::Finished;
 use crate::{Sessions, Timer, seconds};
 
-/// How long successive readings must lack a client. One whose monitor has hung takes up to 40 s to reach another.
+/// How long successive readings must lack a client before it counts as having no session. A live client whose monitor
+/// has hung takes up to 40 s to connect to another monitor, and may be missing meanwhile.
 const ABSENCE_MIN: Duration = seconds(60);
 
 /// Maximum age of the latest reading, and the longest gap in a series.
@@ -17,7 +18,9 @@ const READING_AGE_MAX: Duration = seconds(45);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct SessionHistory {
+    /// When the latest attempt to read the sessions ended, even if it failed.
     pub(crate) attempted_at: Option<UtcTime>,
+    /// The monitors that were in quorum during `series`.
     quorum: BTreeSet<String>,
     /// The readings since the last doubtful one, oldest first. At most one is `ABSENCE_MIN` older than the latest.
     series: VecDeque<Reading>,
@@ -68,11 +71,13 @@ impl SessionHistory {
             .any(|reading| !reading.clients.is_disjoint(addresses))
     }
 
-    /// Whether a client that the series does not show has no session.
+    /// Whether the readings are recent enough, and span enough time, to conclude that a client which they do not show
+    /// has no session.
     pub(crate) fn is_conclusive(&self, timer: Timer) -> bool {
         self.is_current(timer) && self.is_long_enough_from(0, timer)
     }
 
+    /// Whether the latest reading was requested within `READING_AGE_MAX`.
     fn is_current(&self, timer: Timer) -> bool {
         self.series
             .back()
@@ -85,7 +90,10 @@ impl SessionHistory {
             return false;
         };
         self.series.back().is_some_and(|last| {
-            let span = timer.held(first.at).saturating_sub(timer.age(last.sent_at));
+            // Only the time from the first answer to the last request is certain to lie between the readings.
+            let since_first_answer = timer.held(first.at);
+            let since_last_request = timer.age(last.sent_at);
+            let span = since_first_answer.saturating_sub(since_last_request);
             span >= ABSENCE_MIN
         })
     }

@@ -17,7 +17,10 @@ pub(crate) struct Stopwatch {
 }
 
 impl Stopwatch {
-    /// Returns the time with continuous evidence since this `start` was first passed in. None stops the watch.
+    /// Advances the watch to now, and returns the time that it has counted. Call it in every step.
+    ///
+    /// `start` only identifies the wait: a different value resets the watch to zero, and None also stops it. For
+    /// example, 100 s of evidence, a database outage and another 50 s of evidence give 150 s.
     pub(crate) fn read(&mut self, start: Option<UtcTime>, timer: Timer) -> Duration {
         if start.is_none() || start != self.start {
             *self = Stopwatch {

@@ -26,6 +26,8 @@ const OBSERVER_LAG: Duration = seconds(20);
 pub(crate) struct Losses(BTreeMap<String, UtcTime>);
 
 impl Losses {
+    /// Updates the time of loss of each backend from the host's latest reading. Reachable storage clears all of them,
+    /// and a missing reading changes nothing.
     pub(crate) fn update(&mut self, host: &Host, now: UtcTime) {
         let lost_at = match host.storage {
             Storage::Lost { since, .. } => since,
@@ -36,15 +38,17 @@ impl Losses {
             .lost_gateways()
             .map(|gateway| backend(&gateway.address))
             .collect();
-        // The reading's own time dates a backend only if no other can have caused the loss.
-        let is_only_cause = self.0.is_empty() && backends.len() == 1;
+        // The reading says since when some storage has been lost, but not which. That time is used for a backend only
+        // if it is the first and only one lost. Any other backend counts as lost from now.
+        let is_first_and_only_loss = self.0.is_empty() && backends.len() == 1;
         if !backends.is_empty() {
             self.0.retain(|name, _| backends.contains(name.as_str()));
         }
         for name in backends {
-            let first = if is_only_cause { lost_at } else { now };
-            let since = self.0.entry(name.to_owned()).or_insert(first);
-            // The clock may have been set back.
+            let initial_since = if is_first_and_only_loss { lost_at } else { now };
+            let since = self.0.entry(name.to_owned()).or_insert(initial_since);
+            // Keep the time from lying in the future, which happens if the clock was set back, and from lying before
+            // the loss that the reading reports.
             *since = lost_at.max(now.min(*since));
         }
     }
@@ -92,7 +96,9 @@ impl Host {
             .find(|gateway| gateway.is_shared_and_up() && !is_ping(&gateway.address))
     }
 
-    /// Whether only pings show the storage loss, while the host's readings or an observer's pings still cross the
+    /// Whether the apparent storage loss may only be a firewall that drops pings.
+    ///
+    /// That is suspected if nothing but pings is lost, while the host's readings or an observer's pings still cross the
     /// storage network.
     pub(crate) fn may_have_filtered_pings(&self) -> bool {
         let Storage::Lost { is_doubtful, .. } = self.storage else {
@@ -132,6 +138,7 @@ impl Host {
             .any(|gateway| gateway.is_lost && gateway.kind() == ProbeKind::Path)
     }
 
+    /// Whether some probe of this kind reaches shared storage.
     fn has_response(&self, kind: ProbeKind) -> bool {
         self.gateways
             .iter()
@@ -193,10 +200,11 @@ impl LostDisks<'_> {
     }
 }
 
-/// The doubt whether a host's loss of storage is real.
+/// Remembers that a host's storage loss may only be filtered pings, so that the doubt does not end with the first step
+/// that lacks the evidence for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Doubt {
-    /// When the loss was last taken for filtered pings.
+    /// When there was last a reason to believe that the pings are only filtered.
     filtered_at: Option<UtcTime>,
 }
 
@@ -212,12 +220,13 @@ impl Doubt {
             return;
         };
         // A doubt applies only to this loss, and only while nothing but pings is lost.
-        let is_earlier_loss = self.filtered_at.is_some_and(|at| at < *since);
-        if is_earlier_loss || !host.lost_storage.is_empty() {
+        let is_doubt_older_than_loss = self.filtered_at.is_some_and(|at| at < *since);
+        if is_doubt_older_than_loss || !host.lost_storage.is_empty() {
             self.filtered_at = None;
         }
 
-        // Right after the loss, an observer's answer may only be outdated.
+        // Right after a real loss, an observer may still report that it reaches the host, because its report lags
+        // behind. A contradiction is therefore remembered only once the loss is `OBSERVER_LAG` old.
         let is_still_contradicted = is_contradicted && timer.age(*since) >= OBSERVER_LAG;
         let has_silent_observer = host
             .probes
@@ -227,6 +236,7 @@ impl Doubt {
             self.filtered_at = Some(timer.now);
         }
 
+        // The doubt ends once nothing has renewed it for `OBSERVER_LAG`.
         self.filtered_at = self
             .filtered_at
             .filter(|at| timer.is_within(*at, OBSERVER_LAG));

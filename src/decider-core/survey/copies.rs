@@ -12,8 +12,8 @@ use crate::{FencedBy, Guest, Migration, Phase, Server, Verdict, between, seconds
 
 /// How far Nova's clock may be behind the database's.
 pub(crate) const CLOCK_SKEW_MAX: Duration = seconds(30);
-/// Replaces `CLOCK_SKEW_MAX` as the margin for a migration that has left its instance in error, since such a migration
-/// is the likely cause of a copy.
+/// The margin that replaces `CLOCK_SKEW_MAX` for a migration that has left its instance in error. Such a migration is
+/// likely to have left a copy, so the timestamps alone clear its destination only if they are a day apart.
 const SUSPECT_FOR: Duration = seconds(24 * 3600);
 
 impl Fences<'_> {
@@ -28,10 +28,11 @@ impl Fences<'_> {
                 FencedBy::Level(_) | FencedBy::Operator(_) => true,
             };
         }
+        // The host is not fenced now. An earlier fence counts if it came after the guest entered its reported state.
         self.records
             .get(&guest.host)
             .and_then(|record| record.fences.last())
-            .is_some_and(|fence| fence.at >= guest.since)
+            .is_some_and(|last_fence| last_fence.at >= guest.since)
     }
 }
 
@@ -70,21 +71,26 @@ impl<'a> HostInstances<'a> {
             .migrations_of(&guest.instance)
             .filter(|row| is_its_host(&row.source) || is_its_host(&row.destination));
         rows.max_by_key(|row| row.id).is_some_and(|row| {
-            matches!(row.status.as_str(), "completed" | "confirmed")
-                && !is_its_host(&row.destination)
-                && row.created_at > Some(guest.since)
+            let has_succeeded = matches!(row.status.as_str(), "completed" | "confirmed");
+            let led_to_another_host = !is_its_host(&row.destination);
+            let began_after_reported_state = row.created_at > Some(guest.since);
+            has_succeeded && led_to_another_host && began_after_reported_state
         })
     }
 
-    /// Whether a migration's destination can run no copy that [`Self::copies`] lacks. `ended_by` is a time by which
-    /// the decider knew the migration to be over.
+    /// Whether it is certain that a migration's destination runs no unreported copy of the guest. Reported copies are
+    /// found by [`Self::copies`].
+    ///
+    /// A migration that failed may have started the guest on its destination. That host is clear once it has listed its
+    /// guests after the migration ended, or is fenced. `ended_by` is a time by which the decider knew the migration to
+    /// be over.
     pub(crate) fn is_destination_clear(self, row: &Migration, ended_by: UtcTime) -> bool {
         let Some(destination) = &row.destination else {
             return true;
         };
         let has_listed_since_its_end = self
             .destination_listed_at(row)
-            .is_some_and(|at| at > ended_by)
+            .is_some_and(|listed_at| listed_at > ended_by)
             || self.has_listed_after(row, self.list_margin(row, destination));
         // After a failed migration, a blocklist that covers the instance's disks is as good as a power-off.
         has_listed_since_its_end
@@ -92,7 +98,9 @@ impl<'a> HostInstances<'a> {
             || (row.has_failed() && self.is_blocklisted_for(destination, &row.instance))
     }
 
-    /// How much newer than a failed migration the guest list of its destination must be.
+    /// Returns how long after a failed migration its destination must have listed its guests for that list to count.
+    /// The margin is `SUSPECT_FOR` if the migration has left the instance in error and the destination is not known to
+    /// be off. Otherwise it only covers the difference between the clocks.
     fn list_margin(self, row: &Migration, destination: &str) -> Duration {
         let is_in_error = self
             .server(&row.instance)
@@ -112,13 +120,15 @@ impl<'a> HostInstances<'a> {
         }
     }
 
-    /// Whether a migration's destination has listed its guests since the guest was last active on this host.
+    /// Whether the destination of a failed migration has listed its guests late enough to show whether the guest runs
+    /// there. The list must be newer than the migration by `CLOCK_SKEW_MAX` if it is also newer than the guest's last
+    /// activity on this host, and by `SUSPECT_FOR` otherwise.
     pub(super) fn has_listed_since_its_stop(self, row: &Migration) -> bool {
         let stopped_at = self
             .own_guest(&row.instance)
             .map(|guest| guest.ran_until.unwrap_or(guest.since));
-        let is_newer_than_stop = self.destination_listed_at(row) > stopped_at;
-        let margin = if is_newer_than_stop {
+        let is_list_newer_than_stop = self.destination_listed_at(row) > stopped_at;
+        let margin = if is_list_newer_than_stop {
             CLOCK_SKEW_MAX
         } else {
             SUSPECT_FOR
@@ -138,6 +148,7 @@ impl<'a> HostInstances<'a> {
         }
     }
 
+    /// When the agent of the migration's destination last listed its guests.
     fn destination_listed_at(self, row: &Migration) -> Option<UtcTime> {
         self.polled_at.get(row.destination.as_ref()?).copied()
     }
@@ -169,13 +180,14 @@ impl<'a> HostInstances<'a> {
         }
     }
 
-    /// Whether no evacuation of the instance has left a copy.
+    /// Whether no other host reports the instance as active, and no failed or unfinished evacuation can have left an
+    /// unreported copy. For `ended_by`, see [`Self::is_destination_clear`].
     pub(crate) fn has_no_copy(self, id: &'a str, ended_by: UtcTime) -> bool {
-        let mut begun = self
+        let mut failed_or_open = self
             .evacuations_of(id)
             .filter(|row| row.status == "failed" || row.is_open());
         self.copies(id).next().is_none()
-            && begun.all(|row| self.is_destination_clear(row, ended_by))
+            && failed_or_open.all(|row| self.is_destination_clear(row, ended_by))
     }
 
     /// Whether an open migration can no longer start a guest on its destination. `since` is a time by which all guests

@@ -48,7 +48,11 @@ pub(crate) struct NovaClusters<'a> {
     pub(crate) target: Option<&'a str>,
 }
 
-/// Compares the reports of an instance's old and new host.
+/// Checks whether an evacuation has kept the instance's disks, by comparing what the agents on its old and new host
+/// report.
+///
+/// If the new host does not see a disk's storage, Nova creates an empty disk from the image and reports success. That
+/// shows as a storage location, or a Ceph cluster, that the old guest used and the new one does not.
 pub(crate) fn compare(
     old: Option<&Guest>,
     new: Option<&Guest>,
@@ -58,18 +62,21 @@ pub(crate) fn compare(
     let Some(old) = old else {
         return Comparison::Kept;
     };
-    // An old agent does not report `nova_storage`, and both sides must be compared by the same field.
-    let has_stores = old.nova_storage.is_some() && new.is_none_or(|new| new.nova_storage.is_some());
+    // Both reports must be compared by the same field. `nova_storage` is preferred, but an agent of an earlier release
+    // reports only `disks`.
+    let can_compare_nova_storage =
+        old.nova_storage.is_some() && new.is_none_or(|new| new.nova_storage.is_some());
     let locations_of = |guest: &Guest| {
-        if has_stores {
+        if can_compare_nova_storage {
             guest.nova_storage.clone()
         } else {
             guest.disks.clone()
         }
     };
-    let is_local = |place: &str| place.starts_with(LOCAL_DISK) && !policy.evacuate_local_disks;
+    let is_unexpected_local_disk =
+        |place: &str| place.starts_with(LOCAL_DISK) && !policy.evacuate_local_disks;
     let mut before = locations_of(old).unwrap_or_default();
-    before.retain(|place| is_shared_store(place) || is_local(place));
+    before.retain(|place| is_shared_store(place) || is_unexpected_local_disk(place));
     if before.is_empty() {
         return Comparison::Kept;
     }
@@ -79,8 +86,8 @@ pub(crate) fn compare(
     let Some(after) = locations_of(new) else {
         return Comparison::Pending;
     };
-    // A local disk has stayed behind, even if the new host has one at the same place.
-    let is_lost = |place: &&String| is_local(place) || !after.contains(place);
+    // A local disk always stays behind on the old host. One at the same path on the new host is a different disk.
+    let is_lost = |place: &&String| is_unexpected_local_disk(place) || !after.contains(place);
     if let Some(place) = before.iter().find(is_lost) {
         let after = after.join(", ");
         return Comparison::Replaced(format!("it had a disk on {place}, and now has {after}"));
@@ -121,7 +128,8 @@ fn lost_cluster<'a>(
     })
 }
 
-/// Like [`unfenced_disk`], and also for a volume that was attached after the agent's last report.
+/// Returns why the instance may still write to a disk after its host is blocklisted on this cluster; None if it cannot.
+/// Besides the checks of [`unfenced_disk`], this notices a volume that was attached after the agent's last report.
 pub(crate) fn unfenced_instance(
     server: Option<&Server>,
     guest: Option<&Guest>,
@@ -155,8 +163,8 @@ pub(crate) fn unfenced_disk(guest: Option<&Guest>, cluster: CephIdentity<'_>) ->
     if guest.rbd_monitors.is_empty() && !disks.is_empty() {
         return Some("the agent has not reported which Ceph cluster has its disks".to_owned());
     }
-    let foreign = guest.ceph_clusters().find(|disks| !cluster.holds(*disks))?;
-    if let Some(fsid) = foreign.fsid
+    let other_cluster = guest.ceph_clusters().find(|disks| !cluster.holds(*disks))?;
+    if let Some(fsid) = other_cluster.fsid
         && cluster.fsid.is_some()
     {
         return Some(format!(
@@ -165,7 +173,7 @@ pub(crate) fn unfenced_disk(guest: Option<&Guest>, cluster: CephIdentity<'_>) ->
     }
     Some(format!(
         "it has a disk on another Ceph cluster, or started before the monitors were replaced (monitors: {})",
-        foreign.monitors
+        other_cluster.monitors
     ))
 }
 

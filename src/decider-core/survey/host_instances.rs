@@ -32,7 +32,9 @@ const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FenceImpact {
+    /// The number of instances that Nova has on the host, or of active guests that its agent reports if that is higher.
     pub instances: usize,
+    /// The number of instances that may be evacuated, whether or not they were running.
     pub recoverable: usize,
     /// The number of instances that should run, whether or not they are recoverable.
     pub wanted: usize,
@@ -93,6 +95,9 @@ impl<'a> Fences<'a> {
 
 /// A view of one host's survey that answers questions about the instances on that host.
 ///
+/// A survey combines two sources. A [`Server`] is Nova's record of an instance, and a [`Guest`] is an agent's report of
+/// the virtual machine on one host. They can disagree, for example during a migration.
+///
 /// `servers`, `migrations` and `guests` must be [sorted by instance](Survey::sorted).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HostInstances<'a> {
@@ -103,6 +108,7 @@ pub(crate) struct HostInstances<'a> {
     pub(crate) servers: &'a [Server],
     pub(crate) migrations: &'a [Migration],
     pub(crate) guests: &'a [Guest],
+    /// When the agents of other hosts, such as the destinations of migrations, last listed their guests.
     pub(crate) polled_at: &'a BTreeMap<String, UtcTime>,
     /// The results of the permission test; None until the test has run.
     pub(crate) preflight: Option<&'a Preflight>,
@@ -140,10 +146,12 @@ impl<'a> HostInstances<'a> {
         })
     }
 
+    /// Whether Nova has the instance on this host.
     pub(crate) fn is_here(self, server: &Server) -> bool {
         self.is_host(server.host.as_deref())
     }
 
+    /// Whether `name` is this host's name in Nova.
     pub(crate) fn is_host(self, name: Option<&str>) -> bool {
         name.is_some_and(|name| name.eq_ignore_ascii_case(self.nova_host))
     }
@@ -167,6 +175,7 @@ impl<'a> HostInstances<'a> {
             .filter(move |guest| guest.host == self.host)
     }
 
+    /// What this host's agent last reported about the instance.
     pub(crate) fn own_guest(self, id: &str) -> Option<&'a Guest> {
         self.guests_of(id).find(|guest| guest.host == self.host)
     }
@@ -201,6 +210,8 @@ impl<'a> HostInstances<'a> {
         sampling::samples(residents, self.policy, is_thorough)
     }
 
+    /// Returns why the instance is not evacuated; None if it may be. An instance that only lacks an opt-in mark counts
+    /// as ineligible instead of opted out if some of its marks could not be read.
     pub(crate) fn exclusion(self, server: &Server) -> Option<Exclusion> {
         match server.opt_out(self.policy) {
             None => self.obstacle(server).map(Exclusion::Ineligible),
@@ -312,6 +323,8 @@ impl<'a> HostInstances<'a> {
         rescued
     }
 
+    /// Counts the guests that may still run here although Nova has evacuated them, and those of them that another host
+    /// currently reports as active.
     fn count_duplicates(self, impact: &mut FenceImpact) {
         for guest in self.own_guests().filter(|guest| self.is_duplicated(guest)) {
             impact.duplicates += 1;
@@ -350,7 +363,9 @@ impl<'a> HostInstances<'a> {
                 }
             }
         }
-        // Only a trusted project's mark may delay the recovery of another project's instances.
+        // A guest marked `ha_never_stop` holds up the fence, and so the recovery of all others. One tenant must not be
+        // able to do that to another. The mark therefore counts only if its project is trusted, or owns every instance
+        // that the fence would rescue.
         never_stop.retain(|marked| {
             self.policy.trusted_projects.contains(&marked.project)
                 || rescued
@@ -360,6 +375,7 @@ impl<'a> HostInstances<'a> {
         impact.never_stop = never_stop.len();
     }
 
+    /// Lists the host's instances, each with the reason why it would not be evacuated, if there is one.
     pub(crate) fn prospects(self) -> Vec<Prospect> {
         let prospect = |server: &Server| Prospect {
             id: server.id.clone(),
@@ -402,6 +418,8 @@ impl Guest {
 }
 
 impl Server {
+    /// The instance's priority from its metadata; higher goes first, and the default is 0. InstanceHA's key is used if
+    /// `ha_priority` is missing, shifted so that its default also becomes 0.
     pub(crate) fn priority(&self) -> i64 {
         let number = |key| {
             self.metadata_values(key)
@@ -419,14 +437,14 @@ impl Server {
     /// Whether this instance's priority puts it before `other`. Only a trusted project's priorities count against
     /// other projects.
     pub(crate) fn outranks(&self, other: &Server, policy: &Policy) -> bool {
-        let counted = |server: &Server| {
+        let effective_priority = |server: &Server| {
             if self.project == other.project || policy.trusted_projects.contains(&server.project) {
                 server.priority()
             } else {
                 0
             }
         };
-        counted(self) > counted(other)
+        effective_priority(self) > effective_priority(other)
     }
 
     /// The task state; empty without one.

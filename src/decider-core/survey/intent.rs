@@ -10,7 +10,10 @@ use crate::{CRASH_AGE_MAX, Entry, Guest, HostRecord, SHUTDOWN_SLACK, Server, bet
 const DORMANT_STATES: [&str; 4] = ["suspended", "shelved", "shelved_offloaded", "soft-delete"];
 
 impl<'a> HostInstances<'a> {
-    /// Whether the instance ran when its host's trouble began. A user's later stop is not considered.
+    /// Whether the instance was running when its host failed at `failed_at`. A user's later stop is not considered.
+    ///
+    /// Nova's state alone cannot tell, because Nova marks an instance as stopped when its guest dies. The agents'
+    /// reports and the other incidents are therefore consulted too.
     pub(crate) fn was_running(
         self,
         server: &Server,
@@ -20,22 +23,23 @@ impl<'a> HostInstances<'a> {
         if server.vm_state == "active" {
             return true;
         }
-        let agent_saw_it_run = self.own_guest(&server.id).is_some_and(|guest| {
+        let ran_according_to_agent = self.own_guest(&server.id).is_some_and(|guest| {
             guest.is_active()
                 || self.awaits_restart(guest, failed_at)
                 || self.has_stopped_with_the_failure(server, guest, failed_at, record)
         });
-        agent_saw_it_run || self.is_in_use(server) || self.is_owed_elsewhere(server)
+        ran_according_to_agent || self.is_in_use(server) || self.is_owed_elsewhere(server)
     }
 
     /// Whether the guest had crashed so recently that the decider would have restarted it.
     fn awaits_restart(self, guest: &Guest, failed_at: UtcTime) -> bool {
-        guest.has_crashed
-            && self.policy.crash_restarts_per_hour > 0
-            && between(guest.since, failed_at) < CRASH_AGE_MAX
+        let are_restarts_enabled = self.policy.crash_restarts_per_hour > 0;
+        let crash_age_at_failure = between(guest.since, failed_at);
+        guest.has_crashed && are_restarts_enabled && crash_age_at_failure < CRASH_AGE_MAX
     }
 
-    /// Whether the agent saw a stopped guest stop within [`SHUTDOWN_SLACK`] of its host's failure.
+    /// Whether the agent saw a stopped guest stop within [`SHUTDOWN_SLACK`] before or after its host's failure. The
+    /// failure, and not the guest's owner, is then taken to have stopped it.
     fn has_stopped_with_the_failure(
         self,
         server: &Server,
@@ -43,12 +47,14 @@ impl<'a> HostInstances<'a> {
         failed_at: UtcTime,
         record: &HostRecord,
     ) -> bool {
-        let is_near = |at| between(guest.since, at).max(between(at, guest.since)) <= SHUTDOWN_SLACK;
-        // A `since` long after the failure, or from the first list after a boot, only marks the end of a gap.
+        let is_close_to_stop =
+            |at| between(guest.since, at).max(between(at, guest.since)) <= SHUTDOWN_SLACK;
+        // `guest.since` is when the agent first reported the guest's current state. If that was its first list of
+        // guests after a boot, the time only shows when reporting resumed, and the guest may have stopped long before.
         let is_first_report_after_boot = record
             .relisted_at
-            .is_some_and(|at| guest.since <= at && is_near(at));
-        is_near(failed_at)
+            .is_some_and(|at| guest.since <= at && is_close_to_stop(at));
+        is_close_to_stop(failed_at)
             && !is_first_report_after_boot
             && !self.has_arrived_stopped(server, guest)
     }
@@ -60,8 +66,11 @@ impl<'a> HostInstances<'a> {
             return false;
         };
         let has_not_run_since = row.created_at.is_some_and(|created_at| {
-            let earliest = created_at.before(CLOCK_SKEW_MAX.as_secs_f64());
-            guest.ran_until.is_none_or(|until| until < earliest)
+            // Nova's clock dates the migration, so allow for a difference between the clocks.
+            let earliest_migration_start = created_at.before(CLOCK_SKEW_MAX.as_secs_f64());
+            guest
+                .ran_until
+                .is_none_or(|last_ran_at| last_ran_at < earliest_migration_start)
         });
         self.is_host(row.destination.as_deref())
             && server.vm_state == "stopped"
@@ -85,7 +94,8 @@ impl<'a> HostInstances<'a> {
         if server.vm_state != "error" {
             return false;
         }
-        // With every evacuation counted as given up, only live migrations remain.
+        // `u64::MAX` excludes every evacuation, so only live migrations are examined. The guest may run on such a
+        // destination if that host has not listed its guests since, or if some host reports the guest as active.
         self.possible_stray_moves(server, u64::MAX).any(|(row, _)| {
             !self.has_listed_since_its_stop(row) || self.guests_of(&server.id).any(Guest::is_active)
         })
@@ -141,7 +151,8 @@ impl Server {
 }
 
 impl Entry {
-    /// Whether it is unknown who has stopped an instance that should run.
+    /// Whether an instance that should run is stopped or stopping, and it is not known whether a user or Nova stopped
+    /// it.
     pub(crate) fn is_in_doubt(&self, server: &Server) -> bool {
         self.should_run() && server.is_stopped_or_stopping() && server.is_stopped_by_user.is_none()
     }

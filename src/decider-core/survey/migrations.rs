@@ -3,6 +3,10 @@
 //! If nova-conductor fails before it has chosen a host, the record stays `accepted`. The next evacuation then updates
 //! that old record and leaves its own record `accepted`. An open record therefore counts only while the instance's
 //! state is consistent with it.
+//!
+//! An evacuation's record starts as `accepted`, becomes `pre-migrating` when a target host takes it on, and `done` when
+//! the instance is rebuilt there. It becomes `completed` once the old host has destroyed its guest. In this module, a
+//! `row` is one such record.
 
 use super::host_instances::HostInstances;
 use crate::{Guest, InstanceState, Migration, Server};
@@ -95,8 +99,9 @@ impl<'a> HostInstances<'a> {
         self.open_evacuation().is_none() && !self.evacuations().any(|row| row.status == "done")
     }
 
-    /// Like [`Self::is_cleaned_up`], but accepts the agent's list for a migration that is still `done`. Nova leaves it so if
-    /// nova-compute has started during the evacuation.
+    /// Whether no evacuated guest is left on the host. Unlike [`Self::is_cleaned_up`], this accepts an evacuation that
+    /// is still `done` if the agent does not list its guest. Nova leaves the record `done` if nova-compute has started
+    /// during the evacuation.
     pub(crate) fn has_no_old_guest(self) -> bool {
         let mut done = self.evacuations().filter(|row| row.status == "done");
         self.open_evacuation().is_none() && done.all(|row| self.own_guest(&row.instance).is_none())
@@ -145,7 +150,11 @@ impl<'a> HostInstances<'a> {
         })
     }
 
-    /// Whether the source of a migration to the host has an incident that waits for the migration's outcome.
+    /// Whether the source host of a migration to this host has an incident that waits for the migration's outcome.
+    ///
+    /// An evacuation is awaited if it belongs to the incident's latest request for the instance, and the instance is
+    /// still moving or has failed. Any other migration is awaited while it is open, or while this host reports its
+    /// guest as active.
     fn is_awaited_by_source(self, row: &Migration) -> bool {
         let Some(incident) = row
             .source
@@ -181,8 +190,9 @@ impl<'a> HostInstances<'a> {
         successes.map(|row| row.id).max()
     }
 
-    /// The evacuations and live migrations since the instance's last successful move that may have left something
-    /// behind. An evacuation for which the scheduler has found no host has not.
+    /// Returns the evacuations and live migrations since the instance's last successful move, which may have left
+    /// something behind on another host. An evacuation with the status `error` is left out, because the scheduler has
+    /// found no host for it.
     pub(crate) fn unfinished_moves(self, id: &str) -> impl Iterator<Item = &'a Migration> {
         let last_success = self.last_success_of(id);
         self.migrations_of(id).filter(move |row| {
@@ -240,10 +250,13 @@ impl<'a> HostInstances<'a> {
             .filter(move |row| row.is_open() && !self.is_outdated(row, server))
     }
 
-    /// Whether Nova has only failed to close an open record.
+    /// Whether an open record describes a migration that is really over, because Nova has failed to close it.
+    ///
+    /// That is so if the instance is in `error` without a task, if a later migration has succeeded, or if no host ever
+    /// took the evacuation on and the instance is now idle on a host other than its source.
     fn is_outdated(self, row: &Migration, server: &Server) -> bool {
-        let has_left = server.task_state.is_none() && row.source != server.host;
-        if server.is_idle_in_error() || (row.is_unclaimed() && has_left) {
+        let is_idle_away_from_source = server.task_state.is_none() && row.source != server.host;
+        if server.is_idle_in_error() || (row.is_unclaimed() && is_idle_away_from_source) {
             return true;
         }
         self.migrations_of(&server.id)
@@ -262,15 +275,16 @@ impl<'a> HostInstances<'a> {
     /// Whether the instance has moved to another host. Nova updates the migration, the host and the task in any order,
     /// so all three must agree.
     pub(crate) fn has_moved(self, server: &Server, newest: Option<&Migration>) -> bool {
-        let is_confirmed = match newest {
-            // Someone may have moved it on since, which this host's migrations do not show.
+        let do_records_allow_move = match newest {
+            // The instance need not be on the record's destination. Someone may have moved it again since, which this
+            // host's migration records do not show.
             Some(row) if row.has_succeeded() => true,
             Some(row) if !row.is_unclaimed() => false,
             // Nova recorded the move in an older migration record, or the instance was moved by other means.
             _ => self.open_migrations(server).next().is_none(),
         };
         let is_on_another_host = server.host.is_some() && !self.is_here(server);
-        is_confirmed && is_on_another_host && server.task_state.is_none()
+        do_records_allow_move && is_on_another_host && server.task_state.is_none()
     }
 }
 

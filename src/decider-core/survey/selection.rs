@@ -38,7 +38,8 @@ impl Server {
             return Some(OptOut::OtherProject);
         }
 
-        // `false` sorts before `true`, so the minimum is an exclusion if there is one.
+        // Each value says "include" (true) or "exclude" (false), and any exclusion wins. Since `false` sorts before
+        // `true`, the minimum is the deciding value. It is None if nothing is set.
         let metadata = METADATA_KEYS
             .iter()
             .flat_map(|key| self.metadata_values(key))
@@ -56,7 +57,8 @@ impl Server {
             return Some(OptOut::Mark(source));
         }
 
-        // Only its own metadata can include an amphora.
+        // The instance's own metadata is tested before the rule for amphorae, so it can include one. A mark on its
+        // flavor, image or aggregate cannot.
         if metadata == Some(true) {
             return None;
         }
