@@ -1,4 +1,8 @@
-//! Decides once whether each guest of a troubled host should run, and revises that only for its owner.
+//! The ledger, which records whether each guest of a troubled host should run.
+//!
+//! Nova's current state cannot tell that: after a failure, Nova may show a guest as stopped only because it went down
+//! with its host. So the decider gives each guest a goal once, from the first survey (a reading of Nova's records and
+//! the agents' reports), and revises it when the guest's owner starts or stops it. The goals change like this:
 //!
 //! ```text
 //!            fence, reboot or crash           ran for 30 s
@@ -22,7 +26,7 @@ use crate::{
     seconds,
 };
 
-/// How long an agent must have seen a guest running.
+/// How long an agent must have seen a guest running before its start counts as successful.
 pub(crate) const RUNNING_PERIOD: Duration = seconds(30);
 
 /// How long a recovered guest is still watched for I/O errors and crashes. A guest may not write to its disk until late
@@ -61,52 +65,60 @@ pub(crate) fn enter_guests(
 ) {
     let now = turn.timer.now;
     let is_fenced = incident.fenced_at.is_some();
-    // The fence has stopped every guest, so one that should run has to be started.
-    let goal_to_run = if is_fenced {
+    // This is the goal for a guest that should run. Before the fence it may still be running, so nothing has to be done
+    // yet. After the fence it is down or cut off from its disks, and has to be started.
+    let goal_if_wanted = if is_fenced {
         Goal::Start
     } else {
         Goal::Running
     };
     if is_fenced {
-        // A fenced host cannot complete the restarts of its crashed guests.
+        // Guests that crashed earlier wait for their restart in the host's own ledger. A fenced host cannot restart
+        // them, so the incident takes them over.
         for id in std::mem::take(&mut turn.case.record.ledger).into_keys() {
             incident.ledger.insert(id, Entry::new(Goal::Start, now));
         }
     }
 
     for server in host_instances.servers {
-        // A guest that ran on the host counts even if Nova has it elsewhere.
+        // Skip the instances that have nothing to do with this host. One whose guest was active here does count, even
+        // if Nova has it on another host.
         let is_here = host_instances.is_here(server);
-        if !is_here
-            && !host_instances
-                .own_guest(&server.id)
-                .is_some_and(Guest::is_active)
-        {
+        let was_active_here = host_instances
+            .own_guest(&server.id)
+            .is_some_and(Guest::is_active);
+        if !is_here && !was_active_here {
             continue;
         }
 
         // The first survey that shows the instance decides whether it should run.
         let was_running = host_instances.was_running(server, incident.failed_at, &turn.case.record);
-        let first_goal = if was_running { goal_to_run } else { Goal::Off };
+        let first_goal = if was_running {
+            goal_if_wanted
+        } else {
+            Goal::Off
+        };
         let entry = incident
             .ledger
             .entry(server.id.clone())
             .or_insert(Entry::new(first_goal, now));
 
-        // After that, only its owner changes whether it should run. An evacuation starts a guest too, so once one was
-        // requested, being in use no longer shows what the owner wants.
+        // After that, only its owner changes whether it should run. An instance that is in use normally shows that its
+        // owner has started it. But Nova's evacuation starts a guest too, so once the decider has requested one, only a
+        // start that is in progress counts.
         let instance = incident.instances.get(&server.id);
-        let is_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
+        let was_move_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
         let is_started_by_owner = is_here
-            && (server.is_starting() || (!is_requested && host_instances.is_in_use(server)));
+            && (server.is_starting() || (!was_move_requested && host_instances.is_in_use(server)));
         match entry.goal {
-            Goal::Off | Goal::Stop if is_started_by_owner => entry.set(goal_to_run, now),
-            Goal::Off if is_requested && is_here => entry.evacuate(server, now),
+            Goal::Off | Goal::Stop if is_started_by_owner => entry.set(goal_if_wanted, now),
+            Goal::Off if was_move_requested && is_here => entry.evacuate(server, now),
             Goal::Running | Goal::Start if server.is_unwanted() => entry.set(Goal::Off, now),
             _ => {}
         }
     }
 
+    // A guest that now runs on another host needs nothing from this incident, which is what the goal `off` says.
     for (id, entry) in &mut incident.ledger {
         if entry.goal == Goal::Running
             && let Some(server) = host_instances.server(id)
@@ -117,8 +129,9 @@ pub(crate) fn enter_guests(
     }
 }
 
-/// Whether the guest is established on the other host on which Nova has it, so that a fence of this one does not
-/// concern it. It has migrated away, or this host has only a second copy.
+/// Whether Nova has the instance on another host and the guest runs there, so that fencing this host would not take it
+/// down. Either it has migrated away, or this host has only a second copy. Without a completed migration, the guest
+/// must have run there for `RUNNING_PERIOD`.
 fn runs_elsewhere(timer: Timer, server: &Server, host_instances: HostInstances<'_>) -> bool {
     let is_established = |guest: &Guest| {
         guest.is_running()
@@ -132,27 +145,33 @@ fn runs_elsewhere(timer: Timer, server: &Server, host_instances: HostInstances<'
             .is_some_and(is_established)
 }
 
-/// Gives the goal `start` to the guests that a reboot has stopped. A fence and the following boot count as a reboot
-/// too, but a guest that has moved since the fence keeps its goal.
+/// Gives the goal `start` to the guests that a reboot of the host has stopped.
+///
+/// A fence and the power-on after it look like a reboot too, but by then the incident has dealt with many of the
+/// guests. For example, one that was evacuated must not be started again. So after a fence, a guest keeps its goal if
+/// it has moved. If the boot that ended is the one in which the host failed, the goals `done`, `off` and `stop` are
+/// kept too.
 pub(crate) fn record_reboot(incident: &mut Incident, reboot: Reboot, now: UtcTime) {
     let is_fenced = incident.fenced_at.is_some();
-    // The ledger's goals are newer than the boot in which the host failed, but older than any later one.
-    let is_failed_boot =
+    // The incident set its goals after the boot in which the host failed, so they overrule what ran in that boot. If a
+    // later boot has ended, the list of guests that it has stopped is the newer information.
+    let ended_boot_is_failed_one =
         incident.phase != Phase::Releasing && reboot.ended_boot == incident.boot_id;
     for id in reboot.stopped {
-        let is_decided = is_failed_boot
+        let has_newer_goal = ended_boot_is_failed_one
             && matches!(
                 incident.goal(&id),
                 Some(Goal::Done | Goal::Off | Goal::Stop)
             );
-        let keeps_its_goal = is_fenced && (is_decided || incident.has_moved(&id));
+        let keeps_its_goal = is_fenced && (has_newer_goal || incident.has_moved(&id));
         if !keeps_its_goal {
             incident.ledger.insert(id, Entry::new(Goal::Start, now));
         }
     }
 }
 
-/// Updates the ledger of a host that has come back without a fence. Only a reboot or a crash has stopped a guest.
+/// Updates the ledger of a host that has come back without being fenced. Its guests have kept running, unless the host
+/// has rebooted or a guest has crashed. Only the entries that still call for a start or a stop are kept.
 pub(crate) fn record_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
     // If crash restarts are enabled, the crashed guests are in the host's own ledger instead of the incident's.
     let restarts_are_disabled = turn.case.policy.crash_restarts_per_hour == 0;
@@ -177,7 +196,9 @@ pub(crate) fn record_return(turn: &Turn<'_>, incident: &mut Incident, has_reboot
 }
 
 impl Entry {
-    /// Records that Nova is asked to evacuate the instance, which starts it unless its state is `stopped`.
+    /// Records that Nova is asked to evacuate the instance. Nova starts every instance that it evacuates, unless its
+    /// state is `stopped`. So a guest that should not run gets the goal `stop`, and for any other the evacuation counts
+    /// as its start.
     pub(crate) fn evacuate(&mut self, server: &Server, now: UtcTime) {
         if server.vm_state == "stopped" {
             return;
@@ -188,16 +209,18 @@ impl Entry {
         }
     }
 
-    /// Records a request that starts the guest. That uses up an approval.
+    /// Records a request that starts the guest. An operator's approval is good for one start, so it is cleared.
     pub(crate) fn note_start(&mut self, now: UtcTime) {
         self.started_at = Some(now);
         self.is_approved = false;
     }
 }
 
-/// Requests a survey of the host, if one is due at `pace`. The survey also reads by ID the instances that the incident
-/// or the agent knows, because a listing can be incomplete. It reads the action history of an instance whose state is
-/// ambiguous, such as a stopped one that should run.
+/// Requests a survey of the host, if one is due at `pace`.
+///
+/// A survey lists the host's instances, but a listing can be incomplete. So the instances that the incident or the
+/// agent knows are also read one by one (`to_read`). For an instance whose state is ambiguous, such as a stopped one
+/// that should run, Nova's action history is read too (`to_trace`).
 pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut pace: Pace) {
     let mut to_read: BTreeSet<&String> = open_entries(turn, incident).map(|(id, _)| id).collect();
     let mut to_trace = BTreeSet::new();
@@ -220,7 +243,8 @@ pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut 
 
     if let Some(host_instances) = turn.host_instances() {
         to_read.extend(untracked_instances(turn, incident, host_instances));
-        // Only the action history shows whether a user or Nova has stopped an instance, and its start waits for that.
+        // A stopped instance may have been stopped by its owner, or by Nova when it found the guest down. Only the
+        // action history shows which. The guest is not started until that is known, so ask at once.
         for (id, entry) in open_entries(turn, incident) {
             if let Some(server) = host_instances.server(id)
                 && server.is_stopped_or_stopping()
@@ -256,8 +280,9 @@ fn untracked_instances<'a>(
     incident: Option<&'a Incident>,
     host_instances: HostInstances<'a>,
 ) -> impl Iterator<Item = &'a String> {
-    // The removal of a blocklist depends on every domain of the host, including those of settled instances.
-    let is_unblocking = turn.case.host.is_alive()
+    // The host's Ceph blocklist entries are removed only once its old domains are gone. While the incident waits for
+    // that, every instance with a domain there has to be read, even one that the incident has finished with.
+    let awaits_blocklist_removal = turn.case.host.is_alive()
         && incident.is_some_and(|incident| {
             incident.phase == Phase::Recovering && incident.blocklist.is_some()
         });
@@ -267,7 +292,7 @@ fn untracked_instances<'a>(
     let arrivals = host_instances.open_arrivals().map(|row| &row.instance);
     guests
         .chain(arrivals)
-        .filter(move |id| is_unblocking || !is_tracked(id))
+        .filter(move |id| awaits_blocklist_removal || !is_tracked(id))
 }
 
 /// The evacuated guests that run, and are checked in this survey. While others move, only a few are checked at a time.
@@ -284,12 +309,14 @@ fn instances_to_review<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a S
     ids
 }
 
-/// The instances whose evacuation only their action history can explain.
+/// Returns the instances whose action history the next survey reads. These are the ones that have failed or were reset,
+/// and those that no target has taken on some time after the request. If Nova fails that early, only the action history
+/// shows the error.
 fn evacuations_to_trace<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a String> {
     if incident.is_drain() {
         return Vec::new();
     }
-    // In a busy Nova, most unscheduled evacuations are only queued.
+    // While Nova is busy, an evacuation without a target is most likely just queued, so wait longer before asking.
     let in_flight = incident
         .instances
         .values()
@@ -299,7 +326,7 @@ fn evacuations_to_trace<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a 
     } else {
         TRACE_AFTER
     };
-    let is_scheduled = |id: &str| {
+    let has_left_accepted_status = |id: &str| {
         turn.host_instances()
             .and_then(|host_instances| host_instances.last_migration_of(id))
             .is_some_and(|row| !row.is_unclaimed())
@@ -308,7 +335,7 @@ fn evacuations_to_trace<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a 
         .instances
         .iter()
         .filter(|(id, instance)| match instance.state {
-            State::Moving if is_scheduled(id) => false,
+            State::Moving if has_left_accepted_status(id) => false,
             State::Requested | State::Moving => turn.timer.age(instance.since) >= trace_after,
             State::Planned => instance.was_reset,
             State::Failed => true,

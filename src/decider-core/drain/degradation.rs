@@ -30,7 +30,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
         .memory
         .faulty_paths
         .lasting(case.policy.drain_after, timer)
-        .filter(|address| is_own_fault(turn, address))
+        .filter(|address| is_fault_local_to_host(turn, address))
         .cloned()
         .collect();
     if paths.is_empty() {
@@ -54,26 +54,34 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     })
 }
 
-/// Whether few hosts of the cluster lack the path, and enough others have had it throughout `drain_after`.
-pub(crate) fn is_own_fault(turn: &Turn<'_>, address: &str) -> bool {
-    if is_shared(turn, address, |path| path.is_faulty(turn.timer)) {
+/// Whether the path's fault lies with this host rather than with the storage, so that moving its guests would help. Few
+/// hosts of the cluster may lack the path, and enough others must have had it throughout `drain_after`.
+pub(crate) fn is_fault_local_to_host(turn: &Turn<'_>, address: &str) -> bool {
+    if are_too_many_affected(turn, address, |path| path.is_faulty(turn.timer)) {
         return false;
     }
-    let has_had_it = |since| between(since, turn.timer.now) >= turn.case.policy.drain_after;
+    let is_up_long_enough = |since| between(since, turn.timer.now) >= turn.case.policy.drain_after;
     let required = peer_paths(turn, address).take(WITNESSES).count().max(1);
-    let witnesses = peer_paths(turn, address).filter(|path| path.up_since.is_some_and(has_had_it));
+    let witnesses =
+        peer_paths(turn, address).filter(|path| path.up_since.is_some_and(is_up_long_enough));
     witnesses.take(required).count() == required
 }
 
-/// Whether too many hosts of the cluster report the path as lost now.
+/// Whether so many hosts of the cluster report the path as lost now that a running drain should end.
 ///
-/// A late reading also restarts `up_since`, and the load of a migration can cause one. It must not end a drain.
+/// This looks only at `is_lost`, unlike the check before a drain starts. A reading that arrives late also restarts a
+/// path's `up_since`, and the load of the drain's own migrations can cause that. It must not end the drain.
 pub(crate) fn has_spread(turn: &Turn<'_>, address: &str) -> bool {
-    is_shared(turn, address, |path| path.is_lost)
+    are_too_many_affected(turn, address, |path| path.is_lost)
 }
 
-/// Whether the host and its affected peers are too many to be drained.
-fn is_shared(turn: &Turn<'_>, address: &str, is_affected: impl Fn(&Gateway) -> bool) -> bool {
+/// Whether this host and the peers on which the path `is_affected` are too many to be drained. That is so if they are
+/// more than `mass_failure_hosts`, or at least half of the hosts that use the path. One host alone is never too many.
+fn are_too_many_affected(
+    turn: &Turn<'_>,
+    address: &str,
+    is_affected: impl Fn(&Gateway) -> bool,
+) -> bool {
     let limit = turn.case.policy.mass_failure_hosts as usize;
     let mut peers = 0_usize;
     // The host itself is affected, and one host is always allowed.

@@ -4,7 +4,9 @@ use super::{drain_plan, draining, migrating};
 use crate::turn::Turn;
 use crate::{Command, Drain, DrainOrder, EventKind, Incident, Mode, Phase, Response, Verdict};
 
-/// Makes the plan. Unless this is a dry run, starts a drain with the given incident ID, or resumes the host's drain.
+/// Handles `compute-ha drain`. It first makes a plan, and returns `Response::Pending` until the readings for that have
+/// arrived. Unless this is a dry run or the plan has a problem, it then resumes the host's drain, or opens an incident
+/// with the ID `id` for a new one.
 pub(crate) fn start(
     turn: &mut Turn<'_>,
     command: &Command,

@@ -30,7 +30,7 @@ pub(crate) fn poll_plan(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<Drai
         return None;
     }
     // The rights are tested on the surveyed instances, so that test has to follow the survey.
-    let are_rights_tested = test_rights(turn);
+    let are_rights_tested = poll_rights_test(turn);
     if are_rights_tested && is_room_measured {
         Some(build_report(turn, moves_stopped))
     } else {
@@ -42,8 +42,10 @@ fn is_recent<T>(timer: Timer, read: Option<&Finished<T>>) -> bool {
     read.is_some_and(|read| timer.age(read.at) <= CHECK_AGE_MAX)
 }
 
-/// Keeps the test of the rights that the surveyed instances need up to date. Returns whether there is a result.
-pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
+/// Requests a test of the decider's rights, unless the last one is recent and covers what the surveyed instances need.
+/// Returns whether the caller can go on: there is such a test, whatever its result, or there is no survey to base one
+/// on.
+pub(crate) fn poll_rights_test(turn: &mut Turn<'_>) -> bool {
     let Some(host_instances) = turn.host_instances() else {
         return true;
     };
@@ -51,18 +53,19 @@ pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
         .residents()
         .map(|server| (server, host_instances.own_guest(&server.id)));
     let samples = sampling::drain_samples(residents, &turn.case.policy);
-    let is_complete = turn.memory.reads.preflight().is_none_or(|tested| {
+    let covers_needed_rights = turn.memory.reads.preflight().is_none_or(|tested| {
         samples
             .keys()
             .all(|right| tested.rights.contains_key(right))
     });
-    let is_tested = is_complete && is_recent(turn.timer, turn.memory.reads.rights());
+    let is_tested = covers_needed_rights && is_recent(turn.timer, turn.memory.reads.rights());
     if !is_tested {
         turn.read(Action::CheckRights { samples }, Pace::URGENT);
     }
     is_tested
 }
 
+/// Predicts what the drain would do with each instance, and what would prevent it, from the latest readings.
 fn build_report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
     let mut report = DrainReport {
         host: turn.case.name.clone(),
@@ -108,7 +111,7 @@ fn build_report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
     report
 }
 
-/// Returns what prevents the whole drain.
+/// Returns what prevents the whole drain. `must_move` says that at least one instance cannot stay on the host.
 fn find_problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
     let tested = match &turn.memory.reads.rights()?.result {
         Ok(tested) => tested,
@@ -130,6 +133,7 @@ fn find_problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
     None
 }
 
+/// Describes the problem if the test has objected to this right.
 fn missing_right(tested: &Preflight, right: Right) -> Option<String> {
     tested.objection(right)?.problem(right)
 }
@@ -175,6 +179,8 @@ impl HostInstances<'_> {
         }
     }
 
+    /// Returns why the instance cannot be migrated: the decider lacks the right, or the instance cannot be placed
+    /// elsewhere.
     fn drain_obstacle(self, server: &Server) -> Option<Obstacle> {
         if let Some(preflight) = self.preflight
             && let Some(access) = preflight.objection(Right::Migrate)

@@ -94,24 +94,26 @@ fn advance_degraded(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
     let Some(drain_mode) = turn.case.policy.drain_mode else {
         return end(turn, incident, "not started, since drain_mode is off");
     };
-    // The cluster's own mode is the upper limit.
+    // `drain_mode` cannot allow more than the cluster's mode. For example, `auto` in an `observe` cluster only
+    // observes.
     let mode = drain_mode.min(turn.case.mode());
     if !turn.case.host.is_degraded(&drain.paths, turn.timer) {
         return end(turn, incident, "not started, since the path works again");
     }
+    // In `observe` mode, the prediction is journalled only once.
     if drain.would_start_at.is_some() && mode == Mode::Observe {
         return;
     }
     if !drain
         .paths
         .iter()
-        .any(|path| degradation::is_own_fault(turn, path))
+        .any(|path| degradation::is_fault_local_to_host(turn, path))
     {
         return turn.wait("too few other hosts report a stable path");
     }
-    let is_busy =
+    let is_draining_in_cluster =
         |other: &Incident| other.cluster == incident.cluster && other.phase == Phase::Draining;
-    if turn.other_incidents.values().any(is_busy) {
+    if turn.other_incidents.values().any(is_draining_in_cluster) {
         return turn.wait("another host of the cluster is being drained");
     }
     let Some(report) = drain_plan::poll_plan(turn, false) else {
@@ -146,11 +148,11 @@ fn try_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport,
         let message = format!("the degraded host is not drained: {why}");
         return turn.need(NeedCode::DrainStalled, message);
     }
-    let is_excess = would_exceed_limit(turn, incident);
-    let needs_approval = is_excess || mode == Mode::Approve;
+    let exceeds_limit = would_exceed_limit(turn, incident);
+    let needs_approval = exceeds_limit || mode == Mode::Approve;
     if needs_approval && turn.case.approver().is_none() {
         let id = incident.id;
-        let why = if is_excess {
+        let why = if exceeds_limit {
             format!(", since {LIMIT_EXCEEDED}")
         } else {
             String::new()
@@ -171,7 +173,7 @@ fn would_exceed_limit(turn: &Turn<'_>, incident: &Incident) -> bool {
     let is_drained =
         |other: &&Incident| other.cluster == incident.cluster && other.phase == Phase::Drained;
     let drained = turn.other_incidents.values().filter(is_drained).count();
-    // The size of the cluster omits hosts in maintenance.
+    // `cluster_size` omits hosts in maintenance, which the drained ones are, so add them back.
     let cluster_size = turn.case.peers.cluster_size + drained;
     drained + turn.case.peers.failed >= turn.case.policy.failures_allowed(cluster_size)
 }
@@ -193,7 +195,8 @@ fn reason_not_to_start(report: &DrainReport) -> Option<String> {
 
 /// The `draining` phase: closes the host to new instances, moves the others, and starts its maintenance.
 fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
-    // Only a drain that no operator has ordered ends by itself.
+    // The decider starts a drain by itself when this host alone has lost a storage path. If many other hosts lose it
+    // too, moving the guests gains nothing, so that drain ends. One that an operator has ordered (`by`) goes on.
     if drain.by.is_none()
         && drain
             .paths
@@ -205,6 +208,7 @@ fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
     }
 
     let is_overdue = turn.timer.age(incident.changed_at()) >= CHANGE_TIMEOUT && turn.may_act();
+    // Move nothing until Nova shows the service as disabled, or the scheduler could put new instances on the host.
     if turn.service().is_none_or(|service| service.is_open()) {
         if is_overdue && turn.services.attempt.is_some() {
             let message =
@@ -216,7 +220,8 @@ fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
     let is_empty = migrating::advance(turn, incident, drain.moves_stopped);
     let drain = incident.drain.get_or_insert_default();
     drain.was_disabled = true;
-    // Without a recent survey, the last result stands, but it cannot complete the drain.
+    // `is_empty` is None without a recent survey. The stored result then stays, but only a recent one completes the
+    // drain.
     if let Some(is_empty) = is_empty {
         drain.is_empty = is_empty;
     }

@@ -45,7 +45,11 @@ const COLD_SURVEY_AGE_MAX: Duration = seconds(1);
 /// How long a phase of another host's failover delays the next migration.
 const FAILOVER_WAIT_MAX: Duration = seconds(600);
 
-/// Advances the migrations. Returns whether no guest runs on the host, or None without a recent survey.
+/// Takes one step of the drain's migrations. `moves_stopped` says that stopped instances are moved too, by cold
+/// migration.
+///
+/// Returns `Some(true)` if the host is empty: every instance is settled, no guest is active, and none is migrating to
+/// it. Returns None without a recent survey, since that is then unknown.
 pub(crate) fn advance(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -57,13 +61,13 @@ pub(crate) fn advance(
         update_instances(turn, incident, host_instances, moves_stopped);
         halt_on_error(incident, host_instances);
         request_next_migration(turn, incident, host_instances);
-        let has_arrival = has_arrival(&turn.memory.reads, host_instances);
-        if has_arrival {
+        let is_guest_arriving = has_incoming_migration(&turn.memory.reads, host_instances);
+        if is_guest_arriving {
             turn.wait("a migration to the host is in progress");
         }
         let has_no_guest = incident.instances.values().all(Instance::is_settled)
             && !host_instances.own_guests().any(Guest::is_active);
-        is_empty = Some(has_no_guest && !has_arrival);
+        is_empty = Some(has_no_guest && !is_guest_arriving);
     }
     let quiet_for = turn.timer.age(incident.changed_at());
     let pace = Pace::Urgent(backoff(quiet_for).min(seconds(9)));
@@ -74,27 +78,29 @@ pub(crate) fn advance(
     is_empty
 }
 
-/// Completes the cold migration of a drain that has ended or was interrupted, since the instance's owner cannot start
-/// it until then. Returns whether one is still in progress.
+/// Completes a cold migration that was in progress when the drain ended or was interrupted. Nova holds such an instance
+/// in the state `resized` until someone confirms the migration, and its owner cannot start it meanwhile. Returns
+/// whether one is still in progress.
 pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    let is_cold = |instance: &Instance| instance.is_cold && instance.is_in_flight();
-    if !incident.any_instance(is_cold) {
+    let is_cold_in_flight = |instance: &Instance| instance.is_cold && instance.is_in_flight();
+    if !incident.any_instance(is_cold_in_flight) {
         return false;
     }
     evacuating::apply_answers(turn, incident);
     if let Some(host_instances) = turn.fresh_host_instances() {
         follow_requests(turn, incident, host_instances);
     }
-    incident.any_instance(is_cold)
+    incident.any_instance(is_cold_in_flight)
 }
 
-/// Whether a migration to the host may be in progress. Nova leaves some records open, so the instance has to agree.
-fn has_arrival(reads: &Reads, host_instances: HostInstances<'_>) -> bool {
+/// Whether a migration to the host may be in progress. Nova leaves some migration records open forever, so an open
+/// record counts only if its instance also has a task and is still on another host.
+fn has_incoming_migration(reads: &Reads, host_instances: HostInstances<'_>) -> bool {
     host_instances
         .open_arrivals()
         .any(|row| match host_instances.server(&row.instance) {
             Some(server) => server.task_state.is_some() && !host_instances.is_here(server),
-            // Only a read by its ID shows that the instance was deleted.
+            // The instance is missing from the survey. Assume that it exists until a read by its ID shows it deleted.
             None => !reads.surveyed().contains(&row.instance),
         })
 }
@@ -126,10 +132,11 @@ fn halt_on_error(incident: &mut Incident, host_instances: HostInstances<'_>) {
 /// Plans every instance again whose migration has failed.
 pub(crate) fn retry_all(turn: &mut Turn<'_>, incident: &mut Incident) {
     for (id, instance) in &mut incident.instances {
-        // The operator knows of the earlier attempts, so they do not halt the drain again.
+        // `halt_on_error` looks only at instances with a `requested_at`. The operator has ordered the drain again
+        // knowing of the earlier attempts, so clear it, or the same error would halt the drain at once.
         let state = instance.state;
-        let has_begun = instance.is_in_flight() || state == State::Migrated;
-        if !has_begun {
+        let is_moving_or_migrated = instance.is_in_flight() || state == State::Migrated;
+        if !is_moving_or_migrated {
             instance.requested_at = None;
         }
         if matches!(state, State::Refused | State::Failed | State::NoCapacity) {
@@ -160,8 +167,8 @@ fn update_instances(
             continue;
         }
         let (state, detail) = host_instances.drain_outcome(server, moves_stopped);
-        let is_delayed = state == State::Planned && !instance.may_migrate(timer);
-        if !is_delayed {
+        let must_wait_after_failure = state == State::Planned && !instance.may_migrate(timer);
+        if !must_wait_after_failure {
             instances::apply_change(turn, &server.id, instance, Some((state, detail)));
         }
     }
@@ -203,7 +210,8 @@ fn follow_requests(
 }
 
 impl Instance {
-    /// Whether no failed attempt delays the next.
+    /// Whether the instance may be planned for a migration. After a failed one, that takes a pause, and is allowed only
+    /// `RETRIES_MAX` times.
     fn may_migrate(&self, timer: Timer) -> bool {
         if !matches!(self.state, State::Failed | State::NoCapacity) {
             return true;
@@ -244,7 +252,8 @@ impl Instance {
         if row.destination.is_some() {
             self.target.clone_from(&row.destination);
         }
-        // Before Yoga, Nova does not clear the task state if a queued migration is aborted.
+        // The migration goes on unless its record has failed, or the instance is in error. The task state alone cannot
+        // show that, because Nova before Yoga does not clear it when a queued migration is aborted.
         if !row.has_failed() && !server.is_idle_in_error() {
             return Some((State::Moving, String::new()));
         }
@@ -284,13 +293,16 @@ fn request_next_migration(
     if is_finished || is_halted || incident.any_instance(is_busy) {
         return;
     }
-    if !drain_plan::test_rights(turn) {
+    let are_rights_tested = drain_plan::poll_rights_test(turn);
+    if !are_rights_tested {
         return;
     }
     if host_instances.preflight.is_none() {
         return turn.wait("the decider's rights have not been tested");
     }
-    // The failover needs the capacity, and Nova's scheduler may not know yet that its host has failed.
+    // While another host is being failed over, its guests need the free capacity more. The scheduler may also not know
+    // yet that this other host has failed, and send the instance there. A failover that waits for an operator, or has
+    // been in one phase for `FAILOVER_WAIT_MAX`, no longer delays the drain.
     let is_failing_over = turn.other_incidents.values().any(|other| {
         other.phase < Phase::Evacuated
             && other.needs.is_empty()
@@ -304,20 +316,26 @@ fn request_next_migration(
     let mut servers: Vec<&Server> = host_instances.residents().collect();
     servers.sort_by_key(|server| ranks.get(server.id.as_str()));
     for server in servers {
+        // No host is avoided or excluded, so a target is named only if some hosts lack the guest's storage.
         let target = placement::choose_target(turn, incident, &server.id, &[], &[], host_instances);
         let Some(instance) = incident.instances.get_mut(&server.id) else {
             continue;
         };
         let is_due = instance.state == State::Planned
             && timer.age(instance.since) >= retry_pause(instance.refusals);
-        if is_due && migrate(turn, server, instance, host_instances, target) {
+        if !is_due {
+            continue;
+        }
+        let is_sent = request_migration(turn, server, instance, host_instances, target);
+        if is_sent {
             return;
         }
     }
 }
 
-/// Returns whether the instance's migration was requested.
-fn migrate(
+/// Requests the instance's migration unless something blocks it: a cold one if it is stopped, and otherwise a live one.
+/// Returns whether the request was sent.
+fn request_migration(
     turn: &mut Turn<'_>,
     server: &Server,
     instance: &mut Instance,
@@ -326,16 +344,17 @@ fn migrate(
 ) -> bool {
     let id = &server.id;
     let now = turn.timer.now;
-    let is_left_over =
+    let has_failed_and_none_is_open =
         host_instances.open_migrations(server).next().is_none() && instance.failures > 0;
     let hold = match server.task() {
         "" => blocker(server, host_instances, Some(now)),
-        "migrating" if is_left_over => Some(format!(
+        "migrating" if has_failed_and_none_is_open => Some(format!(
             "Nova has left its task state at migrating; if the guest runs here, run `openstack server set --state active {id}`"
         )),
         task => Some(format!("its task state is {task}")),
     };
-    if !instance.set_hold(turn, id, hold.map(|why| (Hold::Busy, why))) {
+    instance.set_hold(turn, id, hold.map(|why| (Hold::Busy, why)));
+    if instance.hold.is_some() {
         return false;
     }
     let is_live = server.vm_state != "stopped";
@@ -343,13 +362,13 @@ fn migrate(
     if !is_live && survey.is_none_or(|survey| turn.timer.age(survey.at) >= COLD_SURVEY_AGE_MAX) {
         return false;
     }
-    let live = if is_live { "live-" } else { "" };
+    let prefix = if is_live { "live-" } else { "" };
     let action = Action::Migrate {
         instance: id.clone(),
         target,
         is_live,
     };
-    let is_sent = turn.act(action, format!("{live}migrating {}", server.label()));
+    let is_sent = turn.act(action, format!("{prefix}migrating {}", server.label()));
     if is_sent {
         instance.state = State::Requested;
         instance.since = now;
@@ -381,8 +400,8 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
     let is_stalled = if remaining.iter().any(|instance| instance.is_in_flight()) {
         quiet_for >= MOVING_MAX
     } else {
-        let is_hopeless = !remaining.is_empty() && remaining.iter().all(is_given_up);
-        is_hopeless || quiet_for >= STALLED_AFTER
+        let are_all_given_up = !remaining.is_empty() && remaining.iter().all(is_given_up);
+        are_all_given_up || quiet_for >= STALLED_AFTER
     };
     if is_stalled && turn.may_act() {
         let message = describe_stall(&turn.memory.reads, &remaining);
@@ -390,6 +409,7 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
     }
 }
 
+/// Tells the operator why the drain has stalled. `remaining` are the instances that are not settled yet.
 fn describe_stall(reads: &Reads, remaining: &[&Instance]) -> String {
     if reads.survey().is_none() {
         return "Nova does not list the host's instances".to_owned();

@@ -33,13 +33,16 @@ const REFUSAL_TIME: Duration = seconds(3);
 /// An evacuation older than this frees its slot, since Nova may have lost it.
 pub(crate) const SLOT_TIME_MAX: Duration = seconds(120);
 
-/// Returns how many more evacuations the incident may request now.
+/// Returns how many more evacuations the incident may request now. Each evacuation in progress takes one "slot".
+///
+/// If `parallel_evacuations` is set, that is the only limit. Otherwise the tightest of three applies: the evacuations
+/// in progress, the requests that Nova has not answered, and the evacuations that could land on one target.
 pub(crate) fn free_slots(
     turn: &Turn<'_>,
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> usize {
-    let own_load = Load::of(&[incident], turn.timer);
+    let own_load = Load::count(&[incident], turn.timer);
     let fixed_limit = turn.case.policy.parallel_evacuations as usize;
     if fixed_limit > 0 {
         return fixed_limit.saturating_sub(own_load.in_progress);
@@ -54,7 +57,7 @@ pub(crate) fn free_slots(
         })
         .chain([incident])
         .collect();
-    let cell_load = Load::of(&incidents, turn.timer);
+    let cell_load = Load::count(&incidents, turn.timer);
     let budget = if cell_load.troubled >= REDUCED_BUDGET {
         REDUCED_BUDGET
     } else {
@@ -62,22 +65,24 @@ pub(crate) fn free_slots(
     };
 
     // The failed hosts of a cell share each limit equally, while they have instances waiting.
-    let waiting = incidents
+    let waiting_incidents = incidents
         .iter()
-        .filter(|incident| incident.any_instance(|instance| instance.is_held_by(None)));
-    let sharing_hosts = waiting.count().max(1);
-    // Returns the slots left under one limit: the rest of this host's share, but no more than the cell has left.
-    let free = |limit: usize, used: fn(&Load) -> usize| {
+        .filter(|incident| incident.any_instance(Instance::is_planned_without_hold));
+    let sharing_hosts = waiting_incidents.count().max(1);
+    // Returns the slots left under one limit: the rest of this host's share, but no more than the cell has left. For
+    // example, if two hosts share a limit of 20, and this one uses 4 and the other 13, then 3 are left.
+    let slots_left = |limit: usize, used: fn(&Load) -> usize| {
         let share = limit
             .div_ceil(sharing_hosts)
             .saturating_sub(used(&own_load));
         share.min(limit.saturating_sub(used(&cell_load)))
     };
-    let busiest_target = cell_load.by_target.values().copied().max().unwrap_or(0);
-    let unscheduled_max = ONE_TARGET_MAX.saturating_sub(busiest_target);
-    free(budget, |load| load.in_progress + load.refused)
-        .min(free(UNANSWERED_MAX, |load| load.unanswered))
-        .min(free(unscheduled_max, |load| load.unscheduled))
+    // At worst, the scheduler sends every evacuation that has no target yet to the target that is busiest already.
+    let busiest_target_load = cell_load.by_target.values().copied().max().unwrap_or(0);
+    let unscheduled_max = ONE_TARGET_MAX.saturating_sub(busiest_target_load);
+    slots_left(budget, |load| load.in_progress + load.refused)
+        .min(slots_left(UNANSWERED_MAX, |load| load.unanswered))
+        .min(slots_left(unscheduled_max, |load| load.unscheduled))
 }
 
 /// Counts the targets that add to the budget. One without an agent is taken to be healthy.
@@ -109,7 +114,8 @@ struct Load {
 }
 
 impl Load {
-    fn of(incidents: &[&Incident], timer: Timer) -> Load {
+    /// Counts the evacuations of all these incidents together.
+    fn count(incidents: &[&Incident], timer: Timer) -> Load {
         let mut load = Load::default();
         for instance in incidents
             .iter()
@@ -120,6 +126,7 @@ impl Load {
         load
     }
 
+    /// Adds one instance to each count that applies to it.
     fn add(&mut self, instance: &Instance, timer: Timer) {
         let is_within = |period| timer.is_within(instance.since, period);
         if instance.is_in_flight() {
@@ -138,7 +145,8 @@ impl Load {
             }
             return;
         }
-        // During its quick retries, a refused instance is `planned`.
+        // After each of its first few refusals, an instance goes back to `planned` instead of `refused`. It still
+        // counts as refused here.
         let awaits_quick_retry =
             instance.state == State::Planned && !instance.refusal_pause().is_zero();
         let is_refused = instance.state == State::Refused || awaits_quick_retry;

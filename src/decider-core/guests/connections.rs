@@ -59,11 +59,11 @@ pub(crate) fn prepare_evacuation(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> Preparation {
-    let clean_up = clean_up_action(server, false);
+    let clean_up = clean_up_before_evacuation(server);
     let what = format!("cleaning up after an unfinished move of {}", server.label());
-    // A clean-up that has failed counts too, since the evacuation is still tried then.
-    let is_cleaned_up = turn.ended(&clean_up).is_some();
-    if !is_cleaned_up && host_instances.unfinished_moves(&server.id).next().is_some() {
+    // It does not matter whether the clean-up has succeeded. After a failed one, the evacuation is still tried.
+    let has_clean_up_ended = turn.ended(&clean_up).is_some();
+    if !has_clean_up_ended && host_instances.unfinished_moves(&server.id).next().is_some() {
         turn.act(clean_up, what);
         return Preparation::InProgress;
     }
@@ -75,11 +75,15 @@ pub(crate) fn prepare_evacuation(
     };
     let attachments = connections.attachments.items();
     let is_attaching = attachments.iter().any(Attachment::is_attaching);
-    // The survey lists only the migrations from and to this host, but their leftovers outlast a later one.
-    let has_unused = attachments.iter().any(|volume| volume.has_unused_siblings);
-    let needs_clean_up = is_attaching || (has_unused && !is_cleaned_up);
-    if needs_clean_up && turn.ensure(clean_up, &what) {
-        return Preparation::InProgress;
+    // The check above can miss an unfinished move, because the survey lists only the migrations from and to this host.
+    // An attachment that an older move between two other hosts has left behind shows only in Cinder.
+    let has_unused_attachments = attachments.iter().any(|volume| volume.has_unused_siblings);
+    let needs_clean_up = is_attaching || (has_unused_attachments && !has_clean_up_ended);
+    if needs_clean_up {
+        let is_sent = turn.ensure(clean_up, &what);
+        if is_sent {
+            return Preparation::InProgress;
+        }
     }
     let cinder_accepts = connections.volume_statuses.is_ok() && connections.busy_volume().is_none();
     if is_attaching || !cinder_accepts {
@@ -112,7 +116,8 @@ pub(crate) fn prepare_start(
     host_instances: HostInstances<'_>,
     is_approved: bool,
 ) -> Check {
-    // A host that boots marks an open evacuation as completed, so the records may not show the interruption.
+    // When the old host boots, Nova marks its open evacuations as completed, so the migration records may not show that
+    // one was interrupted. Any instance in error is therefore checked too.
     let may_have_moved =
         server.vm_state == "error" || host_instances.has_touched_another_host(server);
     if !server.has_connections() || !may_have_moved {
@@ -138,7 +143,9 @@ pub(crate) fn prepare_start(
     }
 }
 
-/// Whether the instance could be started on its fenced host, as far as its volumes go.
+/// Whether the instance's volumes would let it start on its fenced host, if that host were switched on again. They
+/// would not if a failed evacuation has attached them to its target. The answer is also false while a reading that is
+/// needed is missing.
 pub(crate) fn can_start_at_home(turn: &Turn<'_>, id: &str) -> bool {
     let Some(host_instances) = turn.host_instances() else {
         return false;
@@ -168,7 +175,8 @@ pub(crate) fn check_running_guest(
     if !server.has_connections() {
         return Check::Connected;
     }
-    // One good reading since the start is enough.
+    // Starting the guest discards the earlier readings (see `forget`). So if the latest reading shows no fault, it is
+    // enough, however old it is.
     let host = server.host.as_deref().unwrap_or_default();
     let good_reading = latest_connections(turn, &server.id)
         .filter(|connections| connections.fault(host).is_none());
@@ -178,9 +186,10 @@ pub(crate) fn check_running_guest(
             None => Check::Pending,
         };
     };
-    // A reservation that remains would keep the volume from becoming available after a later detach.
+    // An interrupted evacuation can leave a reserved attachment that Nova does not use. The guest runs regardless, but
+    // the volume would not become `available` when its owner detaches it later. So try once to remove it.
     let mut attachments = connections.attachments.items().iter();
-    let clean_up = clean_up_action(server, true);
+    let clean_up = clean_up_while_running(server);
     if attachments.any(|volume| volume.has_unused_siblings) && turn.ended(&clean_up).is_none() {
         let what = format!("removing the unused attachments of {}", server.label());
         turn.act(clean_up, what);
@@ -214,7 +223,8 @@ pub(crate) fn watch_volumes(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
-/// Reads ahead what the first evacuations need.
+/// Reads the ports and volumes of the first instances that have volumes, so that their evacuations need not wait for
+/// that reading later.
 pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
     let residents = turn
         .host_instances()
@@ -247,18 +257,19 @@ fn check_and_rebind(
 ) -> Check {
     let host = server.host.as_deref().unwrap_or_default();
     let connections = &reading.connections;
-    let is_at_rest =
+    let has_no_task_or_migration =
         server.task_state.is_none() && host_instances.open_migrations(server).next().is_none();
     let mut ports = connections.ports.items().iter();
     let can_rebind = ports.any(|port| !port.is_bound_to(host) && !port.is_passthrough);
     if can_rebind {
         let action = bind_ports_action(server);
         let is_first_attempt = turn.ended(&action).is_none();
-        if reading.is_current && is_at_rest {
+        if reading.is_current && has_no_task_or_migration {
             let what = format!("binding the ports of {} to {host}", server.label());
             turn.ensure(action, &what);
         }
-        // The ports count as a fault only once an attempt to bind them has ended.
+        // A port that is bound to another host can usually be repaired here. So it is reported as a fault only if it is
+        // still wrong after an attempt to bind it has ended.
         if is_first_attempt {
             return Check::Pending;
         }
@@ -277,11 +288,11 @@ fn are_volumes_in_doubt(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let is_hidden = latest_connections(turn, &server.id)
+    let are_attachments_hidden = latest_connections(turn, &server.id)
         .is_some_and(|connections| matches!(connections.attachments, Lookup::Hidden(_)));
     let mut moves = host_instances.unfinished_moves(&server.id);
     let has_failed_on_a_target = moves.any(|row| row.is_evacuation() && !row.is_unclaimed());
-    is_hidden && has_failed_on_a_target && server.vm_state == "error"
+    are_attachments_hidden && has_failed_on_a_target && server.vm_state == "error"
 }
 
 /// The latest reading of the instance's ports and volumes, however old it is.
@@ -304,8 +315,8 @@ fn poll_reading(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
         match turn.memory.attempts.get(&action) {
             Some(Attempt::Pending) => is_repairing = true,
             // Only a read that was sent after the repair had ended shows its result.
-            Some(Attempt::Ended(_, mark)) => {
-                is_current &= finished.is_some_and(|read| read.id > *mark);
+            Some(Attempt::Ended(_, read_id_at_end)) => {
+                is_current &= finished.is_some_and(|read| read.id > *read_id_at_end);
             }
             None => {}
         }
@@ -322,8 +333,8 @@ fn poll_reading(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
 /// Adds the instance to the read that [`Turn::send_connection_queries`] sends at the end of the turn.
 fn queue_query(turn: &mut Turn<'_>, server: &Server) {
     let queries = turn.outbox.connection_queries();
-    let is_asked = queries.iter().any(|query| query.instance == server.id);
-    if !is_asked && queries.len() < QUERIES_MAX {
+    let is_queued = queries.iter().any(|query| query.instance == server.id);
+    if !is_queued && queries.len() < QUERIES_MAX {
         turn.query_connections(ConnectionQuery {
             instance: server.id.clone(),
             has_ports: server.has_ports,
@@ -335,18 +346,26 @@ fn queue_query(turn: &mut Turn<'_>, server: &Server) {
 /// Every request with which the decider changes the instance's ports or volumes.
 fn repair_actions(server: &Server) -> [Action; 3] {
     [
-        clean_up_action(server, false),
-        clean_up_action(server, true),
+        clean_up_before_evacuation(server),
+        clean_up_while_running(server),
         bind_ports_action(server),
     ]
 }
 
-/// The action that removes what an unfinished move has left behind. `is_running` is true for the clean-up under a
-/// running guest, and false for the one before an evacuation.
-fn clean_up_action(server: &Server, is_running: bool) -> Action {
+/// The action that removes what an unfinished move has left behind, for an instance that is about to be evacuated.
+fn clean_up_before_evacuation(server: &Server) -> Action {
     Action::RemoveLeftovers {
         instance: server.id.clone(),
-        is_running,
+        is_running: false,
+    }
+}
+
+/// The action that removes the unused attachments of an instance whose guest is running. It deletes only reserved ones,
+/// since deleting another could disconnect the guest.
+fn clean_up_while_running(server: &Server) -> Action {
+    Action::RemoveLeftovers {
+        instance: server.id.clone(),
+        is_running: true,
     }
 }
 
@@ -364,7 +383,9 @@ impl Server {
 }
 
 impl Connections {
-    /// A volume whose status rules out an evacuation, with that status. The clean-up ends `attaching`.
+    /// Returns a volume whose status in Cinder rules out an evacuation, such as `backing-up`, together with that
+    /// status. A volume with an attachment that is `attaching` does not count, because the clean-up completes that
+    /// attachment.
     fn busy_volume(&self) -> Option<(&String, &String)> {
         let can_be_completed = |volume: &String| {
             let mut attachments = self.attachments.items().iter();

@@ -16,11 +16,16 @@ use crate::{Crash, Entry, EventKind, Goal, Incident, Server, backoff};
 /// guest. It then stays unhandled and is offered again, because that incident may end without having started the guest.
 pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
     let incidents = || turn.other_incidents.values().chain(incident);
-    let is_owed = |id: &str| incidents().any(|incident| incident.goal(id) == Some(Goal::Start));
-    for crash in crashes.iter().filter(|crash| !is_owed(&crash.instance)) {
+    let has_start_goal_in_incident =
+        |id: &str| incidents().any(|incident| incident.goal(id) == Some(Goal::Start));
+    for crash in crashes
+        .iter()
+        .filter(|crash| !has_start_goal_in_incident(&crash.instance))
+    {
         let id = &crash.instance;
         let record = &mut turn.case.record;
-        record.note_crash(id, crash.at, false, turn.timer);
+        let is_restarted = false;
+        record.note_crash(id, crash.at, is_restarted, turn.timer);
         record
             .ledger
             .insert(id.clone(), Entry::crashed(turn.timer.now));
@@ -34,7 +39,8 @@ pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &
 /// Advances the restarts of a host that is healthy or in maintenance.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let timer = turn.timer;
-    // The host's own incident takes over a restart that is under way. Another host's incident waits for it.
+    // If the host's own incident has to start one of these guests too, it takes that restart over, so the entry is
+    // dropped here. An incident of another host instead waits until the restart here has ended.
     turn.case
         .record
         .ledger
@@ -43,8 +49,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
         return;
     }
     let entries = turn.case.record.ledger.values();
-    let changes = entries.map(|entry| entry.started_at.unwrap_or(entry.since));
-    let quiet_for = changes.map(|at| timer.age(at)).min().unwrap_or_default();
+    let change_times = entries.map(|entry| entry.started_at.unwrap_or(entry.since));
+    let quiet_for = change_times
+        .map(|at| timer.age(at))
+        .min()
+        .unwrap_or_default();
     ledger::poll_survey(turn, incident, Pace::Urgent(backoff(quiet_for)));
 
     let host_instances = turn.fresh_host_instances();
@@ -70,14 +79,14 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
             .healthy_since()
             .map_or(entry.since, |at| at.max(entry.since));
         let is_overdue = timer.held(waiting_since) >= progress.time_limit();
-        let is_over = matches!(progress, Progress::Reached | Progress::Declined(_));
-        if is_over || (is_overdue && !entry.is_reported) {
+        let is_entry_finished = matches!(progress, Progress::Reached | Progress::Declined(_));
+        if is_entry_finished || (is_overdue && !entry.is_reported) {
             let label = server.map_or(id.clone(), Server::label);
             let outcome = describe_outcome(progress, &entry);
             turn.log(EventKind::Crash, format!("{label} crashed and {outcome}"));
             entry.is_reported = true;
         }
-        if !is_over {
+        if !is_entry_finished {
             turn.case.record.ledger.insert(id, entry);
         }
     }

@@ -34,6 +34,7 @@ impl FleetRecord {
         recent.count() >= REPEATS_MAX
     }
 
+    /// Remembers that `incident` has evacuated the instance, and forgets the evacuations older than `REPEAT_PERIOD`.
     fn record_evacuation(&mut self, instance: &str, incident: u64, timer: Timer) {
         self.evacuations.retain(|_, requests| {
             requests.retain(|_, at| timer.is_within(*at, REPEAT_PERIOD));
@@ -44,7 +45,10 @@ impl FleetRecord {
     }
 }
 
-/// Requests the evacuation of the planned instances in turn, as far as their holds and the budget allow.
+/// Requests the evacuation of the planned instances, in the order of their rank.
+///
+/// Three things can keep an instance waiting: a hold ([`find_hold`]), which is stored and journalled; a short delay
+/// ([`find_delay`]); and the limit on parallel evacuations ([`budget::free_slots`]).
 pub(crate) fn request_evacuations(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -75,8 +79,8 @@ pub(crate) fn request_evacuations(
             Repeat::Blocked(why) => Some((Hold::Busy, why.clone())),
             _ => find_hold(turn, incident, server, &instance, host_instances),
         };
-        let is_unblocked = instance.set_hold(turn, &id, hold);
-        if is_unblocked {
+        instance.set_hold(turn, &id, hold);
+        if instance.hold.is_none() {
             if let Some(reason) = find_delay(turn, incident, server, &instance, host_instances) {
                 turn.wait(reason);
             } else if free_slots == 0 {
@@ -159,14 +163,18 @@ fn evacuate(
             return turn.wait("Nova might choose a host that has just failed");
         }
     };
-    let to = target
+    let to_target = target
         .as_ref()
         .map_or(String::new(), |host| format!(" to {host}"));
     let action = Action::Evacuate {
         instance: id.clone(),
         target: target.clone(),
     };
-    if !turn.act(action, format!("evacuating {} ({id}){to}", instance.name)) {
+    let is_sent = turn.act(
+        action,
+        format!("evacuating {} ({id}){to_target}", instance.name),
+    );
+    if !is_sent {
         return;
     }
     connections::forget(turn, server);
@@ -174,7 +182,8 @@ fn evacuate(
         turn.fleet.record_evacuation(id, incident.id, turn.timer);
     }
     instance.note_request(id, target, host_instances, now);
-    // This instance takes room, so one that should not run has to wait for a new reading of Placement.
+    // This instance will use up room on its target, so the last reading of Placement is outdated. Discarding it makes
+    // the instances that should not run wait for a new one.
     if incident.goal(id) == Some(Goal::Start) {
         turn.memory.reads.discard_room();
     }
@@ -193,7 +202,8 @@ fn find_hold(
 ) -> Option<(Hold, String)> {
     let id = &server.id;
 
-    // No disk may get a second writer.
+    // No disk may get a second writer. A host that is only blocklisted in Ceph may still run the guest, so an instance
+    // is withheld if the blocklist does not cover its disks. The guard then looks for copies on other hosts.
     if incident.is_storage_fenced()
         && let Some(blocklist) = &incident.blocklist
         && let Some(why) = storage_fence::reason_to_withhold(blocklist, host_instances, id)
@@ -214,22 +224,26 @@ fn find_hold(
         return Some((Hold::NoTarget, "no other host is healthy".to_owned()));
     }
 
-    // An instance that should not run goes last, and only if Placement shows room.
+    // An instance that should not run, such as one that its owner has stopped, must not take room from one that should.
+    // So it goes last, and only if Placement shows room.
     let should_run = incident.goal(id) == Some(Goal::Start);
     if !should_run {
         if waiting_in_cluster(turn, incident).any(Instance::is_short_of_room) {
             let why = "instances that should run need the room";
             return Some((Hold::Busy, why.to_owned()));
         }
-        // Without room, the attempt would put a stopped instance in error.
-        if !are_others_being_placed(turn, incident)
-            && placement::poll_for_room(turn, server, host_instances) == Some(false)
-        {
-            return Some((Hold::Busy, "no other host has room for it".to_owned()));
+        // An evacuation that finds no host would put a stopped instance in error, so ask Placement first. Its figures
+        // are of use only once the other instances have claimed their room.
+        if !are_others_being_placed(turn, incident) {
+            let has_room = placement::poll_for_room(turn, server, host_instances);
+            if has_room == Some(false) {
+                return Some((Hold::Busy, "no other host has room for it".to_owned()));
+            }
         }
     }
 
-    // An instance that keeps being evacuated may be what makes its hosts fail. Ordering a drill counts as approval.
+    // An instance that keeps being evacuated may be what makes its hosts fail, and would take the next host down too.
+    // So an operator has to approve a further evacuation. Ordering a drill counts as that approval.
     let is_approved = instance.is_approved || incident.drill.is_some();
     if !is_approved
         && turn
@@ -252,7 +266,7 @@ fn find_delay(
 ) -> Option<&'static str> {
     let id = &server.id;
     let timer = turn.timer;
-    let is_fence_confirmed = if incident.is_storage_fenced() {
+    let is_fence_recently_confirmed = if incident.is_storage_fenced() {
         storage_fence::is_still_blocklisted(turn, incident)
     } else {
         fencing::is_still_off(turn, incident)
@@ -264,7 +278,7 @@ fn find_delay(
     let entry = incident.ledger.get(id);
     let should_run = entry.is_some_and(|entry| entry.goal == Goal::Start);
 
-    if !is_fence_confirmed {
+    if !is_fence_recently_confirmed {
         Some("the fence has not been confirmed again")
     } else if !turn.are_rights_recent() || !host_instances.is_checked(server) {
         Some("the decider's rights have not been tested")
@@ -287,8 +301,9 @@ fn find_delay(
     }
 }
 
-/// Whether an instance with a higher priority is about to run. One that is blocked or has failed delays no other, and
-/// none does for longer than `priority_wait` after its first request.
+/// Whether this instance has to wait for one with a higher priority, as an application server waits for its database.
+/// An instance that is blocked or has failed delays no other. Neither does one whose first request is older than
+/// `priority_wait`.
 fn awaits_higher_priority(
     turn: &Turn<'_>,
     incident: &Incident,
@@ -299,25 +314,30 @@ fn awaits_higher_priority(
     let Some(limit) = policy.priority_wait else {
         return false;
     };
-    let is_coming = |instance: &Instance| {
-        let is_under_way =
-            instance.is_held_by(None) || instance.is_in_flight() || instance.state == State::Moved;
-        let is_within_limit = match instance.requested_at {
+    let is_expected_to_run_soon = |instance: &Instance| {
+        let is_under_way = instance.is_planned_without_hold()
+            || instance.is_in_flight()
+            || instance.state == State::Moved;
+        let is_within_priority_wait = match instance.requested_at {
             Some(requested_at) => turn.timer.age(requested_at) < limit,
             None => instance.state == State::Planned,
         };
-        is_under_way && is_within_limit && instance.running_at.is_none()
+        is_under_way && is_within_priority_wait && instance.running_at.is_none()
     };
     let mut others = host_instances.servers.iter();
     others.any(|other| {
-        incident.instances.get(&other.id).is_some_and(is_coming)
+        incident
+            .instances
+            .get(&other.id)
+            .is_some_and(is_expected_to_run_soon)
             && incident.goal(&other.id) == Some(Goal::Start)
             && other.outranks(server, policy)
     })
 }
 
-/// Whether another member of the instance's server group is being evacuated. A target host includes members that are
-/// still moving when it checks the group policy. On a violation, the evacuation fails and is not rescheduled.
+/// Whether another member of the instance's server group is being evacuated. When a target checks the group's policy,
+/// such as anti-affinity, it also counts members that are still moving. If it finds a violation, the evacuation fails
+/// and Nova tries no other host, so the members are moved one at a time.
 fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) -> bool {
     let incidents = turn.other_incidents.values().chain([incident]);
     let mut others = incidents.flat_map(|incident| incident.instances.values());
@@ -379,7 +399,7 @@ impl Instance {
 
     /// Whether the scheduler is about to claim room for the instance.
     fn is_about_to_be_placed(&self, timer: Timer) -> bool {
-        if self.is_held_by(None) {
+        if self.is_planned_without_hold() {
             return true;
         }
         let is_unscheduled = self.state == State::Requested

@@ -14,7 +14,8 @@ use crate::{Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, 
 /// How long a notification waits for Nova to show whether the guest is being migrated.
 const NOVA_WAIT: Duration = seconds(5);
 
-/// How long an agent's list may take to arrive. A list that arrives sooner after a sighting may be older than that.
+/// How long an agent's list of guests may take to arrive. One that arrives sooner than this after a duplicate was found
+/// may have been made before it, and so confirms nothing.
 const LIST_DELAY: Duration = seconds(5);
 
 /// The two reports of a duplicate, and Nova's records about it.
@@ -28,7 +29,8 @@ struct Copies<'a> {
     migration: Option<&'a Migration>,
 }
 
-/// Follows the host's duplicates, and sets `Case::misplaced`.
+/// Updates what is known about each guest that runs both on this host and on another. Counts in `Case::misplaced` the
+/// copies for which this host must be fenced, and keeps surveying Nova while there is any duplicate.
 pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Duplicates) {
     let mut earlier_sightings = turn.memory.take_duplicates();
     for (id, hosts) in listed {
@@ -50,8 +52,9 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Du
         .values()
         .map(|sighting| turn.timer.age(sighting.since));
     if let Some(age) = ages.min() {
-        let is_new = |sighting: &Sighting| sighting.standing.is_none() && !sighting.is_journalled;
-        let interval = if turn.memory.duplicates().values().any(is_new) {
+        let is_unassessed =
+            |sighting: &Sighting| sighting.standing.is_none() && !sighting.is_journalled;
+        let interval = if turn.memory.duplicates().values().any(is_unassessed) {
             Duration::ZERO
         } else {
             backoff(age)
@@ -77,18 +80,21 @@ fn assess_duplicate(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
         return;
     };
     let standing = copies.standing(turn, host_instances);
-    // The confirmation starts again if the standing changes, or the clock was set back.
+    // The standing says whether this host's copy is the right one. `since` is when that standing was first found, and
+    // both agents have to list the guest again after it. It starts anew if the standing changes, or if the clock was
+    // set back.
     let unchanged = sighting
         .standing
         .take()
         .filter(|(old, at)| *old == standing && *at <= timer.now);
     let since = unchanged.map_or(timer.now, |(_, since)| since);
-    let has_listed = |guest: &Guest| {
+    let was_listed_again = |guest: &Guest| {
         let listed_at = host_instances.polled_at.get(&guest.host);
         listed_at.is_some_and(|at| between(since, *at) >= LIST_DELAY)
     };
-    let is_confirmed = has_listed(copies.own) && has_listed(copies.other);
-    // A migration can look like a duplicate, so it is not even notified before it is confirmed.
+    let is_confirmed = was_listed_again(copies.own) && was_listed_again(copies.other);
+    // During and just after a migration, both hosts report the guest. If that could be the explanation, nobody is
+    // notified until the duplicate is confirmed.
     let is_reportable = is_confirmed || !copies.may_be_migrating();
     match &standing {
         Standing::Misplaced(home) if is_reportable => {
@@ -141,7 +147,8 @@ impl<'a> Copies<'a> {
         let other = host_instances
             .copies(&server.id)
             .find(|copy| copy.is_running())?;
-        // Nova leaves the record of an evacuation unclaimed if it reuses an older one.
+        // Skip the evacuation records that no host has begun. When Nova reuses an older record for a request, the newer
+        // one stays `accepted` forever, and would hide the one that shows what happened.
         let rows = host_instances
             .migrations_of(&server.id)
             .filter(|row| !row.is_unclaimed())
@@ -178,7 +185,8 @@ impl<'a> Copies<'a> {
         }
     }
 
-    /// Returns why both reports may be about one guest.
+    /// Returns why the two reports may describe a single guest. That happens if an agent reads the libvirt of another
+    /// machine, or if both agents run on one machine under different names.
     fn reason_for_false_duplicate(&self, turn: &Turn<'_>) -> Option<String> {
         let own = &turn.case.host;
         let other = turn.facts.hosts.get(&self.other.host)?;
@@ -195,15 +203,16 @@ impl<'a> Copies<'a> {
 
     /// Whether a live or cold migration could explain the reports.
     fn may_be_migrating(&self) -> bool {
-        let is_older = self.own.since <= self.other.since;
+        let own_copy_is_older = self.own.since <= self.other.since;
         self.migration.is_some_and(|row| {
-            // After a migration away, the older report may only be outdated.
-            let may_be_outdated = row.has_succeeded() && is_older;
+            // After a successful migration, the source's last report may still show the guest, although it has left.
+            let may_be_outdated = row.has_succeeded() && own_copy_is_older;
             !row.is_evacuation() && (row.is_open() || may_be_outdated)
         })
     }
 
-    /// Whether the host's copy has started since the instance was evacuated from it. No outdated report looks like that.
+    /// Whether the instance's latest move was an evacuation, and this host's copy started later than the other. An
+    /// outdated report would show an earlier start, so this duplicate is real and needs no confirmation.
     fn has_started_since_evacuation(&self) -> bool {
         self.migration.is_some_and(Migration::is_evacuation) && self.own.since > self.other.since
     }

@@ -1,6 +1,7 @@
 //! The phases `evacuating` and `evacuated`: plans, requests and tracks the evacuation of a fenced host's instances.
 //!
-//! Both run the same loop. The incident is `evacuated` while it owes nothing.
+//! Both phases run the same loop. The incident is `evacuated` while it waits for no instance to move and for no guest
+//! to run. It returns to `evacuating` if that changes, for example because a guest crashes on its new host.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,8 +21,8 @@ use crate::{
 /// tries the other levels.
 const UNCONFIRMED_MAX: Duration = seconds(90);
 
-/// Evacuations in progress are polled about every second until nothing has changed for this long. That includes the
-/// reset of a lost one.
+/// Evacuations in progress are polled every 1 to 3 s until nothing has changed for this long. The period is longer than
+/// `LOST_AFTER`, so that the reset of a lost evacuation still falls into it.
 const FAST_POLL_PERIOD: Duration = seconds(150);
 
 /// How often recovered guests are checked once all instances are settled.
@@ -53,8 +54,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             lost::end_stuck(turn, incident, host_instances);
             dispatch::request_evacuations(turn, incident, host_instances);
         }
-        if incident.phase == Phase::Evacuating && track_completion(turn, incident, host_instances) {
-            return turn.enter(incident, Phase::Evacuated, &summarize_evacuation(incident));
+        if incident.phase == Phase::Evacuating {
+            let is_complete = track_completion(turn, incident, host_instances);
+            if is_complete {
+                return turn.enter(incident, Phase::Evacuated, &summarize_evacuation(incident));
+            }
         }
     }
     if incident.phase == Phase::Evacuating && turn.memory.reads.survey().is_none() {
@@ -64,7 +68,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     instance_needs::raise_needs(turn, incident);
 }
 
-/// Forgets the instances that had left and are on the host again, as in an incident from a backup.
+/// Plans an instance anew if the incident has it as moved, but Nova has it on the host again. That can happen when the
+/// incident was restored from a backup of the database. What it knows of that instance is then outdated.
 fn forget_returned(incident: &mut Incident, host_instances: HostInstances<'_>) {
     for server in host_instances.residents() {
         if incident.has_moved(&server.id) {
@@ -82,26 +87,27 @@ fn forget_returned(incident: &mut Incident, host_instances: HostInstances<'_>) {
 impl Incident {
     /// Whether an instance has yet to move or to run, or a guest that Nova has on another host has yet to run.
     fn owes_evacuated_guests(&self) -> bool {
-        let is_stray =
+        let is_due_without_instance =
             |(id, entry): (&String, &Entry)| entry.is_due() && !self.instances.contains_key(id);
-        self.owed_instances().next().is_some() || self.ledger.iter().any(is_stray)
+        self.owed_instances().next().is_some() || self.ledger.iter().any(is_due_without_instance)
     }
 }
 
 /// Schedules the reads on which the next requests depend. They are frequent only while something is happening.
 fn schedule_reads(turn: &mut Turn<'_>, incident: &mut Incident) {
     let quiet_for = turn.timer.age(incident.changed_at());
-    let is_planned = incident.any_instance(|instance| instance.is_held_by(None));
-    let is_moving =
+    let has_instance_to_request = incident.any_instance(Instance::is_planned_without_hold);
+    let has_move_or_quick_retry =
         incident.any_instance(|instance| instance.is_in_flight() || instance.will_be_retried());
-    let is_idle = incident.phase == Phase::Evacuated && !is_moving && !is_planned;
-    let interval = if is_moving && quiet_for < FAST_POLL_PERIOD {
-        // A slow survey competes with the evacuations for Nova.
+    let is_idle =
+        incident.phase == Phase::Evacuated && !has_move_or_quick_retry && !has_instance_to_request;
+    let interval = if has_move_or_quick_retry && quiet_for < FAST_POLL_PERIOD {
+        // The survey and the evacuations both load Nova. So the longer the last survey took, the longer the pause.
         let survey = turn.memory.reads.last_survey();
         let survey_duration =
             survey.map_or(Duration::ZERO, |survey| between(survey.sent_at, survey.at));
         survey_duration.clamp(seconds(1), seconds(3))
-    } else if is_planned {
+    } else if has_instance_to_request {
         backoff(Duration::ZERO)
     } else {
         backoff(quiet_for)
@@ -121,7 +127,8 @@ fn schedule_reads(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.poll_rights();
     }
 
-    // Each request needs a recent confirmation of the fence.
+    // An evacuation is requested only if the fence was confirmed in the last few seconds, so keep reading the fence
+    // device. If that keeps failing while instances wait, fence again, which also tries the other devices.
     let Some(level) = fencing::watched_level(&turn.case, incident) else {
         return;
     };
@@ -131,7 +138,7 @@ fn schedule_reads(turn: &mut Turn<'_>, incident: &mut Incident) {
         Pace::Urgent(interval.max(seconds(2)))
     };
     turn.poll_power(&level, pace);
-    let has_waited_too_long = is_planned && quiet_for >= UNCONFIRMED_MAX;
+    let has_waited_too_long = has_instance_to_request && quiet_for >= UNCONFIRMED_MAX;
     if has_waited_too_long && is_fence_unreadable(&turn.memory.reads, incident, &level) {
         let why = format!("{level} no longer confirms that the host is off");
         fencing::fence_again(turn, incident, &why);
@@ -170,13 +177,15 @@ pub(crate) fn apply_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// Adds the host's instances to the incident, and the guests that only its agent knows.
 fn plan_instances(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     let now = turn.timer.now;
-    // A failure has interrupted these migrations of a drain.
+    // If the host failed during a drain, the incident still lists the drain's cold migrations. Drop them, so that the
+    // instances that are still on the host are planned for an evacuation below.
     incident.instances.retain(|_, instance| !instance.is_cold);
     let floor = *incident
         .migration_floor
         .get_or_insert(host_instances.last_evacuation());
     for server in host_instances.residents() {
-        // Lower the floor below an unresolved evacuation from before the fence, so that the incident follows it.
+        // The incident ignores migration records with an ID up to the floor, as belonging to the past. If an evacuation
+        // from before the fence is still unresolved, put the instance's floor just below it, so that it is followed.
         let unresolved = host_instances.unresolved_evacuation(server);
         let floor = unresolved.map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
         incident.add_instance(server, floor, now);
@@ -186,9 +195,12 @@ fn plan_instances(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: 
         .filter(|guest| guest.is_active())
     {
         let id = &guest.instance;
-        let is_missing =
+        let is_unknown_to_nova =
             turn.memory.reads.surveyed().contains(id) && host_instances.server(id).is_none();
-        if is_missing && !incident.instances.contains_key(id) && !incident.ledger.contains_key(id) {
+        if is_unknown_to_nova
+            && !incident.instances.contains_key(id)
+            && !incident.ledger.contains_key(id)
+        {
             let mut instance = Instance::new("unknown to Nova", 0, floor, now);
             instance.hold = Some(Hold::Unlisted);
             let reason = "the agent reported this guest, but Nova does not list it".to_owned();
@@ -237,21 +249,24 @@ fn update_instances(
             instances::apply_change(turn, id, instance, Some(change));
         }
 
-        let has_reserve = incident
+        let has_untried_reserve = incident
             .reserves
             .iter()
             .any(|reserve| reserve.is_untried_by(instance));
-        if let Some(server) = server
-            && instance.poll_for_retry(turn, server, host_instances, has_new_target || has_reserve)
-        {
+        let Some(server) = server else {
+            continue;
+        };
+        let has_new_room = has_new_target || has_untried_reserve;
+        let is_retry_due = instance.poll_for_retry(turn, server, host_instances, has_new_room);
+        if is_retry_due {
             let change = instance.retry(id, host_instances);
             instances::apply_change(turn, id, instance, change);
         }
     }
 }
 
-/// Whether an instance that the survey lacks has just been deleted. Only a read by its ID shows that, and only if Nova
-/// has listed it before.
+/// Whether an instance that is missing from the survey has just been deleted. A listing can be incomplete, so the
+/// survey must have asked for it by its ID. A guest that Nova has never listed (`Hold::Unlisted`) does not count.
 fn is_deleted(reads: &Reads, id: &String, instance: &Instance) -> bool {
     !instance.is_settled() && reads.surveyed().contains(id) && instance.hold != Some(Hold::Unlisted)
 }
@@ -273,14 +288,17 @@ fn stays_on_host(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let is_untouched = |instance: &Instance| {
+    let was_never_requested = |instance: &Instance| {
         instance.requested_at.is_none()
             && matches!(instance.state, State::Planned | State::OptedOut)
     };
     let is_unwanted_in_error =
         incident.goal(&server.id) == Some(Goal::Off) && server.is_idle_in_error();
     is_unwanted_in_error
-        && incident.instances.get(&server.id).is_some_and(is_untouched)
+        && incident
+            .instances
+            .get(&server.id)
+            .is_some_and(was_never_requested)
         && guard::objection_after_fence(turn, incident, server, host_instances).is_none()
 }
 
@@ -290,13 +308,13 @@ fn track_completion(
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let is_accounted = |id: &String| {
+    let is_tracked_or_read_by_id = |id: &String| {
         incident.instances.contains_key(id) || turn.memory.reads.surveyed().contains(id)
     };
     let is_settled = !incident.owes_evacuated_guests()
         && host_instances
             .own_guests()
-            .all(|guest| is_accounted(&guest.instance));
+            .all(|guest| is_tracked_or_read_by_id(&guest.instance));
     if !is_settled {
         turn.memory.evacuation.discard_settled_survey();
         return false;

@@ -1,4 +1,8 @@
-//! The start guard, which clears every evacuation, start, reboot and clean-up. It keeps a disk from having two writers.
+//! The start guard, which must allow every evacuation, start, reboot and clean-up. It keeps a disk from having two
+//! writers.
+//!
+//! For example, a live migration of `web` from `n1` to `n2` fails, and then `n1` dies. The guest may have reached `n2`,
+//! so the guard objects to its evacuation until `n2` has listed its guests without it.
 
 use ha_model::{UtcTime, is_same_host};
 
@@ -27,8 +31,10 @@ pub(crate) fn objection(
 
     // 2. The instance has an open migration, or is rebuilding or being deleted.
     let is_cut_short = |row: &Migration| {
-        // A host that is only blocklisted can still complete a migration, unless the destination has dropped the
-        // incoming guest. That guest exists from when a live migration is running.
+        // Nova never closes a migration whose source has died, so such a record must not block the instance forever.
+        // But a source that is only blocklisted in Ceph may be alive, and may still complete it. The record is then
+        // ignored only for a live migration that is already `running`: the destination has an incoming guest from that
+        // point on, so a list without that guest shows that it was dropped.
         let is_running_from_silent_host =
             row.is_live() && row.status == "running" && !turn.case.host.responds();
         (!is_blocklisted || is_running_from_silent_host)
@@ -66,11 +72,13 @@ fn active_copy<'a>(
     {
         return Some(copy);
     }
-    // The turn's host may still run an instance that has left, but under a blocklist that copy cannot write.
+    // What remains is a copy on the turn's own host. That is no second copy if Nova has the instance here, and it
+    // cannot write if the host is blocklisted.
     if host_instances.is_here(server) || is_blocklisted {
         return None;
     }
-    // An instance leaves only a fenced host, so that host's outdated report shows no copy.
+    // The host was fenced before the instance left it, which ended the guest that an outdated report still shows. So
+    // only a current report counts.
     host_instances
         .own_guest(&server.id)
         .filter(|guest| guest.is_current && guest.is_active())
@@ -82,12 +90,12 @@ fn is_rolled_back(server: &Server, row: &Migration, host_instances: HostInstance
     let Some(guest) = host_instances.guest_at_home(server) else {
         return false;
     };
-    let runs = server.vm_state == "active" && guest.state == GuestState::Running;
-    let has_run_since = match (row.updated_at, guest.ran_until) {
+    let runs_on_source = server.vm_state == "active" && guest.state == GuestState::Running;
+    let has_run_since_migration = match (row.updated_at, guest.ran_until) {
         (Some(ended_at), Some(ran_until)) => between(ended_at, ran_until) > CLOCK_SKEW_MAX,
         _ => false,
     };
-    runs || (has_run_since && server.vm_state != "error")
+    runs_on_source || (has_run_since_migration && server.vm_state != "error")
 }
 
 /// Like [`objection`] for an instance of a fenced host.
@@ -129,7 +137,10 @@ fn describe_copy(copy: &Guest) -> String {
     format!("{} {verb} it as {}", copy.host, copy.state)
 }
 
-/// Returns what Nova is doing to the instance. Evacuations with an ID up to `given_up` are ignored.
+/// Describes an operation of Nova that may still start or change the guest: an open migration, a rebuild or a deletion.
+///
+/// Two kinds of open migration are ignored: evacuations with an ID up to `given_up`, which the decider has abandoned,
+/// and those for which `is_cut_short` says that they can no longer start a guest.
 fn unfinished_work(
     server: &Server,
     host_instances: HostInstances<'_>,
@@ -138,26 +149,29 @@ fn unfinished_work(
 ) -> Option<String> {
     let is_given_up = |row: &Migration| row.is_evacuation() && row.id <= given_up;
 
-    let open = || host_instances.open_migrations(server);
-    if let Some(row) = open().find(|row| !is_given_up(row) && !is_cut_short(row)) {
+    let open_migrations = || host_instances.open_migrations(server);
+    if let Some(row) = open_migrations().find(|row| !is_given_up(row) && !is_cut_short(row)) {
         return Some(format!("migration {} is {}", row.id, row.status));
     }
-    // Nova does not clear the task state of an evacuation that it has left open.
-    let is_rebuilding = server.is_rebuilding() && !open().any(is_given_up);
+    // An abandoned evacuation that is still open may have left the task at `rebuilding`, which Nova never clears. The
+    // task then does not show that Nova is at work.
+    let is_rebuilding = server.is_rebuilding() && !open_migrations().any(is_given_up);
     if is_rebuilding || server.is_deleting() {
         return Some(format!("its task state is {}", server.task()));
     }
     None
 }
 
-/// Whether a host may run guests. It does not if Nova no longer lists it, or it has shut down without any. A service
-/// that is forced down counts only if the host has no agent, or was fenced and has stayed silent.
+/// Whether the destination of a failed migration could be running any guest at all. It cannot in three cases: neither
+/// Nova nor an agent knows it; it has announced a power-off without guests and does not respond; or its service is
+/// forced down, and it either has no agent or was fenced and is silent.
 fn may_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInstances<'_>) -> bool {
     let mut services = turn.services.by_host.iter();
     let Some((name, history)) =
         services.find(|(_, history)| is_same_host(&history.service.host, nova_host))
     else {
-        // The services of a cell that is down are missing too.
+        // Nova lists no service for the host. Either the host was removed, or its cell is down. If it still has an
+        // agent, assume that it exists.
         return has_agent(turn, nova_host);
     };
     let host = turn.facts.hosts.get(name);

@@ -23,13 +23,15 @@ const DISKS_WAIT_MAX: Duration = seconds(300);
 
 /// Raises one need for each kind of problem among the instances that the incident waits for.
 pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
-    // Gaps in the evidence restart other timers, but must not delay notifying an operator.
+    // Most timers start again after a gap in the evidence. That must not delay notifying an operator, so the times here
+    // are plain differences from `now`.
     let now = turn.timer.now;
-    let is_unchanged = || between(incident.changed_at(), now) >= BLOCKED_MAX;
+    let is_unchanged_for_too_long = || between(incident.changed_at(), now) >= BLOCKED_MAX;
     // While the decider may not act, a stall raises no new need, but an existing one stays.
-    let reports_stall = turn.may_act() || incident.has_need(NeedCode::InstanceBlocked);
-    let is_stalled =
-        reports_stall && !owed_instances(incident).any(Instance::is_in_flight) && is_unchanged();
+    let may_report_stall = turn.may_act() || incident.has_need(NeedCode::InstanceBlocked);
+    let is_stalled = may_report_stall
+        && !owed_instances(incident).any(Instance::is_in_flight)
+        && is_unchanged_for_too_long();
     let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
     for instance in owed_instances(incident) {
         if let Some(code) = need_code(instance, now, is_stalled) {
@@ -39,12 +41,13 @@ pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
 
     let survey = turn.memory.reads.last_survey();
     let has_survey_failed = survey.is_some_and(|survey| survey.result.is_err());
-    if has_survey_failed && incident.phase != Phase::Evacuated && is_unchanged() {
+    if has_survey_failed && incident.phase != Phase::Evacuated && is_unchanged_for_too_long() {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
         turn.need(NeedCode::NovaRefuses, message);
     }
 
-    // A need that lasts keeps its message, so it replaces the new one with its code.
+    // If a need with the same code carries over from the last step, raise that one with its old message, and drop the
+    // group from which a new message would be built.
     for need in lasting_needs(turn, incident) {
         groups.remove(&need.code);
         turn.raise(need);
@@ -66,45 +69,52 @@ fn owed_instances(incident: &Incident) -> impl Iterator<Item = &Instance> {
     incident.owed_instances().map(|(_, instance)| instance)
 }
 
-/// Returns the earlier needs that last through a slow retry, or through the repeat of a lost request. Those that this
-/// step has already raised are left out.
+/// Returns the needs of the last step that stay raised while an instance is being retried.
+///
+/// For example, an instance in `no_capacity` is `planned` and then `requested` during each retry. Those states normally
+/// raise no need, so the need would end and begin again with every attempt. Needs that this step has already raised are
+/// left out.
 fn lasting_needs(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
     let retried =
         || owed_instances(incident).filter(|instance| is_being_retried(instance, turn.timer.now));
     if retried().next().is_none() {
         return Vec::new();
     }
-    let is_repeating = retried().any(Instance::has_lost_request);
-    let lasts = |code| match code {
+    let is_repeating_lost_request = retried().any(Instance::has_lost_request);
+    let persists = |code| match code {
         NeedCode::NoCapacity | NeedCode::NovaRefuses | NeedCode::EvacuationFailed => true,
-        NeedCode::InstanceBlocked => is_repeating,
+        NeedCode::InstanceBlocked => is_repeating_lost_request,
         _ => false,
     };
     let is_raised = |code| turn.outbox.needs().iter().any(|need| need.code == code);
     incident
         .needs
         .iter()
-        .filter(|need| lasts(need.code) && !is_raised(need.code))
+        .filter(|need| persists(need.code) && !is_raised(need.code))
         .cloned()
         .collect()
 }
 
+/// Whether a slow retry, or the repeat of a lost request, is under way, and the instance has been in its present state
+/// for less than `BLOCKED_MAX`.
 fn is_being_retried(instance: &Instance, now: UtcTime) -> bool {
-    let is_under_way = instance.is_in_flight() || instance.is_held_by(None);
-    let is_repeating = instance.has_lost_request() && (is_under_way || instance.will_be_retried());
-    let is_retrying = instance.is_retried_slowly() && is_under_way;
-    (is_retrying || is_repeating) && between(instance.since, now) < BLOCKED_MAX
+    let is_under_way = instance.is_in_flight() || instance.is_planned_without_hold();
+    let is_repeating_lost_request =
+        instance.has_lost_request() && (is_under_way || instance.will_be_retried());
+    let is_in_slow_retry = instance.is_retried_slowly() && is_under_way;
+    (is_in_slow_retry || is_repeating_lost_request) && between(instance.since, now) < BLOCKED_MAX
 }
 
-/// Returns the need that an instance raises. `is_stalled` is about the whole incident.
+/// Returns the need that an instance raises, if any. `is_stalled` says that the incident as a whole has no evacuation
+/// in progress, and has not changed for `BLOCKED_MAX`.
 fn need_code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<NeedCode> {
     let time_in_state = between(instance.since, now);
-    let is_blocked = time_in_state >= BLOCKED_MAX && instance.hold.is_some();
+    let is_held_for_too_long = time_in_state >= BLOCKED_MAX && instance.hold.is_some();
     let are_disks_unaccepted = !instance.are_disks_accepted;
     Some(match instance.state {
         State::Planned if instance.hold == Some(Hold::Withheld) => NeedCode::FenceFailed,
         State::Planned if instance.hold == Some(Hold::Repeated) => NeedCode::Approval,
-        State::Planned if is_blocked || is_stalled => NeedCode::InstanceBlocked,
+        State::Planned if is_held_for_too_long || is_stalled => NeedCode::InstanceBlocked,
         State::Planned if instance.has_lost_request() && !instance.is_retried_slowly() => {
             NeedCode::InstanceBlocked
         }

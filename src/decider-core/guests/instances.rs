@@ -34,16 +34,19 @@ pub(crate) const LOST_AFTER: Duration = seconds(120);
 /// After the scheduler has found no host this often, retries pause while Placement shows no room.
 const ERRORS_MAX: u32 = 12;
 
-/// How many named targets are tried in a row. Another request may take the room that Placement has shown.
+/// How many times in a row the decider names a target without pausing, after Nova has rejected one as full. One attempt
+/// is not enough, because another request may take the room that Placement has shown.
 const NAMED_ATTEMPTS: usize = 4;
 
 /// An instance's new state, and the reason for it.
 pub(crate) type Change = (State, String);
 
 impl Incident {
-    /// The instances whose evacuation the incident waits for. One that should not run is tried, but if it cannot move,
-    /// it neither delays the incident nor notifies anyone. That does not hold after a lost request, which keeps the host
-    /// off until the instance has left.
+    /// Returns the instances whose evacuation the incident still waits for.
+    ///
+    /// The decider also tries to evacuate an instance that should not run, such as one that its owner has stopped. If
+    /// that instance cannot move, it is left out here, so it neither delays the incident nor notifies anyone. The
+    /// exception is an instance with a lost request, because the host has to stay off until that instance has left.
     pub(crate) fn owed_instances(&self) -> impl Iterator<Item = (&String, &Instance)> {
         self.instances.iter().filter(|(id, instance)| {
             if instance.is_settled() {
@@ -58,14 +61,17 @@ impl Incident {
 
     /// Whether the instance's evacuation is impossible, blocked, or only retried slowly.
     fn cannot_move_soon(&self, instance: &Instance) -> bool {
-        // A further attempt does not take the incident back to `evacuating`.
-        let is_late_attempt = self.phase == Phase::Evacuated;
+        // In the phase `evacuated`, the incident has already stopped waiting for the instance. A further attempt counts
+        // as "not soon", or each retry would take the incident back to `evacuating`.
+        let is_incident_evacuated = self.phase == Phase::Evacuated;
         match instance.state {
             State::Ineligible | State::NoCapacity | State::Refused => true,
             State::Planned => {
-                is_late_attempt || instance.hold.is_some() || instance.is_retried_slowly()
+                is_incident_evacuated || instance.hold.is_some() || instance.is_retried_slowly()
             }
-            State::Requested | State::Moving => is_late_attempt || instance.is_retried_slowly(),
+            State::Requested | State::Moving => {
+                is_incident_evacuated || instance.is_retried_slowly()
+            }
             State::Failed => instance.awaits_retry && instance.is_retried_slowly(),
             _ => false,
         }
@@ -80,7 +86,8 @@ impl Incident {
         })
     }
 
-    /// Plans an instance, unless the incident knows it.
+    /// Adds the instance to the incident in the state `planned`, unless it is there already. Migration records with an
+    /// ID up to `migration_floor` are taken to be from earlier moves, and are not followed.
     pub(crate) fn add_instance(&mut self, server: &Server, migration_floor: u64, now: UtcTime) {
         let planned = || Instance::new(&server.name, server.priority(), migration_floor, now);
         self.instances
@@ -100,17 +107,18 @@ impl Instance {
         }
     }
 
-    /// Records and journals what blocks the instance's move. Returns whether nothing does.
-    pub(crate) fn set_hold(
-        &mut self,
-        turn: &mut Turn<'_>,
-        id: &str,
-        hold: Option<(Hold, String)>,
-    ) -> bool {
+    /// Whether the instance is `planned` and no hold blocks it, so that its request is expected soon.
+    pub(crate) fn is_planned_without_hold(&self) -> bool {
+        self.is_held_by(None)
+    }
+
+    /// Stores the condition that blocks the instance's move together with its reason, or clears both if `hold` is None.
+    /// The reason is journalled only when it changes, because this is called in every step.
+    pub(crate) fn set_hold(&mut self, turn: &mut Turn<'_>, id: &str, hold: Option<(Hold, String)>) {
         let Some((hold, why)) = hold else {
             self.hold = None;
             self.detail.clear();
-            return true;
+            return;
         };
         if why != self.detail {
             let message = format!("{} ({id}) is blocked: {why}", self.name);
@@ -118,7 +126,6 @@ impl Instance {
         }
         self.hold = Some(hold);
         self.detail = why;
-        false
     }
 
     /// Applies Nova's answer to the request.
@@ -144,7 +151,8 @@ impl Instance {
         }
     }
 
-    /// Records that the request has ended without an effect.
+    /// Counts a request that has had no effect, for example because Nova rejected it. The instance goes back to
+    /// `planned` for the first `RETRIES_MAX` refusals (the quick retries), and becomes `refused` after that.
     pub(crate) fn refuse(&mut self, why: String) -> Change {
         self.refusals += 1;
         if self.refusals > RETRIES_MAX {
@@ -154,7 +162,8 @@ impl Instance {
         }
     }
 
-    /// The pause before a refused request is repeated, during the quick retries.
+    /// How long a `planned` instance waits before a refused request is repeated. It is zero once the quick retries are
+    /// used up, because the instance then spends its pause in the state `refused` instead.
     pub(crate) fn refusal_pause(&self) -> Duration {
         if self.refusals > RETRIES_MAX {
             Duration::ZERO
@@ -196,7 +205,9 @@ impl Instance {
                 age >= retry_pause(self.errors)
                     && placement::poll_for_room(turn, server, host_instances) == Some(true)
             }
-            // The request may still arrive, so it can be repeated safely only to the target that it named.
+            // Nova never answered the request, so it may still arrive and launch the guest. A repeat is safe only if it
+            // goes to the same host, where libvirt runs one domain per instance. So the first request must have named
+            // its target.
             State::Unanswered => self.target.is_some() && !self.was_reset,
             State::Refused => age >= retry_pause(self.refusals),
             State::Failed => {
@@ -208,18 +219,21 @@ impl Instance {
         }
     }
 
-    /// Whether a suitable target remains untried. If the decider names the target, the scheduler considers only that
-    /// host.
+    /// Whether another host is worth trying at once, after Nova has found no host. When the decider names a target, the
+    /// scheduler considers only that one, so the error says nothing about the others.
     fn has_untried_target(&self, id: &str, host_instances: HostInstances<'_>) -> bool {
         let candidates = host_instances.candidates();
-        let tried = self.errors as usize;
+        let failed_attempts = self.errors as usize;
         if let Some(guest) = host_instances.own_guest(id)
             && candidates.are_mixed(guest)
         {
-            candidates.with_fit(Fit::Has, guest).nth(tried).is_some()
+            candidates
+                .with_fit(Fit::Has, guest)
+                .nth(failed_attempts)
+                .is_some()
         } else {
-            // The request named a target only to avoid another.
-            tried < NAMED_ATTEMPTS && self.target.is_some()
+            // The storage does not limit the choice here. If the request named a target, it did so to avoid some host.
+            failed_attempts < NAMED_ATTEMPTS && self.target.is_some()
         }
     }
 
@@ -292,27 +306,33 @@ impl Instance {
         {
             self.group = Some(group.id.clone());
         }
-        let rows = host_instances.evacuations_of(&server.id);
-        let rows = rows.filter(|row| row.id > self.migration_floor);
-        let newest = rows.max_by_key(|row| row.id);
+        // The records up to `migration_floor` belong to earlier evacuations.
+        let newest = host_instances
+            .evacuations_of(&server.id)
+            .filter(|row| row.id > self.migration_floor)
+            .max_by_key(|row| row.id);
         if host_instances.has_moved(server, newest) {
             self.destination.clone_from(&server.host);
             let host = server.host.as_deref().unwrap_or_default();
             return Some((State::Moved, format!("on {host}")));
         }
-        let newest = newest.map(|row| self.record_in_use(row, host_instances));
-        // A record in `error` has found no host and changed nothing, so it matters only after a request.
+        let record = newest.map(|row| self.record_in_use(row, host_instances));
+        // A migration record in `error` means that the scheduler found no host, so nothing has changed. If the decider
+        // has no request of its own for the instance, such a record is ignored.
         let is_attempted = !matches!(
             self.state,
             State::Planned | State::Ineligible | State::OptedOut | State::Refused
         );
-        match newest.filter(|row| is_attempted || row.status != "error") {
+        match record.filter(|row| is_attempted || row.status != "error") {
             Some(row) => Some(self.follow_migration(row, server, host_instances)),
             None => self.follow_without_migration(turn, server, host_instances),
         }
     }
 
-    /// Returns the record that shows the progress of the request that created `newest`.
+    /// Returns the migration record in which Nova writes the progress of the latest request.
+    ///
+    /// Each request creates a record, here `newest`, but Nova then works on the instance's oldest `accepted` one. For
+    /// example, if a lost request has left record 7 `accepted`, its repeat creates record 8 and advances record 7.
     fn record_in_use<'a>(
         &self,
         newest: &'a Migration,
@@ -346,10 +366,12 @@ impl Instance {
             let detail = format!("migration {id} ended in error{cause}");
             return (State::NoCapacity, detail);
         }
-        // If the action fails before a host takes over, the record stays `accepted`.
+        // If Nova fails before any target has begun the evacuation, the record stays `accepted`. Only the error in the
+        // instance's action history then shows the failure.
         let has_failed_unclaimed = row.is_unclaimed() && server.evacuation_error.is_some();
-        let has_ended =
-            status == "failed" || has_failed_unclaimed || is_orphaned(row, server, host_instances);
+        let has_ended = status == "failed"
+            || has_failed_unclaimed
+            || is_open_on_fenced_target(row, server, host_instances);
         let detail = if has_ended {
             match &row.destination {
                 Some(host) => format!("migration {id} to {host} failed{cause}"),
@@ -363,7 +385,8 @@ impl Instance {
         if self.state != State::Failed {
             self.failures += 1;
         }
-        // An evacuation that is still open is repeated only if the decider itself has given it up.
+        // A retry must not launch a second guest. So no other host may report a copy, and the evacuation must either
+        // have ended or have been given up by the decider, which then has reset the instance.
         let has_copy = host_instances.copies(&server.id).next().is_some();
         self.awaits_retry = (has_ended || self.was_reset) && !has_copy;
         (State::Failed, detail)
@@ -378,7 +401,8 @@ impl Instance {
     ) -> Option<Change> {
         let timer = turn.timer;
         match self.state {
-            // Nova's API has failed between setting the task and creating the migration.
+            // Nova's API set the task to `rebuilding`, but failed before it created the migration record. The decider
+            // has since cleared that task, so the evacuation can be retried like a failed one.
             State::Moving if self.is_reset_complete(server, timer.now) => {
                 self.failures += 1;
                 self.awaits_retry = true;
@@ -390,8 +414,11 @@ impl Instance {
             State::Requested
                 if self.server_error_at.is_none() && timer.held(self.since) >= LOST_AFTER =>
             {
-                let is_own_request = |started| between(started, self.since) < LOST_AFTER;
-                let detail = if server.evacuation_started_at.is_some_and(is_own_request) {
+                let is_near_request_time = |started| between(started, self.since) < LOST_AFTER;
+                let detail = if server
+                    .evacuation_started_at
+                    .is_some_and(is_near_request_time)
+                {
                     "Nova recorded an evacuate action, but no migration"
                 } else {
                     "Nova has no trace of the request"
@@ -428,8 +455,13 @@ impl Instance {
     }
 }
 
-/// Whether the target of an open evacuation was confirmed off. Only that host could have closed the record.
-fn is_orphaned(row: &Migration, server: &Server, host_instances: HostInstances<'_>) -> bool {
+/// Whether a target began the evacuation and was then confirmed off, while Nova still has the instance on the old host.
+/// Only that target could have closed the record, so the evacuation has failed although it looks open.
+fn is_open_on_fenced_target(
+    row: &Migration,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> bool {
     let is_begun = row.is_open() && !row.is_unclaimed();
     is_begun
         && host_instances.is_here(server)

@@ -32,7 +32,8 @@ pub(crate) enum Repeat {
     Blocked(String),
 }
 
-/// Ends the evacuations that make no progress. They then count as failed, and are retried like any other.
+/// Gives up the evacuations that have made no progress for `LOST_AFTER`, by resetting their instances in Nova. A later
+/// survey then shows them as failed, and they are retried like any other.
 pub(crate) fn end_stuck(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -51,12 +52,13 @@ pub(crate) fn end_stuck(
                 reset_state(turn, server, instance);
             }
         } else if instance.state == State::Planned && instance.was_reset && server.is_rebuilding() {
-            // The task is `rebuilding` again after the reset. Either a request that lost the race for the launch has
-            // set it, or the old request is still at work.
+            // The task is `rebuilding` again after the reset, which blocks the retry. Either a request that lost the
+            // race for the launch has set it while failing, or the old request is still at work. Reset it again once no
+            // host is rebuilding the instance or the wait is overdue, unless a target has created a domain.
             let open_rebuilds = server.open_rebuilds.as_ref();
-            let has_ended = open_rebuilds.is_some_and(|open| open.is_empty());
+            let has_no_open_rebuild = open_rebuilds.is_some_and(|open| open.is_empty());
             let has_domain = leftover_domain(server, host_instances, None).is_some();
-            if (has_ended || is_overdue) && !has_domain {
+            if (has_no_open_rebuild || is_overdue) && !has_domain {
                 reset_state(turn, server, instance);
             }
         }
@@ -73,7 +75,9 @@ pub(crate) fn allowed_repeat(
     // Find the hosts on which the old request may still launch the guest.
     let mut busy_hosts: BTreeSet<&String> = instance.unanswered_target.iter().collect();
     if instance.was_reset {
-        // The open rebuilds are conclusive only once the reset has cleared the task.
+        // `open_rebuilds` names the hosts that have begun a rebuild and not ended it. While the task is still
+        // `rebuilding`, another host could go on to launch the guest just after that reading. So the list is conclusive
+        // only once the reset has cleared the task.
         let Some(rebuilds) = &server.open_rebuilds else {
             return Repeat::NotYet;
         };
@@ -85,7 +89,8 @@ pub(crate) fn allowed_repeat(
                 busy_hosts.insert(host);
             }
         }
-        // The old request may have ended there just now, and have left a guest that no agent reports.
+        // A target whose agent is silent counts too. The old request may have ended there just now, and have left a
+        // guest that no agent reports.
         let silent_targets = host_instances
             .unfinished_moves(&server.id)
             .filter(|row| row.is_evacuation() && !row.is_unclaimed())
@@ -95,6 +100,8 @@ pub(crate) fn allowed_repeat(
     }
     busy_hosts.retain(|host| !host_instances.is_fenced_off(host));
 
+    // libvirt runs one domain per instance on a host, so a repeat is safe if it goes to the only host that may still
+    // launch the guest. With two such hosts, no target is safe.
     let mut hosts = busy_hosts.into_iter();
     match (hosts.next(), hosts.next()) {
         (None, _) => Repeat::Anywhere,
@@ -125,11 +132,14 @@ fn reset_state(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
         "resetting {}, whose evacuation makes no progress",
         server.label()
     );
-    instance.was_reset |= turn.ensure(action, &what);
+    let is_sent = turn.ensure(action, &what);
+    instance.was_reset |= is_sent;
 }
 
-/// Records when a target has begun an evacuation, or has finished another. One that works through a backlog has lost
-/// nothing.
+/// Updates `progressed_at` of each evacuation that a target has begun.
+///
+/// Two things count as progress: that the target has begun this evacuation, and that it has finished any other. A
+/// target that is working through a backlog is slow, but has not lost the request, so its instances must not be reset.
 fn note_progress(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     let now = turn.timer.now;
     let incidents = turn.other_incidents.values().chain([&*incident]);
@@ -149,13 +159,14 @@ fn note_progress(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostI
             .iter()
             .filter(|(host, _)| Some(host) == instance.target.as_ref());
         let latest_arrival = at_its_target.map(|(_, at)| *at).max();
-        // The first survey that shows the claim counts as progress too.
+        // If `progressed_at` is not set yet, this is the first survey in which the target has begun the evacuation.
         let progressed_at = instance.progressed_at.unwrap_or(now);
         instance.progressed_at = latest_arrival.max(Some(progressed_at));
     }
 }
 
-/// Returns why a reset could spoil an evacuation that is only slow, or could not be followed by a safe repeat.
+/// Returns why an overdue evacuation must not be reset yet. Either it may only be slow, and the reset would make it
+/// fail, or no safe repeat could follow the reset.
 fn reason_to_wait(
     case: &Case,
     server: &Server,
@@ -166,9 +177,9 @@ fn reason_to_wait(
     let mut open = host_instances
         .evacuations_of(id)
         .filter(|row| row.is_open());
-    let unrecognised = open.find(|row| !row.is_unclaimed() && !row.is_claimed());
+    let in_unknown_status = open.find(|row| !row.is_unclaimed() && !row.is_claimed());
     let is_rebuilt_from_image = disks::obstacle(server, host_instances.own_guest(id)).is_some();
-    if let Some(row) = unrecognised {
+    if let Some(row) = in_unknown_status {
         Some(format!("migration {} is {}", row.id, row.status))
     } else if let Some(why) = leftover_domain(server, host_instances, None) {
         Some(why)
@@ -209,6 +220,7 @@ fn is_claimed(id: &str, host_instances: HostInstances<'_>) -> bool {
         .any(|row| row.is_claimed())
 }
 
+/// Whether the host that Nova calls `nova_host` has an agent, and is not known to be alive.
 fn is_silent(turn: &Turn<'_>, nova_host: &str) -> bool {
     let mut hosts = turn.facts.hosts.iter();
     hosts.any(|(name, host)| !host.is_alive() && is_same_host(name, nova_host))

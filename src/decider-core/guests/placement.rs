@@ -1,4 +1,7 @@
-//! Chooses where an instance may go, and keeps it from hosts that Nova wrongly takes for working.
+//! Chooses the target of an evacuation or a migration.
+//!
+//! Normally Nova's scheduler chooses. But it may pick a host that died seconds ago, or one that has lost the instance's
+//! storage, because their services still count as up. In such cases the decider names a target in its request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +20,9 @@ const ROOM_INTERVAL: Duration = seconds(30);
 
 /// Where an evacuation goes.
 pub(crate) enum Destination {
+    /// Nova's scheduler chooses the host.
     Any,
+    /// The request names this host.
     Named(String),
     /// The scheduler might choose a host that has just failed, and no other can be named.
     NotYet,
@@ -25,8 +30,11 @@ pub(crate) enum Destination {
     RoomUnknown,
 }
 
-/// Returns for how long a target has been unable to run the instance. A host that stays silent although its Nova
-/// service is up only lacks its agent.
+/// Returns for how long a target has been unable to run the instance, or None if nothing shows that it is unable.
+///
+/// A target is unfit if it has lost storage that the instance uses, or if it has just fallen silent. A silent host is
+/// not unfit if it answers pings and its Nova service has reported since, or if Nova still has it as up after
+/// `DOWN_WITHIN`. It then only lacks its agent.
 fn unfit_for(
     turn: &Turn<'_>,
     target: &Target,
@@ -36,17 +44,17 @@ fn unfit_for(
     let host = turn.facts.hosts.get(&target.agent)?;
     if let Storage::Lost { since, .. } = host.storage {
         let mut disks = host_instances.own_guest(id)?.disks.iter().flatten();
-        let is_affected = host.ping_veto().is_none()
+        let has_lost_instance_disk = host.ping_veto().is_none()
             && !host.may_have_filtered_pings()
             && disks.any(|disk| host.lost_disks().contains(disk));
-        return is_affected.then(|| turn.timer.age(since));
+        return has_lost_instance_disk.then(|| turn.timer.age(since));
     }
     let since = host.silent_since()?;
     let age = turn.timer.age(since);
     let report = turn.services.by_host.get(&target.agent)?.report;
-    let is_working =
+    let only_lacks_agent =
         host.answers_pings() && report.is_some_and(|report| report.after.sent_at > since);
-    if is_working || age >= DOWN_WITHIN {
+    if only_lacks_agent || age >= DOWN_WITHIN {
         None
     } else {
         Some(age)
@@ -61,7 +69,10 @@ pub(crate) fn has_target(turn: &Turn<'_>, id: &str, host_instances: HostInstance
         .any(|target| unfit_for(turn, target, id, host_instances).is_none())
 }
 
-/// Polls Placement, and returns whether it shows room for the instance or cannot be read; None before its first answer.
+/// Asks Placement for the hosts' free resources if a reading is due, and evaluates the latest one.
+///
+/// Returns None before the first answer, and `Some(false)` if no fit target has room for the instance. Otherwise it
+/// returns `Some(true)`, also if the reading has failed, so that an outage of Placement stops no evacuation.
 pub(crate) fn poll_for_room(
     turn: &mut Turn<'_>,
     server: &Server,
@@ -131,8 +142,9 @@ pub(crate) fn choose_destination(
     let failed_targets = host_instances.failed_destinations(id);
     let mut avoided = Vec::new();
     let mut unfit = Vec::new();
-    // Nova soon drops a dead target by itself, but it keeps one that has only lost its storage.
-    let mut nova_keeps_unfit = false;
+    // Nova stops scheduling to a dead host within `DOWN_WITHIN`. A host that has only lost its storage keeps reporting,
+    // so Nova keeps offering it. This flag says that some target has been unfit for that long.
+    let mut has_long_unfit_target = false;
     for target in host_instances.candidates().all() {
         let unfit_for = unfit_for(turn, target, id, host_instances);
         let host = turn.facts.hosts.get(&target.agent);
@@ -142,31 +154,42 @@ pub(crate) fn choose_destination(
         }
         if let Some(age) = unfit_for {
             unfit.push(&target.host);
-            nova_keeps_unfit |= age >= DOWN_WITHIN;
+            has_long_unfit_target |= age >= DOWN_WITHIN;
         }
     }
 
-    // A named target may be full, which would put a stopped instance in error. The scheduler also chooses once Nova has
-    // refused a request or found no room, unless it might choose an unfit host for good.
-    let may_name = instance.errors == 0 && instance.refusals == 0 && server.vm_state != "stopped";
-    if !may_name && !nova_keeps_unfit {
+    // Naming a target has a risk: if that host is full, the evacuation fails, and a stopped instance ends up in error.
+    // So the scheduler chooses for a stopped instance, and also after Nova has refused a request or found no room. The
+    // exception is a target that stays unfit, since the scheduler might choose it again and again.
+    let is_naming_harmless =
+        instance.errors == 0 && instance.refusals == 0 && server.vm_state != "stopped";
+    if !is_naming_harmless && !has_long_unfit_target {
         avoided.clear();
     }
-    let excluded: &[&String] = if nova_keeps_unfit { &unfit } else { &[] };
+    let excluded: &[&String] = if has_long_unfit_target { &unfit } else { &[] };
 
     match choose_target(turn, incident, id, &avoided, excluded, host_instances) {
-        // Once a named host was full, Placement has to show which to name next.
-        Some(_) if instance.errors > 0 && poll_for_room(turn, server, host_instances).is_none() => {
-            Destination::RoomUnknown
+        Some(host) => {
+            // Once Nova has found no room, do not guess again: wait until Placement shows which hosts are full.
+            if instance.errors > 0 {
+                let has_room = poll_for_room(turn, server, host_instances);
+                if has_room.is_none() {
+                    return Destination::RoomUnknown;
+                }
+            }
+            Destination::Named(host)
         }
-        Some(host) => Destination::Named(host),
-        None if !unfit.is_empty() && !nova_keeps_unfit => Destination::NotYet,
+        None if !unfit.is_empty() && !has_long_unfit_target => Destination::NotYet,
         None => Destination::Any,
     }
 }
 
-/// Returns None if the scheduler may choose the target. A target is named if some host lacks the guest's storage or is
-/// `excluded`, or if a healthy host in the same zone can replace `avoided`. The scheduler still validates that host.
+/// Returns the host to name in the request, or None to let the scheduler choose. The scheduler still validates a named
+/// host.
+///
+/// A host has to be named if only some targets have the guest's storage, or if any is `excluded`. The hosts in
+/// `avoided` are merely undesirable: to keep the instance from them, a host is named only if it is healthy and in the
+/// same zone.
 pub(crate) fn choose_target(
     turn: &Turn<'_>,
     incident: &Incident,
@@ -177,8 +200,8 @@ pub(crate) fn choose_target(
 ) -> Option<String> {
     let guest = host_instances.own_guest(id)?;
     let candidates = host_instances.candidates();
-    let are_mixed = candidates.are_mixed(guest);
-    let must_name = are_mixed || !excluded.is_empty();
+    let only_some_have_storage = candidates.are_mixed(guest);
+    let must_name = only_some_have_storage || !excluded.is_empty();
     if !must_name && avoided.is_empty() {
         return None;
     }
@@ -206,7 +229,7 @@ pub(crate) fn choose_target(
             arrivals: arrivals.count(),
         }
     };
-    let best = if are_mixed {
+    let best = if only_some_have_storage {
         candidates
             .with_fit(Fit::Has, guest)
             .min_by_key(|target| drawbacks(target))?

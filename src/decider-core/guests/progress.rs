@@ -10,7 +10,7 @@ const BLOCKED_MAX: Duration = seconds(120);
 /// How long a guest may take to run before an operator is notified.
 const WAIT_MAX: Duration = seconds(300);
 
-/// Where a guest stands. Each text is a reason, and does not change from step to step.
+/// How far a guest is from its goal. The text of a variant gives the reason, and must not change from step to step.
 pub(super) enum Progress {
     /// The entry has reached its goal.
     Reached,
@@ -18,7 +18,8 @@ pub(super) enum Progress {
     Waiting(&'static str),
     /// Something prevents the start, but may end by itself.
     Blocked(String),
-    /// Its ports or volumes are not known to belong to its host. The text has the remedy, since a start is none.
+    /// Its ports or volumes are not known to belong to its host. Starting it would not repair that, so the text tells
+    /// the operator what does.
     Disconnected(String),
     /// Nothing is attempted until a person acts, or a limit or maintenance has ended.
     Stuck(String),

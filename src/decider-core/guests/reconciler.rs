@@ -2,7 +2,7 @@
 //! module's behalf, in `starting`.
 //!
 //! An entry ends when its guest has run for 30 s with its ports and volumes, or its owner has stopped or deleted it.
-//! Anything else becomes a need.
+//! If neither happens in time, the incident raises a need, which asks an operator for help.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::{
     NeedCode, Phase, Server, Timer, between, name_list, seconds,
 };
 
-/// A guest that shuts down this long after its start and after its host's return was shut down by its owner.
+/// If a guest has run for this long since its start and its host's return, and then stops without a crash, its owner is
+/// taken to have shut it down. An earlier stop may be a failed start.
 const SETTLED_AFTER: Duration = seconds(120);
 
 /// The reason in the need of a guest that is overdue on another host.
@@ -26,10 +27,12 @@ const NOT_SEEN: &str = "the target's agent has not seen it run";
 /// The reason in the need of a guest that is overdue on the incident's own host.
 const NOT_RETURNED: &str = "it has not run since the host's return";
 
-/// Advances the guests that have left the host and, in `releasing`, those that have stayed.
+/// Takes each guest in the incident's ledger a step towards its goal, and raises needs for those that are overdue. A
+/// guest that is still on the incident's host is left alone until that host is back, in the phase `releasing`.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let Some(host_instances) = turn.fresh_host_instances() else {
-        // Without a survey, nothing shows that an earlier need has ended.
+        // Without a recent survey, the decider cannot tell whether the guests run by now. A need ends unless it is
+        // raised in every step, so raise the earlier ones again.
         if incident.owes_guests() {
             let earlier = incident
                 .needs
@@ -47,7 +50,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let mut entries: Vec<_> = incident.ledger.clone().into_iter().collect();
     entries.sort_by_key(|(id, _)| ranks.get(id.as_str()).copied());
 
-    let mut overdue = Overdue::default();
+    let mut overdue = OverdueGuests::default();
     for (id, mut entry) in entries {
         let Some(server) = host_instances.server(&id) else {
             // A listing can be incomplete, so only a read by its ID shows that the instance was deleted.
@@ -97,16 +100,17 @@ pub(super) fn reconcile(
 
     // A crash or I/O errors soon after its recovery give the guest the goal `start` again.
     let is_under_review = instance.is_some_and(|instance| instance.is_under_review(timer));
-    let has_failed =
+    let has_crash_or_io_error =
         guest.is_some_and(|guest| guest.has_crashed || guest.state == GuestState::IoError);
-    if entry.goal == Goal::Done && is_under_review && has_failed {
+    if entry.goal == Goal::Done && is_under_review && has_crash_or_io_error {
         *entry = Entry::crashed(timer.now);
     }
     if matches!(entry.goal, Goal::Off | Goal::Done) {
         return Progress::Reached;
     }
 
-    // The owner's order counts once Nova has completed it, or the guest is down.
+    // The owner may have stopped, suspended or deleted the instance, so that it should no longer run. While Nova is
+    // still carrying that out and the guest is active, the order does not count yet.
     let is_order_in_progress = server.task_state.is_some() && guest.is_some_and(Guest::is_active);
     let is_ended_by_owner = server.is_unwanted() && !is_order_in_progress;
     let is_disk_replaced = instance.is_some_and(|instance| instance.state == State::DiskReplaced);
@@ -120,11 +124,13 @@ pub(super) fn reconcile(
 
     // The guest should run.
     if let Some(guest) = guest {
-        // Nova stops a running guest whose instance a late request has marked as stopped.
+        // An active guest only has to keep running. The exception is one whose instance a late request has marked as
+        // `stopped`: Nova will stop that guest, so it is treated like one that is down.
         if guest.is_active() && !is_marked_stopped(turn.timer, server, guest) {
             return confirm_running(turn, server, guest, host_instances, entry);
         }
-        if server.vm_state != "error" && was_shut_down_unseen(turn, incident, guest, entry) {
+        if server.vm_state != "error" && was_shut_down_before_takeover(turn, incident, guest, entry)
+        {
             let message = format!("{} has run and was shut down", server.label());
             turn.log(EventKind::Instance, message);
             entry.set(Goal::Off, timer.now);
@@ -136,7 +142,7 @@ pub(super) fn reconcile(
 
 /// The guests that have exceeded the time limit of their [`Progress`].
 #[derive(Default)]
-struct Overdue<'a> {
+struct OverdueGuests<'a> {
     not_running: Vec<Problem<'a>>,
     not_usable: Vec<Problem<'a>>,
 }
@@ -147,7 +153,7 @@ struct Problem<'a> {
     why: String,
 }
 
-impl<'a> Overdue<'a> {
+impl<'a> OverdueGuests<'a> {
     /// Records why the incident waits for a guest, and keeps the guest if it has `waited` for too long.
     fn note(
         &mut self,
@@ -206,8 +212,8 @@ fn list_names(problems: &[Problem<'_>]) -> String {
     name_list(&names)
 }
 
-/// Whether Nova has the instance as stopped, although its guest has been running for too long for a start to be in
-/// progress.
+/// Whether Nova has the instance as `stopped`, although its guest has been active for `RUNNING_PERIOD`. A shorter
+/// disagreement is normal, since the guest is active before Nova has recorded its start.
 fn is_marked_stopped(timer: Timer, server: &Server, guest: &Guest) -> bool {
     server.vm_state == "stopped" && timer.age(guest.since) >= RUNNING_PERIOD
 }
@@ -221,7 +227,8 @@ fn confirm_running(
     entry: &mut Entry,
 ) -> Progress {
     let progress = assess_run(server, guest, entry, turn.timer);
-    // A port that is bound elsewhere is repaired at once, not after the 30 s.
+    // This check also repairs a port that is bound to another host. It comes before the early return, so that the guest
+    // gets its network at once instead of after its first 30 s.
     let check = connections::check_running_guest(turn, server, host_instances);
     if !matches!(progress, Progress::Reached) {
         return progress;
@@ -253,8 +260,8 @@ fn assess_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -
         entry.io_error_at = Some(guest.since);
     }
     let is_working = guest.state == GuestState::Running || server.vm_state == "paused";
-    // After I/O errors, require a restart of the guest. Without one, the errors may have ended only because the guest
-    // stopped trying to write.
+    // A guest that has had I/O errors counts as working only after it was restarted. The errors may have ended only
+    // because the guest stopped trying to write.
     if entry.has_had_io_errors(guest) {
         Progress::Stuck(format!("on {}, with I/O errors", guest.host))
     } else if is_working && timer.held(guest.since) >= RUNNING_PERIOD {
@@ -265,9 +272,12 @@ fn assess_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -
     }
 }
 
-/// Whether the guest ran and was shut down before this leader took over, as in an incident from a backup. Only a
-/// recorded change from running to stopped shows that.
-fn was_shut_down_unseen(
+/// Whether the guest was started successfully and later shut down, all before this decider became the leader.
+///
+/// For example, an incident that was restored from a backup may still have the goal `start` for a guest that has long
+/// since run and been shut down by its owner. It must not be started again. Being stopped does not prove that history,
+/// so the database must have recorded the guest as running for over `SETTLED_AFTER`.
+fn was_shut_down_before_takeover(
     turn: &Turn<'_>,
     incident: Option<&Incident>,
     guest: &Guest,
@@ -289,8 +299,8 @@ fn was_shut_down_unseen(
         .ran_until
         .is_some_and(|until| between(last_disturbance, until) > SETTLED_AFTER);
     let was_shut_down = has_run_undisturbed && !guest.has_crashed;
-    let is_unseen = guest.since < turn.memory.since();
-    was_shut_down && is_unseen && !incident.has_need(NeedCode::NotRunning)
+    let stopped_before_takeover = guest.since < turn.memory.since();
+    was_shut_down && stopped_before_takeover && !incident.has_need(NeedCode::NotRunning)
 }
 
 /// Stops a guest that should not run, and that its evacuation has started.
@@ -310,7 +320,7 @@ fn stop_guest(
     let action = Action::Stop {
         instance: server.id.clone(),
     };
-    // Someone has started it since, so it should run after all.
+    // If the instance is active again after the decider's stop, someone has started it, so it should run after all.
     if is_active_again_after(turn, &action, server) {
         entry.set(Goal::Start, turn.timer.now);
         return Progress::Reached;
@@ -339,8 +349,10 @@ fn leave_stopped(
     host_instances: HostInstances<'_>,
     entry: &mut Entry,
 ) -> Progress {
-    // Nothing is started here, so no approval is needed, and `is_approved` is passed as true.
-    match connections::prepare_start(turn, server, host_instances, true) {
+    // An approval only guards a start, and nothing is started here.
+    let is_approved = true;
+    let check = connections::prepare_start(turn, server, host_instances, is_approved);
+    match check {
         Check::Pending => return Progress::AWAITS_CONNECTIONS,
         Check::Disconnected(why) if server.vm_state == "error" => {
             return Progress::Disconnected(why);
@@ -359,7 +371,8 @@ impl Entry {
 }
 
 impl Instance {
-    /// Derives the state of an evacuated instance from its entry.
+    /// Derives the state of an evacuated instance from its ledger entry. It becomes `recovered` when its guest has
+    /// reached its goal, and `moved` again if the guest then crashes or has I/O errors.
     fn follow_guest(
         &mut self,
         entry: &Entry,

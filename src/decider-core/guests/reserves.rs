@@ -18,10 +18,11 @@ const SCHEDULER_LAG: Duration = seconds(5);
 const ENABLE_TIMEOUT: Duration = seconds(60);
 
 impl Reserve {
-    /// Whether the instance last found no room before the scheduler could choose this host.
+    /// Whether this reserved host is enabled, and the instance has had no chance to land on it. That is so if the
+    /// instance entered its present state before the host was enabled, or less than `SCHEDULER_LAG` afterwards.
     pub(crate) fn is_untried_by(&self, instance: &Instance) -> bool {
-        let is_earlier = |at| between(at, instance.since) < SCHEDULER_LAG;
-        !self.is_released && self.enabled_at.is_some_and(is_earlier)
+        let is_too_late_for_instance = |at| between(at, instance.since) < SCHEDULER_LAG;
+        !self.is_released && self.enabled_at.is_some_and(is_too_late_for_instance)
     }
 }
 
@@ -30,8 +31,8 @@ impl Instance {
         self.state == State::NoCapacity || self.is_held_by(Some(Hold::NoTarget))
     }
 
-    /// Whether an evacuation is running or will be requested. A blocked instance counts, because an incident enables
-    /// each reserved host only once.
+    /// Whether the instance's evacuation is running or will be requested, so that it may still need a reserved host. A
+    /// blocked instance counts too: an incident enables each reserved host only once, so it must not give one up early.
     fn is_being_placed(&self) -> bool {
         let is_waiting = self.state == State::Planned && !self.lacks_room();
         is_waiting || self.is_in_flight() || self.will_be_retried()
@@ -40,7 +41,8 @@ impl Instance {
 
 /// Follows the reserved hosts that the incident has asked for, and enables another if instances still lack room.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    // A previous leader's late request could undo the change.
+    // Leave the reserved hosts alone while the incident counts as inherited from a previous leader. A delayed request
+    // of that leader could still arrive, and undo what this one does.
     if turn.is_inherited || incident.closed.is_some() || !turn.may_act() {
         return;
     }
@@ -51,10 +53,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     // Enable one host at a time: the next only when the instances have tried the previous one.
     let needs_room =
         incident.phase == Phase::Evacuating && incident.any_instance(Instance::lacks_room);
-    let is_awaited = |reserve: &Reserve| {
+    let is_not_enabled_or_untried = |reserve: &Reserve| {
         !reserve.is_released && (reserve.enabled_at.is_none() || has_yet_to_try(incident, reserve))
     };
-    if needs_room && !reserves.iter().any(is_awaited) {
+    if needs_room && !reserves.iter().any(is_not_enabled_or_untried) {
         reserves.extend(enable_next(turn, &reserves));
     }
     incident.reserves = reserves;
@@ -78,7 +80,8 @@ fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
             && !turn.other_incidents.contains_key(*name)
     })?;
     turn.poll_services(Pace::URGENT);
-    // Act only on a recent listing.
+    // `fresh_service` is None unless Nova's list of services is recent. An older one may show a host as reserved that
+    // no longer is.
     turn.fresh_service()?;
     let reserve = Reserve {
         host: name.clone(),
@@ -87,16 +90,20 @@ fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
         enabled_at: None,
         is_released: false,
     };
-    enable_reserve(turn, &reserve, service).then_some(reserve)
+    let is_sent = enable_reserve(turn, &reserve, service);
+    is_sent.then_some(reserve)
 }
 
+/// Asks Nova to enable the reserved host's service. Returns whether the request was sent in this step.
 fn enable_reserve(turn: &mut Turn<'_>, reserve: &Reserve, service: &Service) -> bool {
     let service = service.id.clone();
     let what = format!("enabling the reserved host {}", reserve.host);
     turn.ensure(Action::Enable { service }, &what)
 }
 
-/// Waits until the host is enabled, and later until it has received an instance or is reserved again.
+/// Takes one step for a reserved host that the incident has asked for. It first waits until Nova shows the host as
+/// enabled. If an instance lands there, the host stays enabled; if it is no longer needed, it is reserved again. Either
+/// way, `is_released` is set in the end, which means that the incident has finished with the host.
 fn advance_reserve(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
     let Some(service) = turn.services.of(&reserve.host) else {
         reserve.is_released = turn.services.listing.is_some();
@@ -104,10 +111,11 @@ fn advance_reserve(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reser
     };
     let incidents = || turn.other_incidents.values().chain([incident]);
     let instances = || incidents().flat_map(|incident| incident.instances.values());
-    let is_used = instances().any(|instance| instance.destination.as_ref() == Some(&service.host));
+    let has_received_instance =
+        instances().any(|instance| instance.destination.as_ref() == Some(&service.host));
     let is_needed = instances().any(Instance::is_being_placed) || has_yet_to_try(incident, reserve);
     // A host that has failed is left to its own incident.
-    reserve.is_released = is_used || !service.is_up;
+    reserve.is_released = has_received_instance || !service.is_up;
     let stays_enabled =
         reserve.enabled_at.is_some() && is_needed && incident.phase == Phase::Evacuating;
     if reserve.is_released || stays_enabled {

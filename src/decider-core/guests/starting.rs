@@ -44,7 +44,8 @@ struct DownGuest<'a> {
     has_crashed: bool,
 }
 
-/// Starts a guest that is down, once its host, Nova and the guard allow it.
+/// Starts a guest that is down, once its host, Nova and the guard allow it. The checks run in order, and the first that
+/// objects gives the returned progress.
 pub(super) fn start(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
@@ -52,7 +53,7 @@ pub(super) fn start(
     host_instances: HostInstances<'_>,
     entry: &mut Entry,
 ) -> Progress {
-    if let Some(progress) = wait_for_host(turn, incident, server, host_instances) {
+    if let Some(progress) = host_objection(turn, incident, server, host_instances) {
         return progress;
     }
     let guest = DownGuest::new(incident, server, host_instances, entry);
@@ -63,7 +64,8 @@ pub(super) fn start(
         return Progress::Waiting("Nova is working on an instance");
     }
     if !entry.is_approved
-        && let Some(progress) = wait_for_approval(turn, server, host_instances, entry, &guest)
+        && let Some(progress) =
+            objection_unless_approved(turn, server, host_instances, entry, &guest)
     {
         return progress;
     }
@@ -128,7 +130,7 @@ impl<'a> DownGuest<'a> {
 }
 
 /// Returns what keeps the decider from starting a guest on the host on which Nova has it.
-fn wait_for_host(
+fn host_objection(
     turn: &Turn<'_>,
     incident: Option<&Incident>,
     server: &Server,
@@ -136,25 +138,27 @@ fn wait_for_host(
 ) -> Option<Progress> {
     let nova_host = server.host.as_deref().unwrap_or_default();
     let mut services = turn.services.by_host.iter();
-    let home = services.find(|(_, history)| history.service.host.eq_ignore_ascii_case(nova_host));
+    let home_service =
+        services.find(|(_, history)| history.service.host.eq_ignore_ascii_case(nova_host));
 
     let is_here = host_instances.is_here(server);
     if !is_here {
-        if home.is_some_and(|(agent, _)| is_owed_by(agent, &server.id, host_instances)) {
+        if home_service.is_some_and(|(agent, _)| is_in_ledger_of(agent, &server.id, host_instances))
+        {
             return Some(Progress::Waiting("its new host's trouble comes first"));
         }
-        if let Some(progress) = wait_for_move(incident, server, host_instances) {
+        if let Some(progress) = move_objection(incident, server, host_instances) {
             return Some(progress);
         }
     }
 
-    let is_ready = home.is_some_and(|(agent, history)| {
+    let is_host_ready = home_service.is_some_and(|(agent, history)| {
         let is_service_up =
             history.service.is_up || (is_here && reports_while_forced_down(turn, incident));
         let reaches_storage = turn.facts.hosts.get(agent).is_some_and(Host::is_healthy);
         is_service_up && reaches_storage
     });
-    if is_ready {
+    if is_host_ready {
         None
     } else {
         Some(Progress::Waiting(
@@ -164,7 +168,7 @@ fn wait_for_host(
 }
 
 /// Whether the incident of the host `agent`, or that host's own ledger of crashes, has to get the guest running.
-fn is_owed_by(agent: &str, id: &str, host_instances: HostInstances<'_>) -> bool {
+fn is_in_ledger_of(agent: &str, id: &str, host_instances: HostInstances<'_>) -> bool {
     let fences = host_instances.fences;
     let in_incident = fences
         .incidents
@@ -177,9 +181,10 @@ fn is_owed_by(agent: &str, id: &str, host_instances: HostInstances<'_>) -> bool 
     in_incident.is_some_and(Entry::should_run) || in_crashes.is_some_and(Entry::should_run)
 }
 
-/// For an instance on another host, returns why its disks and ports there cannot be trusted. They can if this incident
-/// has moved it there with its disks, or a completed migration has.
-fn wait_for_move(
+/// For an instance that Nova has on another host, returns why it must not be started there. A start is safe if this
+/// incident has evacuated it to that host and has found its disks unchanged, or if a completed migration has taken it
+/// there.
+fn move_objection(
     incident: Option<&Incident>,
     server: &Server,
     host_instances: HostInstances<'_>,
@@ -215,7 +220,7 @@ fn reports_while_forced_down(turn: &Turn<'_>, incident: Option<&Incident>) -> bo
 }
 
 /// Returns the first objection to a start that an operator's approval would lift.
-fn wait_for_approval(
+fn objection_unless_approved(
     turn: &Turn<'_>,
     server: &Server,
     host_instances: HostInstances<'_>,
@@ -224,8 +229,10 @@ fn wait_for_approval(
 ) -> Option<Progress> {
     let is_here = host_instances.is_here(server);
 
-    // An evacuated guest that has run and then stopped without a crash may have been migrated, and run elsewhere. The
-    // guard accepts a list from after this incident's fence, which may predate a migration from the new host.
+    // An evacuated guest has run on its new host, has stopped there without a crash, and is now in error. That is also
+    // what a failed migration from the new host looks like, in which case the guest may run on a third host. The guard
+    // cannot rule that out: it accepts any list of guests from after this incident's fence, and such a list may be
+    // older than that migration.
     let has_vanished = guest.report.is_none() && entry.started_at.is_some();
     let has_stopped_without_crash = !guest.has_crashed && (guest.died_at.is_some() || has_vanished);
     if server.vm_state == "error" && !is_here && has_stopped_without_crash {
@@ -233,9 +240,12 @@ fn wait_for_approval(
         return Some(Progress::Stuck(why.to_owned()));
     }
 
-    // A guest that fails to launch after its host's failure is tried every two minutes, whatever the limit.
-    let fails_to_launch = !entry.is_crash && !guest.has_crashed;
-    let is_slow_retry = fails_to_launch && turn.timer.is_due(entry.started_at, RETRY_PAUSE_MAX);
+    // `crash_restarts_per_hour` limits the restarts of a guest that keeps dying. A guest that has not crashed, but does
+    // not come up after its host's failure, is still tried every two minutes beyond that limit. For example, QEMU may
+    // be unable to open its disk for a while.
+    let is_down_without_crash = !entry.is_crash && !guest.has_crashed;
+    let is_slow_retry =
+        is_down_without_crash && turn.timer.is_due(entry.started_at, RETRY_PAUSE_MAX);
     if guest.is_restart
         && !is_slow_retry
         && let Some(refusal) = restart_refusal(turn, server)
@@ -243,7 +253,8 @@ fn wait_for_approval(
         return Some(refusal);
     }
 
-    // An operator may be working on the host. A drain's maintenance is meant for an empty host, and delays nothing.
+    // During an operator's maintenance, someone may be working on the host, so no guest is started there. A maintenance
+    // that a drain has set (`has_maintenance`) is meant for an empty host, and delays nothing.
     let is_operators_maintenance =
         turn.case.host.is_in_maintenance() && !turn.case.record.has_maintenance;
     if is_here && is_operators_maintenance {
@@ -318,12 +329,17 @@ fn choose_action(
         return Ok(Action::Reboot { instance });
     }
 
-    // Otherwise wait until Nova marks the instance as stopped. Only the first start on its own host stops waiting.
+    // Nova still has the instance as active, for example, and accepts a plain start only once it has noticed that the
+    // guest is down. That can take ten minutes. So the first start on the guest's own host waits only for
+    // `POWER_SYNC_WAIT`, and then uses a hard reboot.
     let is_first_start_here = entry.started_at.is_none() && host_instances.is_here(server);
     let has_waited_enough =
         state == "active" && is_first_start_here && is_power_sync_overdue(turn, guest);
-    if has_waited_enough && check_reboot_rights(turn, server, host_instances).is_ok() {
-        return Ok(Action::Reboot { instance });
+    if has_waited_enough {
+        let rights = check_reboot_rights(turn, server, host_instances);
+        if rights.is_ok() {
+            return Ok(Action::Reboot { instance });
+        }
     }
     Err(Progress::Waiting(
         "Nova has not noticed yet that guests are down",
@@ -341,8 +357,9 @@ fn is_power_sync_overdue(turn: &Turn<'_>, guest: &DownGuest<'_>) -> bool {
     turn.timer.held(since) >= POWER_SYNC_WAIT && has_reported_since
 }
 
-/// Checks that the rights to the instance's volumes are proven, and repeats an old test of them. In a reboot, Nova deletes
-/// the block device mapping of every volume that the requester cannot see in Cinder.
+/// Returns `Ok` if a recent test has proven the decider's rights to the instance's volumes, and requests a new test if
+/// the last one is too old. A hard reboot without those rights does harm: Nova deletes the block device mapping of
+/// every volume that the requester cannot see in Cinder.
 fn check_reboot_rights(
     turn: &mut Turn<'_>,
     server: &Server,
@@ -356,7 +373,8 @@ fn check_reboot_rights(
     let last_test = turn.memory.reads.rights();
     let is_test_recent = last_test.is_some_and(|test| turn.timer.age(test.at) <= RIGHTS_AGE_MAX);
     if !is_test_recent {
-        turn.check_rights(false);
+        let is_drill = false;
+        turn.check_rights(is_drill);
     }
     let Some(preflight) = host_instances.preflight else {
         return Err(UNTESTED);
@@ -400,15 +418,17 @@ fn send_start(
     };
     let what = format!("{verb} {}", server.label());
 
-    // The agent may not have reported yet that an earlier start has worked, least of all after an outage.
+    // Repeating a hard reboot would interrupt a guest that the first one has started, and that the agent has not
+    // reported yet. So wait for `REBOOT_RETRY` after the last start, and also after the host has resumed reporting
+    // reachable storage.
     let reporting_since = guest
         .report
         .and_then(|report| reachable_since(turn, &report.host));
-    let may_have_worked =
+    let earlier_reboot_may_have_worked =
         is_reboot && !timer.is_due(entry.started_at.max(reporting_since), REBOOT_RETRY);
     let is_sent = if is_new_start {
         turn.act(action, what)
-    } else if may_have_worked {
+    } else if earlier_reboot_may_have_worked {
         false
     } else {
         turn.ensure(action, &what)
@@ -417,11 +437,12 @@ fn send_start(
     if is_sent {
         entry.note_start(timer.now);
         connections::forget(turn, server);
-        // `true` records a restart, which counts against `crash_restarts_per_hour`.
+        // A restart counts against `crash_restarts_per_hour`.
         if guest.is_restart {
+            let is_restarted = true;
             turn.case
                 .record
-                .note_crash(&server.id, timer.now, true, timer);
+                .note_crash(&server.id, timer.now, is_restarted, timer);
         }
     }
     match last_failure {
