@@ -190,9 +190,13 @@ fn open_and_apply_commands(
     let had_incident = incident.is_some();
     let next_id = turn.fleet.last_incident + 1;
     if !had_incident {
-        *incident = phases::open(turn, next_id).or_else(|| degradation::open(turn, next_id));
+        *incident = phases::open(turn, next_id);
+        if incident.is_none() {
+            *incident = degradation::open(turn, next_id);
+        }
     }
-    if let Some(reboot) = boots::poll_for_reboot(turn) {
+    let reboot = boots::poll_for_reboot(turn);
+    if let Some(reboot) = reboot {
         phases::handle_reboot(turn, incident, next_id, reboot);
     }
     for command in commands.iter().filter(|command| !is_explain(command)) {
@@ -206,11 +210,13 @@ fn open_and_apply_commands(
 
 /// Enters the host's newly crashed guests in its ledger, and restarts those that are due.
 fn handle_crashes(turn: &mut Turn<'_>, incident: Option<&Incident>, new_crashes: &[Crash]) {
-    // A request of this step would belong to an incident that has just closed.
+    // Every request carries the ID of the host's incident. If that incident has closed in this step, a restart would be
+    // attributed to it, so crashes are not handled in this step.
     if incident.is_some_and(|incident| incident.closed.is_some()) {
         return;
     }
-    // After a reboot, libvirt may report the guests of the old boot as crashed.
+    // After a reboot, libvirt may report the guests of the old boot as crashed. Those are restarted as guests that the
+    // reboot has stopped, so crashes are ignored until the reboot has been handled.
     if turn.has_new_boot() {
         return;
     }
@@ -293,7 +299,8 @@ fn is_time_critical(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
 /// host without an incident, it only ends the decider's own maintenance and gathers evidence.
 fn advance_incident(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     let Some(incident) = incident else {
-        wanted::set_maintenance(turn, false);
+        let wants_maintenance = false;
+        wanted::set_maintenance(turn, wants_maintenance);
         observing::gather_evidence(turn, None);
         return;
     };
@@ -356,7 +363,8 @@ fn apply_command(
         }
         _ => {}
     }
-    // The journal shows the command before the entries that it causes.
+    // The command's journal entry needs its result, but should appear before the entries that the command causes. The
+    // current position is therefore noted, and the entry is inserted there afterwards.
     let position = turn.outbox.event_count();
     match orders::apply(turn, incident.as_mut(), command) {
         Ok(done) => {
@@ -376,12 +384,14 @@ fn answer_explain(
     commands: &[&Command],
     output: &mut Output,
 ) {
-    let since = turn.memory.explain_checks.end().unwrap_or(turn.timer.now);
+    // `end` stops the timer of a waiting `explain`, and returns when it began. If a command must go on waiting, the
+    // timer is started again below from that same time.
+    let waiting_since = turn.memory.explain_checks.end().unwrap_or(turn.timer.now);
     for command in commands.iter().filter(|command| is_explain(command)) {
         let is_unchecked = turn.case.impact.is_some_and(|impact| impact.is_unchecked);
         let lacks_data = turn.memory.reads.last_survey().is_none() || is_unchecked;
-        if lacks_data && turn.service().is_some() && turn.timer.age(since) < EXPLAIN_WAIT {
-            turn.memory.explain_checks.begin(since);
+        if lacks_data && turn.service().is_some() && turn.timer.age(waiting_since) < EXPLAIN_WAIT {
+            turn.memory.explain_checks.begin(waiting_since);
             if is_unchecked {
                 turn.poll_rights();
             } else {

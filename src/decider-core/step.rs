@@ -189,7 +189,7 @@ fn read_fleet(
 fn track_modes(policy: &Policy, state: &mut State, hosts: &[(&String, &Host)], now: UtcTime) {
     let auto_since = &mut state.stored.fleet.auto_since;
     auto_since.retain(|cluster, _| policy.mode_of(cluster) == Mode::Auto);
-    // The clock may have been set back.
+    // If the clock has been set back, a stored time may lie in the future. It then becomes the current time.
     for since in auto_since.values_mut() {
         *since = now.min(*since);
     }
@@ -356,7 +356,7 @@ fn shows_trouble(policy: &Policy, host: &Host) -> bool {
 /// Whether the host's last incident was abandoned. Such a host needs a turn even if it is healthy, because the turn
 /// clears `HostRecord::is_abandoned`.
 fn is_abandoned(state: &State, name: &str) -> bool {
-    // The index is much smaller than the map of all records.
+    // The set `fenced_or_abandoned` is much smaller than the map of all records, so it is checked first.
     state.fenced_or_abandoned.contains(name)
         && state
             .stored
@@ -438,6 +438,8 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
         return;
     }
 
+    // The search continues at the host name at which the last one stopped. All three maps are sorted by that name, so
+    // they are walked side by side.
     let from = state.devices_searched_from.as_str();
     let rest = (Bound::Included(from), Bound::Unbounded);
     let mut hosts = facts.hosts.range::<str, _>(rest).peekable();
@@ -493,7 +495,8 @@ fn record_device_check(
     report: &mut Report,
 ) {
     let name = &request.host;
-    // If the host has failed during the check, its device was right to report off.
+    // The check expects every device to report on. If the host has failed meanwhile, its device was right to report
+    // off, so the result is dropped instead of being held against the device.
     let Some(host) = facts.hosts.get(name).filter(|host| host.is_alive()) else {
         return;
     };

@@ -178,6 +178,7 @@ impl<'a> Turn<'a> {
         self.outbox.events.insert(position, (kind, message));
     }
 
+    /// Like [`Turn::need`], for a need that the caller has already built.
     pub(super) fn raise(&mut self, need: Need) {
         self.outbox.needs.push(need);
     }
@@ -241,7 +242,9 @@ impl<'a> Turn<'a> {
 
     /// Moves the incident to `phase`, and journals the change with the reason `why`.
     pub(super) fn enter(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
-        // A new phase does not act on earlier reads, except that the evacuation may use those of `fenced`.
+        // A read that was sent before a phase change may show the host as it was before, so the new phase does not act
+        // on it. The exception is the step from `fenced` to `evacuating`: `fenced` reads ahead for the first
+        // evacuation, and those reads stay valid.
         let begins_evacuation = incident.phase == Phase::Fenced && phase == Phase::Evacuating;
         self.memory
             .on_phase_change(self.outbox.requests.mark(), begins_evacuation);
@@ -251,6 +254,7 @@ impl<'a> Turn<'a> {
         self.log(EventKind::Phase, format!("{phase}: {why}"));
     }
 
+    /// Ends the incident, and journals how it has ended.
     pub(super) fn close(&mut self, incident: &mut Incident, ending: Ending, message: String) {
         self.log(EventKind::Closed, format!("{ending}: {message}"));
         let at = self.timer.now;
@@ -316,13 +320,19 @@ impl<'a> Turn<'a> {
         self.need_for(NeedCode::Suspended, Some(cause), message);
     }
 
-    /// Like [`Turn::act`], but for an idempotent effect, which is repeated on the retry schedule.
+    /// Like [`Turn::act`], but for an effect that is safe to repeat. A caller may call this in every step: after an
+    /// attempt has ended, the next is sent only once a retry pause has passed. Returns whether the effect was sent now,
+    /// not whether it has succeeded.
     pub(super) fn ensure(&mut self, action: Action, description: &str) -> bool {
         let ended_at = self.ended(&action).map(|ended| ended.at);
         let pause = retry_pause(self.memory.attempts.count(&action));
-        self.timer.is_due(ended_at, pause) && self.act(action, description)
+        if !self.timer.is_due(ended_at, pause) {
+            return false;
+        }
+        self.act(action, description)
     }
 
+    /// Whether this effect has been sent, and has not ended yet.
     pub(super) fn is_pending(&self, action: &Action) -> bool {
         self.memory.attempts.get(action) == Some(&Attempt::Pending)
     }
@@ -465,7 +475,8 @@ impl<'a> Turn<'a> {
         read.result.as_ref().ok()
     }
 
-    /// The latest survey.
+    /// The latest survey: the host's instances and migrations as Nova has listed them. None if there is none, or it has
+    /// been discarded during this turn.
     pub(super) fn host_instances(&self) -> Option<HostInstances<'a>> {
         self.memory.reads.survey().and(self.surveyed)
     }
@@ -490,7 +501,8 @@ impl<'a> Turn<'a> {
             DENIED_INTERVAL
         };
         if self.is_due(self.memory.reads.rights(), Pace::Routine(interval)) {
-            self.check_rights(false);
+            let is_drill = false;
+            self.check_rights(is_drill);
         }
     }
 
@@ -512,10 +524,12 @@ impl<'a> Turn<'a> {
         if let Some(test) = self.memory.reads.rights()
             && self.timer.age(test.at) >= DENIED_INTERVAL
         {
-            self.check_rights(false);
+            let is_drill = false;
+            self.check_rights(is_drill);
         }
     }
 
+    /// Whether the last permission test has ended within twice `GRANTED_INTERVAL`, whatever its result.
     pub(super) fn are_rights_recent(&self) -> bool {
         let last_test = self.memory.reads.rights();
         last_test.is_some_and(|test| self.timer.age(test.at) <= 2 * GRANTED_INTERVAL)
@@ -530,6 +544,7 @@ impl<'a> Turn<'a> {
         self.services.of(&self.case.name)
     }
 
+    /// Whether Nova's services have been listed, and none belongs to this host.
     pub(super) fn is_unknown_to_nova(&self) -> bool {
         self.services.listing.is_some() && self.service().is_none()
     }

@@ -15,10 +15,10 @@ use ha_model::UnknownReason;
 /// Requests the eviction of the Ceph clients of a host that has just been confirmed off.
 pub(crate) fn evict(turn: &mut Turn<'_>) {
     let case = &turn.case;
-    let is_ambiguous =
+    let has_identity_conflict =
         case.host.heartbeat.unknown_reason() == Some(UnknownReason::IdentityConflict);
     // The addresses of a host that ran on without its agent may belong to another machine by now.
-    if !case.devices.has_ceph || is_ambiguous || case.has_outlived_its_agent() {
+    if !case.devices.has_ceph || has_identity_conflict || case.has_outlived_its_agent() {
         return;
     }
     let mut addresses: BTreeSet<IpAddr> = reported_subnets(&case.host)

@@ -89,8 +89,9 @@ pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
 
 /// Waits after a round in which every level has failed, and then begins the next round.
 fn wait_for_next_round(turn: &mut Turn<'_>, incident: &Incident) {
-    // A host that was fenced and has power may be booting with an evacuated guest. If it runs under its blocklist, its
-    // guests are down only because of the fence.
+    // The pause is halved for a host that was fenced before and has power, because both possible cases are urgent. It
+    // may be booting with a copy of an evacuated guest. Or it runs under its blocklist, and guests that cannot move are
+    // down only because of that fence.
     let has_power = turn.case.host.is_alive() || turn.case.power == Some(Power::On);
     let pause = if incident.fenced_at.is_some() && has_power {
         ROUND_PAUSE / 2
@@ -106,6 +107,7 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     let power_off = Action::PowerOff {
         level: level.clone(),
     };
+    // Until the `off` has ended, send it or watch it. The rest of this function judges its result.
     let Some(Attempt::Ended(ended, mark)) = turn.memory.attempts.get(&power_off).cloned() else {
         send_power_off(turn, incident, power_off, level);
         return;
@@ -116,6 +118,7 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     // try, so it keeps waiting.
     let is_worth_watching =
         |failure: &Failure| is_unfenced_drill && failure.kind == FailureKind::Unknown;
+    // `failure` is None if the fence has just been confirmed, or this level may still confirm it.
     let failure = match &ended.result {
         Err(failure) if !is_worth_watching(failure) => Some(failure.message.clone()),
         _ => await_confirmation(turn, incident, &level, &ended, mark),
@@ -163,22 +166,24 @@ fn await_confirmation(
     off: &Finished<()>,
     mark: u64,
 ) -> Option<String> {
-    let contradiction = match poll_confirmation(turn, level, mark) {
-        None => {
-            // Entering `fenced` outdates all earlier reads, but those since the host was seen off remain valid.
-            let off_mark = turn.memory.round.off_mark();
-            confirm(turn, incident, FencedBy::Level(level.to_owned()));
-            if let Some(off_mark) = off_mark {
-                turn.memory.reads.keep_reads_after(off_mark);
-            }
-            return None;
+    let unconfirmed = poll_confirmation(turn, level, mark);
+    let Some(unconfirmed) = unconfirmed else {
+        // The fence is confirmed. Entering `fenced` makes all earlier reads too old to act on. Those that were sent
+        // after the host was seen off are kept, so that the evacuation need not wait for them to be repeated.
+        let off_mark = turn.memory.round.off_mark();
+        confirm(turn, incident, FencedBy::Level(level.to_owned()));
+        if let Some(off_mark) = off_mark {
+            turn.memory.reads.keep_reads_after(off_mark);
         }
+        return None;
+    };
+    let contradiction = match unconfirmed {
         // Wait for a slow device's power readings, each of which has its own timeout.
-        Some(Unconfirmed::Reading) => {
+        Unconfirmed::Reading => {
             turn.wait(format!("{level} has not reported off twice yet"));
             return None;
         }
-        Some(Unconfirmed::Contradicted(contradiction)) => contradiction,
+        Unconfirmed::Contradicted(contradiction) => contradiction,
     };
     if turn.timer.age(off.at) < CONFIRM_TIMEOUT {
         return None;
@@ -199,11 +204,13 @@ fn await_confirmation(
 /// because a PDU may allow just one session.
 fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     let verification = turn.case.record.verified.get(level);
+    // A verification that names no operator was made by matching system UUIDs, so the level is a BMC.
     let is_bmc = verification.is_some_and(|verification| verification.by.is_none());
-    let is_due = (WATCH_INTERVAL..CONFIRM_GAP).contains(&turn.timer.age(incident.phase_since));
+    let is_in_watch_window =
+        (WATCH_INTERVAL..CONFIRM_GAP).contains(&turn.timer.age(incident.phase_since));
     if turn.fresh_power(level) == Some(Power::Off) {
         turn.memory.round.on_reported_off(turn.timer.now);
-    } else if is_bmc && is_due && turn.memory.reads.off_since(level).is_none() {
+    } else if is_bmc && is_in_watch_window && turn.memory.reads.off_since(level).is_none() {
         turn.poll_power(level, Pace::Urgent(WATCH_INTERVAL));
     }
 }
@@ -225,7 +232,8 @@ fn survey_once_seen_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
         .memory
         .round
         .mark_seen_off(turn.outbox.requests().mark());
-    // The evacuation can use only a survey that was sent after the mark, so the first one is due at once.
+    // `mark` is the ID of the last request before the host was seen off. The evacuation can use only a survey that was
+    // sent after it, so the first such survey is sent at once, and later ones at the usual urgent pace.
     let is_surveyed = turn
         .memory
         .reads
@@ -315,7 +323,7 @@ fn poll_second_reading(
     if !turn.timer.is_due(first_off_at, CONFIRM_GAP) {
         return;
     }
-    let has_second = latest.is_some_and(|reading| {
+    let has_second_reading = latest.is_some_and(|reading| {
         let keeps_gap = first_off_at.is_none_or(|at| between(at, reading.sent_at) >= CONFIRM_GAP);
         let follows_off_mark = turn
             .memory
@@ -324,7 +332,7 @@ fn poll_second_reading(
             .is_none_or(|mark| reading.id > mark);
         keeps_gap && follows_off_mark
     });
-    let interval = if has_second {
+    let interval = if has_second_reading {
         CONFIRM_GAP
     } else {
         Duration::ZERO
@@ -335,12 +343,14 @@ fn poll_second_reading(
 /// Marks a device as wrong if it reports off while the host is running. The device may control another machine, which
 /// must not be powered off again.
 fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
-    // A host that has just lost its power counts as alive for a few more seconds.
+    // A host that has just lost its power counts as alive for a few more seconds, while its device rightly reports off.
+    // The device is therefore blamed only if it has reported off for half of `CONFIRM_TIMEOUT`.
     let off_at = turn.memory.round.off_at();
     let has_long_reported_off = off_at.is_some_and(|at| turn.timer.held(at) >= CONFIRM_TIMEOUT / 2);
     if turn.case.host.is_alive() && has_long_reported_off {
-        // `true` marks the device as wrong at once, without a second check.
-        let problem = DeviceProblem::off(true);
+        // The device is marked as wrong at once, without a second check.
+        let is_wrong_device = true;
+        let problem = DeviceProblem::off(is_wrong_device);
         if let Some(change) = turn.case.record.set_problem(level, Some(problem)) {
             turn.log(EventKind::Device, change);
         }
@@ -351,7 +361,9 @@ fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
 pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy) {
     let now = turn.timer.now;
     record_drill_result(turn, incident, &by);
-    // Once its outlets are on again, the host may still have to be powered on through its BMC.
+    // An unresponsive level, typically the BMC, was skipped, and another, such as a PDU, has fenced the host. Switching
+    // the outlets on again may not start the host, so the skipped level needs an `on` too. It goes first in the list,
+    // because levels are powered on in reverse order.
     if matches!(by, FencedBy::Level(_))
         && let Some(skipped) = turn.memory.round.deferred()
         && !incident.levels_off.contains(skipped)
@@ -361,6 +373,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     if incident.fenced_at.is_none() {
         record_first_fence(turn, incident, &by);
     }
+    // The fence has stopped the guests that were running, or cut them off from their disks, so each needs a start.
     for entry in incident.ledger.values_mut() {
         if entry.goal == Goal::Running {
             entry.set(Goal::Start, now);
@@ -387,8 +400,9 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
 /// In a drill, verifies the power level that has switched the host off. Fails the drill unless the level under test
 /// has confirmed the fence.
 fn record_drill_result(turn: &mut Turn<'_>, incident: &mut Incident, by: &FencedBy) {
-    // A drill of the storage level ends with a power-off.
-    let has_passed = incident.is_storage_fenced();
+    // A drill of the storage level first blocklists the host and later powers it off. That second confirmation comes
+    // from another level than the one under test, and must not fail the drill.
+    let was_already_blocklisted = incident.is_storage_fenced();
     let Some(drill) = &mut incident.drill else {
         return;
     };
@@ -404,7 +418,7 @@ fn record_drill_result(turn: &mut Turn<'_>, incident: &mut Incident, by: &Fenced
         FencedBy::Level(level) | FencedBy::Storage(level) => *level == drill.level,
         FencedBy::Operator(_) => false,
     };
-    if !has_passed && !is_by_tested_level {
+    if !was_already_blocklisted && !is_by_tested_level {
         drill.failure = Some(format!("{} did not confirm the fence", drill.level));
     }
 }
@@ -438,7 +452,7 @@ pub(crate) fn watched_level(case: &Case, incident: &Incident) -> Option<String> 
 
 /// Returns any evidence that the host is running. Reads from before the current phase do not count.
 pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
-    let has_reported = turn
+    let has_nova_report_in_phase = turn
         .case
         .nova
         .report()
@@ -451,7 +465,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         Some("its heartbeats arrive".to_owned())
     } else if turn.case.host.answers_pings() {
         Some("it answers pings".to_owned())
-    } else if was_off && has_reported {
+    } else if was_off && has_nova_report_in_phase {
         Some("its Nova service reports".to_owned())
     } else if is_by_operator && turn.has_booted_since_fence(incident) {
         Some("it has booted since".to_owned())
@@ -480,8 +494,8 @@ pub(crate) fn is_still_off(turn: &Turn<'_>, incident: &Incident) -> bool {
         Some(FencedBy::Operator(_)) => true,
         Some(FencedBy::Storage(_)) | None => false,
     };
-    let is_current = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
-    is_quiet && is_off && is_current && evidence_of_running(turn, incident).is_none()
+    let is_evidence_recent = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
+    is_quiet && is_off && is_evidence_recent && evidence_of_running(turn, incident).is_none()
 }
 
 impl Turn<'_> {

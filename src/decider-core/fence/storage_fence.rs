@@ -79,6 +79,7 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
     let attempt = add_action
         .as_ref()
         .and_then(|action| turn.memory.attempts.get(action));
+    // `Ok` means that the fence is confirmed or still in progress, and `Err` that this level has failed.
     let result = match attempt.cloned() {
         None => send_blocklist(turn, incident, level),
         Some(Attempt::Pending) => Ok(()),
@@ -94,7 +95,8 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
         turn.memory.attempts.forget(action);
     }
     let message = format!("{} did not fence the host: {why}", level.id);
-    // Once an entry may have been added, the host's guests may have lost their disks, so a drill has to go on.
+    // A drill is simply aborted if no blocklist request has been sent. Once one has, the host's guests may have lost
+    // their disks, so the drill has to go on like a real failover.
     if incident.drill.is_some() && incident.blocklist.is_none() {
         turn.abort_drill(incident, message);
         return;
@@ -110,7 +112,8 @@ pub(crate) fn blocklist_while_off(turn: &mut Turn<'_>, incident: &mut Incident) 
     };
     let is_off = incident.fence.is_some() && !incident.is_storage_fenced();
     let last_attempt = turn.memory.round.reinforced_at();
-    // An older confirmation may come from a backup, and the host may be in service again.
+    // Only a recent confirmation shows that the host is off. An older one may come from a restored backup, and
+    // blocklisting would then cut off a host that is in service again.
     let is_known_off = is_off && turn.is_fence_recent();
     if !is_known_off || !turn.timer.is_due(last_attempt, REINFORCE_INTERVAL) {
         return;
@@ -122,8 +125,8 @@ pub(crate) fn blocklist_while_off(turn: &mut Turn<'_>, incident: &mut Incident) 
         return;
     }
     let result = send_blocklist(turn, incident, &level);
-    let adding = incident.blocklist.as_ref().map(Blocklist::add_action);
-    if result.is_err() || adding.is_some_and(|action| turn.is_pending(&action)) {
+    let add_action = incident.blocklist.as_ref().map(Blocklist::add_action);
+    if result.is_err() || add_action.is_some_and(|action| turn.is_pending(&action)) {
         turn.memory.round.on_reinforcement_ended(turn.timer.now);
     }
     // The attempt is repeated every minute, so only a failure of the first is journalled.
@@ -186,7 +189,8 @@ fn send_blocklist(
     blocklist.fsid = cluster.fsid;
     blocklist.monitors = cluster.monitors;
     let what = format!("blocklisting {}", blocklist.describe());
-    if turn.act(blocklist.add_action(), what) {
+    let is_sent = turn.act(blocklist.add_action(), what);
+    if is_sent {
         incident.blocklist = Some(blocklist);
     }
     Ok(())
@@ -294,7 +298,8 @@ pub(crate) fn restore_entries(turn: &mut Turn<'_>, incident: &mut Incident) -> b
 
 /// Keeps the entries in place. Returns whether the host should also be powered off.
 pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    if restore_entries(turn, incident) {
+    let is_fencing_again = restore_entries(turn, incident);
+    if is_fencing_again {
         return false;
     }
     let Some(blocklist) = &incident.blocklist else {
@@ -304,8 +309,9 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         turn.memory.observed.on_seen_fenced(turn.timer.now);
     }
     // Each evacuation request needs a fresh reading, so poll faster while an instance is ready for one.
-    let is_waiting = incident.any_instance(|instance| instance.is_held_by(None));
-    let interval = if is_waiting {
+    let has_instance_ready_to_evacuate =
+        incident.any_instance(|instance| instance.is_held_by(None));
+    let interval = if has_instance_ready_to_evacuate {
         seconds(2)
     } else {
         backoff(turn.timer.age(incident.changed_at())).max(seconds(10))
@@ -332,16 +338,20 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 
 /// Whether a blocklisted host is running, or instances wait for its power-off.
 fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
-    // A drill evacuates a running host, as a real failure may require.
-    let is_rehearsing = is_drilled(&turn.case, incident) && incident.phase != Phase::Evacuated;
-    if !is_rehearsing && fencing::evidence_of_running(turn, incident).is_some() {
+    // A running host is normally powered off as well. A drill of the storage level leaves it on until its evacuation
+    // has ended, to rehearse a real failure in which no power level works.
+    let is_drill_still_evacuating =
+        is_drilled(&turn.case, incident) && incident.phase != Phase::Evacuated;
+    if !is_drill_still_evacuating && fencing::evidence_of_running(turn, incident).is_some() {
         return true;
     }
-    // The blocklist does not cover all disks of these instances.
+    // An instance is withheld if the blocklist does not cover all of its disks. It can be evacuated only once the host
+    // is off.
     if incident.any_instance(|instance| instance.is_held_by(Some(Hold::Withheld))) {
         return true;
     }
-    // While the blocklist cannot be read, no instance at all may be evacuated under it.
+    // Each evacuation needs a fresh reading that shows the entries. While the blocklist cannot be read, an instance
+    // that is ready to be evacuated therefore depends on a power-off too.
     let is_unreadable = turn
         .memory
         .reads
@@ -385,9 +395,9 @@ fn unblocked_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
 
 /// Whether a fresh read of the blocklist shows every address of the host.
 pub(crate) fn is_still_blocklisted(turn: &Turn<'_>, incident: &Incident) -> bool {
-    let is_current = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
+    let is_evidence_recent = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
     incident.blocklist.as_ref().is_some_and(|blocklist| {
-        is_current
+        is_evidence_recent
             && turn.fresh_blocklist().is_some()
             && unblocked_address(turn, blocklist).is_none()
     })

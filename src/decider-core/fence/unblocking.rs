@@ -12,13 +12,14 @@ const REMOVAL_NOTE: &str = "Ceph serves the host again; if it has gateways or Ce
 /// Removes the blocklist entries once the host has rebooted and has none of the evacuated guests. If something prevents
 /// the removal and an operator could fix it, returns a message for the operator.
 ///
-/// `is_settled` indicates that the host has had enough time to clean up. `is_safe` indicates that a fresh survey
-/// shows no open or failed evacuation, and that no harmful request can be queued for the host.
+/// Old copies of evacuated guests are reported only if `has_had_time_to_clean_up`. `is_safe_to_return` means that a
+/// fresh survey shows no reason to keep the host off, such as an open evacuation, and that no harmful request can be
+/// queued for the host.
 pub(crate) fn remove_entries(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
-    is_settled: bool,
-    is_safe: bool,
+    has_had_time_to_clean_up: bool,
+    is_safe_to_return: bool,
 ) -> Option<String> {
     let blocklist = incident.blocklist.as_mut()?;
     let removal = blocklist.remove_action();
@@ -41,7 +42,8 @@ pub(crate) fn remove_entries(
         return Some("the host has not rebooted since it was blocklisted; reboot it".to_owned());
     }
     let host_instances = turn.host_instances()?;
-    // A guest may have been evacuated or deleted. The next survey reads it by its ID.
+    // The agent lists a guest about which the survey says nothing. Its instance may have been evacuated or deleted, so
+    // the entries stay until the next survey has looked it up by its ID.
     let is_unread = |guest: &Guest| {
         host_instances.server(&guest.instance).is_none()
             && !turn.memory.reads.surveyed().contains(&guest.instance)
@@ -55,7 +57,7 @@ pub(crate) fn remove_entries(
         .map(|guest| guest.instance.as_str())
         .collect();
     if !leftovers.is_empty() {
-        if !is_settled {
+        if !has_had_time_to_clean_up {
             return None;
         }
         let names = name_list(&leftovers);
@@ -65,8 +67,9 @@ pub(crate) fn remove_entries(
     }
 
     let entries = blocklist.describe();
-    // An addition that is still pending could overtake the removal.
-    if incident.fence.is_none() && is_safe && !turn.is_pending(&blocklist.add_action()) {
+    // The removal waits for a pending request that adds the entries. That request could otherwise take effect after the
+    // removal, and blocklist the host again.
+    if incident.fence.is_none() && is_safe_to_return && !turn.is_pending(&blocklist.add_action()) {
         let what = format!("removing {entries} from the blocklist");
         turn.ensure(removal, &what);
     }
@@ -88,8 +91,9 @@ fn is_leftover(guest: &Guest, incident: &Incident, host_instances: HostInstances
             .instances
             .get(&guest.instance)
             .is_some_and(|instance| instance.state != InstanceState::Ineligible);
-        // Nova removes the domain of a deleted instance only once it can list the pool again, so the removal of the
-        // entries must not wait for one that cannot run.
+        // Otherwise the instance has been deleted. Nova removes its domain only once the host can list the Ceph pool
+        // again, which the blocklist prevents. Waiting for that would never end, so the domain counts only if it may
+        // run.
         return may_run && was_listed;
     };
     if host_instances.is_here(server) {
@@ -99,6 +103,7 @@ fn is_leftover(guest: &Guest, incident: &Incident, host_instances: HostInstances
         || host_instances
             .evacuations_of(&server.id)
             .any(|migration| migration.is_open() || migration.status == "done");
-    // Nova neither starts nor removes a stopped domain that an earlier mishap has left behind.
+    // The instance is on another host. Its domain here counts if it may run, or if it was evacuated, since nova-compute
+    // will then remove it. Any other stopped domain is ignored, because Nova neither starts nor removes it.
     may_run || was_evacuated
 }

@@ -41,15 +41,17 @@ pub(crate) fn track_boots(
             seek(&mut records, name)
         };
         let stored_boot_id = record.and_then(|record| record.boot_id.as_ref());
-        let is_new = host.boot_id.is_some() && host.boot_id.as_ref() != stored_boot_id;
-        if !is_new || !host.is_compute || !host.is_alive() {
+        let has_unstored_boot_id =
+            host.boot_id.is_some() && host.boot_id.as_ref() != stored_boot_id;
+        if !has_unstored_boot_id || !host.is_compute || !host.is_alive() {
             continue;
         }
         let is_left_to_operator = record.is_some_and(|record| record.is_abandoned)
             || policy.mode_of(&host.cluster) == Mode::Observe
             || !facts.decider.has_nova;
         if stored_boot_id.is_none() {
-            // A host's first boot ID shows no reboot.
+            // The decider sees this host for the first time, so there is no earlier boot ID and no reboot to handle.
+            // The ID is only stored, for later comparisons.
             if to_store.len() < FIRST_BOOT_IDS_MAX {
                 to_store.push((name, host));
             }
@@ -90,7 +92,8 @@ pub(crate) struct Reboot {
     pub(crate) stopped: BTreeSet<String>,
 }
 
-/// Returns the guests that a reboot has stopped, if any. Each reboot is reported once.
+/// Returns the guests that a reboot has stopped, if any, and polls the agent's guest list until it shows them. It then
+/// stores the new boot ID in the host's record, so each reboot is reported only once.
 pub(crate) fn poll_for_reboot(turn: &mut Turn<'_>) -> Option<Reboot> {
     if !turn.has_new_boot() || !turn.case.host.is_alive() {
         turn.memory.observed.forget_new_boot();
@@ -103,15 +106,16 @@ pub(crate) fn poll_for_reboot(turn: &mut Turn<'_>) -> Option<Reboot> {
         turn.poll_guests();
         return None;
     };
-    let was_running = |guest: &&Guest| match guest.state {
+    let was_stopped_by_reboot = |guest: &&Guest| match guest.state {
         GuestState::Stopped => list.interrupted.contains(&guest.instance),
-        // In a complete list, it is active in the new boot. An incomplete one may still show the old boot.
+        // This guest is not listed as stopped. A complete list shows the new boot, so the guest needs no start. An
+        // incomplete list may still show the old boot, and the guest then counts as stopped by the reboot.
         _ => !list.is_complete,
     };
     let stopped: BTreeSet<String> = list
         .guests
         .iter()
-        .filter(was_running)
+        .filter(was_stopped_by_reboot)
         .map(|guest| guest.instance.clone())
         .collect();
     let inactive = list.guests.iter().filter(|guest| !guest.is_active());

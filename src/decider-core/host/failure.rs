@@ -37,7 +37,8 @@ impl Turn<'_> {
         if self.finding.verdict != Verdict::Unknown || !case.host.is_silent() {
             return false;
         }
-        // A hung host gets no verdict while no other compute service reports either.
+        // A service counts as stale only while other compute services report. If none does, a hung host never gets the
+        // verdict `hung`, so it counts as missing after twice the usual `hung_after`.
         let hung_wait = 2 * case.policy.hung_after;
         let may_be_hung = case
             .service_still_for()

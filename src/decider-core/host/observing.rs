@@ -29,13 +29,13 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     if verdict == Verdict::Healthy && incident.is_none() && !turn.case.record.has_maintenance {
         turn.case.record.is_abandoned = false;
     }
-    let is_due =
+    let is_worth_journalling =
         verdict.is_failure() || verdict == Verdict::Healthy || turn.timer.age(since) >= LOG_AFTER;
-    if !is_due {
+    if !is_worth_journalling {
         return;
     }
-    let is_new = turn.memory.journalled.note_verdict(verdict);
-    if !is_new {
+    let has_verdict_changed = turn.memory.journalled.note_verdict(verdict);
+    if !has_verdict_changed {
         return;
     }
     let belongs_in_journal = match incident {
@@ -65,7 +65,8 @@ pub(crate) fn gather_evidence(
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
     let is_troubled = is_silent || verdict.is_failure() || has_incident;
     if !is_troubled {
-        // Nova evacuates any host whose service is down, even a healthy one.
+        // Nova lets an administrator evacuate any host whose service is down, even one whose guests still run. Such a
+        // host is surveyed regularly, so that the decider notices if a guest is started a second time elsewhere.
         if turn.memory.observed.service_down_at().is_some() && turn.case.host.excuse.is_none() {
             turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
         }
@@ -120,7 +121,9 @@ fn discard_unused_survey(turn: &mut Turn<'_>) {
 fn polling_pace(turn: &Turn<'_>) -> Pace {
     let nova = &turn.case.nova;
     let mut since = turn.case.trouble_since().unwrap_or(turn.memory.since());
-    // The wait for a stale service begins with the first listing of this leader, or when the reports resume.
+    // Nova's service can count as stale only some time after this leader's first listing, or after the reports of all
+    // services have resumed. The slowdown counts from those moments too, so that reads are frequent while a verdict may
+    // be near.
     if let Some(history) = &nova.history
         && history.report.is_none()
     {
@@ -154,7 +157,8 @@ fn read_ahead(turn: &mut Turn<'_>) {
         turn.poll_power(&level, Pace::Routine(POWER_AGE_MAX));
     }
     turn.poll_services(Pace::URGENT);
-    // A lost heartbeat is common, and listing a host's instances is costly for Nova.
+    // A single lost heartbeat is common, and listing a host's instances is costly for Nova. They are therefore read
+    // ahead only if a fence level already reports off.
     if turn.memory.reads.is_any_level_off() {
         turn.poll_survey(Pace::Routine(POWER_AGE_MAX));
         turn.poll_rights();

@@ -55,11 +55,14 @@ pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         ServiceGoal::Untouched => true,
         ServiceGoal::Disabled => disable_service(turn, incident),
         ServiceGoal::ForcedDown => force_down(turn, incident),
-        ServiceGoal::Restored => is_maintenance_as_wanted && restore_service(turn, incident),
+        // The service is restored only after the maintenance has ended.
+        ServiceGoal::Restored if !is_maintenance_as_wanted => false,
+        ServiceGoal::Restored => restore_service(turn, incident),
     };
     is_maintenance_as_wanted && is_service_as_wanted
 }
 
+/// Returns the state that the incident's phase wants for the Nova service. See the table at the top of this file.
 fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
     let timer = turn.timer;
     let is_failed = turn.finding.verdict.is_failure();
@@ -70,7 +73,8 @@ fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
             ServiceGoal::Disabled
         }
         Phase::Fenced | Phase::Evacuating => ServiceGoal::ForcedDown,
-        // The service of a host that is gone for good may have been deleted.
+        // An operator may have deleted the service of a host that is gone for good. The service is therefore kept down
+        // only if it still exists, and the fence has been confirmed recently.
         Phase::Evacuated if turn.service().is_some() && turn.is_fence_recent() => {
             ServiceGoal::ForcedDown
         }
@@ -107,6 +111,8 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
     }
 }
 
+/// Starts a maintenance once the host is seen to have no active guest. Returns whether the host is in maintenance
+/// already, or is no longer known.
 fn start_maintenance(turn: &mut Turn<'_>) -> bool {
     // The case always shows a drained host as in maintenance, so the real state has to come from the facts.
     let host = turn.facts.hosts.get(&turn.case.name);
@@ -123,13 +129,15 @@ fn start_maintenance(turn: &mut Turn<'_>) -> bool {
     };
     if is_empty {
         let start = Action::SetMaintenance { is_on: true };
-        if turn.ensure(start, "starting the host's maintenance") {
+        let is_sent = turn.ensure(start, "starting the host's maintenance");
+        if is_sent {
             turn.case.record.has_maintenance = true;
         }
     }
     false
 }
 
+/// Ends the maintenance that the decider has started, if any. Returns whether none is left.
 fn end_maintenance(turn: &mut Turn<'_>) -> bool {
     let start = Action::SetMaintenance { is_on: true };
     let end = Action::SetMaintenance { is_on: false };
@@ -137,7 +145,8 @@ fn end_maintenance(turn: &mut Turn<'_>) -> bool {
         turn.memory.attempts.forget(&end);
         turn.case.record.has_maintenance = false;
     }
-    // A start that is still pending could overtake the end.
+    // The end waits for a pending request that starts the maintenance. That request could otherwise take effect
+    // afterwards, and leave the host in maintenance.
     if turn.case.record.has_maintenance && !turn.is_pending(&start) {
         turn.ensure(end, "ending the host's maintenance");
         turn.wait("the host's maintenance has not ended");
@@ -165,13 +174,15 @@ fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         return true;
     }
     turn.poll_services(Pace::URGENT);
-    // An old listing may miss that an administrator has disabled the service, whose reason must not be overwritten.
+    // An administrator may have disabled the service since the last listing. Disabling it again would overwrite their
+    // reason, and the decider would later enable it as its own change. The request therefore needs a fresh listing.
     if turn.fresh_service().is_some() {
         let action = Action::Disable {
             service: service.id.clone(),
             reason: disabled_reason(incident.id),
         };
-        if turn.ensure(action, "disabling the Nova service") {
+        let is_sent = turn.ensure(action, "disabling the Nova service");
+        if is_sent {
             incident.has_disabled = true;
         }
     }
@@ -194,13 +205,13 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     }
     turn.poll_services(Pace::URGENT);
     turn.wait("the Nova service is not forced down yet");
-    if let Some(service) = dead_service
-        && turn.ensure(
-            force_down_action(service, true),
-            "forcing the Nova service down",
-        )
-    {
-        incident.has_forced_down = true;
+    if let Some(service) = dead_service {
+        let is_down = true;
+        let action = force_down_action(service, is_down);
+        let is_sent = turn.ensure(action, "forcing the Nova service down");
+        if is_sent {
+            incident.has_forced_down = true;
+        }
     }
     let is_overdue = turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT;
     let has_asked_nova = turn.services.attempt.is_some();
@@ -229,7 +240,8 @@ fn restore_service(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     let id = service.id.clone();
     let (action, what) = if incident.has_forced_down && service.is_forced_down {
         let what = "clearing forced_down on the Nova service";
-        (force_down_action(service, false), what)
+        let is_down = false;
+        (force_down_action(service, is_down), what)
     } else if service.is_disabled_for(incident.id) && !incident.is_on_probation {
         (Action::Enable { service: id }, "enabling the Nova service")
     } else {
@@ -243,7 +255,8 @@ fn restore_service(turn: &mut Turn<'_>, incident: &Incident) -> bool {
 
 /// Powers the levels on in reverse order, so that outlets are on before the BMC that they supply is contacted.
 pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
-    // An `off` that is still pending could overtake the `on`.
+    // Nothing is powered on while an `off` is pending. That `off` could otherwise take effect after the `on`, and leave
+    // the host off.
     let is_off_pending = turn
         .memory
         .attempts
@@ -255,7 +268,8 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     incident.is_switched_off = false;
     incident.found_off_at = None;
     let was_fenced = incident.fence.take().is_some();
-    // If the fence was confirmed without an `off`, as by an operator, the first level powers the host on.
+    // `levels_off` lists the levels that need an `on`. It is empty if the fence was confirmed without an `off`, for
+    // example by an operator. The first level is then used to power the host on.
     if was_fenced
         && incident.levels_off.is_empty()
         && let Some(level) = turn.case.levels().next()
@@ -292,6 +306,7 @@ impl Turn<'_> {
         self.case.policy.recovery_probation.saturating_mul(factor)
     }
 
+    /// Whether the host sends heartbeats, and its storage has been reachable for the whole probation.
     pub(crate) fn has_passed_probation(&self) -> bool {
         let Storage::Reachable { since } = self.case.host.storage else {
             return false;

@@ -18,9 +18,10 @@ const POWER_ON_LAG: Duration = seconds(30);
 /// The boot time grows for this many attempts. After them, a host whose guests can run nowhere else is left on.
 const RETURNS_MAX: u32 = 3;
 
-/// Returns why the host must be fenced again.
+/// Returns why a booting host must be fenced again, or None if its boot may go on. May send reads, whose results arrive
+/// in a later step.
 pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
-    // The host has not been powered on yet.
+    // The fence is cleared when the host is powered on. While it is still set, there is no boot to interrupt.
     if incident.fence.is_some() {
         return None;
     }
@@ -36,12 +37,13 @@ pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) ->
     {
         return Some("someone has evacuated the starting host".to_owned());
     }
-    // Both checks can send reads, so they come before the test of whether the boot may be interrupted. The `?` returns
-    // None if neither finds a reason.
-    let why = match poll_for_off(turn, incident) {
-        Some(why) => why,
-        None => poll_for_overdue_boot(turn, incident)?.to_owned(),
-    };
+    // Both checks can send reads. They run before the test of `may_interrupt`, so those reads are sent even in a step
+    // that may not interrupt the boot.
+    let mut why = poll_for_off(turn, incident);
+    if why.is_none() {
+        why = poll_for_overdue_boot(turn, incident).map(str::to_owned);
+    }
+    let why = why?;
     let may_interrupt = turn.may_act()
         && !turn.outbox.requests().has_effect(&incident.host)
         && turn.case.host.excuse.is_none();
@@ -55,6 +57,8 @@ fn poll_for_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
     }
     let level = turn.case.levels().next()?.clone();
     turn.poll_power(&level, Pace::Urgent(POWER_INTERVAL));
+    // A level leaves `levels_off` once it has been powered on. A BMC may go on reporting off for a while after that, so
+    // an "off" counts only once `POWER_ON_LAG` has passed.
     let should_have_power = incident.levels_off.is_empty()
         && turn
             .timer
@@ -65,26 +69,36 @@ fn poll_for_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
     None
 }
 
-/// Returns why the host has had enough time to boot. A boot for which no guest waits is never cut short.
+/// Returns why the decider should stop waiting for the host to boot, or None to keep waiting. A boot for which no guest
+/// waits is never cut short, since it may be a firmware update.
 fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
     let host_instances = turn.host_instances()?;
     let waiting: Vec<&Server> = host_instances
         .residents()
         .filter(|server| incident.goal(&server.id) == Some(Goal::Start))
         .collect();
-    let movable_count = waiting
-        .iter()
-        .filter(|server| poll_movability(turn, incident, server, host_instances))
-        .count();
+    let mut movable_count = 0_usize;
+    for server in &waiting {
+        let is_movable = poll_movability(turn, incident, server, host_instances);
+        if is_movable {
+            movable_count += 1;
+        }
+    }
     if !waiting.is_empty() {
         turn.poll_rights();
     }
     let host = &turn.case.host;
 
-    // An approval asks for the evacuation now, so it does not wait for the boot time.
-    let awaited_approval = incident.any_instance(|instance| instance.hold == Some(Hold::Repeated));
-    let may_all_move = movable_count == waiting.len() || awaited_approval;
-    if !host.is_alive() && is_evacuation_approved(incident) && may_all_move {
+    // An operator who approves an evacuation wants it now, but nothing is evacuated from a booting host. The boot is
+    // therefore interrupted without waiting for the boot time, if every waiting guest can move or an instance has the
+    // hold `Repeated`. That hold marks an instance that was recently evacuated from other hosts and may be what makes
+    // them fail, so it moves only with an approval.
+    let has_repeated_hold = incident.any_instance(|instance| instance.hold == Some(Hold::Repeated));
+    let are_all_movable = movable_count == waiting.len();
+    if !host.is_alive()
+        && is_evacuation_approved(incident)
+        && (are_all_movable || has_repeated_hold)
+    {
         return Some("the host has not come back yet, and its instances may now run elsewhere");
     }
 
@@ -92,7 +106,8 @@ fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'s
     if !answers_nowhere && !turn.finding.verdict.is_failure() {
         return None;
     }
-    // The time grows in case the last boot was only slow. A host that shows no power is not booting slowly.
+    // The previous boot may have been interrupted only because it was slow, so each attempt gets more time: once, twice
+    // and then three times `domain_grace`. A host that is not known to have power gets no such extension.
     let has_power = turn.case.power == Some(Power::On);
     let attempt = if has_power {
         incident.returns.clamp(1, RETURNS_MAX)
@@ -103,10 +118,12 @@ fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'s
     if movable_count > 0 && turn.timer.held(incident.phase_since) >= boot_time {
         return Some("the host has not come back, and its instances may run elsewhere");
     }
-    // Guests that can run nowhere else gain only from another boot.
-    let is_needed = !waiting.is_empty() || power::is_room_needed(turn, incident);
+    // No guest can be evacuated, or the time for that has not come. A power cycle may still help if the boot is stuck
+    // and guests need this host, either its own or those of another failed host. After `RETURNS_MAX` attempts, the host
+    // is no longer cycled for this reason.
+    let is_needed_by_guests = !waiting.is_empty() || power::is_room_needed(turn, incident);
     let can_be_cycled = has_power && incident.returns < RETURNS_MAX;
-    if is_needed && can_be_cycled && booting_for(turn, incident) >= boot_time {
+    if is_needed_by_guests && can_be_cycled && booting_for(turn, incident) >= boot_time {
         return Some("the host has not come back");
     }
     None
@@ -115,29 +132,32 @@ fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'s
 /// Whether an operator has approved an evacuation during this return, or one that was held for an approval.
 fn is_evacuation_approved(incident: &Incident) -> bool {
     incident.any_instance(|instance| {
-        let is_new =
-            instance.since >= incident.phase_since || instance.hold == Some(Hold::Repeated);
-        instance.is_approved && instance.state == InstanceState::Planned && is_new
+        let has_changed_in_this_phase = instance.since >= incident.phase_since;
+        let has_repeated_hold = instance.hold == Some(Hold::Repeated);
+        instance.is_approved
+            && instance.state == InstanceState::Planned
+            && (has_changed_in_this_phase || has_repeated_hold)
     })
 }
 
 /// Returns the time since the latest event that may have begun a boot.
 fn booting_for(turn: &Turn<'_>, incident: &Incident) -> Duration {
     let timer = turn.timer;
-    let restarts = [
+    let possible_boot_starts = [
         turn.case.host.silent_since(),
         turn.memory.observed.powered_at(),
         turn.memory.attempts.switched_on_at(),
     ];
     let mut shortest = timer.held(incident.phase_since);
-    for at in restarts.into_iter().flatten() {
+    for at in possible_boot_starts.into_iter().flatten() {
         shortest = shortest.min(timer.held(at));
     }
     shortest
 }
 
-/// Returns whether nothing rules out the evacuation of a waiting instance. Polls Placement if it has lacked room or is
-/// approved.
+/// Returns whether nothing rules out the evacuation of an instance that waits for the booting host. If the instance has
+/// lacked room, or an operator has approved its evacuation, this also polls Placement for room, and returns false until
+/// Placement has answered.
 fn poll_movability(
     turn: &mut Turn<'_>,
     incident: &Incident,
@@ -159,7 +179,8 @@ fn poll_movability(
         return false;
     }
     if instance.lacks_room() || instance.is_approved {
-        return placement::poll_for_room(turn, server, host_instances) == Some(true);
+        let may_have_room = placement::poll_for_room(turn, server, host_instances);
+        return may_have_room == Some(true);
     }
     true
 }

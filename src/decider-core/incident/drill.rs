@@ -45,7 +45,8 @@ pub(crate) fn apply_order(
         let evidence = &turn.finding.evidence;
         return Response::Refused(format!("{name} is {verdict}: {evidence}"));
     }
-    if !poll_check_inputs(turn) {
+    let have_inputs_arrived = poll_check_inputs(turn);
+    if !have_inputs_arrived {
         return Response::Pending;
     }
     turn.memory.drill_checks.end();
@@ -93,7 +94,8 @@ pub(crate) fn apply_order(
 
 /// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results have arrived.
 fn poll_check_inputs(turn: &mut Turn<'_>) -> bool {
-    // Only results from after the command count.
+    // A drill must be judged on results from after the command. When the checks begin, the earlier survey and
+    // permission test are therefore discarded.
     if !turn.memory.drill_checks.are_running() {
         turn.memory.reads.discard_survey();
         turn.memory.reads.discard_rights();
@@ -112,7 +114,8 @@ fn poll_check_inputs(turn: &mut Turn<'_>) -> bool {
     if turn.memory.reads.last_survey().is_none() {
         turn.poll_survey(Pace::URGENT);
     } else if turn.memory.reads.rights().is_none() {
-        turn.check_rights(true);
+        let is_drill = true;
+        turn.check_rights(is_drill);
     }
     are_devices_checked && turn.memory.reads.rights().is_some()
 }
@@ -171,7 +174,7 @@ fn relevant_gates(case: &Case) -> impl Iterator<Item = GateReport> {
     let shown = [Startup, SelfCheck, ConvergedRole, ForeignChange];
     let gates = gates::check_all(case, Verdict::Drill).into_iter();
     gates.filter(move |gate| match gate.cause {
-        // The drill tests the instances itself.
+        // The gate `benefit` is left out, because `check_instances` examines the drill's instances itself.
         Some(_) if gate.gate == Gate::Benefit => false,
         Some(cause) => cause.stops_a_drill(),
         None => shown.contains(&gate.gate),
@@ -334,7 +337,8 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
         .fresh_service()
         .is_some_and(|service| service.is_disabled_for(incident.id));
     if !is_disabled {
-        // Instances can still arrive, so only a later survey counts.
+        // Until the service is disabled, the scheduler can still place an instance on the host. A survey from this time
+        // could miss that instance, so it is discarded.
         turn.memory.reads.discard_survey();
         return;
     }
@@ -345,9 +349,11 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
     let is_ready = turn.finding.verdict == Verdict::Healthy
         && turn.may_act()
         && relevant_gates(&turn.case).all(|gate| gate.is_open);
-    match check_no_others(host_instances, &drill.instances)
-        .and_then(|()| check_cluster(&turn.case, 1))
-    {
+    // The drill's incident is open by now, and counts as one failure in its cluster.
+    let own_failures = 1;
+    let checked = check_no_others(host_instances, &drill.instances)
+        .and_then(|()| check_cluster(&turn.case, own_failures));
+    match checked {
         Err(why) => turn.abort_drill(incident, why),
         Ok(_) if is_ready => turn.enter(incident, Phase::Fencing, FENCING_REASON),
         Ok(_) => {}

@@ -26,7 +26,8 @@ const READ_AHEAD_SECONDS: u64 = 2;
 /// Takes one step of the phase: towards `fencing` if the host must be fenced, and otherwise towards cancelling.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let verdict = turn.finding.verdict;
-    // An approval concerns the boot in which the host failed.
+    // An operator approved the fence for the failure that they saw. If the host has rebooted since, that failure is
+    // over, so the approval is dropped and cannot be used to power off the new boot.
     if incident.approval.is_some() && turn.has_new_boot() {
         incident.approval = None;
         turn.log(
@@ -35,7 +36,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         );
         turn.refresh(Some(incident));
     }
-    // A power-off that this incident requested does not count as a power loss.
+    // The incident records the latest failure verdict. If this incident has itself sent `off`, the verdict
+    // `failed_powered_off` may be just the result of that, so the incident keeps the verdict that led to the fence.
     let is_own_power_off = verdict == Verdict::FailedPoweredOff && !incident.levels_off.is_empty();
     if verdict.is_failure() && !is_own_power_off {
         incident.verdict = verdict;
@@ -84,11 +86,14 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if assessment.closed_gates().next().is_some() {
-        if journal_closed_gates(turn, incident, &assessment) {
+        let is_time_to_report = journal_closed_gates(turn, incident, &assessment);
+        if is_time_to_report {
             raise_gate_needs(turn, incident, &assessment);
         }
         return;
     }
+    // The fence is due and every gate is open, but that may rest on old readings. Read them again, and go on only in a
+    // step in which all of them are recent.
     poll_evidence(turn, incident);
     if !is_evidence_fresh(turn) {
         turn.wait("Nova or the fence device has not answered the last check");
@@ -105,6 +110,7 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         "the grace period has ended and all gates are open"
     };
     turn.enter(incident, Phase::Fencing, why);
+    // A device that has not answered since the host fell silent is tried last, so that it does not delay the others.
     let unresponsive = fencing::unresponsive_level(turn);
     turn.memory.round.defer(unresponsive);
 }
@@ -140,8 +146,9 @@ fn record_would_fence(turn: &mut Turn<'_>, incident: &mut Incident, assessment: 
     if !assessment.is_due() || incident.would_fence_at.is_some() {
         return;
     }
-    let is_assumed = |gate: &GateReport| gate.opened_by == Some(Opener::Configuration);
-    if !assessment.closed_gates().all(is_assumed) {
+    let lacks_only_configuration =
+        |gate: &GateReport| gate.opened_by == Some(Opener::Configuration);
+    if !assessment.closed_gates().all(lacks_only_configuration) {
         journal_closed_gates(turn, incident, assessment);
         return;
     }
@@ -231,7 +238,9 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     };
     let returned_at = *incident.returned_at.get_or_insert(healthy_since);
-    // The guests of a host that has rebooted are down, so they do not wait for it to prove stable.
+    // A host that has merely come back must stay healthy for `cancel_after`, in case it fails again. After a reboot its
+    // guests are down, and that wait would only keep them down longer, so it is skipped. The same applies if the ledger
+    // already has a guest to start or stop.
     let has_rebooted = incident.owes_guests() || turn.has_rebooted(incident.boot_id.as_ref());
     if !has_rebooted && turn.timer.held(healthy_since) < turn.case.policy.cancel_after {
         return;
@@ -258,7 +267,8 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Whether a survey from after the host's return is needed, and has not arrived.
+/// Whether the incident must wait for a survey that was sent after the host became healthy. Someone may have evacuated
+/// the host's guests while it was down, and only Nova can show that.
 fn awaits_survey(turn: &Turn<'_>, healthy_since: UtcTime) -> bool {
     let needs_survey = turn.case.decider.has_nova
         && !turn.is_unknown_to_nova()

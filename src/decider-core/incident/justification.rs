@@ -21,49 +21,58 @@ const NOVA_WAIT: Duration = seconds(30);
 /// Whether the fence may proceed. If it is no longer justified, the incident changes its phase.
 pub(crate) fn recheck(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     // A request that has been sent cannot be taken back, so it is followed to its end.
-    let is_under_way = turn
+    let has_sent_fence_request = turn
         .memory
         .attempts
         .actions()
         .any(|action| matches!(action, Action::PowerOff { .. } | Action::Blocklist { .. }));
-    if is_under_way {
+    if has_sent_fence_request {
         return true;
     }
-    // Between two rounds no level is left, so nothing is sent even if the fence proceeds.
-    let is_paused =
+    // A round tries each fence level once, and a pause follows if all have failed. During that pause no level is left
+    // to try, so returning true sends nothing and only lets the caller wait for the next round.
+    let is_between_rounds =
         fencing::next_level(turn).is_none() && storage_fence::due_level(turn, incident).is_none();
 
     let was_never_fenced = incident.fenced_at.is_none() && incident.blocklist.is_none();
     if was_never_fenced {
         // A drill fences a healthy host, so no verdict applies.
-        incident.drill.is_some() || recheck_still_due(turn, incident, is_paused)
+        incident.drill.is_some() || recheck_still_due(turn, incident, is_between_rounds)
     } else {
-        is_paused || turn.is_fence_recent() || recheck_protects_a_disk(turn, incident)
+        is_between_rounds || turn.is_fence_recent() || recheck_protects_a_disk(turn, incident)
     }
 }
 
 /// Whether a fence that has never been confirmed is still due. Nothing has been evacuated yet, so the verdict, the
-/// grace period and the gates still apply. `is_paused` means that no level is left in this round, so that proceeding
-/// sends nothing.
-fn recheck_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -> bool {
+/// grace period and the gates still apply. `is_between_rounds` means that no level is left in this round, so that
+/// proceeding sends nothing.
+fn recheck_still_due(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    is_between_rounds: bool,
+) -> bool {
     failed::gather_for_incident(turn, incident);
     let assessment = turn.case.assess();
     if !assessment.is_due() {
-        // The host may have been powered off, perhaps by an operator who is about to run `confirm-off`.
+        // The fence is no longer due, but the host answers nowhere. For example, it had lost its storage and has now
+        // been powered off, perhaps by an operator who is about to run `confirm-off`. The incident stays in `fencing`,
+        // and sends nothing until the fence is due again.
         let host = &turn.case.host;
         let verdict = assessment.verdict;
         let is_undecided = verdict == Verdict::Unknown || verdict.is_failure();
         if is_undecided && host.is_silent() && !host.answers_pings() {
             turn.wait("the host has fallen silent, and does not count as dead yet");
-            return is_paused;
+            return is_between_rounds;
         }
         let why = format!("no fence was confirmed, and the verdict is now {verdict}");
         turn.enter(incident, Phase::Failed, &why);
         return false;
     }
-    if is_paused {
+    if is_between_rounds {
         return true;
     }
+    // A gate that opens by waiting, or the stop file, only delays the fence. Any other closed gate sends the incident
+    // back to `failed`.
     let mut are_gates_open = true;
     for gate in assessment.closed_gates() {
         let Some(cause) = gate.cause else { continue };
@@ -92,9 +101,11 @@ fn recheck_protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
     if turn.case.misplaced > 0 || power::runs_stray_guest(turn, incident) {
         return true;
     }
-    let has_request = incident.queued_requests().is_some();
-    // This leader has seen the host fenced, so the incident is not from a backup. Every second counts.
-    if has_request && turn.memory.observed.confirmed_at().is_some() {
+    let has_queued_request = incident.queued_requests().is_some();
+    // The host would execute a queued request as soon as its nova-compute starts, so there is no time to wait for Nova.
+    // Nova is needed only to rule out an outdated incident from a backup, and this leader has seen the fence confirmed
+    // itself.
+    if has_queued_request && turn.memory.observed.confirmed_at().is_some() {
         return true;
     }
     match (turn.fresh_host_instances(), turn.fresh_service()) {
@@ -112,15 +123,20 @@ fn recheck_with_nova(
     host_instances: HostInstances<'_>,
     service: &Service,
 ) -> bool {
-    // A new leader reads Nova only now, and a host that did not boot in time may have done so since.
+    // The host may be starting, and may be safe to leave on. That is checked again here, because a new leader has only
+    // now read Nova, and a host whose boot took too long may have come up since. After a failed return or under a
+    // blocklist, a mere sign of power is not enough: the host must be healthy.
     let is_starting = if incident.tried_return_at.is_some() || incident.blocklist.is_some() {
         turn.case.host.is_healthy()
     } else {
         fencing::evidence_of_running(turn, incident).is_some()
     };
     let is_restoring_entries = turn.memory.round.is_storage_first();
-    if is_starting && !is_restoring_entries && power::leave_on(turn, incident) {
-        return false;
+    if is_starting && !is_restoring_entries {
+        let is_left_on = power::leave_on(turn, incident);
+        if is_left_on {
+            return false;
+        }
     }
     // This host has failed to return, and nobody has returned it to service.
     let has_stayed_down = incident.tried_return_at.is_some()
@@ -130,16 +146,19 @@ fn recheck_with_nova(
         return true;
     }
     if service.is_forced_down && !incident.is_queue_harmless() {
-        let has_request = incident.queued_requests().is_some();
-        if !has_request {
+        let has_queued_request = incident.queued_requests().is_some();
+        if !has_queued_request {
             turn.wait("Nova has not shown whether a request is queued for the host");
         }
-        return has_request;
+        return has_queued_request;
     }
 
-    // Someone has returned the host, or the incident comes from a backup.
+    // Nothing suggests that the host runs or will start an evacuated guest. Someone has returned it to service, or the
+    // incident was restored from a backup. The fence is not repeated, except for a blocklisted host that has neither
+    // rebooted nor been returned.
     let phase = if let Some(blocklist) = &incident.blocklist {
-        // Until the incident has instances, its service may merely not have been forced down yet.
+        // A service that is not forced down suggests that someone has returned the host. That holds only once the
+        // incident has instances, because before then the decider may not have forced it down yet.
         let was_returned = !service.is_forced_down && !incident.instances.is_empty();
         // A blocklisted host's guests have lost their disks, and only a reboot terminates them.
         if !turn.has_rebooted(blocklist.boot_id.as_ref()) && !was_returned {
@@ -191,12 +210,13 @@ fn recheck_without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     if let Some(list) = turn.guests_since(incident.phase_since)
         && list.is_complete
     {
-        // A host that has received instances since the incident is back in service, and has emptied its queue.
-        let is_in_service = list
+        // An active guest that this incident does not know suggests that the host has received instances since. It is
+        // then back in service, and its nova-compute has already taken whatever was queued.
+        let runs_unknown_guest = list
             .guests
             .iter()
             .any(|guest| guest.is_active() && !incident.instances.contains_key(&guest.instance));
-        let may_have_queued_request = !incident.is_queue_harmless() && !is_in_service;
+        let may_have_queued_request = !incident.is_queue_harmless() && !runs_unknown_guest;
         let runs_evacuated_guest = list
             .guests
             .iter()

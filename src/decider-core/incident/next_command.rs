@@ -117,15 +117,16 @@ impl Incident {
     pub fn return_command(&self) -> Option<NextCommand> {
         let is_queue_purged = self.has_need(NeedCode::QueuedRequest);
         let accepts_disks = self.any_instance(Instance::may_have_left_a_disk);
-        // Disks that have merely not been compared yet are no reason to give up their originals.
-        let awaits_disks = accepts_disks && !self.has_need(NeedCode::DiskReplaced);
-        let is_accepted = match self.phase {
-            Phase::Evacuating | Phase::Evacuated => !self.must_stay_off && !awaits_disks,
-            Phase::Recovering => is_queue_purged && !awaits_disks,
+        // `--accept-disks` lets the returning host delete the original disks. It is suggested only once the need
+        // `disk_replaced` has been raised, and not while the disks have merely not been compared yet.
+        let awaits_disk_comparison = accepts_disks && !self.has_need(NeedCode::DiskReplaced);
+        let would_be_accepted = match self.phase {
+            Phase::Evacuating | Phase::Evacuated => !self.must_stay_off && !awaits_disk_comparison,
+            Phase::Recovering => is_queue_purged && !awaits_disk_comparison,
             Phase::Drained => true,
             _ => false,
         };
-        is_accepted.then_some(NextCommand::Recover {
+        would_be_accepted.then_some(NextCommand::Recover {
             accepts_disks,
             is_queue_purged,
         })
@@ -134,21 +135,21 @@ impl Incident {
     /// Returns `approve` if an evacuation has not succeeded, and the incident's phase accepts a retry.
     fn retry_command(&self) -> Option<NextCommand> {
         use InstanceState::{Failed, NoCapacity, Refused, Unanswered};
-        let has_failed = self.any_instance(|instance| {
+        let has_unsuccessful_evacuation = self.any_instance(|instance| {
             matches!(instance.state, NoCapacity | Refused | Unanswered | Failed)
         });
-        let is_accepted = self.is_evacuating() || self.is_returning_by_itself();
-        (has_failed && is_accepted).then_some(NextCommand::RetryEvacuations)
+        let would_be_accepted = self.is_evacuating() || self.is_returning_by_itself();
+        (has_unsuccessful_evacuation && would_be_accepted).then_some(NextCommand::RetryEvacuations)
     }
 
     /// Whether an approval would allow a fence or a drain, or the power-off of a blocklisted host.
     pub(super) fn awaits_consent(&self) -> bool {
-        let keeps_role = self
+        let has_role_down_need = self
             .needs
             .iter()
             .any(|need| need.cause == Some(Cause::RoleDown));
         matches!(self.phase, Phase::Failed | Phase::Degraded)
-            || (self.is_storage_fenced() && keeps_role)
+            || (self.is_storage_fenced() && has_role_down_need)
     }
 
     /// Whether the host has yet to be confirmed as off.

@@ -31,7 +31,10 @@ pub(crate) fn resolve_hosts(
         Order::Approve { incidents, .. } => {
             return incidents
                 .iter()
-                .map(|id| approvable_host(find_active_incident(stored, policy, *id)?, now))
+                .map(|id| {
+                    let incident = find_active_incident(stored, policy, *id)?;
+                    approvable_host(incident, now)
+                })
                 .collect();
         }
         Order::Explain { host } | Order::ConfirmIdentity { host } | Order::EndDrain { host } => {
@@ -128,7 +131,8 @@ pub(crate) fn apply(
             },
             Some(incident),
         ) => {
-            // The assurances apply to a copy, because a refused command must change nothing.
+            // `--accept-disks` and `--queue-purged` are the operator's assurances. They are applied to a copy of the
+            // incident, because `recover` may still be refused, and a refused command must change nothing.
             let mut assured = incident.clone();
             queued::track_departures(turn, &mut assured);
             if is_queue_purged {
@@ -178,7 +182,7 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
     let host_instances = turn
         .host_instances()
         .ok_or("Nova has not listed the host's instances; check it, and try again")?;
-    let can_start = incident.has_need(NeedCode::NotRunning);
+    let has_not_running_need = incident.has_need(NeedCode::NotRunning);
     // A host that is still booting is fenced again for an approved evacuation.
     let is_booting = incident.is_returning_by_itself() && !turn.case.host.is_alive();
     let can_evacuate = incident.is_evacuating() || is_booting;
@@ -187,7 +191,7 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
         .iter_mut()
         .filter(|(_, instance)| can_evacuate && instance.is_retryable(now))
         .collect();
-    if retryable.is_empty() && !can_start {
+    if retryable.is_empty() && !has_not_running_need {
         return Err(format!(
             "{} is back, and its instances will be started there",
             incident.host
@@ -213,13 +217,14 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
         instance.failures = 0;
         instance.is_approved = true;
         let change = instance.retry(id, host_instances);
-        // The operator vouches that no earlier request is left.
+        // By approving, the operator vouches that no earlier evacuation request can still arrive, so the records of
+        // such requests are cleared.
         instance.was_reset = false;
         instance.unanswered_target = None;
         instances::apply_change(turn, id, instance, change);
     }
     for entry in incident.ledger.values_mut() {
-        if can_start && entry.goal == Goal::Start {
+        if has_not_running_need && entry.goal == Goal::Start {
             entry.is_approved = true;
         }
     }
@@ -300,7 +305,8 @@ fn recover(
 
 /// Closes the incident without undoing its fence, and describes what is left to the operator.
 fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
-    // A drained host may be switched off when its maintenance ends.
+    // The mark `is_abandoned` keeps a host that is still down from getting a new incident at once. An abandoned drain
+    // needs it only if the decider has started a maintenance, because the host may be switched off when that ends.
     turn.case.record.is_abandoned = !incident.is_draining() || turn.case.record.has_maintenance;
     drain_order::record_declined(turn, incident);
     turn.close(incident, Ending::Abandoned, format!("ordered by {by}"));

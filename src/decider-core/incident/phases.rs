@@ -38,13 +38,15 @@ use crate::{Action, EventKind, Incident, Phase, Verdict, backoff};
 /// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let case = &turn.case;
-    // A host that meets none of these conditions was surveyed only for a query such as `explain`, which must not open
-    // an incident.
-    let is_observed = turn.finding.verdict.is_failure()
+    // A query such as `explain` also surveys a host, and must not open an incident by what it finds. An incident
+    // therefore needs a sign of trouble that the decider watches by itself: a failure verdict, silence, or a Nova
+    // service that is down.
+    let shows_trouble = turn.finding.verdict.is_failure()
         || case.host.is_silent()
         || turn.memory.observed.service_down_at().is_some();
-    let is_due = is_observed && !case.record.is_abandoned && turn.needs_incident();
-    // Not even `abandon` protects a host that runs a duplicate.
+    let is_due = shows_trouble && !case.record.is_abandoned && turn.needs_incident();
+    // A host that runs a second copy of another host's guest always gets an incident, even if an operator has abandoned
+    // its last one, because two copies may write to one disk.
     if !is_due && case.misplaced == 0 {
         return None;
     }
@@ -131,7 +133,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Runs the incident's current phase once: checks the host, brings it to its wanted state, and does the phase's work.
 fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
-    // A fence turns a drain into a failover for good.
+    // A host can fail while it is being drained. Once it has been fenced, the incident is a failover, and the drain is
+    // dropped so that it is not resumed later.
     if incident.fenced_at.is_some() {
         incident.drain = None;
     }
@@ -157,7 +160,8 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
         Phase::Fenced => read_for_evacuation(turn, incident),
         Phase::Evacuated if incident.drill.is_some() => {
-            // A blocklisted host must reboot, so it is powered off first if that is possible.
+            // A drill ends by bringing the host back. A host that is only blocklisted must reboot first, so the drill
+            // waits here until it has been powered off, or a round of attempts to do so has failed.
             if !incident.is_storage_fenced() || turn.memory.round.has_failed() {
                 let why = "the drill brings the host back";
                 turn.enter(incident, Phase::Recovering, why);
@@ -185,8 +189,11 @@ fn watch_fenced_host(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.is_storage_fenced() {
         // A blocklist holds even if the host runs, so the evacuations go on during the power-off.
         let needs_power_off = storage_fence::maintain(turn, incident);
-        if needs_power_off && justification::recheck(turn, incident) {
-            fencing::try_power(turn, incident);
+        if needs_power_off {
+            let is_justified = justification::recheck(turn, incident);
+            if is_justified {
+                fencing::try_power(turn, incident);
+            }
         }
     } else if let Some(sign) = fencing::evidence_of_running(turn, incident) {
         let why = format!("the fenced host is running: {sign}");
@@ -196,7 +203,8 @@ fn watch_fenced_host(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Fences a recovering host again if it runs a guest of another host.
 fn watch_recovering_host(turn: &mut Turn<'_>, incident: &mut Incident) {
-    // A blocklist keeps the copies of a recovering host from writing.
+    // A duplicate is a guest that runs both here and on the host where Nova has it. While this host is blocklisted, its
+    // copy cannot write to Ceph, so a duplicate alone is a reason to fence only without a blocklist.
     if turn.case.misplaced > 0
         && incident.blocklist.is_none()
         && let Some(why) = turn.case.duplication()
@@ -231,12 +239,15 @@ fn advance_failed(turn: &mut Turn<'_>, incident: &mut Incident) {
     failed::advance(turn, incident);
 }
 
+/// Runs the phase `fencing`. Evacuations may have been requested before the host had to be fenced again, so their
+/// answers are still applied.
 fn advance_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     evacuating::apply_answers(turn, incident);
     turn.refresh_rights();
     try_fence_levels(turn, incident);
     if incident.tried_return_at.is_some() && turn.outbox.needs().is_empty() {
-        // The guests for which the host was powered on are still down.
+        // The host is being fenced again after an attempt to bring it back. The guests that needed it are still down,
+        // so the needs of the previous step stay raised.
         turn.keep_needs(incident);
     }
 }
@@ -251,13 +262,15 @@ fn read_for_evacuation(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
-/// Tries the verified power levels in order, the storage level, and last a deferred level, until a level confirms the fence.
+/// Tries the verified power levels in order, then the storage level, and last a power level that was deferred because
+/// it did not answer. Stops as soon as a level confirms the fence.
 fn try_fence_levels(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.case.is_own_host() {
         turn.report_own_host();
         return;
     }
-    if justification::recheck(turn, incident) {
+    let is_justified = justification::recheck(turn, incident);
+    if is_justified {
         match storage_fence::due_level(turn, incident) {
             Some(level) => storage_fence::try_level(turn, incident, &level),
             None => fencing::try_power(turn, incident),

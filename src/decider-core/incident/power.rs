@@ -55,7 +55,9 @@ pub(crate) fn track_power_and_evacuations(turn: &mut Turn<'_>, incident: &mut In
             .observed
             .on_evacuations_surveyed(host_instances.is_cleaned_up());
     }
-    // A new leader has not seen the BMC fail, but that is why the host was blocklisted.
+    // A host is blocklisted when its power levels fail, for example because its BMC has lost power with it. A new
+    // leader has not seen that happen. If the host does not respond, it therefore assumes in its first step that the
+    // host has no power.
     let is_new_leader = turn.memory.since() == turn.timer.now;
     if is_new_leader && incident.is_storage_fenced() && !turn.case.host.responds() {
         turn.memory.observed.assume_unpowered();
@@ -66,7 +68,8 @@ pub(crate) fn track_power_and_evacuations(turn: &mut Turn<'_>, incident: &mut In
         }
         Some(Power::On) => {
             incident.found_off_at = None;
-            // Someone may have switched the host on just before the `off` arrived.
+            // The host has power while an `off` is under way, perhaps because someone switched it on just before. It is
+            // then the decider that switches it off, even if the host was found off earlier.
             if turn.is_powering_off() {
                 incident.is_switched_off = true;
             }
@@ -84,7 +87,9 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
     if !incident.is_storage_fenced() || turn.case.host.is_alive() {
         return fencing::evidence_of_running(turn, incident).is_some();
     }
-    // A blocklisted host may have been running all along, so instances that can leave do not wait for its boot.
+    // A blocklisted host without heartbeats may have been running all along, so a sign of it does not prove a boot. It
+    // counts as starting only if its power was seen to return, and no instance is waiting to be evacuated. Nothing is
+    // evacuated from a booting host, so such an instance would otherwise have to wait.
     let can_leave = |instance: &Instance| {
         instance.is_held_by(None) || instance.is_held_by(Some(Hold::Withheld))
     };
@@ -97,7 +102,8 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
 /// the host is left on.
 pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     assess_boot(turn, incident);
-    // A host that someone has returned to service has nothing to recover from.
+    // `recovering` is only for a host that is still out of service. One whose Nova service is no longer forced down has
+    // been returned by someone else. In `fenced`, the decider may not have forced the service down yet.
     let is_out_of_service = incident.phase == Phase::Fenced
         || turn.service().is_none()
         || turn.services.is_forced_down(&turn.case.name);
@@ -109,7 +115,8 @@ pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     }
     incident.fence = None;
     incident.is_switched_off = false;
-    // The host may be running on only some of its outlets.
+    // The host is starting, so its BMC needs no `on`. External levels such as PDU outlets stay in the list to be
+    // switched on, because the host may be running on only some of its outlets.
     incident
         .levels_off
         .retain(|level| turn.case.devices.external.contains(level));
@@ -125,13 +132,15 @@ fn may_run_copies(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Whether the host reports from the boot in which it was fenced, and so may still have its old guests.
 pub(crate) fn runs_old_boot(turn: &Turn<'_>, incident: &Incident) -> bool {
-    // A blocklisted host may have rebooted before its entries were restored.
-    let is_repaired = turn.case.host.is_healthy()
+    // Restoring a missing blocklist entry counts as a new fence, and records the boot ID of that moment. A host that
+    // had already rebooted would then seem not to have. A healthy host is therefore also compared with the boot in
+    // which it was first blocklisted.
+    let is_healthy_in_new_boot = turn.case.host.is_healthy()
         && incident
             .blocklist
             .as_ref()
             .is_some_and(|blocklist| turn.has_rebooted(blocklist.boot_id.as_ref()));
-    turn.case.host.is_alive() && !turn.has_booted_since_fence(incident) && !is_repaired
+    turn.case.host.is_alive() && !turn.has_booted_since_fence(incident) && !is_healthy_in_new_boot
 }
 
 /// Begins to power a fenced host on if it is wanted, and nothing requires it to be off.
@@ -139,9 +148,10 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !incident.is_evacuating() || !turn.may_act() || turn.case.host.excuse.is_some() {
         return;
     }
-    let is_scheduled = is_evacuated_for(turn.timer, incident, turn.case.policy.auto_recover_after);
-    let demand = reason_to_power_on(turn, incident);
-    if !is_scheduled && demand.is_none() {
+    let is_auto_recovery_due =
+        is_evacuated_for(turn.timer, incident, turn.case.policy.auto_recover_after);
+    let power_on_reason = reason_to_power_on(turn, incident);
+    if !is_auto_recovery_due && power_on_reason.is_none() {
         return;
     }
     let Some(host_instances) = turn.host_instances() else {
@@ -155,7 +165,7 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !is_boot_safe(turn, incident, host_instances) {
         return;
     }
-    match demand {
+    match power_on_reason {
         Some(why) => begin_return(turn, incident, why),
         // `auto_recover_after` acts like the command `recover`, so `booting` does not watch this return.
         None => turn.enter(incident, Phase::Recovering, "automatic recovery is due"),
@@ -183,14 +193,16 @@ fn reason_to_power_on(turn: &Turn<'_>, incident: &Incident) -> Option<&'static s
     if incident.is_confirmed_by_operator() {
         return None;
     }
-    // A host that is only blocklisted may have power, or be about to lose it.
+    // A host that is only blocklisted may still have power, or an `off` may be on its way. It is powered on only once
+    // it is seen off with no `off` under way.
     let is_seen_off = turn.case.power == Some(Power::Off) && !turn.is_powering_off();
     if incident.is_storage_fenced() && !is_seen_off {
         return None;
     }
 
     if may_return_for_guests(turn, incident, fence) && !is_still_placing(turn, incident) {
-        // An instance whose volumes have left gains nothing from its host, and can only be evacuated.
+        // An instance needs this host if no other host can take it for now. That excludes one whose volumes an
+        // evacuation has already taken away: it cannot start here, and can only be evacuated.
         let is_needed_by_own_guest = incident.waiting_instances().any(|(id, instance)| {
             instance.is_stranded() && connections::can_start_at_home(turn, id)
         });
@@ -218,7 +230,8 @@ fn may_return_for_guests(turn: &Turn<'_>, incident: &Incident, fence: &Fence) ->
     if incident.is_switched_off {
         return true;
     }
-    // The wait counts from the fence, unless the host was found off after it, or a gate has delayed it.
+    // The wait normally counts from the fence. It counts from when the host was found off if that was after the fence,
+    // or more than `CONFIRM_TIMEOUT` before it, as when a closed gate has delayed the fence.
     let off_since = incident
         .found_off_at
         .filter(|at| *at > fence.at || between(*at, fence.at) > fencing::CONFIRM_TIMEOUT)
@@ -226,7 +239,8 @@ fn may_return_for_guests(turn: &Turn<'_>, incident: &Incident, fence: &Fence) ->
     turn.timer.held(off_since) >= wait
 }
 
-/// Whether a guest that should run may be about to leave.
+/// Whether a guest that should run may be about to leave. The power-on waits for such a guest, because nothing is
+/// evacuated while the host boots.
 fn is_still_placing(turn: &Turn<'_>, incident: &Incident) -> bool {
     let has_reserve = turn.case.nova.reserves > 0 || !incident.reserves.is_empty();
     let awaits_reserve = has_reserve && turn.timer.age(incident.changed_at()) < PLACING_WAIT;
@@ -252,7 +266,8 @@ pub(crate) fn is_room_needed(turn: &Turn<'_>, incident: &Incident) -> bool {
     let would_be_enabled = turn
         .service()
         .is_some_and(|service| service.is_enabled || service.is_disabled_for(incident.id));
-    // A reserved host provides the room instead.
+    // This host provides no room if its service would stay disabled after its return. It is not needed either if there
+    // is a reserved host, which can be enabled to provide the room.
     if !would_be_enabled || turn.case.nova.reserves > 0 {
         return false;
     }
@@ -267,7 +282,8 @@ pub(crate) fn is_room_needed(turn: &Turn<'_>, incident: &Incident) -> bool {
         if !is_failed_peer {
             return false;
         }
-        // Without a target, the gate `benefit` keeps that host unfenced, so only its ledger shows the guests.
+        // If no host at all could take its guests, the gate `benefit` keeps the other host from being fenced. None of
+        // its instances is then marked as lacking room, so its ledger is checked for guests that should run.
         let has_no_target = other.phase == Phase::Failed
             && turn.case.nova.targets == 0
             && other.ledger.values().any(Entry::should_run);
@@ -399,7 +415,8 @@ fn may_have_left_a_copy(
         if instance.state == InstanceState::Failed {
             return !host_instances.has_no_copy(id, instance.since);
         }
-        // An evacuation is given up only without a copy. Nova may record its retry in an earlier migration.
+        // The decider gives an evacuation up only if it has left no copy, so such a migration is harmless. It can still
+        // be the instance's latest one, because Nova may record the retry in an earlier migration.
         let was_given_up = migration.id <= instance.given_up;
         if instance.state == InstanceState::Deleted || was_given_up {
             return false;

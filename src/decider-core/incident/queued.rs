@@ -62,6 +62,7 @@ impl Incident {
             .any(|departure| departure.queued == Queued::Unknown)
     }
 
+    /// Whether the history of every instance that has left has been read, and none shows a harmful request.
     pub(crate) fn is_queue_harmless(&self) -> bool {
         !self.is_queue_unknown() && self.queued_requests().is_none()
     }
@@ -81,7 +82,8 @@ pub(crate) fn track_departures(turn: &Turn<'_>, incident: &mut Incident) {
     }
     let stops: Vec<String> = incident.queued_stops().cloned().collect();
     update_departures(turn, incident);
-    // A stop that is no longer queued may have been executed, and have stopped the guest on its new host.
+    // If a stop is no longer queued, the old host may have executed it, which makes the new host stop the guest. The
+    // guest therefore gets the goal `start`. Its owner's latest order may still overrule that.
     for id in stops {
         let departure = incident.departures.get(&id);
         if departure.is_some_and(|departure| departure.queued == Queued::Nothing) {
@@ -91,6 +93,8 @@ pub(crate) fn track_departures(turn: &Turn<'_>, incident: &mut Incident) {
     }
 }
 
+/// Applies the latest search of action histories, records newly evacuated instances, and marks the queue as empty once
+/// the host's nova-compute is back.
 fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(search) = turn.memory.reads.queued()
         && let Ok(results) = &search.result
@@ -110,12 +114,14 @@ fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
         return;
     };
     note_departures(incident, host_instances);
-    // A nova-compute that has restarted and is in service has emptied its queue. An incident from a backup ends here.
+    // A nova-compute that has cleaned up its evacuations and is up has restarted, and so has taken every request from
+    // its queue. This also clears the outdated departures of an incident that was restored from a backup.
     if host_instances.is_cleaned_up() && turn.fresh_service().is_some_and(|service| service.is_up) {
-        // It may still be executing a stop, whose end only the next search shows.
-        let is_idle = turn.has_passed_probation();
+        // nova-compute may have taken a stop and still be executing it. A stop therefore stays recorded until a later
+        // search shows its end, or the host has passed its probation.
+        let has_passed_probation = turn.has_passed_probation();
         for departure in incident.departures.values_mut() {
-            if is_idle || departure.queued != Queued::Stop {
+            if has_passed_probation || departure.queued != Queued::Stop {
                 departure.queued = Queued::Nothing;
             }
         }
@@ -153,7 +159,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     search_action_histories(turn, incident);
-    let has_failed = turn
+    let has_search_failed = turn
         .memory
         .reads
         .queued()
@@ -162,7 +168,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let problem = if let Some(requests) = incident.queued_requests() {
         storage_fence::blocklist_while_off(turn, incident);
         requests
-    } else if incident.is_queue_unknown() && has_failed && is_overdue {
+    } else if incident.is_queue_unknown() && has_search_failed && is_overdue {
         "Nova does not list the actions of its evacuated instances, so its queue may hold a request for one".to_owned()
     } else {
         return;
@@ -196,33 +202,35 @@ pub(crate) fn recovery_advice(turn: &Turn<'_>, incident: &Incident) -> String {
 
 /// Reads the action histories of the instances that have left, for as long as a request may be queued for them.
 fn search_action_histories(turn: &mut Turn<'_>, incident: &Incident) {
-    // The evacuations come first, since they need the same API.
-    let is_busy = |instance: &Instance| instance.is_in_flight() || instance.is_held_by(None);
-    let is_evacuating = incident.phase == Phase::Evacuating
-        && incident.any_instance(is_busy)
+    // The search and the evacuations both use Nova's API, and the evacuations are more urgent. The search waits while
+    // one is in progress or ready to be sent, unless the incident has not changed for `REVIEW_INTERVAL`.
+    let is_moving_or_ready =
+        |instance: &Instance| instance.is_in_flight() || instance.is_held_by(None);
+    let yields_to_evacuations = incident.phase == Phase::Evacuating
+        && incident.any_instance(is_moving_or_ready)
         && turn.timer.age(incident.changed_at()) < REVIEW_INTERVAL;
-    if is_evacuating {
+    if yields_to_evacuations {
         return;
     }
     let Some(service) = turn.service() else {
         return;
     };
     // Histories that have never been read come before the review of known requests.
-    let is_unknown = incident.is_queue_unknown();
-    let is_wanted = |queued: &Queued| match queued {
+    let has_unread_history = incident.is_queue_unknown();
+    let needs_search = |queued: &Queued| match queued {
         Queued::Unknown => true,
-        Queued::Request(_) => !is_unknown,
-        Queued::Stop => !is_unknown && turn.case.host.responds(),
+        Queued::Request(_) => !has_unread_history,
+        Queued::Stop => !has_unread_history && turn.case.host.responds(),
         Queued::Nothing => false,
     };
     let departures: BTreeMap<String, Departure> = incident
         .departures
         .iter()
-        .filter(|(_, departure)| is_wanted(&departure.queued))
+        .filter(|(_, departure)| needs_search(&departure.queued))
         .take(SEARCHED_MAX)
         .map(|(id, departure)| (id.clone(), departure.clone()))
         .collect();
-    let pace = if is_unknown || turn.case.host.responds() {
+    let pace = if has_unread_history || turn.case.host.responds() {
         Pace::Urgent(backoff(turn.timer.age(incident.changed_at())))
     } else {
         Pace::Urgent(REVIEW_INTERVAL)

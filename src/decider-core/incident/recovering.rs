@@ -21,7 +21,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let waited = turn.timer.age(incident.phase_since);
     let is_down = turn.case.host.is_silent() || turn.finding.verdict.is_failure();
     if is_down && was_returned_to_service(turn, incident) {
-        // The incident comes from a backup, or someone has returned the host by hand.
+        // The host is down, but it has rebooted and been put back in service since its fence. Either someone did that
+        // by hand, or this incident was restored from a backup. The recorded fence says nothing about the new failure,
+        // so it is forgotten and the incident starts again in `failed`.
         incident.fence = None;
         incident.blocklist = None;
         incident.levels_off.clear();
@@ -41,13 +43,14 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     ledger::poll_survey(turn, Some(incident), pace);
     let host_instances = turn.fresh_host_instances();
     if let Some(host_instances) = host_instances {
-        // An owner can start an instance before the probation has ended.
+        // An owner can start an instance on the host before its probation has ended, so the ledger is kept up to date
+        // in this phase too.
         ledger::enter_guests(turn, incident, host_instances);
     }
     reconciler::advance(turn, incident);
 
     // Without a fresh survey, the host is neither powered on nor removed from the blocklist.
-    let mut is_safe = false;
+    let mut is_safe_to_return = false;
     if let Some(host_instances) = host_instances {
         if let Some(why) = reason_to_fence_again(turn, incident, host_instances) {
             fencing::fence_again(turn, incident, &why);
@@ -61,16 +64,16 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             turn.enter(incident, Phase::Evacuating, &why);
             return;
         }
-        is_safe = blocker.is_none() && incident.is_queue_harmless();
+        is_safe_to_return = blocker.is_none() && incident.is_queue_harmless();
     }
     if turn.is_in_repair(incident) {
         turn.wait("the host's maintenance has not ended");
         return;
     }
-    if is_safe && turn.may_act() {
+    if is_safe_to_return && turn.may_act() {
         wanted::power_on(turn, incident);
     }
-    await_return(turn, incident, host_instances, waited, is_safe);
+    await_return(turn, incident, host_instances, waited, is_safe_to_return);
 }
 
 /// Whether the host has rebooted, and someone else has undone the decider's changes to its Nova service.
@@ -93,7 +96,9 @@ fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
         fencing::fence_again(turn, incident, &why);
         return;
     }
-    // Until nova-compute has cleaned up, only the entries may stand between an old guest and its disks.
+    // The host may still have the old copy of a guest that now runs elsewhere, until its nova-compute destroys that
+    // copy. Meanwhile the Ceph blocklist may be all that keeps the copy from writing to the guest's disks. The
+    // blocklist is therefore read regularly, and the host is fenced again if an entry is missing.
     let has_old_guests = turn.host_instances().is_some_and(|host_instances| {
         !host_instances.is_cleaned_up()
             && host_instances
@@ -115,34 +120,38 @@ fn reason_to_fence_again(
     if incident.fence.is_some() {
         return None;
     }
-    // The host was powered on before the request was known, and its nova-compute has not started yet.
+    // The host was powered on before the decider learned that a request may be queued for it. Its nova-compute has not
+    // cleaned up yet, and would execute that request when it starts. Without a blocklist, only another power-off
+    // protects the disks.
     if incident.blocklist.is_none()
         && !host_instances.is_cleaned_up()
         && let Some(requests) = incident.queued_requests()
     {
         return Some(requests);
     }
-    // A blocklist does not protect a shared directory.
+    // A starting nova-compute may also delete an evacuated guest's disks in a shared directory. A Ceph blocklist does
+    // not prevent that, so this check applies to a blocklisted host too.
     let hazard = shared_directory::find_hazard(turn, incident, host_instances)?;
     Some(hazard.description)
 }
 
 /// Removes any blocklist entries, and enters `releasing` once the host is back. Otherwise reports what it lacks.
 ///
-/// `waited` is the time in this phase, and `is_safe` is as for [`unblocking::remove_entries`].
+/// `waited` is the time in this phase, and `is_safe_to_return` is as for [`unblocking::remove_entries`].
 fn await_return(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: Option<HostInstances<'_>>,
     waited: Duration,
-    is_safe: bool,
+    is_safe_to_return: bool,
 ) {
     let is_stable = turn.has_passed_probation();
-    let extension = turn.probation() - turn.case.policy.recovery_probation;
-    let is_overdue = waited >= BOOT_TIMEOUT + extension;
-    if let Some(stall) =
-        unblocking::remove_entries(turn, incident, is_stable || is_overdue, is_safe)
-    {
+    let probation_extension = turn.probation() - turn.case.policy.recovery_probation;
+    let is_overdue = waited >= BOOT_TIMEOUT + probation_extension;
+    let has_had_time_to_clean_up = is_stable || is_overdue;
+    let removal_problem =
+        unblocking::remove_entries(turn, incident, has_had_time_to_clean_up, is_safe_to_return);
+    if let Some(stall) = removal_problem {
         turn.need(NeedCode::RecoveryStalled, stall);
         return;
     }
@@ -152,11 +161,13 @@ fn await_return(
     let is_back = turn.case.host.is_healthy() && is_new_boot && is_fence_undone;
     let is_cleaned_up = host_instances.map(HostInstances::is_cleaned_up);
     let has_recovered = is_stable && is_cleaned_up == Some(true);
-    // Guests that wait on the host start before its probation ends, and even if a migration stays `done`.
-    let is_needed = incident.fence.is_none()
+    // Guests that are still on this host stay down until `releasing` starts them, so they do not wait for the
+    // probation. Nor do they wait for Nova to complete a migration that is stuck in `done`, provided the agent no
+    // longer lists the old copy.
+    let can_start_waiting_guests = incident.fence.is_none()
         && incident.has_waiting_guests()
         && host_instances.is_some_and(HostInstances::has_no_old_guest);
-    if is_back && (has_recovered || is_needed) {
+    if is_back && (has_recovered || can_start_waiting_guests) {
         incident.fence = None;
         incident.is_on_probation = !is_stable;
         let why = if is_stable {
@@ -168,7 +179,8 @@ fn await_return(
         return;
     }
 
-    // Only the removal of the entries is left, and `remove_entries` reports its problems.
+    // The host has recovered, and only its blocklist entries remain to be removed. Any problem with that was reported
+    // above, so there is nothing to add.
     if has_recovered && is_new_boot && incident.blocklist.is_some() {
         return;
     }

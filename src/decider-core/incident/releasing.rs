@@ -24,12 +24,15 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
             && turn
                 .timer
                 .is_due(turn.memory.release.restored_at(), RELEASE_TIMEOUT);
-        // Nova is not at fault while effects are suspended, or a level has yet to power the host on.
+        // The need blames Nova, so it is raised only if nothing else explains the delay. It is not raised while the
+        // decider may not act, or while a fence level has yet to power the host on.
         if is_overdue && turn.may_act() && incident.levels_off.is_empty() {
             let message = "Nova does not accept the host again; restart its nova-compute, and check Nova and the decider's role";
             turn.need(NeedCode::NovaRefuses, message);
         }
-        // A migration that stays `done` keeps the service forced down, but Nova starts a guest all the same.
+        // Nova refuses to clear `forced_down` while an evacuation from the host is still `done` instead of `completed`,
+        // and that can last. It starts guests on such a host all the same, so they are started without waiting for the
+        // service to be restored.
         if incident.has_forced_down
             && incident.owes_guests()
             && !turn

@@ -47,6 +47,7 @@ pub(crate) fn report_hazard(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
+/// Returns why the host's boot could delete the shared directory of one evacuated guest, or None if it cannot.
 fn find_hazard_for_guest(
     turn: &Turn<'_>,
     incident: &Incident,
@@ -72,7 +73,8 @@ fn find_hazard_for_guest(
         return None;
     }
 
-    // nova-compute takes the newest record, and asks the instance's host if that names no destination.
+    // This finds the host that the returning nova-compute will ask about the directory. It asks the destination of the
+    // newest evacuation, or the instance's present host if that record names no destination.
     let newest = host_instances
         .evacuations_of(id)
         .filter(|migration| migration.status == "done" || migration.is_open())

@@ -36,7 +36,8 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
         message,
         cause: None,
     };
-    // Another need explains the lack of progress, both while it lasts and shortly after.
+    // If the incident has another need, that already tells the operator why nothing moves. The watchdog stays quiet
+    // while that need lasts, and for `RESUMED_WITHIN` afterwards, so that the incident has time to move on.
     let has_other_need =
         !turn.outbox.needs().is_empty() || incident.needs.iter().any(|earlier| *earlier != need);
     if has_other_need {
@@ -45,12 +46,12 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     let changed_at = incident
         .changed_at()
         .max(incident.returned_at.unwrap_or(incident.opened_at));
-    let is_resuming = turn
+    let had_other_need_recently = turn
         .memory
         .watchdog
         .needed_at()
         .is_some_and(|at| timer.age(at) < RESUMED_WITHIN);
-    if between(changed_at, timer.now) >= limit && !is_resuming {
+    if between(changed_at, timer.now) >= limit && !had_other_need_recently {
         turn.raise(need);
     }
 }
@@ -92,7 +93,8 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
         turn.need(NeedCode::NotFenced, message);
         return;
     }
-    // Missing evidence does not show that the host has recovered. The decider may even have powered it off.
+    // A host without a failure verdict still counts as down if it does not respond. Missing evidence does not show that
+    // it has recovered, and the decider may even have powered it off.
     let is_down =
         turn.finding.verdict.is_failure() || !turn.case.host.responds() || turn.is_missing();
     if !is_down || !turn.has_waited(UNFENCED_MAX) {
