@@ -135,13 +135,14 @@ pub(crate) fn enter_guests(
 fn runs_elsewhere(timer: Timer, server: &Server, host_instances: HostInstances<'_>) -> bool {
     let is_established = |guest: &Guest| {
         guest.is_running()
-            && (host_instances.has_migrated(server) || timer.held(guest.since) >= RUNNING_PERIOD)
+            && (host_instances.has_migrated(server)
+                || timer.observed_for(guest.since) >= RUNNING_PERIOD)
     };
     let is_active = server.vm_state == "active" && server.task_state.is_none();
     is_active
         && !host_instances.is_here(server)
         && host_instances
-            .guest_at_home(server)
+            .guest_on_nova_host(server)
             .is_some_and(is_established)
 }
 

@@ -215,7 +215,7 @@ fn record_reply(
     let mut log = |kind, message| {
         report
             .events
-            .push(event_for_request(&request, at, kind, message))
+            .push(event_for_request(&request, at, kind, message));
     };
     match &finished.result {
         Err(failure) if request.action.is_effect() && !has_taken_effect(state, &request) => {

@@ -270,7 +270,7 @@ impl<'a> Turn<'a> {
     pub(super) fn may_act(&self) -> bool {
         self.case.mode() != Mode::Observe
             && !self.case.decider.is_stopped
-            && self.case.inability().is_none()
+            && self.case.reason_not_to_act().is_none()
     }
 
     /// Journals and sends an effect, unless it is pending, effects are not allowed, or it is a fence that would exceed
@@ -323,8 +323,8 @@ impl<'a> Turn<'a> {
     /// Like [`Turn::act`], but for an effect that is safe to repeat. A caller may call this in every step: after an
     /// attempt has ended, the next is sent only once a retry pause has passed. Returns whether the effect was sent now,
     /// not whether it has succeeded.
-    pub(super) fn ensure(&mut self, action: Action, description: &str) -> bool {
-        let ended_at = self.ended(&action).map(|ended| ended.at);
+    pub(super) fn act_with_retries(&mut self, action: Action, description: &str) -> bool {
+        let ended_at = self.finished_attempt(&action).map(|ended| ended.at);
         let pause = retry_pause(self.memory.attempts.count(&action));
         if !self.timer.is_due(ended_at, pause) {
             return false;
@@ -338,7 +338,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Returns the result of the latest attempt at this effect; None if it is pending, or no attempt is remembered.
-    pub(super) fn ended(&self, action: &Action) -> Option<&Finished<()>> {
+    pub(super) fn finished_attempt(&self, action: &Action) -> Option<&Finished<()>> {
         match self.memory.attempts.get(action)? {
             Attempt::Ended(finished, _) => Some(finished),
             Attempt::Pending => None,

@@ -32,7 +32,10 @@ pub(crate) fn summarize(open: &[Incident], problems: &[CodedProblem]) -> Vec<Ope
 }
 
 /// Summarizes one incident. `symptoms` has the problems that an incident would explain, by host.
-fn summarize_incident(incident: &Incident, symptoms: &BTreeMap<&str, Vec<&CodedProblem>>) -> OpenIncident {
+fn summarize_incident(
+    incident: &Incident,
+    symptoms: &BTreeMap<&str, Vec<&CodedProblem>>,
+) -> OpenIncident {
     let language = Language::English;
     let needs_operator = !incident.needs.is_empty();
     let key = if needs_operator {
@@ -63,7 +66,10 @@ fn summarize_incident(incident: &Incident, symptoms: &BTreeMap<&str, Vec<&CodedP
         urgent: is_failover_stuck || awaits_evacuation,
         words,
         powered_off: is_powered_off(incident),
-        symptoms: host_symptoms.iter().map(|&problem| problem.clone()).collect(),
+        symptoms: host_symptoms
+            .iter()
+            .map(|&problem| problem.clone())
+            .collect(),
         host,
     }
 }

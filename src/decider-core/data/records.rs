@@ -519,7 +519,7 @@ impl Incident {
     }
 
     /// Whether the reconciler has a guest to start or to stop.
-    pub(crate) fn owes_guests(&self) -> bool {
+    pub(crate) fn has_guests_to_start_or_stop(&self) -> bool {
         self.ledger.values().any(Entry::is_due)
     }
 }
@@ -643,7 +643,7 @@ pub struct Instance {
 
 impl Instance {
     /// Whether the instance is planned and its `hold` equals the given one.
-    pub(crate) fn is_held_by(&self, hold: Option<Hold>) -> bool {
+    pub(crate) fn is_planned_with_hold(&self, hold: Option<Hold>) -> bool {
         self.state == InstanceState::Planned && self.hold == hold
     }
 

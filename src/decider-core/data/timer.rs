@@ -7,7 +7,7 @@ use ha_model::UtcTime;
 /// The time of one step, with the ways to measure from an earlier time to it.
 ///
 /// The methods differ in how they treat a gap in the evidence (such as a database outage) and a clock that was set
-/// back. Use [`Timer::held`] for a wait that must not end early, such as a grace period. Use [`Timer::age`] to test
+/// back. Use [`Timer::observed_for`] for a wait that must not end early, such as a grace period. Use [`Timer::age`] to test
 /// whether a reading is still fresh.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timer {
@@ -19,7 +19,7 @@ pub(crate) struct Timer {
 impl Timer {
     /// Returns how long a condition that began at `since` has been observed without interruption. A gap in the evidence
     /// or a clock jump restarts the count, so that neither can end a wait early.
-    pub(crate) fn held(self, since: UtcTime) -> Duration {
+    pub(crate) fn observed_for(self, since: UtcTime) -> Duration {
         let start = if since > self.now {
             // The clock was set back, so only the time since the jump is known to have passed.
             self.continuous_since
@@ -42,7 +42,7 @@ impl Timer {
     /// Whether `period` has passed since `at`, counting gaps in the evidence. If the clock was set back, it is enough
     /// that `period` has passed since the jump.
     pub(crate) fn has_passed(self, at: UtcTime, period: Duration) -> bool {
-        between(at, self.now).max(self.held(at)) >= period
+        between(at, self.now).max(self.observed_for(at)) >= period
     }
 
     /// Returns the time elapsed since `at`. A timestamp in the future, which is possible after a clock jump, counts as

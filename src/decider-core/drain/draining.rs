@@ -38,7 +38,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.phase != Phase::Degraded && wanted::was_drain_host_enabled(turn, incident) {
         return end(turn, incident, "ended, since someone has enabled the host");
     }
-    if incident.owes_guests() {
+    if incident.has_guests_to_start_or_stop() {
         return turn.enter(incident, Phase::Releasing, "a reboot has stopped guests");
     }
     let drain = incident.drain.clone().unwrap_or_default();

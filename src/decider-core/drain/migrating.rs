@@ -205,7 +205,7 @@ fn follow_requests(
     }
     for instance in unconfirmed {
         let what = format!("confirming the migration of {instance}");
-        turn.ensure(Action::ConfirmMigration { instance }, &what);
+        turn.act_with_retries(Action::ConfirmMigration { instance }, &what);
     }
 }
 
@@ -242,7 +242,8 @@ impl Instance {
     ) -> Option<Change> {
         let newest = host_instances.last_migration_of(&server.id);
         let Some(row) = newest.filter(|row| row.id > self.migration_floor) else {
-            let is_lost = server.task_state.is_none() && timer.held(self.since) >= TRACE_TIMEOUT;
+            let is_lost =
+                server.task_state.is_none() && timer.observed_for(self.since) >= TRACE_TIMEOUT;
             if !is_lost {
                 return None;
             }

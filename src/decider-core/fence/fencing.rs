@@ -82,7 +82,7 @@ pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
     let level = turn.case.levels().next()?;
     let is_unresponsive = match turn.memory.reads.power(level) {
         Some(reading) => reading.result.is_err(),
-        None => turn.timer.held(since) >= ANSWER_WAIT,
+        None => turn.timer.observed_for(since) >= ANSWER_WAIT,
     };
     is_unresponsive.then(|| level.clone())
 }
@@ -346,7 +346,8 @@ fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
     // A host that has just lost its power counts as alive for a few more seconds, while its device rightly reports off.
     // The device is therefore blamed only if it has reported off for half of `CONFIRM_TIMEOUT`.
     let off_at = turn.memory.round.off_at();
-    let has_long_reported_off = off_at.is_some_and(|at| turn.timer.held(at) >= CONFIRM_TIMEOUT / 2);
+    let has_long_reported_off =
+        off_at.is_some_and(|at| turn.timer.observed_for(at) >= CONFIRM_TIMEOUT / 2);
     if turn.case.host.is_alive() && has_long_reported_off {
         // The device is marked as wrong at once, without a second check.
         let is_wrong_device = true;

@@ -84,7 +84,7 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
         None => send_blocklist(turn, incident, level),
         Some(Attempt::Pending) => Ok(()),
         Some(Attempt::Ended(ended, mark)) => match ended.result {
-            Ok(()) => read_back(turn, incident, mark, turn.timer.held(ended.at)),
+            Ok(()) => read_back(turn, incident, mark, turn.timer.observed_for(ended.at)),
             Err(failure) => Err(failure.message),
         },
     };
@@ -310,7 +310,7 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     }
     // Each evacuation request needs a fresh reading, so poll faster while an instance is ready for one.
     let has_instance_ready_to_evacuate =
-        incident.any_instance(|instance| instance.is_held_by(None));
+        incident.any_instance(|instance| instance.is_planned_without_hold());
     let interval = if has_instance_ready_to_evacuate {
         seconds(2)
     } else {
@@ -347,7 +347,7 @@ fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
     }
     // An instance is withheld if the blocklist does not cover all of its disks. It can be evacuated only once the host
     // is off.
-    if incident.any_instance(|instance| instance.is_held_by(Some(Hold::Withheld))) {
+    if incident.any_instance(|instance| instance.is_planned_with_hold(Some(Hold::Withheld))) {
         return true;
     }
     // Each evacuation needs a fresh reading that shows the entries. While the blocklist cannot be read, an instance
@@ -357,7 +357,7 @@ fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
         .reads
         .blocked()
         .is_some_and(|read| read.result.is_err());
-    is_unreadable && incident.any_instance(|instance| instance.is_held_by(None))
+    is_unreadable && incident.any_instance(|instance| instance.is_planned_without_hold())
 }
 
 /// Returns why a blocklisted host must stay on until an operator approves: it may be keeping Ceph or the control

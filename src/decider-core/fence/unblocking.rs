@@ -23,7 +23,7 @@ pub(crate) fn remove_entries(
 ) -> Option<String> {
     let blocklist = incident.blocklist.as_mut()?;
     let removal = blocklist.remove_action();
-    if let Some(ended) = turn.ended(&removal) {
+    if let Some(ended) = turn.finished_attempt(&removal) {
         if ended.result.is_ok() {
             incident.blocklist = None;
             turn.log(EventKind::Device, REMOVAL_NOTE);
@@ -71,7 +71,7 @@ pub(crate) fn remove_entries(
     // removal, and blocklist the host again.
     if incident.fence.is_none() && is_safe_to_return && !turn.is_pending(&blocklist.add_action()) {
         let what = format!("removing {entries} from the blocklist");
-        turn.ensure(removal, &what);
+        turn.act_with_retries(removal, &what);
     }
     if blocklist.has_removal_failed {
         return Some(format!(

@@ -62,7 +62,7 @@ pub(crate) fn prepare_evacuation(
     let clean_up = clean_up_before_evacuation(server);
     let what = format!("cleaning up after an unfinished move of {}", server.label());
     // It does not matter whether the clean-up has succeeded. After a failed one, the evacuation is still tried.
-    let has_clean_up_ended = turn.ended(&clean_up).is_some();
+    let has_clean_up_ended = turn.finished_attempt(&clean_up).is_some();
     if !has_clean_up_ended && host_instances.unfinished_moves(&server.id).next().is_some() {
         turn.act(clean_up, what);
         return Preparation::InProgress;
@@ -80,7 +80,7 @@ pub(crate) fn prepare_evacuation(
     let has_unused_attachments = attachments.iter().any(|volume| volume.has_unused_siblings);
     let needs_clean_up = is_attaching || (has_unused_attachments && !has_clean_up_ended);
     if needs_clean_up {
-        let is_sent = turn.ensure(clean_up, &what);
+        let is_sent = turn.act_with_retries(clean_up, &what);
         if is_sent {
             return Preparation::InProgress;
         }
@@ -190,7 +190,9 @@ pub(crate) fn check_running_guest(
     // the volume would not become `available` when its owner detaches it later. So try once to remove it.
     let mut attachments = connections.attachments.items().iter();
     let clean_up = clean_up_while_running(server);
-    if attachments.any(|volume| volume.has_unused_siblings) && turn.ended(&clean_up).is_none() {
+    if attachments.any(|volume| volume.has_unused_siblings)
+        && turn.finished_attempt(&clean_up).is_none()
+    {
         let what = format!("removing the unused attachments of {}", server.label());
         turn.act(clean_up, what);
         return Check::Pending;
@@ -263,10 +265,10 @@ fn check_and_rebind(
     let can_rebind = ports.any(|port| !port.is_bound_to(host) && !port.is_passthrough);
     if can_rebind {
         let action = bind_ports_action(server);
-        let is_first_attempt = turn.ended(&action).is_none();
+        let is_first_attempt = turn.finished_attempt(&action).is_none();
         if reading.is_current && has_no_task_or_migration {
             let what = format!("binding the ports of {} to {host}", server.label());
-            turn.ensure(action, &what);
+            turn.act_with_retries(action, &what);
         }
         // A port that is bound to another host can usually be repaired here. So it is reported as a fault only if it is
         // still wrong after an attempt to bind it has ended.

@@ -78,7 +78,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
             .observed
             .healthy_since()
             .map_or(entry.since, |at| at.max(entry.since));
-        let is_overdue = timer.held(waiting_since) >= progress.time_limit();
+        let is_overdue = timer.observed_for(waiting_since) >= progress.time_limit();
         let is_entry_finished = matches!(progress, Progress::Reached | Progress::Declined(_));
         if is_entry_finished || (is_overdue && !entry.is_reported) {
             let label = server.map_or(id.clone(), Server::label);

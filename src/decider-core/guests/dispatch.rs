@@ -274,7 +274,7 @@ fn find_delay(
     let have_nfs_locks_expired = incident
         .fence
         .as_ref()
-        .is_some_and(|fence| timer.held(fence.at) >= turn.case.policy.nfs_lease);
+        .is_some_and(|fence| timer.observed_for(fence.at) >= turn.case.policy.nfs_lease);
     let entry = incident.ledger.get(id);
     let should_run = entry.is_some_and(|entry| entry.goal == Goal::Start);
 

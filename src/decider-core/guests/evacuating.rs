@@ -162,7 +162,7 @@ pub(crate) fn apply_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
         .collect();
     for action in moves {
         if let Some(id) = action.moved_instance()
-            && let Some(ended) = turn.ended(&action)
+            && let Some(ended) = turn.finished_attempt(&action)
         {
             let result = ended.result.clone();
             turn.memory.attempts.forget(&action);

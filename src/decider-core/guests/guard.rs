@@ -65,7 +65,7 @@ fn active_copy<'a>(
     host_instances: HostInstances<'a>,
     is_blocklisted: bool,
 ) -> Option<&'a Guest> {
-    let at_home = host_instances.guest_at_home(server);
+    let at_home = host_instances.guest_on_nova_host(server);
     if let Some(copy) = host_instances
         .copies(&server.id)
         .find(|copy| Some(*copy) != at_home)
@@ -87,7 +87,7 @@ fn active_copy<'a>(
 /// Whether Nova and the source agree that the guest has stayed on the source after a failed migration. This is the only
 /// evidence available if the destination has no agent, and so never lists its guests.
 fn is_rolled_back(server: &Server, row: &Migration, host_instances: HostInstances<'_>) -> bool {
-    let Some(guest) = host_instances.guest_at_home(server) else {
+    let Some(guest) = host_instances.guest_on_nova_host(server) else {
         return false;
     };
     let runs_on_source = server.vm_state == "active" && guest.state == GuestState::Running;

@@ -109,7 +109,7 @@ impl Instance {
 
     /// Whether the instance is `planned` and no hold blocks it, so that its request is expected soon.
     pub(crate) fn is_planned_without_hold(&self) -> bool {
-        self.is_held_by(None)
+        self.is_planned_with_hold(None)
     }
 
     /// Stores the condition that blocks the instance's move together with its reason, or clears both if `hold` is None.
@@ -183,7 +183,7 @@ impl Instance {
         let was_unsuccessful = matches!(self.state, NoCapacity | Refused | Unanswered | Failed);
         let is_lost =
             self.is_stuck(now) || (self.state == State::Planned && self.has_lost_request());
-        was_unsuccessful || is_lost || self.is_held_by(Some(Hold::Repeated))
+        was_unsuccessful || is_lost || self.is_planned_with_hold(Some(Hold::Repeated))
     }
 
     /// Returns whether an automatic retry of the evacuation is due. Polls Placement if that depends on free room.
@@ -265,7 +265,7 @@ impl Instance {
         }
         let host = server.host.as_deref()?;
         let old_guest = host_instances.own_guest(&server.id);
-        let new_guest = host_instances.guest_at_home(server);
+        let new_guest = host_instances.guest_on_nova_host(server);
         let clusters = NovaClusters {
             source: host_instances
                 .hosting
@@ -412,7 +412,8 @@ impl Instance {
                 Some((State::Moving, String::new()))
             }
             State::Requested
-                if self.server_error_at.is_none() && timer.held(self.since) >= LOST_AFTER =>
+                if self.server_error_at.is_none()
+                    && timer.observed_for(self.since) >= LOST_AFTER =>
             {
                 let is_near_request_time = |started| between(started, self.since) < LOST_AFTER;
                 let detail = if server

@@ -44,7 +44,7 @@ pub(crate) fn end_stuck(
         let Some(server) = host_instances.resident(id) else {
             continue;
         };
-        let is_overdue = turn.timer.held(instance.last_progress()) >= LOST_AFTER;
+        let is_overdue = turn.timer.observed_for(instance.last_progress()) >= LOST_AFTER;
         if instance.state == State::Moving && is_overdue {
             if let Some(why) = reason_to_wait(&turn.case, server, instance, host_instances) {
                 instances::apply_change(turn, id, instance, Some((State::Moving, why)));
@@ -132,7 +132,7 @@ fn reset_state(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
         "resetting {}, whose evacuation makes no progress",
         server.label()
     );
-    let is_sent = turn.ensure(action, &what);
+    let is_sent = turn.act_with_retries(action, &what);
     instance.was_reset |= is_sent;
 }
 

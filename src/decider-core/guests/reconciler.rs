@@ -33,7 +33,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let Some(host_instances) = turn.fresh_host_instances() else {
         // Without a recent survey, the decider cannot tell whether the guests run by now. A need ends unless it is
         // raised in every step, so raise the earlier ones again.
-        if incident.owes_guests() {
+        if incident.has_guests_to_start_or_stop() {
             let earlier = incident
                 .needs
                 .iter()
@@ -264,7 +264,7 @@ fn assess_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -
     // because the guest stopped trying to write.
     if entry.has_had_io_errors(guest) {
         Progress::Stuck(format!("on {}, with I/O errors", guest.host))
-    } else if is_working && timer.held(guest.since) >= RUNNING_PERIOD {
+    } else if is_working && timer.observed_for(guest.since) >= RUNNING_PERIOD {
         Progress::Reached
     } else {
         entry.started_at.get_or_insert(guest.since);
@@ -326,14 +326,17 @@ fn stop_guest(
         return Progress::Reached;
     }
     if server.task_state.is_none() {
-        turn.ensure(action, &format!("stopping {}", server.label()));
+        turn.act_with_retries(action, &format!("stopping {}", server.label()));
     }
     Progress::Blocked("its owner wants it stopped, but Nova has not stopped it".to_owned())
 }
 
 /// Whether an instance is active although Nova has finished the decider's `stop`.
 fn is_active_again_after(turn: &Turn<'_>, stop: &Action, server: &Server) -> bool {
-    let Some(accepted) = turn.ended(stop).filter(|ended| ended.result.is_ok()) else {
+    let Some(accepted) = turn
+        .finished_attempt(stop)
+        .filter(|ended| ended.result.is_ok())
+    else {
         return false;
     };
     let survey = turn.memory.reads.last_survey();

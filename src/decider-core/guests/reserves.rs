@@ -28,7 +28,7 @@ impl Reserve {
 
 impl Instance {
     pub(crate) fn lacks_room(&self) -> bool {
-        self.state == State::NoCapacity || self.is_held_by(Some(Hold::NoTarget))
+        self.state == State::NoCapacity || self.is_planned_with_hold(Some(Hold::NoTarget))
     }
 
     /// Whether the instance's evacuation is running or will be requested, so that it may still need a reserved host. A
@@ -98,7 +98,7 @@ fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
 fn enable_reserve(turn: &mut Turn<'_>, reserve: &Reserve, service: &Service) -> bool {
     let service = service.id.clone();
     let what = format!("enabling the reserved host {}", reserve.host);
-    turn.ensure(Action::Enable { service }, &what)
+    turn.act_with_retries(Action::Enable { service }, &what)
 }
 
 /// Takes one step for a reserved host that the incident has asked for. It first waits until Nova shows the host as
@@ -129,7 +129,8 @@ fn advance_reserve(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reser
     match (service.is_enabled, reserve.enabled_at) {
         (true, None) => reserve.enabled_at = Some(turn.timer.now),
         (false, None)
-            if service.is_reserved() && turn.timer.held(reserve.requested_at) < ENABLE_TIMEOUT =>
+            if service.is_reserved()
+                && turn.timer.observed_for(reserve.requested_at) < ENABLE_TIMEOUT =>
         {
             enable_reserve(turn, reserve, service);
         }
@@ -142,7 +143,7 @@ fn advance_reserve(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reser
             };
             let host = &reserve.host;
             let what = format!("reserving {host} again, since nothing landed there");
-            turn.ensure(action, &what);
+            turn.act_with_retries(action, &what);
         }
     }
 }

@@ -122,7 +122,7 @@ impl<'a> DownGuest<'a> {
 
     /// Whether the guest may only look stopped, because a launch is redefining its domain.
     fn may_be_launching(&self, entry: &Entry, timer: Timer) -> bool {
-        let is_recent = |at| timer.held(at) < LAUNCH_TIME;
+        let is_recent = |at| timer.observed_for(at) < LAUNCH_TIME;
         let was_just_started = entry.started_at.is_some_and(is_recent);
         let has_just_stopped = !self.has_crashed && self.died_at.is_some_and(is_recent);
         was_just_started || has_just_stopped
@@ -214,7 +214,7 @@ fn reports_while_forced_down(turn: &Turn<'_>, incident: Option<&Incident>) -> bo
         .report()
         .is_some_and(|report| report.after.id > turn.memory.reads.phase_mark());
     let is_stale = case
-        .service_still_for()
+        .time_without_nova_report()
         .is_some_and(|still_for| still_for >= case.stale_period());
     incident.is_some_and(|incident| incident.has_forced_down) && has_reported && !is_stale
 }
@@ -354,7 +354,7 @@ fn is_power_sync_overdue(turn: &Turn<'_>, guest: &DownGuest<'_>) -> bool {
     let since = report.since.max(guest.since);
     let service_report = turn.case.nova.report();
     let has_reported_since = service_report.is_some_and(|report| report.after.sent_at >= since);
-    turn.timer.held(since) >= POWER_SYNC_WAIT && has_reported_since
+    turn.timer.observed_for(since) >= POWER_SYNC_WAIT && has_reported_since
 }
 
 /// Returns `Ok` if a recent test has proven the decider's rights to the instance's volumes, and requests a new test if
@@ -405,7 +405,7 @@ fn send_start(
 ) -> Progress {
     let timer = turn.timer;
     let last_failure = turn
-        .ended(&action)
+        .finished_attempt(&action)
         .and_then(|ended| ended.result.clone().err());
     let is_new_start = entry.started_at.is_none() || guest.died_at.is_some() || entry.is_approved;
     let is_reboot = matches!(action, Action::Reboot { .. });
@@ -431,7 +431,7 @@ fn send_start(
     } else if earlier_reboot_may_have_worked {
         false
     } else {
-        turn.ensure(action, &what)
+        turn.act_with_retries(action, &what)
     };
 
     if is_sent {

@@ -41,7 +41,7 @@ impl Turn<'_> {
         // verdict `hung`, so it counts as missing after twice the usual `hung_after`.
         let hung_wait = 2 * case.policy.hung_after;
         let may_be_hung = case
-            .service_still_for()
+            .time_without_nova_report()
             .is_some_and(|still| still >= hung_wait)
             && self.has_waited(hung_wait);
         let is_long_unreachable = !case.host.answers_pings() && self.has_waited(UNFENCED_MAX);
@@ -78,7 +78,7 @@ impl Turn<'_> {
     /// When the host's failure began or, if that is unknown, when this leader began to watch it. It is never in the
     /// future.
     pub(crate) fn failed_at(&self) -> UtcTime {
-        let since = self.case.trouble_since().unwrap_or(self.memory.since());
+        let since = self.case.failure_began_at().unwrap_or(self.memory.since());
         since.min(self.timer.now)
     }
 

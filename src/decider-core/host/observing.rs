@@ -120,7 +120,7 @@ fn discard_unused_survey(turn: &mut Turn<'_>) {
 /// Returns the pace of the reads about a troubled host, which slows down as the trouble lasts.
 fn polling_pace(turn: &Turn<'_>) -> Pace {
     let nova = &turn.case.nova;
-    let mut since = turn.case.trouble_since().unwrap_or(turn.memory.since());
+    let mut since = turn.case.failure_began_at().unwrap_or(turn.memory.since());
     // Nova's service can count as stale only some time after this leader's first listing, or after the reports of all
     // services have resumed. The slowdown counts from those moments too, so that reads are frequent while a verdict may
     // be near.
@@ -132,7 +132,7 @@ fn polling_pace(turn: &Turn<'_>) -> Pace {
     if let Some(resumed_at) = nova.resumed_at {
         since = since.max(resumed_at);
     }
-    Pace::Routine(backoff(turn.timer.held(since)))
+    Pace::Routine(backoff(turn.timer.observed_for(since)))
 }
 
 /// Asks for Nova's service list at `pace`, or sooner while the host has no verdict.
@@ -172,10 +172,10 @@ fn would_show_stale_service(turn: &Turn<'_>) -> bool {
         return false;
     };
     let period = turn.case.stale_period();
-    let has_period_passed = turn.timer.held(history.still_since) >= period;
+    let has_period_passed = turn.timer.observed_for(history.still_since) >= period;
     let is_listing_too_old = turn
         .case
-        .service_still_for()
+        .time_without_nova_report()
         .is_none_or(|still| still < period);
     nova.error.is_none() && has_period_passed && is_listing_too_old
 }
@@ -196,7 +196,7 @@ fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
             }
             let last_wait = turn.memory.reads.kdump();
             let has_paused = last_wait.is_some_and(|wait| turn.timer.age(wait.at) >= KDUMP_PAUSE);
-            if has_paused && turn.timer.held(since) < turn.case.policy.kdump_max {
+            if has_paused && turn.timer.observed_for(since) < turn.case.policy.kdump_max {
                 turn.read(Action::AwaitKdump, Pace::URGENT);
             }
         }

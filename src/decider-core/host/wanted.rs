@@ -66,7 +66,7 @@ pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
     let timer = turn.timer;
     let is_failed = turn.finding.verdict.is_failure();
-    let is_past_startup = timer.held(timer.continuous_since) >= turn.case.policy.startup;
+    let is_past_startup = timer.observed_for(timer.continuous_since) >= turn.case.policy.startup;
     match incident.phase {
         Phase::Failed if incident.drill.is_some() && !is_failed => ServiceGoal::Disabled,
         Phase::Failed if turn.must_be_fenced() && is_past_startup && !turn.is_handing_over() => {
@@ -129,7 +129,7 @@ fn start_maintenance(turn: &mut Turn<'_>) -> bool {
     };
     if is_empty {
         let start = Action::SetMaintenance { is_on: true };
-        let is_sent = turn.ensure(start, "starting the host's maintenance");
+        let is_sent = turn.act_with_retries(start, "starting the host's maintenance");
         if is_sent {
             turn.case.record.has_maintenance = true;
         }
@@ -141,14 +141,17 @@ fn start_maintenance(turn: &mut Turn<'_>) -> bool {
 fn end_maintenance(turn: &mut Turn<'_>) -> bool {
     let start = Action::SetMaintenance { is_on: true };
     let end = Action::SetMaintenance { is_on: false };
-    if turn.ended(&end).is_some_and(|ended| ended.result.is_ok()) {
+    if turn
+        .finished_attempt(&end)
+        .is_some_and(|ended| ended.result.is_ok())
+    {
         turn.memory.attempts.forget(&end);
         turn.case.record.has_maintenance = false;
     }
     // The end waits for a pending request that starts the maintenance. That request could otherwise take effect
     // afterwards, and leave the host in maintenance.
     if turn.case.record.has_maintenance && !turn.is_pending(&start) {
-        turn.ensure(end, "ending the host's maintenance");
+        turn.act_with_retries(end, "ending the host's maintenance");
         turn.wait("the host's maintenance has not ended");
     }
     !turn.case.record.has_maintenance
@@ -181,7 +184,7 @@ fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
             service: service.id.clone(),
             reason: disabled_reason(incident.id),
         };
-        let is_sent = turn.ensure(action, "disabling the Nova service");
+        let is_sent = turn.act_with_retries(action, "disabling the Nova service");
         if is_sent {
             incident.has_disabled = true;
         }
@@ -208,7 +211,7 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     if let Some(service) = dead_service {
         let is_down = true;
         let action = force_down_action(service, is_down);
-        let is_sent = turn.ensure(action, "forcing the Nova service down");
+        let is_sent = turn.act_with_retries(action, "forcing the Nova service down");
         if is_sent {
             incident.has_forced_down = true;
         }
@@ -248,7 +251,7 @@ fn restore_service(turn: &mut Turn<'_>, incident: &Incident) -> bool {
         return true;
     };
     if turn.case.host.is_healthy() {
-        turn.ensure(action, what);
+        turn.act_with_retries(action, what);
     }
     false
 }
@@ -280,7 +283,7 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
         let action = Action::PowerOn {
             level: level.clone(),
         };
-        let ended = turn.ended(&action);
+        let ended = turn.finished_attempt(&action);
         let has_ended = ended.is_some();
         // A failed `on` no longer matters once the host runs.
         let is_on = ended.is_some_and(|ended| ended.result.is_ok() || turn.case.host.is_alive());
@@ -289,7 +292,7 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
             continue;
         }
         let what = format!("powering on through {level}");
-        turn.ensure(action, &what);
+        turn.act_with_retries(action, &what);
         // The next level waits for this one's answer, but a level that has failed does not hold it up.
         if !has_ended {
             return;
@@ -311,6 +314,6 @@ impl Turn<'_> {
         let Storage::Reachable { since } = self.case.host.storage else {
             return false;
         };
-        self.case.host.is_alive() && self.timer.held(since) >= self.probation()
+        self.case.host.is_alive() && self.timer.observed_for(since) >= self.probation()
     }
 }

@@ -115,7 +115,7 @@ fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'s
         1
     };
     let boot_time = turn.case.policy.domain_grace * attempt;
-    if movable_count > 0 && turn.timer.held(incident.phase_since) >= boot_time {
+    if movable_count > 0 && turn.timer.observed_for(incident.phase_since) >= boot_time {
         return Some("the host has not come back, and its instances may run elsewhere");
     }
     // No guest can be evacuated, or the time for that has not come. A power cycle may still help if the boot is stuck
@@ -148,9 +148,9 @@ fn booting_for(turn: &Turn<'_>, incident: &Incident) -> Duration {
         turn.memory.observed.powered_at(),
         turn.memory.attempts.switched_on_at(),
     ];
-    let mut shortest = timer.held(incident.phase_since);
+    let mut shortest = timer.observed_for(incident.phase_since);
     for at in possible_boot_starts.into_iter().flatten() {
-        shortest = shortest.min(timer.held(at));
+        shortest = shortest.min(timer.observed_for(at));
     }
     shortest
 }
@@ -175,7 +175,7 @@ fn poll_movability(
     let Some(instance) = incident.instances.get(&server.id) else {
         return true;
     };
-    if instance.is_held_by(Some(Hold::Repeated)) {
+    if instance.is_planned_with_hold(Some(Hold::Repeated)) {
         return false;
     }
     if instance.lacks_room() || instance.is_approved {

@@ -328,7 +328,7 @@ fn check_no_others(
 /// arrived on the host.
 pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Drill) {
     turn.poll_services(Pace::URGENT);
-    if turn.timer.held(incident.phase_since) >= PREPARE_TIMEOUT {
+    if turn.timer.observed_for(incident.phase_since) >= PREPARE_TIMEOUT {
         let why = "the host or Nova was not ready in time";
         turn.abort_drill(incident, why.to_owned());
         return;

@@ -102,7 +102,7 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !turn.may_act() {
         return;
     }
-    let why = if let Some(duplication) = turn.case.duplication() {
+    let why = if let Some(duplication) = turn.case.describe_duplicates() {
         duplication
     } else if turn.case.ceph_clients == CephClients::Gone {
         "its Ceph sessions have ended and all gates are open"
@@ -241,8 +241,9 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     // A host that has merely come back must stay healthy for `cancel_after`, in case it fails again. After a reboot its
     // guests are down, and that wait would only keep them down longer, so it is skipped. The same applies if the ledger
     // already has a guest to start or stop.
-    let has_rebooted = incident.owes_guests() || turn.has_rebooted(incident.boot_id.as_ref());
-    if !has_rebooted && turn.timer.held(healthy_since) < turn.case.policy.cancel_after {
+    let has_rebooted =
+        incident.has_guests_to_start_or_stop() || turn.has_rebooted(incident.boot_id.as_ref());
+    if !has_rebooted && turn.timer.observed_for(healthy_since) < turn.case.policy.cancel_after {
         return;
     }
     if awaits_survey(turn, healthy_since) {
@@ -259,7 +260,8 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     ledger::record_return(turn, incident, has_rebooted);
     let has_changes_to_undo =
         incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
-    let has_tracked_guests = incident.owes_guests() || !incident.instances.is_empty();
+    let has_tracked_guests =
+        incident.has_guests_to_start_or_stop() || !incident.instances.is_empty();
     if has_changes_to_undo || has_tracked_guests || incident.resumes_drain() {
         turn.enter(incident, Phase::Releasing, &why);
     } else {

@@ -57,7 +57,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     };
     let incident = turn.new_incident(id, verdict);
     let mut message = format!("{}: {}", incident.verdict, turn.finding.evidence);
-    if let Some(duplication) = case.duplication() {
+    if let Some(duplication) = case.describe_duplicates() {
         message += &format!("; {duplication}");
     }
     if let Some(grace) = grace::grace(case, turn.finding.verdict)
@@ -124,7 +124,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     );
     if needs_effects {
         turn.report_suspension();
-        if let Some(cause) = turn.case.inability() {
+        if let Some(cause) = turn.case.reason_not_to_act() {
             turn.wait_only_for(cause.summary());
         }
     }
@@ -207,7 +207,7 @@ fn watch_recovering_host(turn: &mut Turn<'_>, incident: &mut Incident) {
     // copy cannot write to Ceph, so a duplicate alone is a reason to fence only without a blocklist.
     if turn.case.misplaced > 0
         && incident.blocklist.is_none()
-        && let Some(why) = turn.case.duplication()
+        && let Some(why) = turn.case.describe_duplicates()
     {
         fencing::fence_again(turn, incident, why);
     } else if power::runs_stray_guest(turn, incident) {
@@ -220,7 +220,7 @@ fn watch_released_host(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.finding.verdict.is_failure() || turn.is_missing() {
         turn.fail_again(incident, "the host has failed again");
     } else if turn.case.misplaced > 0
-        && let Some(why) = turn.case.duplication()
+        && let Some(why) = turn.case.describe_duplicates()
     {
         turn.fail_again(incident, why);
     }

@@ -91,7 +91,7 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
     // counts as starting only if its power was seen to return, and no instance is waiting to be evacuated. Nothing is
     // evacuated from a booting host, so such an instance would otherwise have to wait.
     let can_leave = |instance: &Instance| {
-        instance.is_held_by(None) || instance.is_held_by(Some(Hold::Withheld))
+        instance.is_planned_without_hold() || instance.is_planned_with_hold(Some(Hold::Withheld))
     };
     turn.memory.observed.powered_at().is_some()
         && !incident.instances.is_empty()
@@ -182,7 +182,7 @@ fn begin_return(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 /// Whether the evacuation ended at least `period` ago. Without a period, that is never the case.
 fn is_evacuated_for(timer: Timer, incident: &Incident, period: Option<Duration>) -> bool {
     incident.phase == Phase::Evacuated
-        && period.is_some_and(|period| timer.held(incident.phase_since) >= period)
+        && period.is_some_and(|period| timer.observed_for(incident.phase_since) >= period)
 }
 
 /// Returns why a host that is off should be powered on now.
@@ -236,7 +236,7 @@ fn may_return_for_guests(turn: &Turn<'_>, incident: &Incident, fence: &Fence) ->
         .found_off_at
         .filter(|at| *at > fence.at || between(*at, fence.at) > fencing::CONFIRM_TIMEOUT)
         .unwrap_or(fence.at);
-    turn.timer.held(off_since) >= wait
+    turn.timer.observed_for(off_since) >= wait
 }
 
 /// Whether a guest that should run may be about to leave. The power-on waits for such a guest, because nothing is
@@ -253,9 +253,9 @@ fn is_still_placing(turn: &Turn<'_>, incident: &Incident) -> bool {
         return true;
     }
     incident.waiting_instances().any(|(_, instance)| {
-        let will_be_requested = instance.is_held_by(None) || instance.will_be_retried();
+        let will_be_requested = instance.is_planned_without_hold() || instance.will_be_retried();
         let may_get_room = awaits_reserve && instance.lacks_room();
-        let may_be_released = is_just_fenced && instance.is_held_by(Some(Hold::Busy));
+        let may_be_released = is_just_fenced && instance.is_planned_with_hold(Some(Hold::Busy));
         will_be_requested || may_get_room || may_be_released
     })
 }

@@ -205,7 +205,7 @@ fn search_action_histories(turn: &mut Turn<'_>, incident: &Incident) {
     // The search and the evacuations both use Nova's API, and the evacuations are more urgent. The search waits while
     // one is in progress or ready to be sent, unless the incident has not changed for `REVIEW_INTERVAL`.
     let is_moving_or_ready =
-        |instance: &Instance| instance.is_in_flight() || instance.is_held_by(None);
+        |instance: &Instance| instance.is_in_flight() || instance.is_planned_without_hold();
     let yields_to_evacuations = incident.phase == Phase::Evacuating
         && incident.any_instance(is_moving_or_ready)
         && turn.timer.age(incident.changed_at()) < REVIEW_INTERVAL;

@@ -34,7 +34,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
         // and that can last. It starts guests on such a host all the same, so they are started without waiting for the
         // service to be restored.
         if incident.has_forced_down
-            && incident.owes_guests()
+            && incident.has_guests_to_start_or_stop()
             && !turn
                 .host_instances()
                 .is_some_and(HostInstances::is_cleaned_up)
@@ -47,7 +47,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     turn.memory.release.on_restored(turn.timer.now);
     let is_migrating = migrating::confirm_cold(turn, incident);
     reconciler::advance(turn, incident);
-    if incident.owes_guests() || is_migrating {
+    if incident.has_guests_to_start_or_stop() || is_migrating {
         if turn.memory.reads.survey().is_none() {
             turn.wait("Nova has not listed the host's instances");
         }

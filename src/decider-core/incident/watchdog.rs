@@ -67,7 +67,12 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
         Phase::Evacuated | Phase::Drained => None,
         Phase::Degraded if turn.case.policy.drain_mode == Some(Mode::Observe) => None,
         // Fencing an empty host has no benefit, and monitoring already reports its failure.
-        Phase::Failed if turn.memory.observed.has_no_instances() && !incident.owes_guests() => None,
+        Phase::Failed
+            if turn.memory.observed.has_no_instances()
+                && !incident.has_guests_to_start_or_stop() =>
+        {
+            None
+        }
         Phase::Failed | Phase::Fencing => Some((NeedCode::NotFenced, STALLED_AFTER)),
         Phase::Fenced | Phase::Evacuating => Some((NeedCode::InstanceBlocked, STALLED_AFTER)),
         Phase::Recovering if turn.is_in_repair(incident) && !incident.has_waiting_guests() => None,

@@ -180,12 +180,12 @@ impl Case {
 
     /// Whether the host runs guests that belong on another host, or may do so.
     pub(crate) fn has_duplicates(&self) -> bool {
-        self.duplication().is_some()
+        self.describe_duplicates().is_some()
     }
 
     /// Returns a sentence for messages that says why the host may run guests that belong elsewhere; None if there is no
     /// such guest.
-    pub(crate) fn duplication(&self) -> Option<&'static str> {
+    pub(crate) fn describe_duplicates(&self) -> Option<&'static str> {
         if self.has_evacuated_guests() {
             Some("Nova has evacuated guests that may still run on the host")
         } else if self.misplaced > 0 {
@@ -243,7 +243,7 @@ impl Case {
 
     /// When the host's current failure began: when its heartbeats stopped or, if they still arrive, when it lost its
     /// storage. None if neither has happened, or if its readings are unusable.
-    pub(crate) fn trouble_since(&self) -> Option<UtcTime> {
+    pub(crate) fn failure_began_at(&self) -> Option<UtcTime> {
         match (&self.host.heartbeat, self.host.storage) {
             (Heartbeat::Silent { since }, _) => Some(*since),
             (Heartbeat::Alive, Storage::Lost { since, .. }) => {
@@ -311,11 +311,11 @@ impl Case {
     ///
     /// The decider sees reports only by listing Nova's services. If it saw the last report 40 s ago and requested the
     /// latest listing 5 s ago, the result is 35 s, because the service may have reported in those last 5 s.
-    pub(crate) fn service_still_for(&self) -> Option<Duration> {
+    pub(crate) fn time_without_nova_report(&self) -> Option<Duration> {
         let history = self.nova.history.as_ref()?;
         let listing = self.nova.listing?;
         let listing_age = self.timer().age(listing.sent_at);
-        let no_report_seen_for = self.timer().held(history.still_since);
+        let no_report_seen_for = self.timer().observed_for(history.still_since);
         Some(no_report_seen_for.saturating_sub(listing_age))
     }
 
@@ -331,7 +331,7 @@ impl Case {
             return false;
         };
         let has_stopped_reporting = self
-            .service_still_for()
+            .time_without_nova_report()
             .is_some_and(|no_report_for| no_report_for >= period);
         // After an outage of all services, they reconnect one by one. This service gets a full `period` from when the
         // first of them reported again.
@@ -359,7 +359,7 @@ impl Case {
     ///
     /// It must not act if it is not the leader, if a request of the previous leader may still arrive while the host is
     /// being returned to service, or if its own evidence is older than `EVIDENCE_AGE_MAX`.
-    pub(crate) fn inability(&self) -> Option<Cause> {
+    pub(crate) fn reason_not_to_act(&self) -> Option<Cause> {
         if self.decider.lease.is_none() {
             Some(Cause::NoLease)
         } else if self

@@ -32,9 +32,9 @@ impl Case {
     /// Whether something on the host still talks to Ceph. Had the host died at its last sign of life, its sessions
     /// would have timed out within `ANSWER_WAIT`, so a session that outlasts that time belongs to a running client.
     pub(crate) fn has_live_ceph_client(&self) -> bool {
-        let mut signs = self.last_signs().into_iter().chain(self.trouble_since());
+        let mut signs = self.last_signs().into_iter().chain(self.failure_began_at());
         self.ceph_clients == CephClients::Connected
-            && signs.all(|at| self.timer().held(at) >= ANSWER_WAIT)
+            && signs.all(|at| self.timer().observed_for(at) >= ANSWER_WAIT)
     }
 
     /// Whether the decider knows all addresses from which the host talks to Ceph. That needs a verified storage level,
@@ -71,7 +71,7 @@ pub(crate) fn assess_sessions(
     let Some(level) = &case.devices.storage else {
         return CephClients::Unknown;
     };
-    let Some(failed_at) = case.trouble_since() else {
+    let Some(failed_at) = case.failure_began_at() else {
         return CephClients::Unknown;
     };
     if !case.knows_ceph_clients() {
@@ -164,7 +164,7 @@ fn read_intervals<'a>(
             && may_need_a_fence(state, name)
         {
             let interval = intervals.entry(&level.cluster).or_insert(IDLE_INTERVAL);
-            if timer.held(since) < ANSWER_WAIT {
+            if timer.observed_for(since) < ANSWER_WAIT {
                 *interval = READ_INTERVAL;
             }
         }

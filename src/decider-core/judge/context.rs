@@ -205,7 +205,7 @@ impl Context<'_> {
             .is_some_and(|lease| timer.now < lease.settled_at);
         // If the clock was set back, `settled_at` may lie far in the future, so the wait has a limit of its own.
         let wait_max = 2 * self.policy.longest_effect() + SETTLE_SLACK;
-        let waited_for = timer.held(state.started_at.unwrap_or(timer.now));
+        let waited_for = timer.observed_for(state.started_at.unwrap_or(timer.now));
         was_opened_by_predecessor && may_have_requests_in_flight && waited_for < wait_max
     }
 }

@@ -45,8 +45,8 @@ impl Case {
         if !self.host.is_silent() || self.host.answers_pings() {
             return None;
         }
-        let signs = self.last_signs().into_iter().chain(self.trouble_since());
-        let last_sign_age = signs.map(|at| self.timer().held(at)).min()?;
+        let signs = self.last_signs().into_iter().chain(self.failure_began_at());
+        let last_sign_age = signs.map(|at| self.timer().observed_for(at)).min()?;
         let is_crash_after_last_sign = crash.age <= last_sign_age + SIGN_DELAY;
         is_crash_after_last_sign.then_some(crash.kind)
     }

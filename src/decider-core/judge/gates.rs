@@ -109,7 +109,7 @@ fn opener_and_remedy(case: &Case, cause: Cause) -> (Opener, String) {
 /// The gate `startup`: the decider needs continuous evidence for the startup period, unless the host is off. The gate
 /// is also closed if the host failed before `auto` mode was enabled.
 fn check_startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
-    let evidence_for = case.timer().held(case.decider.continuous_since);
+    let evidence_for = case.timer().observed_for(case.decider.continuous_since);
     let evidence_seconds = evidence_for.as_secs();
     let required_seconds = case.policy.startup.as_secs();
     let mut detail =
@@ -133,7 +133,7 @@ fn check_startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
 /// on the failed host.
 fn check_self(case: &Case, _: Verdict) -> Result<String, Closed> {
     let timer = case.timer();
-    if let Some(cause) = case.inability() {
+    if let Some(cause) = case.reason_not_to_act() {
         return closed(cause);
     }
     let is_stale = |read_at| timer.age(read_at) > EVIDENCE_AGE_MAX;
@@ -331,7 +331,7 @@ fn check_foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed>
         .unwrap_or("no reason given");
     let failed_at = incident
         .map(|incident| incident.failed_at)
-        .or(case.trouble_since());
+        .or(case.failure_began_at());
     // Someone else has disabled the service. If that happened after the failure, they may be working on the host. Only
     // an upper bound for that time is known, so a doubt closes the gate.
     let may_be_disabled_after_failure = failed_at.is_some_and(|failed_at| {
@@ -440,8 +440,8 @@ fn is_power_cycle_due(case: &Case, verdict: Verdict, impact: FenceImpact) -> boo
         return false;
     };
     // The wait starts again when the power returns, since the host may then be booting.
-    let waiting_since = case.trouble_since().max(case.powered_at);
-    waiting_since.is_some_and(|since| case.timer().held(since) >= wait)
+    let waiting_since = case.failure_began_at().max(case.powered_at);
+    waiting_since.is_some_and(|since| case.timer().observed_for(since) >= wait)
 }
 
 /// Weighs the benefit of a fence after a storage failure against its cost: the fence also stops guests that may still
@@ -470,7 +470,9 @@ fn weigh_storage_failure(
         detail += &format!(", of which {} must never be stopped", impact.never_stop);
     } else if rescued > impact.unaffected {
         // The fence does more good than harm, so an operator gets only a limited time to decide.
-        let failed_for = case.timer().held(case.trouble_since().unwrap_or(case.at));
+        let failed_for = case
+            .timer()
+            .observed_for(case.failure_began_at().unwrap_or(case.at));
         let time_to_decide = case.policy.grace + case.policy.benefit_wait;
         let wait = time_to_decide.saturating_sub(failed_for);
         if wait.is_zero() {

@@ -44,12 +44,12 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         // A host whose power has just returned needs time to boot, so the long period counts from then.
         let mut elapsed = failure_age;
         if let Some(powered_at) = case.powered_at {
-            elapsed = elapsed.min(case.timer().held(powered_at));
+            elapsed = elapsed.min(case.timer().observed_for(powered_at));
         }
         // When another host returns from the same outage, this one may follow soon, so the period starts again. A host
         // that is off is exempt, since fencing it stops no guest.
         if !is_off && let Some(returned_at) = case.peers.returned_at {
-            elapsed = elapsed.min(case.timer().held(returned_at));
+            elapsed = elapsed.min(case.timer().observed_for(returned_at));
             notes.push("restarted when another host returned".to_owned());
         }
         // The durations above restart after a gap in the evidence, such as a database outage, so repeated gaps could
@@ -92,8 +92,8 @@ fn failure_evidence_age(case: &Case, verdict: Verdict) -> Option<Duration> {
     // to the most recent event.
     let shortest = evidence_starts
         .into_iter()
-        .chain(case.trouble_since())
-        .map(|start| case.timer().held(start))
+        .chain(case.failure_began_at())
+        .map(|start| case.timer().observed_for(start))
         .min();
     Some(shortest.unwrap_or_default())
 }
@@ -156,7 +156,7 @@ fn is_booting_with_immovable_guests(case: &Case) -> bool {
     let Some(powered_at) = case.powered_at else {
         return false;
     };
-    let has_power_after_usual_period = case.trouble_since().is_some_and(|failed_at| {
+    let has_power_after_usual_period = case.failure_began_at().is_some_and(|failed_at| {
         let without_power_for = between(failed_at, powered_at);
         without_power_for > case.policy.grace
     });
@@ -194,7 +194,7 @@ fn remaining_kdump_wait(
             let wait = case
                 .policy
                 .kdump_max
-                .saturating_sub(case.timer().held(first_notice_at));
+                .saturating_sub(case.timer().observed_for(first_notice_at));
             (!wait.is_zero()).then_some((wait, "the host is writing a crash dump"))
         }
     }

@@ -92,7 +92,7 @@ fn reason_to_doubt_loss(case: &Case, rounds: u32) -> Option<String> {
     if let Some(service) = case.host.ping_veto() {
         return Some(format!("pings are lost, but {} responds", service.address));
     }
-    let lost_for = case.timer().age(case.trouble_since()?);
+    let lost_for = case.timer().age(case.failure_began_at()?);
     let has_lost_service_or_path = !case.host.lost_storage.is_empty();
     if has_lost_service_or_path && lost_for < NOTICE_PERIOD {
         let lost_seconds = lost_for.as_secs();
@@ -219,17 +219,17 @@ fn is_service_alive(case: &Case) -> bool {
     // The report was missing from the listing `report.after`, so it was made after that listing was requested.
     let reported_no_earlier_than = report.after.sent_at;
     let has_reported_since_failure = case
-        .trouble_since()
+        .failure_began_at()
         .is_none_or(|failed_at| reported_no_earlier_than >= failed_at);
     let still_reports = case
-        .service_still_for()
+        .time_without_nova_report()
         .is_none_or(|no_report_for| no_report_for < case.stale_period());
     has_reported_since_failure && still_reports
 }
 
 /// Describes all the evidence about a silent host.
 fn describe_silence(case: &Case) -> String {
-    let since = case.trouble_since().unwrap_or(case.at);
+    let since = case.failure_began_at().unwrap_or(case.at);
     let seconds = between(since, case.at).as_secs();
     let mut parts = vec![format!("silent for {seconds} s"), describe_probes(case)];
     if let Some(power) = case.power {
@@ -259,7 +259,7 @@ fn describe_probes(case: &Case) -> String {
 
 /// Describes the reports of the host's Nova service; None if they show nothing yet.
 fn describe_service(case: &Case) -> Option<String> {
-    let no_report_for = case.service_still_for()?;
+    let no_report_for = case.time_without_nova_report()?;
     let seconds = no_report_for.as_secs();
     let is_silent_for_stale_period = no_report_for >= case.stale_period();
     let silence = format!("no report to Nova for {seconds} s");

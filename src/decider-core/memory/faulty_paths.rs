@@ -51,7 +51,7 @@ impl FaultyPaths {
             .iter()
             .filter(move |(_, fault)| {
                 let is_lost_now = fault.last_lost_at == timer.now;
-                let faulty_for = timer.held(fault.first_lost_at);
+                let faulty_for = timer.observed_for(fault.first_lost_at);
                 is_lost_now && faulty_for >= period
             })
             .map(|(address, _)| address)

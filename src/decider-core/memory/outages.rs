@@ -68,11 +68,15 @@ impl Outages {
 
     /// Forgets the ended outages once no host has returned for `period`.
     pub(crate) fn expire(&mut self, period: Duration, timer: Timer) {
-        if self.returned_at.is_some_and(|at| timer.held(at) >= period) {
+        if self
+            .returned_at
+            .is_some_and(|at| timer.observed_for(at) >= period)
+        {
             self.returned_at = None;
             self.ended.clear();
         }
-        self.returns.retain(|(_, end)| timer.held(*end) < period);
+        self.returns
+            .retain(|(_, end)| timer.observed_for(*end) < period);
         // The clock may have been set back.
         self.widespread_at = self.widespread_at.min(Some(timer.now));
     }

@@ -98,7 +98,7 @@ impl Requests {
             .map(|reply| (reply.id, &reply.result))
             .collect();
         let ended = self.pending.extract_if(.., |(request, sent_at)| {
-            let waited_for = timer.held(*sent_at);
+            let waited_for = timer.observed_for(*sent_at);
             let wait_max = timeout(&request.action, policy) + REPLY_SLACK;
             results.contains_key(&request.id) || waited_for > wait_max
         });

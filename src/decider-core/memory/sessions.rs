@@ -91,7 +91,7 @@ impl SessionHistory {
         };
         self.series.back().is_some_and(|last| {
             // Only the time from the first answer to the last request is certain to lie between the readings.
-            let since_first_answer = timer.held(first.at);
+            let since_first_answer = timer.observed_for(first.at);
             let since_last_request = timer.age(last.sent_at);
             let span = since_first_answer.saturating_sub(since_last_request);
             span >= ABSENCE_MIN

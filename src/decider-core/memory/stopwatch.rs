@@ -1,4 +1,4 @@
-//! Measures a wait that a gap in the evidence pauses. [`Timer::held`] restarts instead, so a database that fails every
+//! Measures a wait that a gap in the evidence pauses. [`Timer::observed_for`] restarts instead, so a database that fails every
 //! few minutes would never let a long wait end.
 
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl Stopwatch {
             };
         }
         if let Some(read_at) = self.read_at {
-            self.elapsed += timer.held(read_at);
+            self.elapsed += timer.observed_for(read_at);
         }
         if start.is_some() {
             self.read_at = Some(timer.now);

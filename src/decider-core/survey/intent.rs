@@ -113,7 +113,7 @@ impl<'a> HostInstances<'a> {
     }
 
     /// The report of the host on which Nova has the instance.
-    pub(crate) fn guest_at_home(self, server: &Server) -> Option<&'a Guest> {
+    pub(crate) fn guest_on_nova_host(self, server: &Server) -> Option<&'a Guest> {
         if self.is_here(server) {
             return self.own_guest(&server.id);
         }
@@ -122,9 +122,10 @@ impl<'a> HostInstances<'a> {
             .find(|guest| is_same_host(&guest.host, host))
     }
 
-    /// Like [`Self::guest_at_home`], but None if the report is stale.
+    /// Like [`Self::guest_on_nova_host`], but None if the report is stale.
     pub(crate) fn current_guest_at_home(self, server: &Server) -> Option<&'a Guest> {
-        self.guest_at_home(server).filter(|guest| guest.is_current)
+        self.guest_on_nova_host(server)
+            .filter(|guest| guest.is_current)
     }
 }
 

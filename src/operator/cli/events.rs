@@ -44,9 +44,11 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
         .map_err(|why| DaemonError::failed(what, why))?;
     super::run(config, async |settings| {
         let database = Database::open_read_only(&settings.database.connection);
-        let events = with_database(what, database, async |database| read_events(database, args).await)
-            .await?
-            .map_err(|why| DaemonError::failed(what, why))?;
+        let events = with_database(what, database, async |database| {
+            read_events(database, args).await
+        })
+        .await?
+        .map_err(|why| DaemonError::failed(what, why))?;
         output::write(&format::text(args.format, &events, |options| {
             let events: Vec<_> = events
                 .iter()

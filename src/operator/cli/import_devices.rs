@@ -214,7 +214,11 @@ fn default_options(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonErr
 
 /// Writes the file. An existing file that differs is overwritten only with `--replace`. Returns the start of the
 /// summary line: `unchanged`, `would write` or `wrote`.
-fn save_devices_file(args: &ImportArgs, output: &Path, text: &str) -> Result<&'static str, DaemonError> {
+fn save_devices_file(
+    args: &ImportArgs,
+    output: &Path,
+    text: &str,
+) -> Result<&'static str, DaemonError> {
     let shown = output.display();
     let exists = match secret_file::read(output) {
         Ok(existing) if existing.text == text && existing.exposure.is_none() => {

@@ -78,7 +78,10 @@ async fn warn_about_users(
 ) -> Result<(), DaemonError> {
     // This warning is best effort. If the database is unreadable, `compute-ha doctor` later reports any rejected
     // readings.
-    let users_by_key = read_key_uses(settings).await.map(key_users).unwrap_or_default();
+    let users_by_key = read_key_uses(settings)
+        .await
+        .map(key_users)
+        .unwrap_or_default();
     let mut users = users_by_key.get(&number).cloned().unwrap_or_default();
     if let Some(host) = host {
         users.retain(|user| user == host);

@@ -25,7 +25,8 @@ const ORIGINAL_PORT_DEFAULT: &str = "[collector]\nudp_port = 4952\n";
 /// Allows a publicly known secret. Such a secret must stay in use as long as hosts that are not yet migrated use it.
 const ALLOW_WEAK_SECRET: &str = "[publisher]\nallow_weak_secret = true\n";
 /// Ceilometer's default secret, applied if the original's files set none.
-const ORIGINAL_SECRET_DEFAULT: &str = "[publisher]\ntelemetry_secret = change this for valid signing\n";
+const ORIGINAL_SECRET_DEFAULT: &str =
+    "[publisher]\ntelemetry_secret = change this for valid signing\n";
 
 /// Options that the migration adds, each with its explanation.
 const ADDED_OPTIONS: &[(&str, &str)] = &[
@@ -92,7 +93,8 @@ impl Roles {
     fn infer(as_written: &Loaded, job_scope: Option<Scope>) -> Self {
         let looks_like_agent = has_gateways(as_written) || job_scope == Some(Scope::Agent);
         let is_agent = looks_like_agent && job_scope != Some(Scope::Collector);
-        let has_database = find_option(as_written, "connection").is_some_and(|option| !option.is_default);
+        let has_database =
+            find_option(as_written, "connection").is_some_and(|option| !option.is_default);
         Roles {
             is_agent,
             is_collector: !is_agent || has_database,
@@ -121,7 +123,8 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     let as_written = load_original(&texts, Scope::Agent, is_strict, "")?;
     let roles = Roles::infer(&as_written, job.scope);
     let secret = find_option(&as_written, "telemetry_secret");
-    let lacks_secret = secret.is_none() && find_option(&as_written, "telemetry_secret_file").is_none();
+    let lacks_secret =
+        secret.is_none() && find_option(&as_written, "telemetry_secret_file").is_none();
     let mut defaults = String::new();
     if roles.is_collector {
         defaults += ORIGINAL_PORT_DEFAULT;
@@ -378,7 +381,9 @@ fn options_to_keep(options: &[SetOption]) -> Vec<&SetOption> {
 }
 
 fn reason_added(option: &SetOption) -> Option<&'static str> {
-    let added = ADDED_OPTIONS.iter().find(|(name, _)| *name == option.spec.name);
+    let added = ADDED_OPTIONS
+        .iter()
+        .find(|(name, _)| *name == option.spec.name);
     added.map(|(_, why)| *why)
 }
 

@@ -189,7 +189,10 @@ mod tests {
             assert_eq!(readings_due(rate, elapsed), expected, "{rate} {elapsed:?}");
             let next = next_due(rate, expected);
             assert!(next > elapsed, "{rate} {elapsed:?}");
-            assert!(readings_due(rate, next + ms(1)) > expected, "{rate} {elapsed:?}");
+            assert!(
+                readings_due(rate, next + ms(1)) > expected,
+                "{rate} {elapsed:?}"
+            );
         }
     }
 
@@ -197,9 +200,18 @@ mod tests {
     fn volume_rate_and_metadata_arguments_are_validated() {
         assert_eq!(parse_volume("-3"), Ok(Volume::Int(-3)));
         assert_eq!(parse_volume("0.1234567"), Ok(Volume::Float(0.123_457)));
-        assert!(parse_volume("NaN").is_err() && parse_volume("inf").is_err() && parse_volume("x").is_err());
-        assert!(parse_rate("0").is_err() && parse_rate("1e7").is_err() && parse_rate("0.5") == Ok(0.5));
-        assert_eq!(parse_metadata_entry("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
+        assert!(
+            parse_volume("NaN").is_err()
+                && parse_volume("inf").is_err()
+                && parse_volume("x").is_err()
+        );
+        assert!(
+            parse_rate("0").is_err() && parse_rate("1e7").is_err() && parse_rate("0.5") == Ok(0.5)
+        );
+        assert_eq!(
+            parse_metadata_entry("a=b=c"),
+            Ok(("a".to_owned(), "b=c".to_owned()))
+        );
         assert!(parse_metadata_entry("=b").is_err() && parse_metadata_entry("a").is_err());
     }
 }

@@ -61,7 +61,10 @@ impl Job {
                 "env" | "export" => rest.trim(),
                 _ => line,
             };
-            let sourced_file = words.iter().skip_while(|word| !is_source_command(word)).nth(1);
+            let sourced_file = words
+                .iter()
+                .skip_while(|word| !is_source_command(word))
+                .nth(1);
             if let Some(file) = sourced_file {
                 job.notes
                     .push(format!("the job sources {file}, which was not read"));
@@ -117,7 +120,11 @@ impl Job {
         self.scope = words.iter().rev().find_map(|word| daemon_named_by(word));
         // Skip the options before `--` or the daemon's name. They belong to a wrapper such as start-stop-daemon or su.
         let start = words.iter().position(|word| word == "--");
-        let start = start.or_else(|| words.iter().position(|word| daemon_named_by(word).is_some()));
+        let start = start.or_else(|| {
+            words
+                .iter()
+                .position(|word| daemon_named_by(word).is_some())
+        });
         let arguments = words.iter().skip(start.map_or(0, |at| at + 1));
         // The daemon's arguments end at a redirection, a pipe or `&`.
         let arguments = arguments.take_while(|word| !word.contains(['>', '|', '&']));

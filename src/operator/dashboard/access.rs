@@ -44,7 +44,9 @@ impl Access {
     /// Returns the error response for an unauthorized request, or `None` if access is allowed.
     fn refusal(&self, headers: &HeaderMap, peer: Option<IpAddr>) -> Option<Response> {
         // Any client can set the user header, so it counts only on a connection from a trusted proxy.
-        let has_user = headers.get(USER_HEADER).is_some_and(|user| !user.is_empty());
+        let has_user = headers
+            .get(USER_HEADER)
+            .is_some_and(|user| !user.is_empty());
         let is_from_proxy = peer.is_some_and(|peer| self.proxies.contains(&peer));
         if has_user && is_from_proxy {
             return None;

@@ -417,7 +417,8 @@ async fn with_etag(
     let client_etags = headers
         .get(IF_NONE_MATCH)
         .and_then(|header| header.to_str().ok());
-    let is_unchanged = client_etags.is_some_and(|client_etags| client_etags.split(',').any(|tag| tag.trim() == etag));
+    let is_unchanged = client_etags
+        .is_some_and(|client_etags| client_etags.split(',').any(|tag| tag.trim() == etag));
     let response = if is_unchanged {
         StatusCode::NOT_MODIFIED.into_response()
     } else {

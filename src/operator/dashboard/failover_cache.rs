@@ -147,7 +147,10 @@ impl FailoverCache {
     async fn load(&self) -> FailoverResult {
         let journal = self.journal()?;
         let mut failover = Failover {
-            now: journal.now().await.map_err(|error| describe_error(&error))?,
+            now: journal
+                .now()
+                .await
+                .map_err(|error| describe_error(&error))?,
             has_run: false,
             deciders: Vec::new(),
             open: Vec::new(),

@@ -111,7 +111,12 @@ fn heading_text(
     let key = if urgent_count > 0 {
         "fleet-urgent"
     } else if open_count > 0 {
-        return tr!(cx.language, "fleet-incidents", hosts = hosts, count = open_count);
+        return tr!(
+            cx.language,
+            "fleet-incidents",
+            hosts = hosts,
+            count = open_count
+        );
     } else if is_blocked(failover) {
         "fleet-blocked"
     } else if !has_problems && snapshot.view.hosts.is_empty() {
@@ -169,7 +174,9 @@ fn render_state_counts(cx: Context, hosts: &[HostView]) -> Markup {
     }
 }
 
-fn count_by_state<'v>(hosts: impl Iterator<Item = &'v HostView>) -> BTreeMap<Option<HostState>, usize> {
+fn count_by_state<'v>(
+    hosts: impl Iterator<Item = &'v HostView>,
+) -> BTreeMap<Option<HostState>, usize> {
     let mut counts = BTreeMap::new();
     for host in hosts {
         *counts.entry(host.state()).or_default() += 1;

@@ -146,7 +146,12 @@ fn render_gateway_table(cx: Context, current: &FleetStatus, host: &HostView) -> 
 }
 
 /// Formats a gateway's measurement, or a dash if it is missing or stale.
-fn format_measurement(gateway: &GatewayView, value: Option<f64>, digits: usize, unit: &str) -> String {
+fn format_measurement(
+    gateway: &GatewayView,
+    value: Option<f64>,
+    digits: usize,
+    unit: &str,
+) -> String {
     match value {
         Some(value) if !gateway.stale => format!("{value:.digits$} {unit}"),
         _ => "–".to_owned(),

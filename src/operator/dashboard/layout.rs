@@ -52,8 +52,7 @@ pub(super) fn page_at(
     title: &str,
     main: &Markup,
 ) -> Markup {
-    let clock =
-        html! { (cx.text("page-as-of")) " " time datetime=(iso(now)) data-clock { (format_utc(now)) } };
+    let clock = html! { (cx.text("page-as-of")) " " time datetime=(iso(now)) data-clock { (format_utc(now)) } };
     render_document(cx, path, title, &clock, main)
 }
 
@@ -68,7 +67,13 @@ pub(super) fn no_database(cx: Context, why: &str) -> Markup {
 }
 
 /// Wraps `main` in the HTML document that all pages share. `clock` shows when the page's data was read.
-fn render_document(cx: Context, path: Option<&str>, title: &str, clock: &Markup, main: &Markup) -> Markup {
+fn render_document(
+    cx: Context,
+    path: Option<&str>,
+    title: &str,
+    clock: &Markup,
+    main: &Markup,
+) -> Markup {
     let asset = |name| cx.url(&format!("{name}?v={:x}", *ASSET_VERSION));
     html! {
         (DOCTYPE)

@@ -29,30 +29,33 @@ pub(super) async fn changes(
     let permit = STREAM_PERMITS.try_acquire();
     let permit = permit.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
     let state = (cache.follow(), cache.failover.follow(), None, permit);
-    let changes = unfold(state, async |(mut fleet, mut failover, sent_fingerprint, permit)| {
-        loop {
-            tokio::select! {
-                changed = fleet.changed() => changed.ok()?,
-                changed = failover.changed() => changed.ok()?,
+    let changes = unfold(
+        state,
+        async |(mut fleet, mut failover, sent_fingerprint, permit)| {
+            loop {
+                tokio::select! {
+                    changed = fleet.changed() => changed.ok()?,
+                    changed = failover.changed() => changed.ok()?,
+                }
+                let fleet_fingerprint = match &*fleet.borrow_and_update() {
+                    Some(Ok(snapshot)) => snapshot.fingerprint,
+                    // There is no snapshot, so the page shows the database error.
+                    _ => 0,
+                };
+                let failover_fingerprint = failover
+                    .borrow_and_update()
+                    .as_ref()
+                    .map(|poll| poll.fingerprint);
+                let fingerprint = fleet_fingerprint ^ failover_fingerprint.unwrap_or(0);
+                if sent_fingerprint != Some(fingerprint) {
+                    let event = Event::default()
+                        .event("change")
+                        .data(format!("{fingerprint:016x}"));
+                    return Some((Ok(event), (fleet, failover, Some(fingerprint), permit)));
+                }
             }
-            let fleet_fingerprint = match &*fleet.borrow_and_update() {
-                Some(Ok(snapshot)) => snapshot.fingerprint,
-                // There is no snapshot, so the page shows the database error.
-                _ => 0,
-            };
-            let failover_fingerprint = failover
-                .borrow_and_update()
-                .as_ref()
-                .map(|poll| poll.fingerprint);
-            let fingerprint = fleet_fingerprint ^ failover_fingerprint.unwrap_or(0);
-            if sent_fingerprint != Some(fingerprint) {
-                let event = Event::default()
-                    .event("change")
-                    .data(format!("{fingerprint:016x}"));
-                return Some((Ok(event), (fleet, failover, Some(fingerprint), permit)));
-            }
-        }
-    });
+        },
+    );
     Ok(Sse::new(changes).keep_alive(KeepAlive::default()))
 }
 

@@ -58,7 +58,9 @@ pub(super) async fn host(
     let page = async {
         let snapshot = cache.latest().await?;
         let resolved_name = snapshot.host(&name).map(|host| host.host.as_str());
-        let current = cache.hosts(&snapshot, &resolved_name.into_iter().collect()).await?;
+        let current = cache
+            .hosts(&snapshot, &resolved_name.into_iter().collect())
+            .await?;
         let Some(view) = current.hosts.first() else {
             return Ok((StatusCode::NOT_FOUND, host::unknown(cx, &snapshot, &name)));
         };

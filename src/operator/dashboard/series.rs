@@ -91,7 +91,8 @@ impl HostData {
             let seen = shifted(row.observed_at, self.clock_behind)
                 .min(axis.end)
                 .max(row.since);
-            by_resource.entry(&row.resource_id)
+            by_resource
+                .entry(&row.resource_id)
                 .or_default()
                 .add_current(row, seen, axis);
         }
@@ -233,7 +234,8 @@ pub(super) fn segments(
     axis: TimeAxis,
 ) -> Vec<Segment> {
     let bucket_seconds = axis.span.seconds() / BUCKETS;
-    let gap_max = (GAP_FACTOR * median_spacing(points).max(bucket_seconds)).max(ALWAYS_JOINED_GAP_SECONDS);
+    let gap_max =
+        (GAP_FACTOR * median_spacing(points).max(bucket_seconds)).max(ALWAYS_JOINED_GAP_SECONDS);
     let edges: Vec<UtcTime> = outages
         .iter()
         .flat_map(|(from, until)| [*from, *until])

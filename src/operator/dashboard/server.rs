@@ -83,7 +83,8 @@ impl Dashboard {
     /// Serves until the runtime ends.
     pub async fn serve(self) -> Infallible {
         let cache = Arc::new(SnapshotCache::new(&self.connection));
-        let routes = build_router(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
+        let routes =
+            build_router(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
         tokio::select! {
             never = cache.read() => never,
             never = accept_connections(&self.listener, self.tls.as_ref(), &routes) => never,
@@ -92,7 +93,11 @@ impl Dashboard {
 }
 
 /// Accepts up to `CONNECTIONS_MAX` connections at a time, and serves each in a task of its own.
-async fn accept_connections(listener: &TcpListener, tls: Option<&TlsAcceptor>, routes: &Router) -> Infallible {
+async fn accept_connections(
+    listener: &TcpListener,
+    tls: Option<&TlsAcceptor>,
+    routes: &Router,
+) -> Infallible {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;

@@ -122,7 +122,11 @@ impl SnapshotCache {
                 self.poll_requested.notified().await;
             }
             let began = clock::now();
-            let step = async { tracker.step(self.open(&self.polling_database).await?, began).await };
+            let step = async {
+                tracker
+                    .step(self.open(&self.polling_database).await?, began)
+                    .await
+            };
             let mut pause = POLL_PAUSE;
             let result = match step.await {
                 Ok(Some(overview)) => {
@@ -155,7 +159,8 @@ impl SnapshotCache {
         let mut partial = self.partial_snapshot.lock().await;
         let began = clock::now();
         let recent_partial = partial.clone();
-        let recent_partial = recent_partial.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
+        let recent_partial =
+            recent_partial.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
         // If a recent partial snapshot exists, another request has just timed out waiting for the full snapshot. Don't
         // wait again.
         let wait = if recent_partial.is_some() {
@@ -226,7 +231,8 @@ impl SnapshotCache {
     /// Reads the current status of the whole fleet, with all instances.
     pub(super) async fn fleet(&self, snapshot: &FleetSnapshot) -> Result<FleetStatus, Arc<str>> {
         let agents = snapshot.index.agents(|_| true);
-        self.read_agents(snapshot, &agents, Selection::into_fleet).await
+        self.read_agents(snapshot, &agents, Selection::into_fleet)
+            .await
     }
 
     /// Reads the rows that these agents report, in chunks. `finish` builds the status from the rows.
@@ -281,7 +287,9 @@ impl SnapshotCache {
         changes: &[ChangeRow],
     ) -> Result<Vec<DetailedEvent>, Arc<str>> {
         let notifications = async { self.database().await?.notifications(range).await };
-        let notifications = notifications.await.map_err(|error| describe_error(&error))?;
+        let notifications = notifications
+            .await
+            .map_err(|error| describe_error(&error))?;
         let events = ha_status::events_in(
             language,
             &snapshot.view,

@@ -22,7 +22,8 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     let (clusters, hosts) = controller
         .runtime
         .block_on(async { tokio::join!(file.ceph_clients(), read_compute_hosts(controller)) });
-    let hosts_unreadable = || Code::ceph_locks_unchecked.found("the compute nodes could not be read");
+    let hosts_unreadable =
+        || Code::ceph_locks_unchecked.found("the compute nodes could not be read");
     if clusters.is_empty() {
         // Without a login, a failover is only slower.
         let missing = "the decider has no Ceph login, so guests wait up to 30 s for their locks";

@@ -58,7 +58,10 @@ async fn run_checks(controller: &Controller, findings: &Findings) -> Result<(), 
         let version = info.schema;
         let found = format!("the schema is up to date (version {version})");
         findings.add(Code::schema_ok.found(found));
-        findings.add(judge_sample_ids(info.sample_ids_free, info.has_wide_sample_ids));
+        findings.add(judge_sample_ids(
+            info.sample_ids_free,
+            info.has_wide_sample_ids,
+        ));
         let history = settings.database.history();
         findings.add(judge_retention(history, info.is_taken_over));
         // With an interval of zero, every reading is written regardless of the layout.

@@ -78,7 +78,8 @@ async fn check_stored_state(
             }
             Err(error) => findings.add(unchecked(Code::device_checks_unchecked, &error)),
         }
-        let needs_new_report = is_failover_enabled && deciders.iter().any(|decider| decider.is_leader);
+        let needs_new_report =
+            is_failover_enabled && deciders.iter().any(|decider| decider.is_leader);
         if let Err(error) =
             refresh::check(journal, needs_new_report, controller.started, findings).await
         {

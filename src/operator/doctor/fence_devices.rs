@@ -74,7 +74,8 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
             .map(ask)
             .buffer_unordered(PARALLEL_MAX)
             .take_until(tokio::time::sleep_until(deadline));
-        let read_stored_state = async { tokio::join!(controller.fleet(), read_host_records(controller)) };
+        let read_stored_state =
+            async { tokio::join!(controller.fleet(), read_host_records(controller)) };
         tokio::join!(
             answers.collect::<Vec<_>>(),
             tokio::time::timeout_at(deadline, read_stored_state)

@@ -101,7 +101,10 @@ fn check_file_access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
         return None;
     }
     unreadable_files.sort();
-    let found = format!("the user {DECIDER} cannot read {}", some_of(&unreadable_files, NAMED));
+    let found = format!(
+        "the user {DECIDER} cannot read {}",
+        some_of(&unreadable_files, NAMED)
+    );
     Some(
         Code::decider_file_unreadable
             .found(found)

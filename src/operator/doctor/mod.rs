@@ -74,7 +74,11 @@ impl Controller {
     /// order, such as to check devices or coverage again.
     fn decider_journal(&self) -> Result<Journal, StoreError> {
         let decider_url = files::connection_of(&self.args, Account::Decider);
-        Journal::new(decider_url.as_ref().unwrap_or(&self.settings.database.connection))
+        Journal::new(
+            decider_url
+                .as_ref()
+                .unwrap_or(&self.settings.database.connection),
+        )
     }
 
     /// Whether the decider may act or has a credential.

@@ -102,7 +102,11 @@ async fn check_services(nova: &Client) -> Vec<Diagnosis> {
 type Answer = Result<&'static str, Box<Diagnosis>>;
 
 /// Requests the root of a service's API. Returns `None` if the cloud does not have the service.
-async fn probe_service_root(nova: &Client, catalog: &BTreeSet<String>, service: &Service) -> Option<Answer> {
+async fn probe_service_root(
+    nova: &Client,
+    catalog: &BTreeSet<String>,
+    service: &Service,
+) -> Option<Answer> {
     let kind = service.types.iter().find(|kind| catalog.contains(**kind))?;
     let client = nova.for_service(kind, service.version);
     let root = Call::get(&[], &[]);
@@ -111,7 +115,12 @@ async fn probe_service_root(nova: &Client, catalog: &BTreeSet<String>, service: 
 
 /// Sends one request to see whether a service is up. A client error such as 403 counts as an answer, because the
 /// credential may be restricted to other requests. The leader tests the credential's rights separately.
-async fn probe_service(client: &Client, call: &Call<'_>, name: &'static str, unavailable: Code) -> Answer {
+async fn probe_service(
+    client: &Client,
+    call: &Call<'_>,
+    name: &'static str,
+    unavailable: Code,
+) -> Answer {
     match client.call_raw(call, client.deadline()).await {
         Err(error) if error.status().is_none_or(|status| status.is_server_error()) => {
             Err(Box::new(diagnose_failure(name, unavailable, &error)))

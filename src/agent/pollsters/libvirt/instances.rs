@@ -305,7 +305,7 @@ impl Pollster for Instances {
                 Ok(round) => samples.extend(round),
                 // Report only a new failure here. The scheduled rounds report it again while it lasts.
                 Err(reason) if self.failed != Some(reason) => {
-                    samples.push(self.record_failure(reason))
+                    samples.push(self.record_failure(reason));
                 }
                 Err(_) => {}
             }

@@ -91,7 +91,10 @@ pub fn coverage(config: &ConfigArgs, args: &CoverageArgs) -> Result<(), DaemonEr
 }
 
 /// Asks the leader for a new report and waits for it. Returns a warning if none was produced.
-async fn request_new_report(settings: &Settings, journal: &Journal) -> Result<Option<String>, Failure> {
+async fn request_new_report(
+    settings: &Settings,
+    journal: &Journal,
+) -> Result<Option<String>, Failure> {
     let asked_at = journal.now().await?;
     let shutdown = ShutdownSignals::here()?;
     match leader::send(journal, &operator(settings), "", Order::RefreshCoverage).await? {

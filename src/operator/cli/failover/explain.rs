@@ -95,7 +95,11 @@ async fn current_assessment(
 }
 
 /// Reads the assessment that applied at the time given with `--at`.
-async fn past_assessment(journal: &Journal, host: String, at: &str) -> Result<(HostReport, Source), Failure> {
+async fn past_assessment(
+    journal: &Journal,
+    host: String,
+    at: &str,
+) -> Result<(HostReport, Source), Failure> {
     let now = journal.now().await?;
     let at = parse_time(at, now, Direction::Past)?;
     if at > now {

@@ -126,7 +126,12 @@ pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonErro
         let order = Order::Approve { incidents, until };
         execute_order(settings, journal, args.options.reason(), order).await
     };
-    run(config, "approval", command, outcome_printer(args.options.format))
+    run(
+        config,
+        "approval",
+        command,
+        outcome_printer(args.options.format),
+    )
 }
 
 /// Runs `compute-ha confirm-off`.

@@ -64,7 +64,10 @@ impl InspectedMessage {
         from: &str,
         now: UtcTime,
     ) -> Self {
-        let says = message.as_ref().ok().map(|fields| Claims::from_fields(fields, now));
+        let says = message
+            .as_ref()
+            .ok()
+            .map(|fields| Claims::from_fields(fields, now));
         let outcome = message.and_then(|message| accept(message, verifier, via));
         Self::new(says, outcome.map(|received| received.evidence), from, now)
     }
@@ -185,7 +188,12 @@ impl fmt::Display for InspectedMessage {
         if let Some(age) = says.age_seconds {
             write!(f, ", {age:.3} s old")?;
         }
-        write!(f, ", via {} from {}", printable_or_dash(says.path.as_ref()), self.from)?;
+        write!(
+            f,
+            ", via {} from {}",
+            printable_or_dash(says.path.as_ref()),
+            self.from
+        )?;
         match self.evidence.map(|evidence| evidence.proof) {
             Some(Proof::SharedSecret) => f.write_str(", shared_secret"),
             Some(Proof::HostKey(number)) => write!(f, ", host_key {number}"),

@@ -106,7 +106,10 @@ pub(super) async fn test(
     let mut outcomes = vec![("Nova", nova_outcome)];
     for service in &OTHER_SERVICES {
         if let Some(kind) = service.types.iter().find(|kind| catalog.contains(**kind)) {
-            outcomes.push((service.name, service.test(kind, &nova, can_test_through_nova).await));
+            outcomes.push((
+                service.name,
+                service.test(kind, &nova, can_test_through_nova).await,
+            ));
         }
     }
     Ok(outcomes)
@@ -115,7 +118,12 @@ pub(super) async fn test(
 impl Service {
     /// Tests the service directly and then, where possible, through Nova's proxy API. `kind` is the service's type in
     /// the catalog.
-    async fn test(&self, kind: &'static str, nova: &Clients, can_test_through_nova: bool) -> Outcome {
+    async fn test(
+        &self,
+        kind: &'static str,
+        nova: &Clients,
+        can_test_through_nova: bool,
+    ) -> Outcome {
         let set_type = service_type_remedy(self.name, kind);
         let direct = match self.direct {
             Some((version, path)) => {

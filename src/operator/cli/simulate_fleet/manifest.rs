@@ -86,7 +86,10 @@ pub(super) fn state_from_rows(states: &[StateRow]) -> Option<HostState> {
         since: storage.since.unix_micros(),
         instances: present.count().try_into().ok(),
         is_double: (storage.age_seconds < DUPLICATE_CHECK_AGE_MAX_SECONDS).then_some(is_double),
-        sent: Some(SentTimes::including(None, storage.observed_at.unix_micros())),
+        sent: Some(SentTimes::including(
+            None,
+            storage.observed_at.unix_micros(),
+        )),
     })
 }
 
@@ -140,7 +143,10 @@ pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Opt
         .seconds_since(UtcTime::from_unix_micros(reported.since));
     // If a storage loss were recorded as earlier than it happened, a client would end its grace period too soon.
     if -seconds_late > LOSS_TIME_TOLERANCE_SECONDS {
-        return Some(format!("storage loss recorded {:.1} s too early", -seconds_late));
+        return Some(format!(
+            "storage loss recorded {:.1} s too early",
+            -seconds_late
+        ));
     }
     if seconds_late > LOSS_TIME_TOLERANCE_SECONDS {
         return Some(format!("storage loss recorded {seconds_late:.1} s late"));

@@ -301,11 +301,18 @@ fn send_all(
             }
             // Stagger the slower polls across rounds, like agents that started at different times.
             let staggered_round = round + position;
-            let is_lost = have_faults_begun && host.fault == Fault::Lossy && round % LOSS_EVERY == 0;
+            let is_lost =
+                have_faults_begun && host.fault == Fault::Lossy && round % LOSS_EVERY == 0;
             if is_lost {
                 host.lose_round(fleet, staggered_round);
             } else {
-                host.send_round(fleet, staggered_round, have_faults_begun, &mut sending, stop);
+                host.send_round(
+                    fleet,
+                    staggered_round,
+                    have_faults_begun,
+                    &mut sending,
+                    stop,
+                );
             }
         }
         let now = clock::now();

@@ -164,7 +164,10 @@ pub(super) fn probes(hosts: &[Probed], now: UtcTime) -> Vec<Sample> {
             let about = metadata([
                 ("node", host.name.as_str().into()),
                 ("network", format!("{network}/16").into()),
-                ("address", host_address(network, host.number).to_string().into()),
+                (
+                    "address",
+                    host_address(network, host.number).to_string().into(),
+                ),
             ]);
             let resource = format!("{}/{network}/16", host.name);
             samples.push(Sample::new(

@@ -75,7 +75,11 @@ impl FrameTemplate {
             for earlier in earlier_frames {
                 let frame = Frame::open(&earlier.bytes).ok()?;
                 let frame_measurements = remaining.by_ref().take(earlier.messages);
-                frames.push(ha_wire::with_measurements(&frame, frame_measurements, signing));
+                frames.push(ha_wire::with_measurements(
+                    &frame,
+                    frame_measurements,
+                    signing,
+                ));
             }
             all_frames.push(frames);
         }

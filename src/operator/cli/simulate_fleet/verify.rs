@@ -47,7 +47,10 @@ pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), Daemo
 
 /// Lists the hosts whose stored state differs from the manifest, sorted by name. Hosts are queried one at a time,
 /// because a large fleet's state takes gigabytes.
-async fn find_differences(settings: &Settings, manifest: &Manifest) -> Result<Vec<String>, DaemonError> {
+async fn find_differences(
+    settings: &Settings,
+    manifest: &Manifest,
+) -> Result<Vec<String>, DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
     with_database("reading the database", database, async |database| {
         let mut mismatches = Vec::new();

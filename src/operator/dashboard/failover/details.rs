@@ -184,7 +184,8 @@ fn last_decision_at(timeline: &[Entry]) -> Option<UtcTime> {
     for entry in timeline {
         let is_new_failure = has_kind(entry, EventKind::Opened) || enters(entry, Phase::Failed);
         let begins_fencing = enters(entry, Phase::Fencing) || enters(entry, Phase::Fenced);
-        let withholds_fence = has_kind(entry, EventKind::Held) || has_kind(entry, EventKind::WouldFence);
+        let withholds_fence =
+            has_kind(entry, EventKind::Held) || has_kind(entry, EventKind::WouldFence);
         let is_decision = awaits_decision && (begins_fencing || withholds_fence);
         if is_new_failure || is_decision {
             decided_at = Some(entry.at);

@@ -330,7 +330,13 @@ fn render_timeline(cx: Context, details: &Details) -> Markup {
             }
         }
     };
-    let entry_row = |entry: &Entry| row(entry.at, entry_class(entry), &entry_message(incident, entry));
+    let entry_row = |entry: &Entry| {
+        row(
+            entry.at,
+            entry_class(entry),
+            &entry_message(incident, entry),
+        )
+    };
     let start_key = match origin_of(incident) {
         Origin::Failure => "incident-first-evidence",
         Origin::Drill => "incident-drill-ordered",

@@ -144,7 +144,7 @@ fn checksum(position: Position, bytes: &[u8]) -> [u8; 4] {
 }
 
 /// Removes and returns the first `N` bytes.
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+fn take_bytes<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
     Some(*first)
