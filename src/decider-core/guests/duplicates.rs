@@ -81,7 +81,7 @@ fn assess_duplicate(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     };
     let standing = copies.standing(turn, host_instances);
     // The standing says whether this host's copy is the right one. `since` is when that standing was first found, and
-    // both agents have to list the guest again after it. It starts anew if the standing changes, or if the clock was
+    // both agents have to list the guest again after it. It starts again if the standing changes, or if the clock was
     // set back.
     let unchanged = sighting
         .standing

@@ -68,7 +68,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     instance_needs::raise_needs(turn, incident);
 }
 
-/// Plans an instance anew if the incident has it as moved, but Nova has it on the host again. That can happen when the
+/// Plans an instance again if the incident has it as moved, but Nova has it on the host again. That can happen when the
 /// incident was restored from a backup of the database. What it knows of that instance is then outdated.
 fn forget_returned(incident: &mut Incident, host_instances: HostInstances<'_>) {
     for server in host_instances.residents() {

@@ -29,7 +29,7 @@ const ANSWER_WAIT: Duration = seconds(7 * 60);
 const BYSTANDERS_MAX: usize = 5;
 
 impl Case {
-    /// Whether something on the host still talks to Ceph. Had the host died at its last sign of life, its sessions
+    /// Whether something on the host still talks to Ceph. Had the host died when it was last seen, its sessions
     /// would have timed out within `ANSWER_WAIT`, so a session that outlasts that time belongs to a running client.
     pub(crate) fn has_live_ceph_client(&self) -> bool {
         let mut signs = self.last_signs().into_iter().chain(self.failure_began_at());

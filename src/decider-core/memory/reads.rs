@@ -211,7 +211,7 @@ impl Reads {
         }
         // A host that responds is not off. A host whose heartbeat is overdue is an exception: it does not count as
         // silent yet, but may just have lost power. Its "off" readings are kept if they began no earlier than its last
-        // sign of life.
+        // heartbeat or ping reply.
         if host.responds() && !host.is_late() {
             self.off_since.clear();
         }
