@@ -261,7 +261,8 @@ fn split_while(text: &str, is_wanted: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !is_wanted(c)).unwrap_or(text.len()))
 }
 
-/// Parses `[WEEKDAY] [DATE] [TIME] [ZONE]`. An error in `now` is returned only if the date depends on today's.
+/// Parses `[WEEKDAY] [DATE] [TIME] [ZONE]`, such as `Sun 2026-03-01 02:00 UTC`. `now` is the current time, or the error
+/// to return if it is needed but unavailable. It is needed only for a day such as `tomorrow`, or a time without a date.
 fn parse_calendar_time(
     text: &str,
     now: Result<Timestamp, TimeError>,
@@ -278,7 +279,9 @@ fn parse_calendar_time(
     let day = parse_day(day_word)?;
     let time_word =
         attached_time.or_else(|| words.next_if(|word| word.starts_with(is_digit_or_dot)));
-    // The day defaults to today, but a text with neither a day nor a time is no time at all.
+    // A time without a day means today, and a day without a time means midnight. A text with neither, such as `UTC`
+    // alone, is an error. `day` cannot show that case, because it has already defaulted to today, so look for a day's
+    // name in the text.
     let names_a_day = matches!(day, Day::Date(_))
         || NAMED_DAYS
             .iter()
@@ -352,7 +355,9 @@ fn parse_calendar_date(text: &str) -> Result<Date, TimeError> {
     let is_digits = text
         .chars()
         .all(|c| is_digit_or_dot(c) || matches!(c, '-' | '/'));
-    // The lengths of the parts tell the formats apart: 20260301, 2026-03-01, 2026-060 and 2026-W09-7.
+    // The lengths of the parts identify the format. The first four arms match a compact date (20260301), a calendar
+    // date (2026-03-01), a day of the year (2026-060) and a week date (2026-W09-7). Any other three numbers, such as
+    // 01/03/2026, could have the day or the month first.
     match (&lengths[..], is_digits) {
         ([8], true) => text.parse().map_err(|_| TimeError::BareNumber),
         ([4, 1 | 2, 1 | 2], true) => {
@@ -375,6 +380,7 @@ fn parse_time_of_day(text: &str) -> Result<(Time, Option<Offset>), TimeError> {
     let dated = format!("2000-01-01T{padding}{text}");
     let expected = "invalid time of day; expected HH:MM[:SS] from 00:00 to 23:59:59";
     let pieces = Pieces::parse(&dated).map_err(|_| TimeError::Invalid(expected.to_owned()))?;
+    // Without a numeric offset, the zone may be named in brackets, as in `02:00[UTC]`.
     let offset = match (pieces.to_numeric_offset(), text.split_once('[')) {
         (None, Some((_, name))) => Some(parse_zone(name.trim_end_matches(']'))?),
         (offset, _) => offset,
@@ -394,6 +400,7 @@ fn parse_zone(word: &str) -> Result<Offset, TimeError> {
     if matches!(upper.as_str(), "AM" | "PM") {
         return Err(TimeError::Invalid("use the 24-hour clock".to_owned()));
     }
+    // jiff reads an offset only as part of a full timestamp, so put an arbitrary date and time in front of it.
     let dated = format!("2000-01-01T00:00{word}");
     let pieces = Pieces::parse(&dated).ok();
     let offset = pieces.and_then(|pieces| pieces.to_numeric_offset());

@@ -26,6 +26,7 @@ pub(super) fn for_each_member<'a>(
     let mut reader = Reader::new(text);
     let is_map = reader.next_is(b'{');
     if is_map {
+        // The argument of `skip_value` is the nesting depth: 1 for a member of the outer object.
         reader.read_members(|key, reader| each(&key, reader.skip_value(1)?))?;
     } else {
         // Check the syntax anyway, to tell invalid JSON from valid JSON of the wrong type.
@@ -207,7 +208,8 @@ impl<'a> Reader<'a> {
         if let Some(text) = self.read_escaped_string() {
             return Ok(Cow::Owned(text));
         }
-        // A lone UTF-16 surrogate is valid in a Python string but not in UTF-8.
+        // Decoding failed. If the string can still be skipped, its syntax is valid but its content is not UTF-8. An
+        // example is a lone UTF-16 surrogate such as `\ud800`, which a Python string may contain.
         self.skip_string()?;
         Err(Refusal::BadText)
     }
@@ -234,7 +236,9 @@ impl<'a> Reader<'a> {
         Some(text)
     }
 
-    /// Reads a string with escapes in one pass. An enveloped notification is such a string, with every quote escaped.
+    /// Reads a string that contains escapes, or returns `None` if it is invalid. `T` is `String` to keep the text, or
+    /// `IgnoredAny` to skip it. Such strings can be long, because oslo.messaging's envelope holds a whole notification
+    /// as one JSON string, with every quote escaped.
     fn read_escaped_string<T: Deserialize<'a>>(&mut self) -> Option<T> {
         if !self.rest().starts_with('"') {
             return None;

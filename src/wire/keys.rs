@@ -44,7 +44,8 @@ pub struct HostKey {
 impl HostKey {
     /// Creates a host key from its number and secret.
     pub fn new(host: &str, number: u32, secret: [u8; 32]) -> Self {
-        // HMAC pads a short key with zeros.
+        // HMAC pads a short key with zeros to the block size, which is 64 bytes for SHA-256. Padding it here gives the
+        // same MAC, and allows the use of the constructor that cannot fail.
         let mut block = [0; 64];
         for (slot, byte) in block.iter_mut().zip(secret) {
             *slot = byte;
@@ -111,6 +112,7 @@ impl HostKey {
         format!("{} {} {secret}\n", self.host, self.number)
     }
 
+    /// Returns a fresh HMAC state that is already keyed with this key, ready for the data to authenticate.
     pub(super) fn mac(&self) -> HmacSha256 {
         self.mac.clone()
     }
@@ -300,6 +302,7 @@ pub fn retired_line(number: u32, host: Option<&str>) -> String {
 /// Derives a host key's secret. Returns `None` only if HKDF cannot produce 32 bytes, which never happens.
 fn derive_secret(master: &[u8], host: &str, number: u32) -> Option<[u8; 32]> {
     let length = u32::try_from(host.len()).ok()?.to_be_bytes();
+    // HKDF's `info` makes the result specific to this host and key number. The length prefix marks where the name ends.
     let info = [&length[..], host.as_bytes(), &number.to_be_bytes()].concat();
     let mut secret = [0; 32];
     let hkdf = Hkdf::<Sha256>::new(Some(SALT), master);

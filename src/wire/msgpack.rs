@@ -181,6 +181,8 @@ impl<'a> Decoder<'a> {
 
     /// Skips one value without allocating or recursing.
     fn skip(&mut self) -> Result<(), Refusal> {
+        // The number of values that remain to be skipped. A list adds its items, and a map adds a key and a value for
+        // each entry.
         let mut pending: usize = 1;
         while pending > 0 {
             pending -= 1;
@@ -268,7 +270,8 @@ impl<'a> Decoder<'a> {
     /// returns `None` and consumes nothing.
     #[inline]
     fn read_short_string(&mut self) -> Option<&'a [u8]> {
-        // These are the markers of `fixstr`, whose low five bits are the length.
+        // msgpack stores a short string as one marker byte from 0xa0 to 0xbf (`fixstr`), followed by the text. The low
+        // five bits of the marker are the length.
         let (marker @ 0xa0..=0xbf, rest) = self.rest.split_first()? else {
             return None;
         };
@@ -319,6 +322,7 @@ impl<'a> Decoder<'a> {
                 self.take_bytes(length)?;
                 Head::Extension
             }
+            // All remaining valid markers are integers. `read_int` rejects the one marker that msgpack leaves unused.
             _ => Head::Scalar(Value::Int(or_not_msgpack(decode::read_int(rest))?)),
         })
     }

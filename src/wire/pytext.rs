@@ -134,10 +134,12 @@ const SCIENTIFIC_BELOW: i32 = -4;
 
 /// Appends Python 2's `str(float)`: `%.12g`, with `.0` after a whole number.
 fn write_float_of_12_digits(out: &mut String, number: f64) {
+    // One digit before the point and eleven after it make twelve significant digits.
     let text = format!("{number:.11e}");
     let (mantissa, exponent) = split_scientific(&text);
     if !number.is_finite() || (SCIENTIFIC_BELOW..SCIENTIFIC_FROM_OLD).contains(&exponent) {
-        // A float parsed from twelve digits has those digits as its shortest representation.
+        // Python uses no exponent for this number. Parsing the text rounds the number to twelve digits, and the
+        // shortest form of the rounded number has exactly those digits, without trailing zeros.
         write_shortest_float(out, text.parse().unwrap_or(number));
         return;
     }
@@ -164,6 +166,7 @@ fn write_shortest_float(out: &mut String, number: f64) {
     }
     let start = out.len();
     append_formatted(out, format_args!("{number:?}"));
+    // In this range, both Rust and Python write the number without an exponent, so the text is already correct.
     let is_positional = number == 0.0 || (1e-4..1e16).contains(&number.abs());
     if is_positional || number.is_infinite() {
         return;

@@ -55,6 +55,8 @@ pub fn sign<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> String {
 pub fn verify<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> Result<(), Refusal> {
     let claimed = parse_signature(message)?;
     let key = keyed_hmac(secret).ok_or(Refusal::BadSignature)?;
+    // Python versions format some values differently, and a message does not reveal which version signed it. Try each
+    // formatting in turn.
     for dialect in [Dialect::Current, Dialect::Old, Dialect::OldLong] {
         let sum = key.clone().chain_update(signed_text(message, dialect)?);
         // Constant-time comparison.

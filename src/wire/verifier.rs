@@ -1,5 +1,14 @@
 //! Verifies a received message: its signature, per-host authentication code, sender's rights, epoch (run ID) and time.
 //!
+//! A message has up to two layers of authentication. Ceilometer's signature uses the secret that the whole fleet
+//! shares. The message authentication code (MAC, called "proof" in identifiers) uses the key of the observer, which is
+//! the host that took the reading. That key is either derived from the shared secret, in which case it has the number
+//! 0, or issued to that host alone. A host that has used an issued key is a key owner, and may no longer use the
+//! derived key, which any other host could compute.
+//!
+//! "Legacy" refers to agents of release 0.1, which send no MAC or one in an older format. A reading's path names the
+//! publisher that sent it, such as `udp://collector:4952`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -157,9 +166,11 @@ impl Verifier {
         }
     }
 
-    /// Authenticates a compact frame. `is_valid_for` checks the frame's MAC against a key. A wrong MAC under the shared
-    /// key means that the sender has the wrong secret. That is reported as a bad signature, as it would be in
-    /// Ceilometer's format.
+    /// Authenticates a compact frame, which has a MAC but no Ceilometer signature. `number` is the key number in the
+    /// frame's header, and `is_valid_for` checks the frame's MAC against a key.
+    ///
+    /// If the MAC is wrong for the key that is derived from the shared secret, the sender has the wrong secret. That is
+    /// reported as a bad signature, so that the same mistake gives the same error in both wire formats.
     pub(super) fn check_frame(
         &self,
         observer: &str,
@@ -260,9 +271,10 @@ impl Verifier {
         Ok(())
     }
 
-    /// Whether an observer may not authenticate with the shared secret. That is so if host keys are required, or if the
-    /// observer is known to have one. If host keys have been issued but the list of key owners is not loaded yet, it is
-    /// so for every host.
+    /// Whether an observer must use an issued host key instead of the shared secret. This is the case if the
+    /// configuration requires host keys, or if the observer is known to own one. While keys have been issued but the
+    /// list of owners has not been loaded from the database, any host might be an owner, so every host is treated as
+    /// one.
     fn must_use_host_key(&self, observer: &str) -> bool {
         let policy = &*self.policy;
         let are_owners_unknown = !policy.keys.is_empty() && !self.owners.are_loaded();
@@ -303,9 +315,13 @@ impl Verifier {
 
     /// Checks a reading's epoch and timestamp against the collector's clock, before anything is stored.
     ///
-    /// An epoch in the future is rejected. Otherwise, after the agent's clock is corrected, its new readings would sort
-    /// before the readings of that epoch. A reading whose timestamp is outside the tolerance is marked as future or
-    /// ancient and does not update the current state. A reading whose standing is not live is left unchanged.
+    /// The epoch is the time at which the agent started, and readings are ordered by it. An epoch in the future is
+    /// rejected, because after the agent's clock is corrected, its new readings would sort before the readings of that
+    /// epoch.
+    ///
+    /// A reading's standing determines whether it may update the current state, which only a live reading does. If the
+    /// timestamp is outside the tolerance, the standing changes from live to future or ancient. Any other standing is
+    /// left unchanged by the timestamp check.
     pub fn judge(&self, received: &mut Received, now: UtcTime) -> Result<(), Refusal> {
         let Some(tolerance) = self.policy.clock_tolerance else {
             return Ok(());

@@ -48,6 +48,7 @@ impl<'a> Values<'a> {
                 }
                 Err(problems) => {
                     values.problems.extend(problems);
+                    // An empty draft sets no option, so this yields the option's default.
                     Draft::default().normalised(spec).unwrap_or_default()
                 }
             };
@@ -125,7 +126,8 @@ impl Draft {
                 Err(_) => Err(Vec::new()),
             };
         }
-        // The first word of a repeated value is its name, as with plug-ins. Keywords and secrets have no name.
+        // An option such as the plug-in declaration may be given several times, and the first word of each value is
+        // then a name that must be unique. This does not apply to options whose values are keywords or secrets.
         let has_names = spec.words.is_empty() && !spec.is_secret();
         let mut accepted: Vec<Normalised> = Vec::new();
         let mut problems = Vec::new();
@@ -169,9 +171,11 @@ impl Draft {
         let normalised = spec
             .read(&expanded, &self.base(origin))
             .map_err(|invalid| {
-                // Quote only text from the file, because the expanded text may contain a secret.
+                // Quote the invalid part only if it occurs literally in the text as written. Otherwise it came from a
+                // `$name` reference, which may have expanded to a secret.
                 let invalid_part = invalid.found.filter(|found| text.contains(found.as_str()));
                 let whole_value = match spec.form {
+                    // The rest of a repeatable value may be a command's arguments, which can include a password.
                     Form::Multi => first_word(text),
                     _ => text,
                 };

@@ -3,6 +3,9 @@
 //! An invalid part is reported and replaced by an empty value so that validation can continue. The
 //! result is discarded if there was any error.
 //!
+//! A pipeline file has two lists. Each source selects meters and gives their polling interval. Each sink lists the
+//! publishers, which are the URLs that readings are sent to. A source names the sinks that receive its readings.
+//!
 //! Pure: no I/O and no clock.
 
 use std::path::Path;
@@ -60,6 +63,7 @@ const EVENT_KEYS: &[&str] = &["events", "triggers"];
 /// Collects problems while the tree is read.
 pub(super) struct Reader<'a> {
     path: &'a Path,
+    /// The values from the main configuration that the file is validated against, such as the known meters.
     against: &'a Against,
     problems: Vec<Problem>,
 }
@@ -252,7 +256,8 @@ impl<'a> Reader<'a> {
                 meters.push(meter.to_owned());
             }
         }
-        // A value that is not a list of strings has already been reported.
+        // If some item was not a string, or the value was not a list at all, an error has already been reported. The
+        // filter's own error would only be a consequence of that one, so it is left out.
         let is_reported = meters.len() < nodes.len()
             || (nodes.is_empty() && !fields.is_missing_or_empty("meters"));
         MeterFilter::new(&meters).unwrap_or_else(|error| {
@@ -266,6 +271,7 @@ impl<'a> Reader<'a> {
     /// Reports a meter name that no pollster provides. Pollsters of all namespaces are considered, because the same
     /// file may be deployed to every kind of node.
     fn check_meter(&mut self, location: Location, meter: &str) {
+        // A leading `!` excludes a meter. An excluded name is checked like any other.
         let name = meter.strip_prefix('!').unwrap_or(meter);
         let known = &self.against.meters;
         if name.is_empty() || known.may_match(name) {
@@ -510,6 +516,7 @@ impl<'a> Reader<'a> {
         if let Kind::List(items) = &node.value {
             return items;
         }
+        // Capitalize the field's name, because it starts the message.
         let (first, rest) = name.split_at(1);
         let first = first.to_ascii_uppercase();
         let found = node.value.type_name();

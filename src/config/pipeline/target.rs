@@ -141,6 +141,7 @@ impl UdpTarget {
             return Err(PublisherError::User);
         }
         let (host, port) = match authority.rsplit_once(':') {
+            // In `[fd00::1]`, the last colon is inside the brackets and does not start a port.
             Some((host, port)) if !port.contains(']') => (host, parse_port(port)?),
             _ => (authority, DEFAULT_UDP_PORT),
         };

@@ -275,6 +275,8 @@ fn parse_mysql_url(rest: &str) -> Result<MysqlConnection, ConnectionError> {
 /// user and the whole input.
 fn split_login(rest: &str) -> (&str, Option<&str>, &str) {
     let no_login = ("", None, rest);
+    // The first delimiter shows whether there is a login. An `@` ends a user without a password, and a `:` may start a
+    // password. Any other delimiter belongs to the host, database or query, so there is no login.
     let Some(at) = rest.find([':', '/', '@', '?', '[']) else {
         return no_login;
     };
@@ -285,7 +287,9 @@ fn split_login(rest: &str) -> (&str, Option<&str>, &str) {
     let Some(after) = after.strip_prefix(':') else {
         return no_login;
     };
-    // The password ends at the last `@` before the query. If there is none, the `?` belongs to the password.
+    // The password may itself contain `@`, so it ends at the last `@` before the first `?`. If there is no `@` before
+    // that `?`, the `?` is part of the password, which then ends at the last `@` of the whole text. Without any `@`,
+    // the `:` was that of `HOST:PORT`.
     let before_query = after.split('?').next().unwrap_or(after);
     let end = before_query.rfind('@').or_else(|| after.rfind('@'));
     if let Some(end) = end
@@ -329,6 +333,8 @@ fn parse_tcp_endpoint(text: &str) -> Result<Endpoint, ConnectionError> {
 /// Parses a host name or IP address with an optional port. An IPv6 address needs brackets only if a port follows.
 pub(crate) fn server(text: &str, default_port: u16) -> Option<(String, u16)> {
     let (host, port) = match text.rsplit_once(':') {
+        // The last colon starts a port in `host:3306` and `[fd00::1]:3306`, but not in a bare IPv6 address such as
+        // `fd00::1`.
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
             (host, port.parse().ok()?)
         }
@@ -421,7 +427,10 @@ fn parse_tls(options: &[(&str, String)]) -> Result<Tls, ConnectionError> {
     Ok(Tls { mode, ca, identity })
 }
 
-/// Derives the TLS mode. Setting a CA implies full verification, which other parameters can relax.
+/// Derives the TLS mode from the URL's parameters. `ssl_disabled=true` takes precedence, followed by `ssl_mode`.
+/// Otherwise, a CA or a request for verification selects full verification, unless another parameter turns off the
+/// check of the certificate or of the host name. A client certificate or `ssl_disabled=false` alone requires TLS
+/// without verification.
 fn derive_tls_mode(
     options: &[(&str, String)],
     has_ca: bool,

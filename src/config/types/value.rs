@@ -1,5 +1,9 @@
 //! Parses and formats each option type: booleans, numbers, addresses, lists and keywords.
 //!
+//! Each type implements `OptionType`. Its `parse` method takes the text, the option's declaration, and the directory
+//! against which relative paths are resolved. `text` returns the canonical form of a value, and `shown` the form for
+//! display, which hides secrets. `UNSET` is the text that means "no value" for an optional setting.
+//!
 //! Pure: no I/O and no clock.
 
 use std::net::{IpAddr, SocketAddr};
@@ -345,6 +349,7 @@ impl<T: OptionType> OptionType for Vec<T> {
             T::parse(item, spec, base).map_err(|invalid| invalid_part(item, invalid.expected))
         };
         let values: Vec<T> = items(text).map(parse).collect::<Result<_, _>>()?;
+        // A list of keywords needs at least one item. Any other list may be empty.
         if values.is_empty() && !T::WORDS.is_empty() {
             Err(invalid(one_of(T::WORDS)))
         } else {

@@ -1,5 +1,9 @@
 //! Reports syntax errors and unknown, deprecated, repeated or unused names in configuration sources.
 //!
+//! A foreign section or option is one that Ceilometer or another OpenStack component defines, but this project does not
+//! use. Such names are expected in a shared configuration file, so most are only listed in one note. An unknown name is
+//! neither ours nor foreign, and is probably a typo.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeSet, HashMap};
@@ -219,7 +223,9 @@ impl Linter {
     fn note_foreign(&mut self, group: &str, name: &str) {
         let key = group_key(group);
         let option = (key.as_str(), name);
-        // These foreign options change one of ours, so they are not listed as ignored.
+        // Some foreign options do have an effect, so they are not listed as ignored. `connection_parameters` is
+        // appended to the database URL, and each option in `NARROWER` overrides one of ours, as `metering_connection`
+        // overrides `connection`.
         let has_effect = option == PARAMETERS
             || NARROWER
                 .iter()
@@ -270,8 +276,10 @@ fn has_comment(spec: &OptionSpec, text: &str) -> bool {
         let (before, rest) = text.split_at(at);
         let is_beside_space = before.ends_with(char::is_whitespace)
             || rest.chars().nth(1).is_some_and(char::is_whitespace);
-        // A secret may start with any character.
+        // A marker at the very start, as in `option = #comment`, suggests that the value was commented out. A secret is
+        // exempt, because it may start with any character.
         let replaces_value = before.is_empty() && !spec.form.is_secret();
+        // In a host name, a marker is suspicious at any position.
         is_beside_space || replaces_value || is_host_name
     })
 }

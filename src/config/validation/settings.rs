@@ -30,9 +30,9 @@ use crate::types::quorum::Quorum;
 /// Minimum time to wait for a probe reply. With less, scheduling delays on either side would look like packet loss.
 pub const EFFECTIVE_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 
-/// A `storage_probe_interval` above this value produces a warning. After a storage server hangs, each host reports it
-/// as reachable until its next probe, which makes the first host to notice look faulty. The value is a third of the
-/// default grace period.
+/// A `storage_probe_interval` above this value produces a warning. When a storage server hangs, each host notices only
+/// at its next probe. With a long interval, the first host to notice reports the loss while the others still report
+/// success, so that host looks faulty and may be fenced. The value is a third of the default grace period.
 const SAFE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The UDP receive buffer size that the collector requests, in bytes. At 200,000 datagrams per second it covers a
@@ -69,8 +69,9 @@ const HISTORY_INTERVAL: Duration = Duration::from_secs(30);
 /// Default history retention. It is long enough to investigate an incident that happened over a weekend.
 const HISTORY_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Minimum recommended time to live; a shorter one produces a warning. It is twice the 240 s window that the documented
-/// fencing tool queries.
+/// Minimum recommended `metering_time_to_live`; a shorter one produces a warning. The documented external fencing tool
+/// counts a host's samples of the last 240 s, and would take a host for silent if they had already expired. This value
+/// is twice that window.
 pub const RETENTION_CALM: Duration = Duration::from_secs(480);
 
 /// Shorter secrets produce a warning. 16 hex digits are 64 bits, the minimum that resists an offline attack on a
@@ -91,7 +92,8 @@ pub const FACILITIES: [&str; 24] = [
     "LOCAL7",
 ];
 
-/// The only `ping_loss_ratio` for which both values of `ping_ratio_meaning` give the same result.
+/// `ping_ratio_meaning` selects whether `ping_loss_ratio` is the maximum share of lost pings or the minimum share of
+/// answered pings. One half is the only ratio for which both meanings give the same result.
 const UNAMBIGUOUS_RATIO: f64 = 0.5;
 
 impl Settings {
@@ -159,8 +161,9 @@ impl DeciderSettings {
     }
 }
 
-/// The explicitly configured history interval and retention. The defaults depend on the database: a database adopted
-/// from Ceilometer keeps every reading forever.
+/// The explicitly configured history interval and retention. The defaults depend on the database. One that was taken
+/// over from Ceilometer or from this project's first release (`is_taken_over` in the methods) keeps every reading
+/// forever.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HistorySettings {
     /// The value of `history_interval`, if set.
@@ -225,6 +228,8 @@ impl DatabaseSettings {
 /// Returns the timeout for the last ping of a poll: `ping_timeout`, capped at the remainder of the polling interval,
 /// but at least [`EFFECTIVE_TIMEOUT_MIN`].
 pub fn effective_timeout(interval: Duration, settings: &ComputeSettings) -> Duration {
+    // Sending the pings takes one `ping_interval` between each two of them. The rest of the polling interval is
+    // available for waiting for the last reply.
     let gaps = u32::from(settings.ping_count.saturating_sub(1));
     let sending = settings.ping_interval.saturating_mul(gaps);
     settings
@@ -327,7 +332,9 @@ fn check_storage_probes(probes: &StorageProbeSettings, values: &mut Values<'_>) 
 
 /// Rejects a quorum that no backend can reach, and warns about a majority of two.
 fn check_quorum(compute: &ComputeSettings, values: &mut Values<'_>) {
-    // The quorum applies to each backend separately, and is capped for those with fewer servers than the largest.
+    // The quorum is the number of servers that must respond, and applies to each backend separately. All pinged
+    // gateways form one backend, as do all services with the same scheme. For a smaller backend, the quorum is capped
+    // at its size, so a quorum is an error only if it exceeds even the largest backend.
     let mut backends: BTreeMap<&str, usize> = BTreeMap::new();
     for name in &compute.storage_server_address {
         *backends.entry(backend(name)).or_default() += 1;
@@ -472,6 +479,7 @@ fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
     }
 }
 
+/// Checks the signing secret, and the secondary secret that is also accepted during a rotation.
 fn check_secrets(publisher: &PublisherSettings, values: &mut Values<'_>) {
     let primary = publisher
         .telemetry_secret

@@ -1,6 +1,12 @@
 //! Converts stored state changes into events.
 //!
-//! A failure and its recovery form one event, and simultaneous failures on several hosts are merged.
+//! The database stores a change row whenever a reported value changes, and when readings resume after a gap. For
+//! example, one row records that a host's storage went from 1 to 0, and a later row that it went back to 1. Such a
+//! failure and its recovery form one event, and simultaneous failures on several hosts are merged into one event.
+//!
+//! A reporting gap is a period in which no heartbeat arrived from one host. If all hosts have a gap at the same time,
+//! the collectors are the likely cause, so the gaps are shown as a single collector outage. In a row, `observer` is the
+//! host that reported the value, and `volume` is the value itself.
 //!
 //! Pure: no I/O and no clock.
 
@@ -33,7 +39,10 @@ const OUTAGE_MARGIN_SECONDS: f64 = 30.0;
 /// An event on one host, before simultaneous events are merged.
 #[derive(Debug, Clone)]
 struct HostEvent<'a> {
+    /// When the event began.
     at: UtcTime,
+    /// When the event ended. This is `None` for an ongoing failure, and for an instance's state change, which has no
+    /// duration.
     until: Option<UtcTime>,
     kind: EventKind,
     host: &'a str,
@@ -75,7 +84,8 @@ pub fn events_in<'a>(
     notifications: &[NovaNotification],
 ) -> Vec<Event> {
     let (from, to) = range;
-    // A problem without a host is one of a shared component, and so concerns every host.
+    // A problem that names no host belongs to a shared component, such as a collector. It concerns every host, so it is
+    // kept even if the caller asked for one host.
     let problems: Vec<&Problem> = problems
         .into_iter()
         .filter(|problem| {
@@ -96,8 +106,9 @@ pub fn events_in<'a>(
     newest_first(events)
 }
 
-/// Replaces the host names in Nova's notifications with the names that the agents report. The filter `host` also counts
-/// as a known name, so that it matches even if that host has no agent.
+/// Replaces the host names in Nova's notifications with the names that the agents report, because the two may spell one
+/// host differently. `host` is the host that the caller filters by. It also counts as a known name, so that its
+/// notifications are found even if it has no agent.
 fn with_agent_names(
     view: &FleetView,
     host: Option<&str>,
@@ -182,7 +193,8 @@ fn events_from_changes<'v>(
     let mut host_events = pair_failures_with_recoveries(from, changes);
     end_abandoned_events(&mut host_events, known_hosts);
 
-    // A silence is recorded as a change only when it ends, so the ongoing ones come from the current problems.
+    // The database records a reporting gap only when the next heartbeat ends it. A host or collector that is still
+    // silent therefore has no change row, and its event is built from the current problem instead.
     let mut events = Vec::new();
     for problem in problems {
         let Some(since) = problem.since.filter(|since| *since < to) else {
@@ -219,8 +231,9 @@ fn events_from_changes<'v>(
     newest_first(events)
 }
 
-/// Ends each ongoing event whose end will never be reported, because its host was removed or no longer probes the
-/// gateway. An end that equals the start marks the duration as unknown.
+/// Ends each ongoing event whose recovery will never be reported, because its host was removed or no longer probes the
+/// gateway. Such an event would otherwise be shown as ongoing forever. Its end is set to its start, which
+/// [`merged_event`] displays as an unknown duration.
 fn end_abandoned_events(host_events: &mut [HostEvent<'_>], known_hosts: &KnownHosts<'_>) {
     for host_event in host_events {
         if host_event.until.is_some() || host_event.kind == EventKind::InstanceChanged {
@@ -239,7 +252,7 @@ fn end_abandoned_events(host_events: &mut [HostEvent<'_>], known_hosts: &KnownHo
     }
 }
 
-/// Returns the event for a host that is still silent.
+/// Returns the event for a host that is still silent. `confirmed_at` is the start of the corresponding problem.
 fn ongoing_reporting_gap<'a>(
     host: &'a str,
     confirmed_at: UtcTime,
@@ -317,7 +330,8 @@ fn find_collector_outages(
         return Vec::new();
     }
 
-    // Each step changes the number of reporting hosts by one.
+    // Count the reporting hosts over time. A step of +1 marks a host that starts or resumes reporting, and a step of -1
+    // a host that stops. Wherever the count is zero, no host was reporting.
     let mut steps = Vec::new();
     for &(first_seen, last_seen) in seen_spans.values() {
         steps.push((first_seen, 1));
@@ -330,7 +344,8 @@ fn find_collector_outages(
         if let Some(&(first_seen, last_seen)) = seen_spans.get(gap.host)
             && let Some(until) = gap.until
         {
-            // Outside its span, the host does not count as reporting anyway.
+            // Use only gaps between the host's first and last heartbeat. At other times the host is not counted, so
+            // subtracting it would make the count too low.
             if first_seen <= gap.at && until <= last_seen {
                 steps.push((gap.at, -1));
                 steps.push((until, 1));
@@ -368,12 +383,15 @@ fn extract_collector_outages(
     known_hosts: &KnownHosts<'_>,
 ) -> Vec<Event> {
     let mut outages = find_collector_outages(host_events, changes, known_hosts);
-    // Handle the longest outage first, so that it absorbs the shorter outages next to its start and end.
+    // Handle the longest outage first. Each outage takes the reporting gaps that it explains out of `host_events`. A
+    // short outage just before or after a long one is then left with too few gaps, and gets no event of its own.
     outages.sort_by_key(|(from, until)| Reverse(until.unix_micros() - from.unix_micros()));
     let mut events = Vec::new();
     for (from, until) in outages {
         let length = until.seconds_since(from);
         let margin = length.min(OUTAGE_MARGIN_SECONDS);
+        // A host's gap belongs to the outage if it began at most `margin` before the outage, and ended at most `margin`
+        // after it. A host that was silent for longer had a problem of its own, and keeps its event.
         let is_part_of_outage = |host_event: &HostEvent<'_>| {
             host_event.kind == EventKind::HostUnheard
                 && from.seconds_since(host_event.at) <= margin
@@ -424,8 +442,9 @@ fn periods_of<'a>(
     periods
 }
 
-/// Shortens failures that ended while their host was not reporting. The end of such a failure is set to the start of
-/// the reporting gap, which is the last time that the failure is known to have existed.
+/// Shortens failures that ended while their host was not reporting. For example, a host loses its storage at 10:00,
+/// stops reporting at 10:05, and comes back healthy at 11:00. The recovery is recorded at 11:00, but the failure is
+/// only known to have lasted until 10:05, so the event ends there.
 fn end_at_reporting_gaps(host_events: &mut [HostEvent<'_>]) {
     let gaps_by_host = periods_of(EventKind::HostUnheard, host_events);
     for host_event in host_events {
@@ -518,7 +537,9 @@ pub fn render_events(events: &[Event], options: &TableOptions) -> String {
     printer.text
 }
 
-/// Pairs each failure with its recovery. A failure whose start is not in `changes` starts at `from`.
+/// Turns change rows into events. A row with an unhealthy value starts an event, and the next row of the same host,
+/// meter and resource ends it, unless that row shows the same failure. If `changes` holds only the recovery, the
+/// failure began before the queried range, and its event starts at `from`.
 fn pair_failures_with_recoveries(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
     let mut events: Vec<HostEvent<'_>> = Vec::new();
     // The index of each ongoing event in `events`, by observer, meter and resource.
@@ -531,7 +552,8 @@ fn pair_failures_with_recoveries(from: UtcTime, changes: &[ChangeRow]) -> Vec<Ho
         });
         if let Some(index) = ongoing_index {
             if is_same_failure {
-                // This row only marks the end of a gap in the readings, or a different gateway status.
+                // The failure continues. The row was stored only because readings resumed after a gap, or because a
+                // lost gateway went from one failure status to another.
                 ongoing.insert(key, index);
                 continue;
             }
@@ -549,7 +571,8 @@ fn pair_failures_with_recoveries(from: UtcTime, changes: &[ChangeRow]) -> Vec<Ho
             subject,
         };
         if let Some((previous_volume, last_seen_at)) = row.before {
-            // Apart from a host's first, a heartbeat is recorded as a change only when it ends a reporting gap.
+            // A heartbeat row with a previous value means that the host has resumed reporting. The gap lasted from the
+            // previous heartbeat to this one.
             if row.meter == meters::HEARTBEAT.name {
                 events.push(host_event(
                     EventKind::HostUnheard,
@@ -559,7 +582,7 @@ fn pair_failures_with_recoveries(from: UtcTime, changes: &[ChangeRow]) -> Vec<Ho
                 ));
                 continue;
             }
-            // The previous value was a failure that no earlier row has started.
+            // This row ends a failure whose first row is not in `changes`, so the event starts with the range.
             if ongoing_index.is_none()
                 && let Some((kind, subject)) = event_started_by(row, previous_volume)
                 && kind != EventKind::InstanceChanged
@@ -626,7 +649,8 @@ impl HostEvent<'_> {
     /// Whether both events have the same kind and subject and started together, so that they can be merged.
     fn began_with(&self, next: &HostEvent<'_>) -> bool {
         let is_alike = self.kind == next.kind && self.subject == next.subject;
-        // Repeated failures of one host stay separate, but the changes of its instances are merged.
+        // Two failures of the same host stay separate events, however close together they are. State changes of
+        // instances are the exception, because one host can have many of them at once.
         let is_repeat = self.host == next.host && self.kind != EventKind::InstanceChanged;
         is_alike && !is_repeat && is_near(self.at, next.at)
     }
@@ -658,7 +682,8 @@ fn merged_event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
         None => language.text("duration-ongoing"),
     };
     let subject = &first.subject;
-    // Collector outages and notifications never get here. The code that detects them also writes their descriptions.
+    // `key` selects the sentence in the message catalogue. The kinds `CollectorAway` and `Notification` are listed only
+    // to make the match exhaustive: those events are described by the code that detects them.
     let key = match first.kind {
         EventKind::StorageLost => "event-storage-lost",
         EventKind::HostUnheard | EventKind::CollectorAway => "event-not-reporting",

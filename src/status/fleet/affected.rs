@@ -174,10 +174,13 @@ fn find_lost_storage(rows: &HostRows<'_>) -> Vec<String> {
     lost
 }
 
-/// Adds to `lost` the storage that the failed probes point to, in addition to the storage that the verdict names. A
-/// failed NFS server is added regardless of the quorum, because each server holds its own disks. If a path probe failed
-/// and the lost storage is unidentified, disks with unidentified storage are added, because they are most likely on
-/// that path.
+/// Extends `lost`, the list of patterns for a host's failed storage, based on the names of the host's failed probes.
+///
+/// A failed NFS server is always added, even if enough other servers respond for the host's storage to count as
+/// reachable. Each NFS server holds its own disks, so the other servers do not help the instances on it.
+///
+/// A failed path probe matters only if `lost` does not identify the storage. The disks whose storage the agent could
+/// not identify are then added, because they are most likely on that path.
 pub(crate) fn add_storage_of_probes<'a>(
     lost: &mut Vec<String>,
     failed: impl Iterator<Item = &'a str>,

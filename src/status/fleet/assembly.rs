@@ -140,7 +140,8 @@ fn renewed_details(before: &FleetView, updated: Details) -> Details {
         .map(|name| (name.clone(), HostDetails::default()))
         .collect();
     for (host, mut host_details) in updated {
-        // Discard these results, because matching host names requires the whole fleet.
+        // Aliases and ambiguous names are found by comparing the names of all hosts. The update covers only some hosts,
+        // so its results could be wrong and are discarded.
         host_details.aliases.clear();
         host_details.ambiguous_names.clear();
         details.insert(host, host_details);
@@ -153,10 +154,14 @@ fn renewed_details(before: &FleetView, updated: Details) -> Details {
 fn build_without_problems(fleet: &Fleet, duplicates: &[(&str, &str)]) -> FleetStatus {
     let mut hosts = group_by_observer(fleet);
     let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
+    // A claim is a host's report that it runs an instance. An instance is contested if two hosts ran it at the same
+    // time.
     let contested = Duplicates::among(claims.iter()).contested;
     for row in &fleet.states {
         let host = row.observer.as_str();
         let uuid = row.resource_id.as_str();
+        // For a partial update, `fleet` may lack the second host of a duplicate instance. Keep the mark on each known
+        // duplicate that this host still reports.
         let is_present =
             row.meter == meters::INSTANCE_STATE.name && row.place == Some(Place::There);
         if is_present

@@ -1,5 +1,9 @@
 //! Derives each collector's health, and counts the hosts whose state is unknown because of a collector problem.
 //!
+//! A collector can fail in two ways. It is silent if its own heartbeat has stopped. It is deaf if it still writes its
+//! heartbeat, but no readings from its hosts reach it. In both cases the hosts look unresponsive although they may be
+//! healthy.
+//!
 //! Pure: no I/O and no clock.
 
 use std::cmp::Ordering;
@@ -40,6 +44,7 @@ impl LivenessReading {
         let interval = row.metadata.get(INTERVAL).and_then(declared_interval);
         LivenessReading {
             reason: row.verdict.reason(),
+            // `believed_for` returns how long a reading with this polling interval stays valid.
             overdue_seconds: row.age_seconds - believed_for(interval).as_secs_f64(),
         }
     }
@@ -78,8 +83,8 @@ impl Contact {
 
 /// Picks each agent's liveness reading: the heartbeat of the newest epoch or, without one, the latest reading.
 fn liveness_readings(states: &[StateRow]) -> BTreeMap<&str, &StateRow> {
-    // The heartbeat is preferred because other readings can expire on a live host, for example when a gateway is
-    // removed.
+    // Rank the readings by epoch, which identifies a run of the agent, and then put the heartbeat first. The heartbeat
+    // is preferred because other readings can expire on a live host, for example when a gateway is removed.
     let rank = |row: &StateRow| (row.epoch, row.meter == meters::HEARTBEAT.name);
     let mut readings = BTreeMap::new();
     for row in states {
@@ -122,6 +127,8 @@ fn collector_view(row: &CollectorRow, assigned: &[&Contact]) -> CollectorView {
     let is_remote = |contact: &Contact| !is_same_host(&contact.agent.observer, machine);
     let has_remote_agent = assigned.iter().any(|contact| is_remote(contact));
 
+    // Collect how long ago each agent was last seen, why each silent agent is silent, and whether any agent's readings
+    // still get through.
     let mut ages = Vec::new();
     let mut silence_reasons = Vec::new();
     let mut is_receiving = false;
@@ -142,8 +149,8 @@ fn collector_view(row: &CollectorRow, assigned: &[&Contact]) -> CollectorView {
         .iter()
         .filter(|reason| reason.is_of_collector())
         .count();
-    // A collector that still receives from some host is not deaf. Hosts that were already silent are no evidence
-    // either way.
+    // The collector is deaf if some host's state is unknown because of the collector, and no host's readings get
+    // through. A host that is known to be silent itself counts neither for nor against the collector.
     let is_deaf = unknown_hosts > 0 && !is_receiving;
     let trouble = if silence_reasons.contains(&UnknownReason::CollectorSilent) {
         Some(UnknownReason::CollectorSilent)

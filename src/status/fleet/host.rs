@@ -2,6 +2,11 @@
 //!
 //! Readings about other hosts are handled in [`external`](super::external).
 //!
+//! A row is the latest stored reading of one meter for one resource, and its `volume` is the value. The resource is the
+//! host itself, an instance, or a part of the host, which is named `HOST/PART`, as in `node-1/10.0.0.1` for a gateway.
+//! A pollster is the part of the agent that takes one kind of reading. An epoch is one run of the agent, from its start
+//! to its exit.
+//!
 //! Pure: no I/O and no clock.
 
 use std::net::IpAddr;
@@ -138,7 +143,9 @@ impl<'a> HostRows<'a> {
         }
     }
 
-    /// Returns the seconds since the storage verdict last changed. This also covers the verdict `unknown`.
+    /// Returns the seconds since the storage verdict last changed. `reason` is why the verdict is `unknown`, if it is.
+    /// In that case the time is estimated from the cause: the age of the last reading, or the duration of the
+    /// pollster's failure. Returns `None` for a cause that has no known start.
     fn verdict_seconds(
         &self,
         row: Option<&StateRow>,
@@ -159,7 +166,8 @@ impl<'a> HostRows<'a> {
                 | UnknownReason::NoReading
                 | UnknownReason::NeverReported,
             ) => None,
-            // No readings have arrived from the host.
+            // The remaining reasons mean that usable readings have stopped arriving, so count from the newer of the
+            // last heartbeat and the last storage reading.
             Some(_) => {
                 let readings = self.heartbeat_row().into_iter().chain(row);
                 readings.map(|row| row.age_seconds).reduce(f64::min)
@@ -172,7 +180,8 @@ impl<'a> HostRows<'a> {
         if self.states.is_empty() && self.paths.is_empty() {
             return UnknownReason::NeverReported;
         }
-        // A heartbeat of an earlier epoch only shows that the agent has restarted.
+        // If the heartbeat is not valid either, its reason also explains the missing storage reading. The exception is
+        // a heartbeat from an earlier run (`EarlierLife`), which only shows that the agent has restarted.
         if let Some(reason) = self.heartbeat_row().and_then(|row| row.verdict.reason())
             && reason != UnknownReason::EarlierLife
         {

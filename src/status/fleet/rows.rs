@@ -71,7 +71,8 @@ impl<'a> HostRows<'a> {
     /// All readings of one meter, by resource.
     pub(super) fn readings_of_meter(&self, meter: &Meter) -> Vec<&'a StateRow> {
         let name: &str = &meter.name;
-        // The keys sort by meter first, so one meter's readings are adjacent.
+        // The keys sort by meter first, so one meter's readings are adjacent. The empty resource ID sorts before all
+        // others, so the range starts at the meter's first reading.
         let rows = self.states.range((name, "")..);
         rows.take_while(|((meter, _), _)| *meter == name)
             .map(|(_, row)| *row)
@@ -113,7 +114,8 @@ pub(super) fn is_valid(row: &StateRow) -> bool {
     row.verdict.reason().is_none()
 }
 
-/// Returns the key that orders one agent's readings from oldest to newest.
+/// Returns the key that orders one agent's readings from oldest to newest. The epoch identifies a run of the agent and
+/// grows with each restart. The sequence number counts the readings within that run.
 pub(crate) fn order_key(row: &StateRow) -> (u64, u64) {
     (row.epoch, row.seq)
 }

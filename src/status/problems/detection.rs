@@ -2,6 +2,14 @@
 //!
 //! `compute-ha status`, the doctor, the dashboard and the collector's metrics all use this list.
 //!
+//! A host is silent if its readings have stopped arriving. An observer is a node that pings other hosts, and those
+//! pings are the external probes, held in fields named `outside`. A pollster is the part of an agent that takes one
+//! kind of reading, and a publisher is one route by which the agent sends its readings.
+//!
+//! Each problem can have a subject, which is the affected gateway, network or other component, and evidence, which is a
+//! short text with the supporting observations. Variables named `held` or `held_seconds` give the number of seconds for
+//! which a condition has lasted.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,11 +46,12 @@ struct ProblemListBuilder<'a> {
     cluster: Option<&'a str>,
     /// The current host's details.
     details: &'a HostDetails,
-    /// Whether no host has a known storage state.
+    /// Whether the storage state of every host is unknown. In that case, a clock problem is urgent.
     is_whole_fleet_unknown: bool,
     /// Seconds for which each duplicate instance has been active on two hosts, by UUID.
     duplicate_seconds: BTreeMap<&'a str, f64>,
-    /// Whether a collector problem explains the hosts' unknown states.
+    /// Whether any collector is silent or receives no readings. Hosts whose state is unknown for that reason get no
+    /// problem of their own, because the collector's problem covers them.
     is_collector_blamed: bool,
     problems: Vec<CodedProblem>,
 }
@@ -159,7 +168,7 @@ impl ProblemListBuilder<'_> {
             cluster: self.cluster.map(str::to_owned),
             subject: (!subject.is_empty()).then(|| subject.to_owned()),
             since,
-            // Derived from the other fields later.
+            // The function `problems` fills in this sentence once all problems have been collected.
             words: String::new(),
             evidence,
         };
@@ -178,8 +187,9 @@ impl ProblemListBuilder<'_> {
                 count = collector.unknown_hosts
             )));
         }
-        // The rejection counts cover the collector's whole run, so they may be old. They explain why the collector
-        // receives no readings only if no host is known at all, or if some host's messages are unusable now.
+        // A collector that gets no readings (`CollectorDeaf`) may in fact be rejecting them, for example because the
+        // secrets differ. Its rejection counts add up since its start, so they may be old. They are taken as the cause
+        // only if no host is known at all, or if some host's messages are unusable right now.
         let rejections_matter = fleet.hosts.is_empty()
             || fleet
                 .host_details
@@ -216,7 +226,8 @@ impl ProblemListBuilder<'_> {
     /// gateways' addresses.
     fn add_dead_gateways<'v>(&mut self, hosts: &'v [HostView]) -> BTreeSet<&'v str> {
         let mut probed: BTreeMap<&str, Vec<&GatewayView>> = BTreeMap::new();
-        // If a service or path contradicts the failed pings on any host, the gateway may merely filter ICMP.
+        // The gateways whose failed pings are contradicted by a service or path probe that still responds on some host.
+        // Such a gateway may merely filter ICMP, so it is not reported as dead.
         let mut contradicted = BTreeSet::new();
         for host in hosts {
             for gateway in &host.gateways {
@@ -391,9 +402,9 @@ impl ProblemListBuilder<'_> {
             return;
         }
 
-        // An unknown state is as urgent as a silent host in two cases: a clock problem coincides with every host's
-        // state being unknown, or a collector problem has hidden the host for so long that it would otherwise count as
-        // silent.
+        // An unknown state is normally not urgent. There are two exceptions. A clock problem is urgent if the state of
+        // every host is unknown. A collector problem is urgent once the host's heartbeat has been missing for so long
+        // that a working collector would have reported the host as silent.
         let evidence = [Some(describe_unknown_reason(self.language, host, reason))];
         if matches!(
             reason,
@@ -419,10 +430,13 @@ impl ProblemListBuilder<'_> {
         }
     }
 
-    /// Adds a problem for a silent or dead host. `last_seen` is used as the start time if `ha_host` provides none.
+    /// Adds a problem for a silent or dead host, with the results of the external probes as evidence. The start time
+    /// comes from the SQL view `ha_host`. If that view provides none, `last_seen` is used.
     fn add_silent_host(&mut self, outside: &[OutsideView], last_seen: Option<UtcTime>) {
         let details = self.details;
         let language = self.language;
+        // Lists the observers whose pings the host answers (`true`) or does not answer (`false`). An observer without a
+        // valid result is in neither list.
         let observers_where = |answers| -> Vec<&str> {
             outside
                 .iter()
@@ -439,7 +453,8 @@ impl ProblemListBuilder<'_> {
                 observers = answered.join(", ")
             ))
         } else if details.ignores_pings {
-            // The host also failed the probes while it was reporting, so their failure is no evidence.
+            // This host did not answer pings even while it was healthy and reporting, so unanswered pings do not show
+            // that it is down.
             Some(language.text("evidence-ignored-pings"))
         } else if !unanswered.is_empty() {
             Some(tr!(
@@ -456,6 +471,7 @@ impl ProblemListBuilder<'_> {
         };
         let evidence = [details.shutdown_words(language), probes];
         let since = details.since.or(last_seen);
+        // A silence is excused if maintenance or an announced shutdown explains it.
         let is_urgent = !details.excused;
         self.add_with_urgency(code, is_urgent, NO_SUBJECT, since, evidence);
     }
@@ -473,6 +489,7 @@ impl ProblemListBuilder<'_> {
             let names = same_fault
                 .iter()
                 .map(|instance| instance.name.as_ref().unwrap_or(&instance.uuid).clone());
+            // Name one instance and count the others.
             let evidence = self.language.short_list(names, 1);
             let held = same_fault
                 .iter()
@@ -498,7 +515,8 @@ impl ProblemListBuilder<'_> {
 
     /// Adds a problem for each network on which the host fails external probes.
     fn add_lost_networks(&mut self, outside: &[OutsideView]) {
-        // For each network, the seconds since the last observer lost it, and the observers that did.
+        // Maps each lost network to the duration of the loss and the observers whose probes fail. The duration is the
+        // shortest one among those observers.
         let mut lost: BTreeMap<&str, (f64, Vec<&str>)> = BTreeMap::new();
         for view in outside {
             for network in view.networks.iter().filter(|network| network.is_lost()) {
@@ -582,6 +600,7 @@ impl ProblemListBuilder<'_> {
             self.add_quiet_publishers(&observer.paths);
         }
         self.add_failed_pollsters(observer.failures.iter());
+        // The observer still sends heartbeats, but its probe results have stopped arriving.
         if observer.stale && is_running {
             let evidence = self.language.text("evidence-stale");
             let subject = self.language.text("evidence-other-hosts");
@@ -604,8 +623,9 @@ fn collector_problem(
         None => {}
     }
 
-    // The hosts' readings show no problem with this collector. A missing collector heartbeat is then urgent only if the
-    // heartbeats of all collectors are missing.
+    // The hosts' readings show no problem with this collector, so only its own heartbeat is left to judge it by. If the
+    // heartbeats of all collectors are missing, that is the urgent `CollectorSilent`. If another collector is still
+    // running, it is only `CollectorGone`.
     let is_gone = |collector: &CollectorView| collector.age_seconds > COLLECTOR_GONE_SECONDS;
     if fleet.collectors.iter().all(is_gone) {
         Some((ProblemCode::CollectorSilent, heartbeat_age))

@@ -2,6 +2,9 @@
 //!
 //! A switch failure that affects 300 hosts is thus reported in a single line.
 //!
+//! A problem's kind is its broad category. Its code is more exact, and determines the remedy. Its evidence is a short
+//! text with the observations that support it.
+//!
 //! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
@@ -201,7 +204,8 @@ fn summarize_group(
         .min()
         .map(|since| age(now.seconds_since(since)));
     let shortest = starts.max().map(|since| age(now.seconds_since(since)));
-    // Compare the rounded texts, so that starts that would read the same count as one duration.
+    // If the oldest and the newest problem have the same age after rounding, give that age. Otherwise, give the age of
+    // the oldest as an upper limit.
     let duration_text = match longest {
         Some(longest) if shortest.as_ref() == Some(&longest) => {
             tr!(language, "duration-exact", age = longest)
@@ -255,6 +259,7 @@ fn summarize_evidence(language: Language, problems: &[&CodedProblem]) -> String 
             .filter_map(|problem| problem.evidence.as_deref()),
     );
     let mut pieces: Vec<(&str, usize)> = pieces.into_iter().collect();
+    // All problems have the same evidence, so no count is needed.
     if let [(evidence, count)] = pieces[..]
         && count == problems.len()
     {

@@ -29,7 +29,8 @@ const FIXED_COLUMNS: usize = "  STORAGE    FOR      LAST SEEN    ".len();
 /// truncated, because an operator may use the displayed name to power off a machine.
 const CLUSTER_COLUMNS: usize = 10;
 
-/// Width of a gateway's line without its address and status, including the indent and gaps.
+/// The width that a gateway's line needs for its packet loss and round-trip time, including the indent and the gaps.
+/// The string shows the widest values.
 const FIGURE_COLUMNS: usize = "    >99 %  99000 ms  ".len();
 
 /// Minimum width of a gateway's status, chosen so that the longest IPv6 address (39 characters) fits on an 80-column
@@ -43,8 +44,8 @@ const RTT_US_MAX: f64 = 99e6;
 /// listing them all would crowd out other hosts. The JSON output lists every instance.
 const INSTANCES_LISTED_MAX: usize = 10;
 
-/// Maximum number of the decider's incidents that are described. For hosts with additional incidents, the problems are
-/// shown in ordinary problem groups.
+/// Maximum number of the decider's open incidents that get a description. The hosts of any further incidents still
+/// appear, in the ordinary list of problems below.
 const OPEN_INCIDENTS_MAX: usize = 5;
 
 /// Renders the open incidents and the problems, followed by the host table. Every line ends in a newline and is at most
@@ -106,8 +107,9 @@ fn print_problems(
 ) {
     let shown = open.get(..OPEN_INCIDENTS_MAX).unwrap_or(open);
     for incident in shown {
+        // The first two arguments of `hanging` are the prefix of the first line and the indent of wrapped lines.
         printer.hanging("", 2, &incident.words, Some(urgency_tone(incident.urgent)));
-        // The symptoms of a host that was powered off are merely effects of the power-off.
+        // Once a host has been powered off, its symptoms only result from the power-off, so they are not listed.
         if !incident.powered_off {
             for symptom in &incident.symptoms {
                 printer.hanging("  - ", 4, &symptom.words, None);
@@ -121,6 +123,7 @@ fn print_problems(
         );
         printer.line(&more);
     }
+    // Leave out the problems that the incidents above already explain.
     let problems = unexplained(
         problems,
         shown.iter().map(|incident| incident.host.as_str()),

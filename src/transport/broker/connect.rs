@@ -93,6 +93,7 @@ impl Broker {
             limit: CONNECT_LIMIT,
         };
         let opening = socket::open(member, self.settings.tls.as_ref(), CONNECT_LIMIT);
+        // Here and below, the first `?` handles the timeout, and the second the error of the operation itself.
         let (stream, guard) = timeout(CONNECT_LIMIT, opening)
             .await
             .map_err(|_| timed_out("connect to"))??;
@@ -250,6 +251,7 @@ impl Link {
             set_prefetch,
         )
         .await?;
+        // The empty consumer tag lets the broker generate one.
         let consuming = channel.basic_consume(queue.into(), "".into(), options, arguments);
         let doing = format!("failed to consume from queue {queue}");
         let deliveries = in_time(doing, REPLY_LIMIT, consuming).await?;

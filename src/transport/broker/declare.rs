@@ -3,6 +3,9 @@
 //! A queue that already exists with different properties is used unchanged, so programs of different versions and
 //! configurations can share it. Quorum queues are declared instead of transient queues if the broker refuses transient
 //! queues, or if `rabbit_quorum_queue` is set.
+//!
+//! A transient queue is one that is neither durable nor exclusive; some brokers no longer allow these. A quorum queue
+//! is RabbitMQ's durable queue type that is replicated across the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -66,6 +69,8 @@ impl Broker {
         queues: &[Queue],
     ) -> Result<Link, BrokerError> {
         loop {
+            // The flag is set by the first refusal, and never cleared. Reading it before the attempt limits the loop to
+            // one retry.
             let was_refused = self.refuses_transient_queues.load(Ordering::Relaxed);
             let link = self.connect().await?;
             let result = if declared.exchange == self.settings().declared.exchange {
@@ -223,6 +228,8 @@ impl Link {
         {
             self.refuses_transient_queues.store(true, Ordering::Relaxed);
         }
+        // The broker replies `PRECONDITION_FAILED` if the queue exists with other properties. `unless_refused` turns
+        // that reply into `None`, and passes any other error on.
         Ok(unless_refused(PRECONDITION_FAILED, result)?.is_some())
     }
 

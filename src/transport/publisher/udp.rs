@@ -1,4 +1,8 @@
 //! The `udp://host:port` publisher: sends signed messages in small datagrams.
+//!
+//! The publisher uses one of two wire formats: Ceilometer's, with one signed message per reading, or compact frames,
+//! which hold several readings under one authentication code. A poll is the set of readings that one pollster took in
+//! one run.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -63,6 +67,8 @@ impl Outcome {
             SENT_AGE.restart(&[publisher], now);
         }
         SENT_BYTES.add(&[publisher], self.bytes);
+        // `now_and_then` limits the rate of each kind of warning per publisher. It returns `None` to suppress a line,
+        // and otherwise the number of lines suppressed since the last one, which is logged as `kept_back`.
         if let Some(error) = &self.error
             && let Some(suppressed) = now_and_then("failed", publisher, now)
         {
@@ -243,8 +249,9 @@ impl UdpPublisher {
         let signing = self.signing.get();
         let mut datagrams = Vec::new();
         if self.is_compact {
-            // Polls share a frame only if they have the same interval. A host whose state is unchanged then keeps
-            // sending frames with the same content.
+            // Polls share a frame only if they have the same interval. Otherwise, the contents of a frame would depend
+            // on which pollsters happened to be due. With constant contents, the collector recognizes a frame's layout
+            // and need not decode it again.
             for group in polls.chunk_by(|a, b| interval_of(a) == interval_of(b)) {
                 let mut group = group.to_vec();
                 group.sort_by_key(|poll| rank_in_frame(poll));
@@ -314,6 +321,8 @@ impl Connection {
 
     /// Sends a datagram with this source address instead of the socket's own.
     fn send_from(&self, datagram: &[u8], source: Ipv4Addr) -> io::Result<()> {
+        // With `IP_PKTINFO`, `ipi_spec_dst` sets the source address, despite its name. An interface index of 0 leaves
+        // the choice of interface to the kernel.
         let packet_info = libc::in_pktinfo {
             ipi_ifindex: 0,
             ipi_spec_dst: libc::in_addr {

@@ -1,5 +1,9 @@
 //! Authenticates untrusted compact frames and turns them into readings.
 //!
+//! A frame's layout holds the fields that stay the same from poll to poll, with one entry (a series) for each reading.
+//! Its measurements hold each reading's sequence number, timestamp and value. The observer is the host that sent the
+//! frame, and the epoch identifies the run of its agent.
+//!
 //! Pure: no I/O and no clock.
 
 use std::hash::BuildHasher;
@@ -108,6 +112,8 @@ impl<'a> Frame<'a> {
     /// Decodes the changing part of each reading.
     pub fn measurements(&self) -> Result<Vec<Measurement>, Refusal> {
         let mut input = Input(self.measurements);
+        // Each measurement is encoded relative to the previous one. Unless its flags announce otherwise, its sequence
+        // number is one higher and its timestamp is the same. These are the starting values for the first measurement.
         let mut seq = 0_u64;
         let mut micros = time_base(self.epoch);
         let mut measurements = Vec::with_capacity(16);

@@ -1,5 +1,10 @@
 //! Packs readings into compact frames.
 //!
+//! After its header, a frame has two parts. The layout holds what stays the same from poll to poll: each reading's
+//! meter, resource, owner and metadata. The measurements hold what changes: each reading's sequence number, timestamp
+//! and value. A string or metadata entry that occurs again in a frame is written as a back-reference, which is its
+//! index in a table that the sender and the receiver both build as they go.
+//!
 //! Pure: no I/O and no clock.
 
 use std::ops::RangeInclusive;
@@ -113,7 +118,8 @@ impl<'a> FrameWriter<'a> {
             texts: Vec::with_capacity(32),
             entries: Vec::with_capacity(32),
         };
-        // The format makes the observer the first known text after the dictionary.
+        // The string table starts with the fixed dictionary `WORDS`. The format defines the next entry to be the
+        // observer, which is the name of the reporting host.
         frame.texts.push(&first.observer);
         frame.write_text(source);
         frame
@@ -132,6 +138,7 @@ impl<'a> FrameWriter<'a> {
         let layout_length = self.layout.0.len();
         let measurements_length = self.measurements.0.len();
         self.write_reading(reading);
+        // Count the first measurement at its maximum size, so that the decision does not depend on the timestamp.
         let varying =
             self.measurements.0.len() - self.first_measurement_bytes + FIRST_MEASUREMENT_BYTES_MAX;
         let fixed = self.header.0.len() + LENGTH_BYTES_MAX + self.layout.0.len() + MAC_BYTES;
@@ -301,6 +308,8 @@ impl<'a> FrameWriter<'a> {
             self.layout.write_count(tags::KNOWN_TEXT, index);
             return;
         }
+        // A string such as `node-1/10.0.0.1` that starts with the observer's name is written without that prefix. Both
+        // the remainder and the whole string enter the table.
         if let Some(rest) = text.strip_prefix(self.first.observer.as_str())
             && let Some(rest) = rest.strip_prefix('/')
         {
@@ -318,6 +327,7 @@ impl<'a> FrameWriter<'a> {
     }
 }
 
+/// Returns a reading's sequence number and timestamp, which are encoded relative to those of the previous reading.
 fn position_of(reading: &Reading) -> Position {
     (reading.identity.seq, reading.sample.timestamp)
 }
@@ -330,6 +340,7 @@ fn parse_uuid(text: &str) -> Option<u128> {
     let mut bits: u128 = 0;
     for (index, byte) in text.bytes().enumerate() {
         let digit = match (index, byte) {
+            // These are the positions of the hyphens between the groups of 8, 4, 4, 4 and 12 digits.
             (8 | 13 | 18 | 23, b'-') => continue,
             (8 | 13 | 18 | 23, _) => return None,
             // Upper case is not accepted, because the receiver restores the text in lower case.

@@ -3,6 +3,10 @@
 //! Back-references let a small layout expand into a large amount of data, so everything decoded is charged to a memory
 //! budget.
 //!
+//! A back-reference is an index that stands for a string or metadata entry that the frame has already defined, or for a
+//! word of the fixed dictionary. Each value starts with a head: a tag for its type, and an argument such as a length or
+//! an index. The observer is the host that sent the frame.
+//!
 //! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
@@ -54,9 +58,10 @@ pub(super) struct LayoutReader<'a> {
     previous: Series,
     /// The bytes charged to the memory budget so far.
     charged: usize,
-    /// The size of the current metadata.
+    /// The memory charged for the metadata in `previous`. It is charged again for each reading that inherits the
+    /// metadata.
     metadata_bytes: usize,
-    /// The size of the header's strings.
+    /// The combined length of the observer's name and the path, of which each reading gets its own copy.
     header_bytes: usize,
 }
 

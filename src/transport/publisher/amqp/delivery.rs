@@ -136,6 +136,8 @@ impl Delivery<'_> {
             }
             Delivery::Undelivered { reason, readings } => {
                 UNDELIVERED.add(&[publisher, reason.as_str()], *readings);
+                // Limit the rate of this warning for each reason and publisher. `suppressed` is the number of lines
+                // that were left out since the last one.
                 if let Some(suppressed) = now_and_then(reason.as_str(), publisher, now) {
                     let why = reason.words();
                     tracing::warn!(

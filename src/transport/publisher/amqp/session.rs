@@ -2,6 +2,14 @@
 //!
 //! Messages are sent in groups, fresh readings before the backlog. The next group is sent once the broker has confirmed
 //! or rejected the whole previous one.
+//!
+//! A round is the set of readings from one poll. It is encoded as one or more batches, and a batch as one or more
+//! message bodies. A group is all the batches that are published before waiting for the broker. A fresh (live) round
+//! has just been polled and updates the collector's current state. The backlog holds rounds that were delayed or could
+//! not be delivered; these are sent later, as history only.
+//!
+//! For each message, the broker either confirms it, rejects it (for example because the queue is full), or returns it
+//! as unroutable because no queue is bound to its routing key.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -88,6 +96,8 @@ impl<'a> Session<'a> {
         while !self.publisher.is_finished() {
             self.publisher.expire_stale_rounds();
             let (mut group, last_backlog_round) = self.next_group();
+            // There is nothing to send. Wait for a connection event or a new round, and check the backlog again after a
+            // short time.
             if group.is_empty() && last_backlog_round.is_none() {
                 tokio::select! {
                     event = events.next() => self.handle_event(event)?,
@@ -307,13 +317,15 @@ async fn publish(
     group: &[InFlight],
 ) -> lapin::Result<Unconfirmed> {
     let options = BasicPublishOptions {
+        // Makes the broker return an unroutable message instead of silently dropping it.
         mandatory: true,
         immediate: false,
     };
     let mut sent = Vec::new();
     for flight in group {
-        // Backlog rounds use the default exchange. It routes them only to the history queue, bypassing the queues for
-        // current state.
+        // Backlog rounds use AMQP's default exchange, whose name is empty. It delivers a message only to the queue that
+        // the routing key names, which is the history queue. Old readings thus never reach the queues for current
+        // state.
         let exchange = if flight.is_live { exchange } else { "" };
         for body in &flight.encoded.bodies {
             let publishing = channel.basic_publish(

@@ -1,6 +1,9 @@
 //! Stores spool files in `state_path/spool/NAME`, accessible only to the owner.
 //!
 //! An exclusive `flock` keeps other publishers out; the kernel releases it when the process exits.
+//!
+//! A segment is a numbered file of spooled records. Besides the segments, the directory holds a lock file, the format
+//! version, and the progress file with the position up to which records have been sent.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -90,7 +93,8 @@ impl DiskFolder {
     /// data untouched.
     pub fn open(path: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-        // Sync the directories too, or a power failure could lose the files in them.
+        // Sync the three directories `NAME`, `spool` and `state_path`. A newly created directory can vanish in a power
+        // failure, with all its files, until its parent has been synced.
         for dir in path.ancestors().take(3) {
             sync_dir(dir)?;
         }
@@ -218,6 +222,7 @@ impl Folder for DiskFolder {
     fn progress(&mut self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         self.progress.seek(SeekFrom::Start(0))?;
+        // Valid progress text is shorter than this limit, which only bounds the read of a damaged file.
         (&self.progress).take(64).read_to_end(&mut bytes)?;
         Ok(bytes)
     }

@@ -5,6 +5,10 @@
 //!
 //! While the disk fails or hangs, a bounded number of rounds is kept in memory and sent from there. On overflow, the
 //! oldest round that is not being written is dropped.
+//!
+//! A round is the batch of readings from one poll. Normally, an undelivered round moves through these stages: it waits
+//! in memory (`waiting`), the worker writes it to disk as a record and later reads it back (`ready`), the publisher
+//! takes it (`handed_out`), and after the broker's confirmation the worker deletes the record.
 
 pub mod disk;
 pub mod events;
@@ -73,7 +77,8 @@ struct State {
     is_disk_working: bool,
     /// When the worker began its current task.
     busy_since: Option<Instant>,
-    /// Whether the current disk failure has been reported.
+    /// Whether the current disk failure has been reported, so that each failure and each recovery is reported only
+    /// once.
     failure_is_reported: bool,
     is_closed: bool,
 }
@@ -141,6 +146,7 @@ impl Spool {
             let is_due = time_left.is_zero() || state.is_closed;
             // After a failure, writing waits until the retry is due.
             let can_write = state.is_disk_working && !state.waiting.is_empty();
+            // Refill the read-ahead buffer only once it is half empty.
             let can_read_ahead = has_unread && state.ready.len() <= READY_MAX / 2;
             let has_work = can_write || can_read_ahead || state.deletable_until().is_some();
             if is_due || has_work {
@@ -217,6 +223,7 @@ impl Backlog for Arc<Spool> {
             .take(most)
             .map(|round| {
                 let batch = round.batch.clone();
+                // The spool has no retry limit, so it does not count attempts.
                 (round.number, Undelivered { batch, tries: 0 })
             })
             .collect();
@@ -242,6 +249,7 @@ impl Backlog for Arc<Spool> {
         self.changed.notify_all();
     }
 
+    /// Always returns 0: the spool has no retry limit, so a failed attempt drops no readings.
     fn tried(&mut self) -> usize {
         0
     }
@@ -258,8 +266,9 @@ impl Backlog for Arc<Spool> {
     /// Always returns 0: the worker writes the remaining rounds and reports any losses itself.
     fn close(&mut self) -> usize {
         let mut state = self.state.lock();
-        // Rounds in `handed_out` that are not on disk are older than the rounds in `waiting`. Insert them at the front
-        // of `waiting`, behind only the rounds that the worker is writing.
+        // Rounds that were handed out from memory and never confirmed exist nowhere else, so queue them for writing.
+        // They are older than the other waiting rounds, so they go to the front, behind only those that the worker is
+        // writing now. Inserting them in reverse at one index keeps their order.
         let after_writing = state.writing;
         for round in std::mem::take(&mut state.handed_out).into_iter().rev() {
             if round.end.is_none() {

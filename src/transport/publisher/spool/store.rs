@@ -6,6 +6,12 @@
 //! written record is therefore always the last record in its segment. A segment is deleted once it has no pending
 //! records.
 //!
+//! A record is one line of text that holds a batch of readings. A segment is a numbered file of records. The progress
+//! is a saved position before which all records have been sent, so that a restarted agent does not send them again.
+//!
+//! A record goes through three steps: it is appended, then read in order to be published, and finally marked as sent
+//! once the broker has confirmed it. It stays on disk until the last step.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::VecDeque;
@@ -104,7 +110,8 @@ pub struct Store<F> {
     next_segment: u64,
     /// The unsent records, oldest first.
     records: VecDeque<IndexEntry>,
-    /// How many of the oldest `records` have been read.
+    /// How many of the oldest `records` have been read but not yet marked as sent. This is also the index of the next
+    /// record to read.
     read_count: usize,
     /// The progress that was last saved.
     saved_progress: Position,
@@ -156,6 +163,8 @@ impl<F: Folder> Store<F> {
             store.recover_segment(number, sent_until);
         }
         store.delete_finished_segments();
+        // No new bytes are needed, but the recovered segments may exceed the limits, for example if `bytes_max` was
+        // lowered.
         store.make_room(0);
         Ok(store)
     }
@@ -177,6 +186,7 @@ impl<F: Folder> Store<F> {
             return Err(io::Error::new(io::ErrorKind::StorageFull, error));
         }
         let segment_bytes_max = self.segment_bytes_max();
+        // Continue the last segment if it is still open and has room for the first record. Otherwise, start a new one.
         let begin = match self.segments.back() {
             Some(last) if self.can_append && last.bytes + first_bytes <= segment_bytes_max => {
                 Position {
@@ -212,7 +222,8 @@ impl<F: Folder> Store<F> {
             });
         }
 
-        // If the write fails, the segment stays closed, because it may end in a partial record.
+        // Close the segment before writing, and reopen it only after success. A failed write may leave a partial record
+        // at the end, after which nothing may be appended.
         self.can_append = false;
         self.dir.append(begin, text.as_bytes())?;
         self.can_append = true;
@@ -246,9 +257,11 @@ impl<F: Folder> Store<F> {
             let bytes = match self.dir.read(begin, end.offset - begin.offset) {
                 Ok(bytes) => bytes,
                 Err(error) if stored.is_empty() => return Err(error),
-                // The records read so far are already marked as read, so they must be returned.
+                // The records in `stored` are already counted as read, so returning the error would skip them. Return
+                // them instead; the next call tries the failed record again.
                 Err(_) => break,
             };
+            // The bytes hold exactly one record. The result is `None` if that record is corrupt.
             let decoded = decode(&bytes, begin).into_iter().next().flatten();
             if let Some(Decoded { readings, .. }) = decoded {
                 self.read_count += 1;
@@ -378,6 +391,8 @@ impl<F: Folder> Store<F> {
             let count = self
                 .records
                 .partition_point(|record| record.begin.segment <= oldest);
+            // Drop all records of the oldest segment. Only the unread ones count as lost, because the others are
+            // already in memory and on their way to the broker.
             let unread = self.records.drain(..count).skip(self.read_count);
             self.losses.full += unread.map(|record| record.readings).sum::<usize>();
             self.read_count = self.read_count.saturating_sub(count);

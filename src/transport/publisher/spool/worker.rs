@@ -33,8 +33,10 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         started_utc: clock::utc(),
         started: clock::now(),
     };
+    // The delay before the next retry. It doubles with each consecutive disk error.
     let mut pause = PAUSE_FIRST;
-    // Open the disk immediately.
+    // When the worker runs a task even if the publisher has no work for it: to retry after an error, or to drop expired
+    // records. The first task is due immediately, and opens the store.
     let mut due = clock::now();
     loop {
         let has_unread = worker.store.as_ref().is_some_and(Store::has_unread);
@@ -42,7 +44,8 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         let result = worker.run_task(&task);
         spool.state.lock().finish_task();
         match result {
-            // This task was not allowed to write, so its success doesn't prove that the disk has recovered.
+            // After a disk error, tasks only read and delete until the retry is due. The success of such a task does
+            // not show that writing works again, so the disk still counts as failed.
             Ok(()) if !task.may_write => {}
             Ok(()) => {
                 spool.report_disk_state(None);
@@ -103,7 +106,8 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
             }
         };
         store.expire(now);
-        // Reading and deleting records must continue even if writing fails on a full disk.
+        // Attempt all three steps, and return their errors only at the end. On a full disk writing fails, but reading
+        // and deleting must go on, because only they free space.
         let delete_result = store.sent(self.sent_until);
         let write_result = self.write_group(&mut store, &task.group, now);
         let read_result = store.read(task.rounds_to_read, now);
@@ -119,6 +123,8 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         self.store = Some(store);
 
         let state = &mut *self.spool.state.lock();
+        // The rounds of this task are on disk now, so their copies in memory can go. After a failed write, they stay in
+        // `waiting` for the next attempt.
         if write_result.is_ok() {
             state.waiting.drain(..state.writing);
             state.writing = 0;
