@@ -1,6 +1,8 @@
-//! Defines the code of a finding: an entry of the catalogue, with its released check, its severity and its remedy.
+//! Defines the code of a finding. A code is a stable name for one exact result, such as `ntp_off`, with its severity
+//! and its remedy. The catalogue of all codes is in `codes/`.
 //!
-//! The entries are in `codes/`.
+//! Findings were first released with only a check and a subject, such as `clock` and `this machine`. Those fields are a
+//! stable interface, so each code also gives their values.
 //!
 //! Pure: no I/O and no clock.
 
@@ -25,9 +27,9 @@ pub enum Severity {
 pub struct Code {
     /// The stable name in JSON output.
     pub name: &'static str,
-    /// The released check under which the finding is also reported.
+    /// The value of the finding's `check` field. Several codes share one check.
     pub check: Check,
-    /// The released subject, unless the finding names an item.
+    /// The default value of the finding's `subject` field. A finding about one item, such as an address, replaces it.
     pub subject: &'static str,
     /// The word under which the table shows the finding. Empty if that is the check's name.
     pub area: &'static str,

@@ -10,7 +10,8 @@ use serde::Serialize;
 use super::code::{Code, Severity};
 use super::finding::{CheckResult, Finding};
 
-/// One line of the report: the released finding, and its code. The JSON field names are a stable interface.
+/// One line of the report: a [`Finding`], which has the fields that earlier releases printed, together with its exact
+/// code. The JSON field names are a stable interface.
 #[must_use]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Diagnosis {
@@ -71,7 +72,8 @@ impl Diagnosis {
         self.advising(advice)
     }
 
-    /// Replaces the remedy with one for the exact cause, such as that of a reason code. A pass keeps none.
+    /// Replaces the catalogue's remedy with more specific advice. A passing finding has no advice, and is left
+    /// unchanged.
     pub fn advising(mut self, advice: impl AsRef<str>) -> Self {
         if self.finding.advice.is_some() {
             self.finding.advice = Some(sanitize(advice.as_ref()));
@@ -125,7 +127,8 @@ impl Diagnosis {
         self
     }
 
-    /// Fails if this stops a failover, or leaves it unconfirmed.
+    /// Adjusts the verdict for a cloud in which failover is enabled. A fault that would stop a failover, or a missing
+    /// check that leaves failover unconfirmed, then becomes a failure instead of a warning.
     pub fn with_failover_enabled(mut self) -> Self {
         if matches!(self.severity, Severity::Blocks | Severity::Unconfirmed) {
             self.finding.verdict = CheckResult::Fail;

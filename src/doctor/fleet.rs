@@ -41,12 +41,16 @@ pub struct FleetContext {
 }
 
 /// Runs the fleet checks and returns all findings, including those that passed.
+///
+/// `has_auto` is whether `auto` mode is in use. A host without a host key is then a failure instead of a warning.
 pub fn diagnose(
     view: &FleetView,
     problems: &[CodedProblem],
     context: &FleetContext,
     has_auto: bool,
 ) -> Vec<Diagnosis> {
+    // A host is reporting if its readings currently arrive over at least one path. A path is one of the publishers that
+    // its agent sends to.
     let reporting: Vec<&HostView> = view
         .hosts
         .iter()
@@ -295,6 +299,8 @@ fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Op
     if skewed.len() < 2 || highest - lowest > AGREE_SECONDS || !reporting.iter().all(is_skewed) {
         return None;
     }
+    // The values say how far the hosts are behind the database. If they are negative, the hosts are ahead, which means
+    // that the database's clock is behind theirs.
     let direction = if highest < 0.0 { "behind" } else { "ahead of" };
     let found = format!(
         "its clock is {} {direction} the clocks of all {}, which agree with each other",

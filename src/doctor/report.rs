@@ -67,8 +67,9 @@ pub fn print(
     Ok(())
 }
 
-/// Orders the findings by verdict, and puts faults before the checks that they kept from running. Otherwise, each code
-/// stays where it first appears.
+/// Orders the findings for the table: failures first, then warnings, then passes. Within a verdict, checks that could
+/// not run come last, because a fault above them is often the cause. Findings with the same code are kept together, at
+/// the place where that code first appears.
 fn worst_first(diagnoses: &[Diagnosis]) -> Vec<Line<'_>> {
     let mut sorted: Vec<&Diagnosis> = diagnoses.iter().collect();
     sorted.sort_by_cached_key(|diagnosis| {

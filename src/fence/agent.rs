@@ -176,7 +176,8 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
     } = call;
     // The action is written first, so that truncated input cannot trigger the agent's default action, which is reboot.
     let mut input = format!("action={action}\n");
-    // By default the agent pauses for 2 s before it polls the result. The decider reads the state twice itself.
+    // By default, the agent pauses for 2 s after a power-off before it polls the power state. That pause only delays
+    // the fence, because the decider reads the state twice itself.
     if action == "off"
         && device.agent_name() == "fence_ipmilan"
         && device.option("power_wait").is_none()
@@ -191,7 +192,8 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
             _ => value.expose(),
         };
         match (name.as_str(), value) {
-            // Only the first outlet waits, because the outlets are switched one after another.
+            // Pass `delay` only to the call for the first outlet. The outlets are switched one after another, so each
+            // would otherwise add the delay again.
             ("delay", _) if device.plugs().first() != Some(&plug) => {}
             ("password", password) if device.is_ipmi() => {
                 environment.push((IPMI_PASSWORD_VARIABLE, password));

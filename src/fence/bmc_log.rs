@@ -44,13 +44,15 @@ async fn read_ipmi_events(
     let mut entries = Vec::new();
     let mut id = from;
     while entries.len() < ENTRIES_MAX {
-        // A whole entry, from offset 0, can be read without a reservation.
+        // The parameters of Get SEL Entry are a reservation ID (two bytes), the record ID (two bytes), an offset, and a
+        // length, where 0xff means the whole entry. Reading a whole entry needs no reservation, so that ID is 0.
         let [low, high] = id.to_le_bytes();
         let request = [STORAGE, GET_ENTRY, 0, 0, low, high, 0, 0xff];
         let response = match ipmi::raw(device, &request, deadline).await {
             Err(IpmiError::NotPresent) => break,
             response => response?,
         };
+        // The response starts with the two-byte record ID of the next entry.
         let (next, entry) = response.split_first_chunk().ok_or_else(malformed)?;
         entries.push(LogEntry(entry.try_into().map_err(|_| malformed())?));
         id = u16::from_le_bytes(*next);

@@ -1,6 +1,8 @@
 //! Classifies fence agents by whether they cut the power. The catalog covers all agents in Debian 12, and the newer
 //! agents that do not cut the power.
 //!
+//! The lists hold agent names without the prefix `fence_`, separated by spaces.
+//!
 //! Pure: no I/O and no clock.
 
 /// The agents that are rejected in a devices file, each with the reason.
@@ -38,7 +40,8 @@ const WITH_POWER: &str = "aliyun alom amt amt_ws apc apc_snmp aws azure_arm blad
     raritan raritan_px3 redfish rhevm rsa rsb skalar tripplite_snmp vbox virsh virt vmware vmware_rest vmware_soap \
     vmware_vcloud wti xenapi xvm";
 
-/// Those of them whose device has a power supply of its own: PDUs, blade chassis, hypervisors and the demo's.
+/// The agents of [`WITH_POWER`] whose device keeps working when the host loses all power: PDUs, blade chassis,
+/// hypervisors and the demo's device. A BMC is not among them, because it shares the host's power supply.
 const EXTERNAL: &str = "aliyun apc apc_snmp aws azure_arm bladecenter cdu cisco_ucs cyberpower_ssh demo docker \
     eaton_snmp eaton_ssh ecloud emerson eps epsr2 gce hds_cb hpblade ibm_powervs ibm_vpc ibmblade ibmz ilo_moonshot \
     intelmodular ipdu kubevirt ldom lindypdu lpar netio nutanix_ahv openstack pve raritan raritan_px3 rhevm \

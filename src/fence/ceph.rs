@@ -86,8 +86,11 @@ impl Cluster {
         })
     }
 
-    /// Like [`Cluster::inspect`], and also checks that the user may change the blocklist. `clients` lists the clients'
-    /// addresses, and is not polled if a recent result can be reused.
+    /// Like [`Cluster::inspect`], and also checks that the user may change the blocklist. The result is cached for
+    /// [`CHECK_REUSE`].
+    ///
+    /// `clients` is a future that lists the addresses of the cluster's clients. It is never run if the cached result is
+    /// returned.
     pub(super) async fn check(
         &self,
         clients: impl Future<Output = Option<BTreeSet<IpAddr>>>,
@@ -151,13 +154,15 @@ impl Cluster {
         deadline: Deadline,
     ) -> Result<(), Failure> {
         let change = async |address: &IpAddr| {
+            // An entry has the form `ADDRESS:PORT/NONCE`. Port 0 and nonce 0 match every client at the address.
             let entry = format!("{}/0", SocketAddr::new(*address, 0));
             let mut command = vec!["osd", "blocklist", verb, &entry];
             command.extend(expiry);
             self.run(&command, deadline).await
         };
         let result = try_join_all(addresses.iter().map(change)).await;
-        // A cached check shows the old blocklist. A running check is not waited for, so that it cannot delay a fence.
+        // Discard the cached check, because it shows the old blocklist. If a check is running, it holds the lock. It is
+        // then left alone, because waiting for it could delay a fence.
         if let Ok(mut last) = self.last_check.try_lock() {
             *last = None;
         }

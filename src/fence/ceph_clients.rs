@@ -1,7 +1,9 @@
-//! Lists the clients of a Ceph cluster, and blocklists single ones.
+//! Lists the clients of a Ceph cluster, and blocklists individual ones.
 //!
-//! The monitors' sessions show each client's address and nonce, so this needs no access to any image. A session
-//! outlasts its client's power loss by minutes. The nonce is new for every client, so its entry affects no other.
+//! Ceph identifies a client by its address and a nonce, a number that is new for every client. Blocklisting that pair
+//! therefore affects no other client, not even one on the same host after a reboot. The monitors' sessions show both
+//! values, so no access to any RBD image is needed. A session stays listed for minutes after its client has lost power,
+//! so the clients of a host can still be found after the host was powered off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +18,8 @@ use super::ceph::Cluster;
 use super::ceph_maps as maps;
 use super::process::Deadline;
 
-/// The time allowed for listing the clients. A later listing could show those of a host that has booted again.
+/// The time allowed for listing the clients. It is short because a host may boot again, and a late listing could then
+/// include its new clients, which must not be blocklisted.
 pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of concurrent `ceph` processes for the clients of one monitor. A monitor commits about once a second,
@@ -68,7 +71,11 @@ impl CephClient {
         Some(clients.collect())
     }
 
-    /// Whether the client may blocklist another, which librbd does before it breaks that client's lock.
+    /// Whether the client's monitor capabilities allow it to blocklist another client. librbd must do that before it
+    /// can take over a dead client's exclusive lock on an image.
+    ///
+    /// The capabilities are a list of grants, such as `profile rbd` or `allow r, allow command "osd blocklist"`. Each
+    /// grant is split into words, without `allow`, and compared with the forms that include this permission.
     pub fn may_break_locks(&self) -> bool {
         self.monitor_caps.split([',', ';']).any(|grant| {
             let words: Vec<&str> = grant
@@ -150,7 +157,8 @@ pub(super) async fn evict(
             .await;
         results.into_iter().collect()
     };
-    // A monitor on the host itself is off too, although it may still be listed in the quorum.
+    // Skip any monitor that runs at one of the host's own addresses. It was powered off with the host, although it may
+    // still be listed in the quorum.
     monitors.retain(|(_, monitor_addresses)| monitor_addresses.is_disjoint(addresses));
     let names: Vec<String> = monitors.into_iter().map(|(name, _)| name).collect();
     join_all(names.into_iter().map(evict_from_monitor)).await

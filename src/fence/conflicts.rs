@@ -1,5 +1,9 @@
 //! Finds hosts, devices and client addresses that the devices file lists twice.
 //!
+//! Two hosts must not share a device, or fencing one would power off the other. A device is identified by its address,
+//! its port and its selectors. A selector is an option that picks one of several machines at that address, such as
+//! `plug` on a PDU or `systems_uri` in a Redfish chassis.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -79,7 +83,8 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
     for host in hosts {
         for device in host.levels.iter().flat_map(|level| &level.devices) {
             let mut selectors = device.address();
-            // Devices without an address are grouped by their agent.
+            // The key is `Ok(address)`, or `Err(agent name)` for a device without an address. The `Err` is no failure:
+            // it only groups such devices by their fence agent.
             let ip = selectors.remove("ip").ok_or(device.agent_name());
             let port = selectors.remove("ipport");
             let port = port.filter(|port| !STANDARD_PORTS.contains(&port.as_str()));
@@ -104,7 +109,8 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
     problems
 }
 
-/// The uses of one address and port, of which a chassis or an emulator can have thousands.
+/// All uses of one address and port. A chassis or an emulator can have thousands, so they are indexed to avoid
+/// comparing every pair.
 #[derive(Default)]
 struct Endpoint<'a> {
     uses: Vec<DeviceUse<'a>>,
@@ -171,8 +177,9 @@ impl<'a> Index<'a> {
                 by_selector.push(lists);
             }
         }
-        // A conflict must match on every common selector, so the rarest one suffices. Without a common selector, any
-        // use may conflict.
+        // Two uses conflict only if they match on every selector that both have. It is therefore enough to return the
+        // uses that match on one selector, and the selector with the fewest matches is the cheapest. If there is no
+        // common selector, every use is a candidate.
         by_selector
             .into_iter()
             .min_by_key(|lists| lists.iter().map(|list| list.len()).sum::<usize>())

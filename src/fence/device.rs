@@ -79,6 +79,8 @@ impl Level {
         // The ID must not depend on the order of the devices in the file.
         addresses.sort();
         names.sort();
+        // The ID is a readable description, followed by a short hash of all options that identify the devices. A change
+        // of an address therefore changes the ID, but a change of a password does not.
         let digest = Sha256::digest(addresses.join("\n\n"));
         let hash = base16ct::lower::encode_string(digest.get(..3).unwrap_or_default());
         let names = names.join(" + ");
@@ -124,7 +126,8 @@ impl Device {
         ))
     }
 
-    /// Returns a problem if `delay` is so long that the agent would be killed before it sends `off`.
+    /// Returns a problem if the agent's option `delay`, its pause before it switches the power off, is at least
+    /// `timeout`. The agent would then be killed before it has done anything.
     pub(super) fn late_start(&self, timeout: Duration) -> Option<String> {
         let delay: f64 = self.option("delay")?.trim().parse().ok()?;
         let timeout = timeout.as_secs_f64();

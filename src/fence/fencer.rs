@@ -1,4 +1,7 @@
 //! Runs the decider's requests on the fence devices of a host.
+//!
+//! A fence level is one way to cut a host's power, such as its BMC, or both of its PDU outlets together. A Ceph level
+//! instead blocklists the host in a Ceph cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,7 +21,8 @@ use super::file::DevicesFile;
 use super::process::Deadline;
 use super::{agent, bmc_log, ceph_clients, kdump, redfish, system_uuid};
 
-/// A monitor that takes longer to list its sessions has probably left the quorum, so a new reading is more useful.
+/// The timeout for listing the monitors' sessions. A monitor that takes longer has probably left the quorum, so it is
+/// more useful to start again than to keep waiting.
 const SESSIONS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The fence devices of the known hosts. Cheap to clone.
@@ -216,7 +220,8 @@ impl Fencer {
     async fn check_storage(&self, level: &StorageLevel, deadline: Deadline) -> LevelCheck {
         let check = async {
             let cluster = self.cluster(&level.cluster)?;
-            // `doctor` reports a login that may not list the clients.
+            // A failure to list the clients does not fail this check; the list is then None. If the Ceph user lacks
+            // that permission, `compute-ha doctor` reports it.
             let clients = async {
                 let clients = ceph_clients::list(cluster, deadline).await.ok()?;
                 Some(clients.iter().map(|client| client.address.ip()).collect())
@@ -282,8 +287,10 @@ async fn read_outlet_states(
     Ok(states.concat())
 }
 
-/// Checks one fence level of a running host. The result is off if any outlet is off, because that outlet may belong to
-/// another machine.
+/// Checks one fence level of a running host.
+///
+/// All outlets of a running host should be on. An outlet that is off may belong to another machine, so the whole level
+/// is reported as off. This differs from [`Fencer::power_status`], which reports off only if every outlet is off.
 async fn check_power_level(level: &Level, deadline: Deadline, timeout: Duration) -> LevelCheck {
     let mut check = LevelCheck {
         level: level.id.clone(),

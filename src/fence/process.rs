@@ -213,6 +213,8 @@ impl Group {
     fn guard(leader: &Child) -> io::Result<Self> {
         let id = leader.id().and_then(|id| i32::try_from(id).ok());
         let id = id.ok_or_else(|| io::Error::other("the process has no ID"))?;
+        // The shell blocks reading a pipe to which the daemon never writes. If the daemon dies, the pipe closes and
+        // `read` returns. `kill -KILL 0` then kills the shell's whole process group.
         let watcher = Command::new("/bin/sh")
             .args(["-c", "read -r line; kill -KILL 0"])
             .env_clear()

@@ -11,13 +11,15 @@ use ha_model::UtcTime;
 /// How long a blocker must persist before it is journalled. An API restart takes less time, so it is not reported.
 const ANNOUNCE_AFTER: Duration = Duration::from_secs(30);
 
+/// The code of the blocker that is reported when the coverage report fails, although Nova is available.
 const CLOUD_UNLISTED: &str = "cloud_unlisted";
 
 /// The failover blockers that were detected during one leadership term.
 #[derive(Default)]
 pub(super) struct Blockers {
     pub(super) current: Vec<Blocker>,
-    /// When each current blocker first appeared, by code. The time becomes None once the blocker is journalled.
+    /// When each current blocker first appeared, by its code. The time is replaced with None once the `Blocked` event
+    /// has been returned, so that the event is journalled only once, and only such a blocker gets an `Unblocked` event.
     pending_since: BTreeMap<String, Option<Instant>>,
 }
 

@@ -91,8 +91,10 @@ fn detect_interruption(last: Read, read: Read) -> Option<Interruption> {
     (gap > GAP_MAX).then_some(Interruption::Gap(gap))
 }
 
-/// Returns by how many seconds the database's clock has jumped, if it advanced by `elapsed_seconds` in a real time of
-/// between `min` and `max`.
+/// Returns by how many seconds the database's clock has jumped, or None if it has not.
+///
+/// The database's clock advanced by `elapsed_seconds`, while the time that really passed is between `min` and `max`.
+/// For example, an advance of 10 s during a real time of 1 to 2 s is a jump of at least 8 s.
 fn clock_jump(elapsed_seconds: f64, min: Duration, max: Duration) -> Option<f64> {
     let plausible = elapsed_seconds.clamp(min.as_secs_f64(), max.max(min).as_secs_f64());
     let excess = elapsed_seconds - plausible;

@@ -2,6 +2,9 @@
 //!
 //! Each report is computed on a dedicated thread, with its own connections, from a copy of the leader's state. Making
 //! that copy is the only work added to a decision step.
+//!
+//! The coverage report shows which hosts and instances a failover would protect, and the reasons why the others are not
+//! protected. It is published in the database as one row per host, plus a summary.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -33,9 +36,10 @@ use crate::nova::Nova;
 /// `PAUSE_MIN` and `PERIOD`.
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(60);
+/// The longest pause between scheduled reports.
 const PERIOD: Duration = Duration::from_secs(300);
 
-/// How long a report waits for further fence devices to change.
+/// How long after a change of a fence device the next report starts. The delay lets one report cover several changes.
 const DEVICE_CHANGE_DELAY: Duration = Duration::from_secs(10);
 
 /// Maximum number of rows and instances per transaction. A transaction locks the lease row, so a large transaction
@@ -66,7 +70,8 @@ metrics! {
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// The digest of each host's published row. The digest is None if an earlier leader published the row.
+/// A hash of each host's published row, by host name. A report writes only the rows whose hash has changed. The hash is
+/// None if the row's contents are unknown, for example because an earlier leader published it.
 pub type Digests = BTreeMap<String, Option<u64>>;
 
 /// Schedules the coverage reports of one leadership term. Dropping it cancels the running report.
@@ -139,7 +144,11 @@ pub struct Job {
 }
 
 impl Schedule {
-    /// Brings the next report forward, because a fence device has changed. The term's first report keeps its time.
+    /// Makes the next report due within [`DEVICE_CHANGE_DELAY`], because a fence device has changed.
+    ///
+    /// `digests` is None before the term's first report has been published, so that report keeps its time. It is also
+    /// None while a report is running. That report does not see the change, so `is_outdated` makes this method run
+    /// again once it has finished.
     pub(super) fn note_device_change(&mut self) {
         self.is_outdated = self.running.is_some();
         if self.digests.is_some() {

@@ -2,6 +2,10 @@
 //! commits the result and starts the actions.
 //!
 //! A standby also reads the evidence, so that it does not have to repeat the startup period when it becomes the leader.
+//!
+//! Several deciders may run. The one that holds the lease, a row in the database, is the leader, and the others are
+//! standbys. A term is one period of leadership. The evidence is what the database holds about each host. The startup
+//! period is the time for which the evidence must have been read without interruption; see [`Continuity`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +33,8 @@ use crate::journal::{Journal, JournalError};
 /// The interval between the starts of two loop passes. A reply to an action starts the next pass sooner.
 const PASS_PERIOD: Duration = Duration::from_millis(500);
 
-/// The shortest interval between the starts of two passes while a failover is about to advance.
+/// The shortest interval between the starts of two passes while the latest decision step reports that a failover is
+/// about to advance (`Term::is_time_critical`).
 const CRITICAL_PASS_PERIOD: Duration = Duration::from_millis(50);
 
 /// The minimum pause between passes. It lets several replies accumulate for one pass.
@@ -59,9 +64,11 @@ pub(super) struct Driver {
     leadership: Leadership,
     executor: Arc<Executor>,
     notifier: Notifier,
+    /// The input of the next decision step. It is kept between passes, so that only changed hosts have to be read
+    /// again.
     facts: Facts,
-    /// The uptime at which each host was last powered off. This map persists across leadership terms and does not
-    /// depend on the database.
+    /// When each host was last powered off, as this machine's uptime. The core needs this for its limit on power-offs
+    /// per hour. The map persists across leadership terms and does not depend on the database.
     powered_off: BTreeMap<String, Duration>,
 }
 
@@ -78,6 +85,7 @@ impl Driver {
         let is_survey_database_written = true;
         let is_evidence_database_written = false;
         let survey_database = Arc::new(Database::new(connection, is_survey_database_written)?);
+        // A placeholder for the two times that the first successful read of the evidence sets.
         let never = UtcTime::from_unix_micros(0);
         telemetry::show_modes(&setup.policy);
         let mode = setup.policy.mode.as_str();
@@ -188,6 +196,8 @@ impl Driver {
             self.leadership.end_term(&error.to_string());
         }
         let problem = format!("the decider's pass failed: {}", Chain(&error));
+        // Limit the rate of this warning. The empty subject makes all failed passes share one limit, and `suppressed`
+        // is the number of warnings that were skipped since the last one.
         if let Some(suppressed) = now_and_then("decider pass", "", clock::now()) {
             tracing::warn!(suppressed, "{problem}; retrying");
         }
@@ -268,7 +278,8 @@ impl Driver {
     /// Reads the latest evidence. Returns the current time for the decision step, or None if the step must wait for the
     /// next pass.
     async fn read_evidence(&mut self) -> Result<Option<UtcTime>, StoreError> {
-        // `can_read` stays false if the read fails.
+        // `take` returns whether the previous read succeeded, and sets `can_read` to false. The flag is set again
+        // below, so it stays false if this read fails.
         let could_read = std::mem::take(&mut self.can_read);
         let wanted = self.hosts_to_reread();
         let began = clock::now();
@@ -304,7 +315,8 @@ impl Driver {
             self.evidence.reset();
             self.leadership.renew_soon();
         }
-        // If the previous read failed, this pass has not maintained the lease.
+        // The step is skipped in two cases. If the previous read failed, this pass has neither taken nor renewed the
+        // lease. If the clock has jumped, the step would compare times from before and after the jump.
         let may_decide = could_read && !has_jumped;
         Ok(may_decide.then_some(pass.ended_at))
     }
@@ -362,6 +374,8 @@ impl Driver {
         };
         self.powered_off
             .extend(powered_off.into_iter().map(|host| (host, uptime)));
+        // The core asks for a hand-over when this leader should give the lease to a standby. That is done last, because
+        // it ends the term.
         let hands_over = requests
             .iter()
             .any(|request| request.action == Action::HandOver);

@@ -179,8 +179,10 @@ impl Executor {
         }
     }
 
-    /// Checks a host's fence levels. The result includes a Ceph cluster's list of clients only if the host runs a guest
-    /// that must appear in that list.
+    /// Checks a host's fence levels.
+    ///
+    /// The check of a Ceph level also returns the cluster's list of clients. If the host runs no guest that uses the
+    /// cluster, its absence from that list means nothing, so the list is removed from the result.
     async fn check_devices(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
         let mut checks = self.fencer()?.check(host).await?;
         for cluster in checks.iter_mut().filter_map(|check| check.ceph.as_mut()) {
@@ -191,7 +193,10 @@ impl Executor {
         Ok(checks)
     }
 
-    /// Lists a Ceph cluster's sessions, and records which of the `bystanders` are expected to have one.
+    /// Lists a Ceph cluster's client sessions.
+    ///
+    /// The `bystanders` are healthy hosts. Those that run a guest on this cluster must have a session, and are recorded
+    /// in `expected`. Their sessions show the core that the listing is complete.
     async fn list_sessions(
         &self,
         cluster: &str,
@@ -219,14 +224,19 @@ impl Executor {
             .await?;
         let is_client = |guest: &Guest| {
             let is_running = guest.is_current && guest.state == GuestState::Running;
-            // A list of clients may be cached, and so lack a guest that has just started.
+            // The list of clients may have been cached for up to `CHECK_REUSE`, and so lack a guest that has just
+            // started. Count only a guest that has been running for twice that long.
             let must_be_listed = now.seconds_since(guest.since) > 2.0 * CHECK_REUSE.as_secs_f64();
             is_running && must_be_listed && guest.uses_ceph(identity)
         };
         Ok(list.guests.iter().any(is_client))
     }
 
-    /// Reads Nova's inventory of a host, if Nova knows the host, and then the agents' reports about the same guests.
+    /// Surveys a host: reads its instances and migrations from Nova, and then the agents' reports about the same
+    /// guests.
+    ///
+    /// `nova_host` is Nova's name for the host, or None if Nova does not know it. `instances` are also read, whichever
+    /// host they are on. For the `traced` instances, Nova's action history is read as well.
     async fn survey(
         &self,
         host: &str,
@@ -241,7 +251,9 @@ impl Executor {
         let servers = nova.iter().flat_map(|inventory| &inventory.servers);
         let ids: Vec<String> = servers.map(|server| server.id.clone()).collect();
 
-        // Read the poll times before the guests, so that the guest lists are at least as recent as the poll times.
+        // A poll time is when a host's agent last reported its complete list of guests. It is needed for the
+        // destination of each migration that has not succeeded. Read these times before the guests, so that the guest
+        // lists are at least as recent as the times.
         let destinations = nova
             .iter()
             .flat_map(|inventory| &inventory.migrations)

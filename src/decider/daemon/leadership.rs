@@ -6,6 +6,9 @@
 //!
 //! When a leadership term ends for any reason, its lease token is given up. The next leader, even if it is the same
 //! process, therefore waits for the old term's in-flight effects before it returns a host to service.
+//!
+//! An effect is an action that changes a host or the cloud, such as a power-off. The token is a number that increases
+//! each time the lease is acquired.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -78,6 +81,8 @@ impl Leadership {
         if clock::now() < self.lease_due {
             return Ok(());
         }
+        // The lease records how long one of this decider's requests can take, so that the next leader knows how long to
+        // wait for them.
         let longest_effect = setup.policy.longest_effect();
         let tenure = match &self.term {
             Some(term) => Some(self.journal.renew(term.token, longest_effect).await?),
@@ -107,7 +112,9 @@ impl Leadership {
             .map_or(&[], |term| &term.blockers.current)
     }
 
-    /// Schedules an immediate lease renewal, which also corrects `settled_at` after a clock jump.
+    /// Makes the leader renew its lease in the next pass. After a jump of the database's clock, the renewal also
+    /// corrects the lease's `settled_at`, the time by which the previous leader's last request is certain to have
+    /// ended.
     pub(super) fn renew_soon(&mut self) {
         if self.term.is_some() {
             self.lease_due = clock::now();
@@ -218,6 +225,7 @@ impl Leadership {
     /// Releases the lease of the term that ended last, unless that has been done already.
     async fn release(&mut self) -> Result<(), JournalError> {
         if let Some(token) = self.unreleased {
+            // If no effect is in flight, the next leader does not have to wait for any of this decider's requests.
             let is_idle = self.effects.is_empty();
             match self.journal.release(token, is_idle).await {
                 // A lease that has expired or passed to another decider needs no release.

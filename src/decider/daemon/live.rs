@@ -42,8 +42,8 @@ pub struct LivePreview {
 #[derive(Debug, Default)]
 pub struct PreviewPublisher {
     attempted_at: Option<Instant>,
-    /// The `outline` hash of the previews in the database, and when it was first written. It is None until a write
-    /// succeeds, because the database may still hold a former leader's previews.
+    /// The [`outline`] hash of the previews in the database, and when previews with that hash were first written. It is
+    /// None until a write succeeds, because the database may still hold a former leader's previews.
     published: Option<(u64, Instant)>,
 }
 
@@ -74,6 +74,7 @@ impl PreviewPublisher {
             None
         };
         if let Err(error) = result
+            // The warning is rate-limited. The empty subject makes all failures share one limit.
             && let Some(suppressed) = now_and_then("decider previews", "", now)
         {
             let error = Chain(&error);
@@ -104,7 +105,8 @@ pub async fn read(journal: &Journal) -> Result<Vec<LivePreview>, JournalError> {
     Ok(document.map(|(_, previews)| previews).unwrap_or_default())
 }
 
-/// Hashes the previews, ignoring the numbers that change every second.
+/// Hashes the previews, leaving out the numbers that change every second, such as the remaining grace time. Previews
+/// with the same hash differ only in details that need not be published at once.
 pub fn outline<'p>(previews: impl IntoIterator<Item = &'p Preview>) -> u64 {
     let mut hasher = DefaultHasher::new();
     for preview in previews {

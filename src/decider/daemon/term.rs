@@ -22,10 +22,14 @@ use crate::journal::{Journal, JournalError};
 
 /// One leadership term. Dropping the term cancels its read actions, revokes its permit and discards any later replies.
 pub(super) struct Term {
+    /// The number that identifies this lease. Every commit passes it, and fails if the lease has been lost.
     pub(super) token: u64,
+    /// The permission to start effects, which are the actions that change a host or the cloud. It expires with the
+    /// lease.
     pub(super) permit: Permit,
     /// The hosts whose evidence must be reread for the next step.
     pub(super) relied_on: BTreeSet<String>,
+    /// The number of hosts whose verdict in the latest step was a shared storage outage.
     pub(super) hosts_in_shared_outage: usize,
     /// See [`Report::is_time_critical`].
     pub(super) is_time_critical: bool,
@@ -33,13 +37,14 @@ pub(super) struct Term {
     pub(super) state: Option<State>,
     pub(super) coverage: Schedule,
     pub(super) blockers: Blockers,
+    /// The running actions that only read. Unlike effects, they are cancelled when the term ends.
     reads: JoinSet<()>,
     /// The channel for replies. Each request sends one reply, so the core's limits on requests also bound the channel's
     /// length.
     sender: UnboundedSender<Reply>,
     receiver: UnboundedReceiver<Reply>,
     replies: Vec<Reply>,
-    /// The latest step's previews.
+    /// The latest step's previews of pending fences, which wait here until they are published for the dashboard.
     previews: Vec<Preview>,
     publisher: PreviewPublisher,
 }
@@ -100,7 +105,9 @@ impl Term {
         facts.replies = std::mem::take(&mut self.replies);
         loop {
             let old = self.state.take().ok_or(JournalError::Deposed)?;
-            // If a command is withdrawn before the commit, the step is repeated from the old state.
+            // An operator's command may expire or be withdrawn between this step and its commit. The commit then fails,
+            // and the loop repeats the step without that command. The step consumes the old state, so keep a copy
+            // whenever there are commands.
             let backup = if facts.commands.is_empty() {
                 None
             } else {

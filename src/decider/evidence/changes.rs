@@ -1,4 +1,7 @@
 //! Finds the hosts whose evidence may have changed since the last pass.
+//!
+//! The table `ha_change` gets a row whenever a reading changes its state. Each pass of the decider's loop reads the new
+//! rows, and then rereads only the hosts that they name.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,15 +11,20 @@ use ha_db::schema::conditions::{CONFLICT_MICROS, FUTURE_MICROS_MAX, JOINS, TIMEO
 use ha_db::session::{DbSession, values};
 use ha_model::UtcTime;
 
-/// Number of seconds for which a range of IDs keeps being queried. On MySQL and Galera, a row can become visible later
-/// than a row with a higher ID. The rolling refresh of all hosts catches rows that appear after this period.
+/// How many seconds the cursor keeps searching below the highest ID that it has seen. On MySQL and Galera, row 2 can
+/// become visible after row 3, so a cursor that moved straight to 3 would miss it. A row that appears even later is
+/// caught by the periodic reread of all hosts.
 const REORDER_SECONDS: f64 = 5.0;
 
 /// Maximum number of changes that one pass reads. With more changes than this, it is just as fast to read every host.
 const CHANGES_MAX: i64 = 20_000;
 
-/// Selects the changes after a given ID, each with the host that it affects and whether it is urgent. A host's first
-/// readings, and its readings after a gap, are urgent only if they report a storage loss or a shutdown.
+/// Selects the changes after a given ID. The columns are the change's ID, the affected host, and 1 if the change is
+/// urgent.
+///
+/// The affected host is the reporting agent (`observer`), except for `host.connectivity`, where it is the host that was
+/// probed. A change is urgent if the value (`volume`) differs from the previous one. A host's first readings, and its
+/// readings after a gap, are urgent only if they report a storage loss or a shutdown.
 const CHANGES: &str = "SELECT changed.id, CASE WHEN changed.meter = 'host.connectivity' \
      THEN coalesce(alias.observer, changed.resource_id) ELSE changed.observer END, \
      CASE WHEN changed.before_volume <> changed.volume OR changed.meter = 'compute.shutdown' \
@@ -53,7 +61,8 @@ impl Cursor {
         }
     }
 
-    /// Returns the hosts named by the rows that have not been seen before, and advances the cursor.
+    /// Returns the hosts named by the rows that have not been seen before, and advances the cursor. `rows` are the
+    /// results of [`CHANGES`], and `newest` is the highest ID in the table.
     fn advance(&mut self, rows: Vec<(i64, String, i64)>, newest: i64, now: UtcTime) -> Vec<Hint> {
         let mut hints = Vec::new();
         for (id, host, is_urgent) in rows {

@@ -9,8 +9,8 @@ use ha_model::UtcTime;
 
 use super::guests::{GUESTS, fetch_guests};
 
-/// How far back a partial search looks for started guests. It covers several searches, since a change can be committed
-/// seconds after its time.
+/// How many seconds back a partial search looks for guests that have started. This spans several searches, because a
+/// change can be committed seconds after the time that it records.
 const STARTED_SECONDS: f64 = 10.0;
 
 /// Selects the guests that have become running (1) or blocked (2). It uses an index.
@@ -22,7 +22,8 @@ const STARTED: &str = "SELECT DISTINCT resource_id FROM ha_change \
 const REPEATED: &str = "SELECT resource_id FROM ha_state WHERE meter = 'instance.state' AND volume IN (1, 2) \
      GROUP BY resource_id HAVING count(*) > 1";
 
-/// Searches all instances, or only the `known` ones and those whose guest has just started.
+/// Finds the guests that run on several hosts. If `known` is None, all instances are searched. Otherwise, the search is
+/// partial and cheaper: it covers only the `known` instances and those whose guest has just started.
 pub async fn duplicates(
     database: &Database,
     known: Option<&[String]>,

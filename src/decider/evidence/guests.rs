@@ -1,4 +1,8 @@
 //! Reads the agents' reports of libvirt domains.
+//!
+//! A guest is a libvirt domain. In the queries, `volume` is the value of an `instance.state` reading: 1 to 4 are active
+//! states, 5 is shutoff and 6 is crashed. A row of `ha_change` records a change from `before_volume`, last seen at
+//! `before_until`, to `volume`. An `epoch` identifies one run of an agent, from its start until it stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +18,7 @@ use serde::Deserialize;
 
 use super::rows::or_default;
 
+/// Selects the latest state that each agent has reported for each guest, except for guests that are gone from the host.
 pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone'";
 
@@ -23,13 +28,18 @@ const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS 
      AND instance_round.epoch = poll.epoch AND instance_round.seq = poll.seq \
      WHERE poll.meter = 'instance.round' AND instance_round.missing = 0 AND poll.observer IN (*)";
 
-/// Conditions that narrow [`COMPLETE_POLLS`] down.
+/// A condition for [`COMPLETE_POLLS`] that accepts only a poll that is still valid.
 const CURRENT: &str = "poll.reason IS NULL";
+/// A condition for [`COMPLETE_POLLS`] that also accepts the last poll of a host that has since become silent.
 const CURRENT_OR_LAST: &str = "(poll.reason IS NULL OR poll.reason = 'silent')";
 
-/// Selects the guests that the agent's current run has not seen active, and that were active when its previous run ended
-/// or just before. The first heartbeat of the current run records that end. No time is compared with one from the other
-/// run, because the clock may have been set between them.
+/// Selects a host's guests that a shutdown or a power loss has interrupted. The parameters are the host and
+/// [`SHUTDOWN_SLACK`].
+///
+/// A guest is selected if it has a recorded stop (`halt`), and the agent's current run has never seen it active
+/// (`run`). The stop must have been reported by the current run, or at most the slack before the previous run ended.
+/// The first heartbeat of the current run records that end. No time is compared with one from the other run, because
+/// the clock may have been set between them.
 const INTERRUPTED: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS halt \
      JOIN ha_observer AS agent ON agent.observer = halt.observer WHERE halt.observer = ? \
      AND halt.meter = 'instance.state' AND halt.volume IN (5, 6) AND halt.before_volume NOT IN (5, 6) \
@@ -39,8 +49,13 @@ const INTERRUPTED: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS ha
      AND NOT EXISTS (SELECT 1 FROM ha_change AS run WHERE run.observer = agent.observer AND run.meter = 'instance.state' \
      AND run.resource_id = halt.resource_id AND run.epoch = agent.epoch AND run.volume NOT IN (5, 6))";
 
-/// Selects the guests that stopped as an earlier run of the agent began, if that was recent and the host has started no
-/// guest since. A second power cut or a restart of the agent then hides nothing from a decider that was down.
+/// Like [`INTERRUPTED`], but also considers earlier runs of the agent. The parameters are the host, the oldest start of
+/// a run to consider, and [`SHUTDOWN_SLACK`].
+///
+/// For example, a host loses power, boots, and loses power again while no decider is running. Its guests stopped two
+/// runs ago, so [`INTERRUPTED`] misses them. This query takes the first heartbeat of each recent run (`launch`), and
+/// selects the guests that stopped just as that run began (`halt`), provided that the host has started no guest since
+/// (`run`).
 const INTERRUPTED_EARLIER: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS launch \
      JOIN ha_change AS halt ON halt.observer = launch.observer WHERE launch.observer = ? \
      AND launch.meter = 'compute.heartbeat' AND launch.since > ? \

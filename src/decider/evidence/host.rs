@@ -1,5 +1,9 @@
 //! Turns a host's rows into the decider's evidence.
 //!
+//! An agent's run lasts from its start until it stops, and is identified by its `epoch`. An observer is an agent that
+//! pings this host from another one. A reading's `reason` is None if the reading is valid, and otherwise names why it
+//! is not, such as `silent` or `stale`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::iter;
@@ -122,8 +126,11 @@ impl HostRows {
         self.own.iter().find(|reading| reading.meter == meter.name)
     }
 
-    /// If the host's readings are late, returns when the host was last seen: the arrival of its latest reading, or of
-    /// the latest report that it answers pings, whichever is newer.
+    /// If the host is late, returns when it was last seen. A host is late if its next reading is overdue, but not yet
+    /// by enough to count as silent.
+    ///
+    /// It was last seen when its latest reading arrived, or when an observer last reported that it answers pings (the
+    /// value 1), whichever is newer.
     pub(super) fn late_since(&self) -> Option<UtcTime> {
         let age = self.read_at.unix_micros() - self.agent.received_at.unix_micros();
         let replies = self.probes.iter().filter(|probe| probe.value == 1.0);
@@ -166,8 +173,11 @@ impl HostRows {
         }
     }
 
-    /// Returns when the host became silent, as confirmed by a collector. Time in maintenance or in an announced reboot
-    /// does not count. Collectors of release 0.2 store no such confirmation.
+    /// Returns when the host became silent, as confirmed by a collector. Returns None if there is no current
+    /// confirmation; collectors of release 0.2 store none.
+    ///
+    /// Silence is expected during maintenance and during an announced reboot. If such a period has ended, the silence
+    /// counts only from its end.
     fn silent_since(&self) -> Option<UtcTime> {
         let agent = &self.agent;
         let silent_until = agent.silent_until?;
@@ -228,8 +238,11 @@ impl HostRows {
         is_current.then_some(&info.metadata)
     }
 
-    /// Returns where Nova keeps disks. If a live agent has not polled its instances since it started, or can no longer
-    /// do so, a shared directory may have been unmounted unnoticed.
+    /// Returns the places where Nova keeps this host's disks, according to the agent's latest poll of its instances.
+    ///
+    /// That poll may predate the agent's last start (`earlier_life`), or polling may have failed since
+    /// (`probe_failed`). A shared directory could then have been unmounted unnoticed. If the agent is alive, such
+    /// directories are therefore reported as unavailable.
     fn nova_storage(&self) -> Vec<String> {
         let Some(poll) = self.latest_reading(&meters::INSTANCE_ROUND) else {
             return Vec::new();
@@ -247,6 +260,8 @@ impl HostRows {
         stores
     }
 
+    /// Returns whether the host reaches its storage. The reading's value is 1 if it does and 0 if it does not, and
+    /// `rounds` counts the consecutive readings with that value.
     fn storage(&self) -> Storage {
         let reading = self.latest_reading(&meters::STORAGE_CONNECTIVITY);
         match reading.filter(|reading| reading.reason.is_none()) {
@@ -310,7 +325,9 @@ impl HostRows {
         probes
     }
 
-    /// Whether the host appears to ignore pings, because its agent kept reporting while all external probes failed.
+    /// Whether the host appears to ignore pings, for example because of a firewall. That is assumed if its agent kept
+    /// reporting well after all external probes began to fail. A failed probe of such a host is no evidence that it is
+    /// down.
     fn ignores_pings(&self) -> bool {
         let kept_reporting_after =
             |at| self.agent.received_at.seconds_since(at) > IGNORING_MICROS as f64 / 1e6;
@@ -328,6 +345,7 @@ impl HostRows {
         all_fail && latest_change.is_some_and(kept_reporting_after)
     }
 
+    /// Whether the observer has probed one of the host's storage network addresses and received no answer.
     pub(super) fn is_down_on_storage(&self, observer: &str, topology: &Topology) -> bool {
         let is_answered = false;
         self.has_storage_probe_result(observer, is_answered, topology)
@@ -393,7 +411,10 @@ fn gateway_from_status(status: &Reading) -> Option<Gateway> {
     })
 }
 
-/// Whether a probe was answered; None if its result cannot be used.
+/// Returns `Some(true)` if a probe was answered, `Some(false)` if it was not, and None if its result cannot be used.
+///
+/// If the observer's latest poll has failed (`probe_failed`), the previous result stays valid for a few seconds. An
+/// unanswered probe counts only if the reading is fit for fencing.
 fn probe_answered(probe: &Reading) -> Option<bool> {
     let is_valid = match probe.reason.as_deref() {
         None => true,

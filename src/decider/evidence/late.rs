@@ -2,6 +2,9 @@
 //!
 //! A search finds such hosts. From then on, only a host's own rows decide how long it is late.
 //!
+//! Such a host is called late. It is reread in every pass of the decider's loop until it either reports again, which is
+//! a false alarm, or is no longer late for another reason, such as a confirmed silence.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,8 @@
 //! Reads the decider's evidence about hosts and guests.
 //!
+//! A pass is one call of [`Evidence::read`]. To keep it cheap, it reads mainly the hosts that are unhealthy or have
+//! changed. In addition, a rolling refresh rereads all hosts, a share at a time.
+//!
 //! | module | job |
 //! |---|---|
 //! | `changes` | finds the hosts whose evidence may have changed |
@@ -53,8 +56,8 @@ const REFRESH_SECONDS: f64 = 50.0;
 /// is the leader, it rereads each host that a decision relies on.
 const STANDBY_FACTOR: f64 = 10.0;
 
-/// The rolling refresh waits until this many hosts are due, or for [`REFRESH_PAUSE_SECONDS`]. Planning its queries costs
-/// the database as much as reading several hosts.
+/// The rolling refresh reads hosts in batches, because planning its queries costs the database as much as reading
+/// several hosts. It waits until this many hosts are due, or until [`REFRESH_PAUSE_SECONDS`] have passed.
 const REFRESH_HOSTS: f64 = 32.0;
 const REFRESH_PAUSE_SECONDS: f64 = 5.0;
 
@@ -76,7 +79,8 @@ pub struct Evidence {
     overdue: OverdueSearch,
     backlog: Backlog,
     late: LateHosts,
-    /// Whether no decision depends on the hosts yet, so that the rolling refresh may be slow.
+    /// Whether this decider is a standby. A standby makes no decisions, so it slows the rolling refresh down and does
+    /// not search for late hosts.
     pub(crate) is_standby: bool,
     /// The pause after the latest slow pass.
     cooldown: Option<Cooldown>,
@@ -165,6 +169,7 @@ impl Evidence {
         let cursor = self.cursor.take();
         let began_at = UtcTime::from_unix_micros(session.now().await?);
         let (cursor, changed) = changes::read(session, cursor, began_at).await?;
+        // Without a list of changes, this pass reads every host.
         let is_full = changed.is_none();
         if self
             .cooldown
@@ -235,7 +240,8 @@ impl Evidence {
                     is_urgent: !lacks_readings(host),
                 });
             }
-            // A poll that succeeds again leaves no row in `ha_change`.
+            // A store is marked as unavailable while the agent cannot poll its instances. When polling works again, no
+            // row is added to `ha_change`, so such a host must be reread to notice that.
             if has_unavailable_store(host) {
                 hints.push(Hint {
                     host: name.clone(),
@@ -269,6 +275,7 @@ impl Evidence {
     ) -> Result<Vec<String>, StoreError> {
         let slowdown = if self.is_standby { STANDBY_FACTOR } else { 1.0 };
         let elapsed = now.seconds_since(self.refreshed_at).abs() / slowdown;
+        // The number of hosts that are due. For example, with 1,000 hosts, 2 s of a 50 s cycle make 40 hosts due.
         let share = hosts.len().max(1) as f64 * elapsed / REFRESH_SECONDS;
         let is_worth_a_query = share >= REFRESH_HOSTS || elapsed >= REFRESH_PAUSE_SECONDS;
         if share < 1.0 || !is_worth_a_query {

@@ -1,4 +1,7 @@
 //! Reads the stored rows of selected hosts: agent records, the hosts' own readings, and external probes of them.
+//!
+//! In the queries, `(*)` stands for a list of names, and `observer` is the host whose agent sent the reading. An
+//! external probe is a ping of the host by another host's agent.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -52,8 +55,11 @@ pub(super) struct HostRows {
 pub(super) struct Agent {
     name: String,
     pub(super) epoch: i64,
+    /// When the agent's latest reading arrived.
     pub(super) received_at: UtcTime,
+    /// Since when the agent has been silent, as confirmed by a collector.
     pub(super) silent_since: Option<UtcTime>,
+    /// When that confirmation expires.
     pub(super) silent_until: Option<UtcTime>,
     pub(super) ping_failed_at: Option<UtcTime>,
     pub(super) maintenance_until: Option<UtcTime>,
@@ -67,6 +73,7 @@ pub(super) struct Reading {
     pub(super) meter: String,
     pub(super) value: f64,
     pub(super) since: UtcTime,
+    /// A lower bound on the number of consecutive readings with this value.
     pub(super) rounds: i64,
     pub(super) age_seconds: f64,
     /// Why the reading is unknown; None if it is valid.

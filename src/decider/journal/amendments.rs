@@ -1,9 +1,11 @@
-//! Decides which records a commit writes whole, and which it only amends.
+//! Decides which records a commit writes whole, and which it only amends. An amendment is a small row that overrides
+//! one guest's part of a stored record.
 //!
-//! An evacuation changes one guest at a time, but an incident holds all of its host's guests, and the fleet record holds
-//! all recent evacuations. Writing them whole at each step would cost the square of their number. So while an incident is
-//! `evacuating`, a step that changes nothing else stores only the changed guests, as amendments. Any other change writes
-//! the whole record, which replaces its amendments. None remain once the last incident has left that phase.
+//! An incident's record holds all of its host's guests, and the fleet record holds all recent evacuations. An
+//! evacuation changes one guest at a time, so with 100 guests, whole records would be written with 100 entries at least
+//! 100 times. While an incident is `evacuating`, a step that changes only guests therefore stores just those guests, as
+//! amendments. Any other change writes the whole record and deletes its amendments. No amendments remain once the last
+//! incident has left that phase.
 //!
 //! Pure: no I/O and no clock.
 

@@ -57,7 +57,9 @@ impl Journal {
     ///
     /// After [`JournalError::Store`] the outcome is unknown, so the state must be loaded again.
     pub async fn commit(&self, token: u64, report: &Report) -> Result<(), JournalError> {
-        // The copy is put back only after a success. Otherwise, the next commit writes whole records.
+        // `committed` is this handle's copy of the stored records, from which it computes what has changed. It is taken
+        // out here and put back only after a success. After a failure the database's contents are unknown, so the next
+        // commit starts without a copy and writes whole records.
         let mut committed = match self.committed.lock().take() {
             Some((known_token, committed)) if known_token == token => committed,
             _ => Committed::default(),

@@ -23,7 +23,8 @@ pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 pub struct Tenure {
     /// The lease. A renewal adjusts its `settled_at` if the database's clock has jumped.
     pub lease: Lease,
-    /// The uptime after which no effect may start.
+    /// This machine's uptime at which the lease expires. After it, the decider must not start any effect, which is an
+    /// action that changes a host or the cloud.
     pub valid_until: Duration,
 }
 

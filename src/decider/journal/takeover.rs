@@ -4,6 +4,9 @@
 //! the age of the first revision of the lease row that it sees. It measures the age of later revisions with its own
 //! monotonic clock.
 //!
+//! A leader that loses the lease may still have a request in flight, such as a power-off. The next leader must know
+//! when all such requests have ended. That time is called `settled_at`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::time::{Duration, Instant};
@@ -16,11 +19,15 @@ const DRIFT_MAX: Duration = Duration::from_secs(1);
 /// The row of `ha_lease`, with times in microseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaseRow {
+    /// Increases each time a decider acquires the lease.
     pub(super) token: i64,
+    /// Increases with every acquisition and renewal, so a new value shows that the row has been written.
     pub(super) revision: i64,
     pub(super) renewed_at: i64,
     pub(super) expires_at: i64,
+    /// When the requests of all earlier holders are certain to have ended.
     pub(super) settled_at: i64,
+    /// The longest time that one request of the current holder can take.
     pub(super) longest_effect: i64,
 }
 
@@ -54,6 +61,7 @@ impl Timers {
     /// running.
     pub(super) fn wait_if_free(&mut self, row: &LeaseRow, now: Clocks) -> Option<Duration> {
         let age = self.age(row, now);
+        // Converts a time in the row to a duration since the row was written, which can be compared with `age`.
         let after_renewal = |time: i64| duration(time.saturating_sub(row.renewed_at));
         if age < after_renewal(row.expires_at) {
             return None;
@@ -84,6 +92,8 @@ impl Timers {
             return now.database;
         };
         let elapsed = now.monotonic.saturating_duration_since(then.monotonic);
+        // The time of the takeover according to the database's clock as it runs now. It differs from the recorded time,
+        // `then.database`, if that clock has jumped since.
         let start = now.database.saturating_sub(micros(elapsed));
         let has_jumped = start.abs_diff(then.database) > micros(DRIFT_MAX).unsigned_abs();
         let start = if has_jumped { start } else { then.database };

@@ -1,7 +1,8 @@
-//! Frees the capacity that a lost evacuation has claimed in Placement.
+//! Frees the capacity that an unfinished evacuation has claimed in Placement.
 //!
-//! The scheduler adds the target to the instance's allocations, and only a target that fails the rebuild removes itself
-//! again. The next evacuation would keep the claim of a lost one for as long as the instance exists.
+//! For an evacuation, the scheduler adds the target host to the instance's allocations. The target removes that claim
+//! if its rebuild fails, but not if it dies or never receives the request. The next evacuation keeps the stale claim,
+//! so the capacity would stay in use for as long as the instance exists.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -55,6 +55,7 @@ pub struct Nova {
     cinder: OnceCell<Peer>,
     /// Whether the latest service listing took at least as long as the normal timeout.
     is_slow: AtomicBool,
+    /// The cached `evacuable` marks of aggregates and images.
     pub(super) marks: Arc<MarkCache>,
     warnings: Vec<String>,
 }
@@ -142,6 +143,8 @@ impl Nova {
             .check_keystone(deadline)
             .await
             .map_err(request_failure)?;
+        // A `baremetal` entry in the catalog means that the cloud has Ironic, so any service may manage bare-metal
+        // nodes.
         let has_ironic = self
             .client
             .service_types(deadline)
@@ -201,7 +204,8 @@ impl Nova {
 
         let migrations = self.migrations_around(host, &servers, deadline).await?;
 
-        // Reread these instances, so that their records are at least as recent as those of their migrations.
+        // An instance that has an open migration but no task state may have begun that migration after it was read
+        // above. Read it again, so that its record is at least as recent as the migration's.
         let idle = migrations
             .iter()
             .filter(|migration| migration.is_open())
@@ -260,7 +264,8 @@ impl Nova {
 
     /// Requests a live or cold migration. `target` is used as in [`Nova::evacuate`].
     ///
-    /// Nova would stop a running guest for a cold migration, so the instance is read again first.
+    /// A cold migration is meant only for a stopped instance, because Nova would shut a running guest down for it. The
+    /// owner may have started the instance meanwhile, so it is read again first.
     pub(crate) async fn migrate(
         &self,
         instance: &str,

@@ -1,5 +1,7 @@
-//! Reads instances' ports and volumes. If Neutron or Cinder does not show them, Nova's proxies tell whether that
-//! service works.
+//! Reads instances' ports and volumes directly from Neutron and Cinder.
+//!
+//! If a direct read fails, the same service is queried through Nova's proxy API. That shows whether the service is
+//! down, or only hides the data from the decider's credential.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,6 +1,9 @@
 //! Reads the `evacuable` mark from aggregates and images, following the convention of InstanceHA.
 //!
 //! The marks are cached, and each coverage report refreshes the cache, so that a failover rarely has to wait for them.
+//!
+//! A mark is a metadata key, property or tag named `evacuable`, with which operators choose the instances to evacuate.
+//! Its source is the kind of object that carries it, such as an aggregate or an image.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Calls Neutron and Cinder directly, and tells a credential that may not do so from a service that has failed.
+//! Calls Neutron and Cinder directly instead of through Nova. Its errors distinguish a call that the decider is not
+//! allowed to make from a failure of the service.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,8 +14,8 @@ use serde_json::Value;
 use super::failure::request_failure;
 use super::records::RecordError;
 
-/// How long a rejected credential is not offered again for a read. Each rejection costs a login, which would delay
-/// every evacuation of a full host.
+/// How long reads fail without a request after the service has rejected the credential. Each rejected request causes a
+/// new Keystone login, which would otherwise delay the evacuation of each of a host's instances.
 const REJECTION_CACHE_TIME: Duration = Duration::from_secs(300);
 
 /// A client for a service other than Nova. It keeps its session between calls.

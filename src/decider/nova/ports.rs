@@ -17,7 +17,8 @@ use super::records::{items, text};
 const FAILED_BINDINGS: [&str; 2] = ["unbound", "binding_failed"];
 
 impl Nova {
-    /// Lists the ports of an instance that has some.
+    /// Lists an instance's ports. Call this only for an instance that is known to have ports, because an empty listing
+    /// is taken to mean that Neutron hides them.
     pub(super) async fn ports(
         &self,
         instance: &str,
@@ -36,9 +37,10 @@ impl Nova {
         }
     }
 
-    /// Binds the instance's ports to `host`, except those that name a device.
+    /// Binds the instance's ports to `host`. Passthrough ports, whose VNIC type is not `normal`, are left alone.
     ///
-    /// A migration binds the ports before Nova shows the new host, so the instance is read again after them.
+    /// A migration binds the ports to its target before Nova shows the new host. To avoid undoing that, the instance is
+    /// read after the ports, and nothing is changed unless it is still on `host` and has no task.
     pub(crate) async fn bind_ports(&self, instance: &str, host: &str) -> Result<(), Failure> {
         let deadline = self.client.deadline();
         let ports = self.ports(instance, deadline).await;

@@ -2,6 +2,9 @@
 //!
 //! Nova's API records an action before it queues the request. nova-compute adds an event to the action when it takes
 //! the request. A host takes its requests in order, so only the newest harmful one has to be examined.
+//!
+//! This matters when a failed host returns after its instances were evacuated. If its message queue still holds a
+//! request such as `start`, the host could launch a second copy of a guest that now runs elsewhere.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -31,17 +34,21 @@ const HARMFUL: [&str; 12] = [
     "detach_volume",
 ];
 
-/// The last step of these actions runs on the destination, and binds the ports to it before it checks the task.
+/// The actions that move an instance to another host while it is shut down. Their last step runs on the destination
+/// host, which binds the instance's ports to itself before it checks the instance's task state. That step is therefore
+/// harmful too if it runs late.
 const RESIZES: [&str; 2] = ["resize", "migrate"];
 
 /// Maximum number of resizes that are read for one instance, newest first. The search continues with an older resize
 /// only if the newer one never finished its step on the source host. Resizes beyond this limit are ignored.
 const RESIZES_MAX: usize = 5;
 
-/// A late stop marks the instance as stopped, and its new host then stops the guest.
+/// The action that stops an instance. If the old host executes it after the evacuation, Nova marks the instance as
+/// stopped, and the new host then stops the guest.
 const STOP: &str = "stop";
 
-/// Nova stores whole seconds, and an action and a migration may be dated by different controllers.
+/// The tolerance when an action's time is compared with a migration's. Nova stores only whole seconds, and different
+/// controllers may have recorded the two times.
 const CLOCK_SLACK_SECONDS: f64 = 1.0;
 
 /// Maximum number of later actions that are read to see whether the host has moved past a request. If none of them
@@ -159,7 +166,8 @@ impl History<'_> {
             if !on_source.iter().any(|event| event.is_finished) {
                 continue;
             }
-            // The destination prepares a resize. The policy may hide its name.
+            // The step `compute_prep_resize` runs on the destination, so its host shows whether the resize was headed
+            // here. Nova's policy may hide that host's name, in which case it is assumed to be this host.
             let prepared = events_named(&details, "compute_prep_resize")?;
             let may_be_here =
                 |event: &ComputeEvent| event.host.is_none() || self.ran_on_this_host(event);
@@ -176,14 +184,17 @@ impl History<'_> {
     /// Whether a request of the action at `position` may still be queued or executing, given the request's events.
     async fn is_pending(&self, position: usize, events: &[ComputeEvent]) -> Result<bool, Failure> {
         if !events.is_empty() {
-            // The fence has ended a step that began before the evacuation. A later one may be launching the guest now.
+            // The host has taken the request from its queue, so the only question is whether it is still executing it.
+            // A step that began before the evacuation was ended when the host was fenced. An unfinished step that began
+            // later may be launching the guest right now.
             let is_executing = |event: &ComputeEvent| {
                 !event.is_finished && is_after(event.started_at, self.left_at)
             };
             return Ok(events.iter().any(is_executing));
         }
-        // The request may have been lost long ago. The host takes requests in order, so this one is no longer queued if
-        // the host has begun a later action.
+        // Without events, the request is either still queued or was lost long ago. The host takes requests in order, so
+        // this one is no longer queued if the host has begun a later action. The list is newest first, so the later
+        // actions are those before `position`.
         let later_actions = self.actions.iter().take(position);
         for action in later_actions.take(LATER_ACTIONS_MAX) {
             let events = self.read_events(action).await?;

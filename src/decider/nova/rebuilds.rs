@@ -27,10 +27,12 @@ impl Nova {
             .await
     }
 
-    /// Reads [`Server::open_rebuilds`](ha_decider_core::Server::open_rebuilds). `actions` are the newest first.
+    /// Finds the hosts that may still be rebuilding the instance for an evacuation, each with the time at which it
+    /// began. This becomes [`Server::open_rebuilds`](ha_decider_core::Server::open_rebuilds). Returns None if that
+    /// cannot be determined. `actions` is the instance's action history, newest first.
     ///
-    /// The migrations cannot show this, because two requests may share one record. But each request has its own action,
-    /// to which a target adds an event before it does anything else.
+    /// Nova's migration records cannot show this, because two evacuation requests may share one record. Each request
+    /// does have its own instance action, and a target host adds an event to that action before it does anything else.
     pub(super) async fn open_rebuilds(
         &self,
         instance: &str,

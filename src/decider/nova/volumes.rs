@@ -1,4 +1,7 @@
 //! Reads and repairs an instance's volume attachments in Cinder.
+//!
+//! An attachment is Cinder's record that a volume is reserved for, or connected to, an instance on one host. An
+//! unfinished evacuation or migration can leave a volume with several attachments, of which Nova uses only one.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -89,7 +92,8 @@ impl Nova {
         }
         let cinder = self.cinder(deadline).await?;
         let volumes = self.list_attachments(cinder, instance, deadline).await?;
-        // A move that the owner has just begun has reservations of its own.
+        // If the instance has a task, its owner may just have begun a migration. That migration's new attachments would
+        // look unused, so nothing is deleted.
         if is_running {
             let server = self.server(instance, deadline).await?;
             if server.is_none_or(|server| server.task_state.is_some()) {
@@ -103,7 +107,8 @@ impl Nova {
                 let call = Call::get(&path, &[]).at(ATTACHMENTS_MICROVERSION);
                 delete(cinder, call, deadline).await?;
             }
-            // Cinder reserves no attachment for the next evacuation while the volume is `attaching`.
+            // While the volume is `attaching`, Cinder refuses the new attachment that the next evacuation needs.
+            // Completing the current attachment ends that state.
             if !is_running && volume.used_status() == Some("attaching") {
                 let path = ["attachments", checked(&volume.used)?, "action"];
                 let body = json!({"os-complete": null});
@@ -201,7 +206,8 @@ impl VolumeAttachments {
         let mut removable = Vec::new();
         for (id, status) in &self.statuses {
             let is_unused = *id != self.used;
-            // Under a running guest, only a reservation is certain not to carry its I/O.
+            // A running guest may be doing I/O through any connected attachment, even one that Nova does not list. An
+            // attachment that is only `reserved` is not connected, so it is safe to delete.
             let is_safe_to_remove = !is_running || status == "reserved";
             if is_unused && is_safe_to_remove {
                 removable.push(id.as_str());

@@ -1,5 +1,8 @@
 //! Validates one entry of any source, and turns it into a fence device.
 //!
+//! An entry is one device as the imported file describes it. An option is withheld if the file has only a stand-in for
+//! its value, such as a password masked with asterisks. A default from the command line must then supply the value.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -31,7 +34,8 @@ const RESERVED: [&str; 3] = ["password_file", "template", "ceph"];
 /// The highest cipher suite that ipmitool implements.
 const LAST_CIPHER: u8 = 17;
 
-/// The address on the IPMB that ipmitool uses for itself unless it is given another.
+/// The address that ipmitool uses for itself on the IPMB, the bus between management controllers, unless it is given
+/// another.
 const LOCAL_ADDRESS: u8 = 0x20;
 
 /// A valid IPMI or Redfish device.
@@ -203,7 +207,8 @@ fn bmc_device(line: usize, agent: &str) -> Result<Device, Rejection> {
     Ok(device)
 }
 
-/// Whether a device with this agent is imported.
+/// Whether this fence agent uses IPMI or Redfish, so that its devices are imported. The line number 0 is a dummy,
+/// because the device is discarded.
 pub(super) fn is_bmc(agent: &str) -> bool {
     bmc_device(0, agent).is_ok()
 }
@@ -315,7 +320,11 @@ impl<'a> Draft<'a> {
         });
     }
 
-    /// Turns Ironic's bridging parameters into `target`. Without it, the agent would switch the enclosure off.
+    /// Turns Ironic's bridging parameters into the fence agent's option `target`.
+    ///
+    /// With bridging, the IP address belongs to an enclosure's controller, which forwards each request to one node's
+    /// controller. Without `target`, the agent would switch off the enclosure instead of that node. Bridging that the
+    /// agent cannot express is therefore rejected.
     fn resolve_bridging(&mut self) -> Result<(), Rejection> {
         let mode = self.options.remove("bridging");
         let target = self.options.remove("target_address");
@@ -403,7 +412,8 @@ fn option_name(name: &str) -> Result<String, Rejection> {
     name.ok_or_else(|| invalid("invalid option name"))
 }
 
-/// Returns why the value is not the option's real value, if it only stands in for that.
+/// If the value is only a stand-in for the real one, such as `****`, returns the reason as the end of a sentence about
+/// the option.
 fn placeholder_reason(name: &str, value: &str) -> Option<&'static str> {
     if value == "lrm://" {
         Some("is kept outside the CIB by cibsecret")

@@ -1,5 +1,9 @@
 //! Reads the STONITH resources of a Pacemaker CIB.
 //!
+//! The CIB (Cluster Information Base) is Pacemaker's XML configuration, and a STONITH resource is a fence device in it.
+//! A resource is a `primitive` element. Its values are `nvpair` elements, which are grouped in sets. A resource can
+//! inherit sets from a `template`, and `id-ref` refers to a set or pair that is defined elsewhere.
+//!
 //! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
@@ -100,7 +104,8 @@ impl<'a, 'input> Cib<'a, 'input> {
         let values = self
             .merge_values([resource, template], PARAMETERS)
             .map_err(problem)?;
-        // A resource also inherits the meta attributes of its group and its clone.
+        // A resource also inherits the meta attributes of its group and its clone, which are at most its two nearest
+        // ancestors. `ancestors` starts with the resource itself, so that is skipped.
         let owners = [resource, template]
             .into_iter()
             .chain(resource.ancestors().skip(1).take(2));
@@ -126,7 +131,8 @@ impl<'a, 'input> Cib<'a, 'input> {
             && bmc::is_bmc(agent)
             && !has_address
         {
-            // One resource serves several BMCs, and Pacemaker passes the host's port to the agent as the address.
+            // This resource serves several BMCs. Its `pcmk_host_map`, such as `n1:10.0.0.1;n2:10.0.0.2`, gives each
+            // host a port, which the agent uses as the BMC's address. Create one entry per host.
             for (host, port) in pacemaker::host_map(map) {
                 let mut entry = build_entry(line, agent, &values);
                 entry

@@ -1,5 +1,9 @@
 //! Finds a table's header, and decides which column holds which setting.
 //!
+//! A setting is one value of a device, such as `ip`, `username` or `host`. A title is a column's name in normalized
+//! form. Several columns may fit one setting, as `IP` and `iLO IP` do. Each then gets a [`Rank`], and the highest rank
+//! wins. The operator can override the choice with `--column`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -16,8 +20,8 @@ const PREAMBLE_LINES_MAX: usize = 20;
 /// Maximum size of the header and the lines before it. A spreadsheet's 16,384 empty columns fit.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
-/// The lowest likely port of a BMC's service, which is HTTP's. A lower number is rather a NIC's, an outlet's or a
-/// switch port's.
+/// The lowest port on which a BMC is likely to listen, which is HTTP's. A column `port` with lower numbers probably
+/// holds the numbers of NICs, PDU outlets or switch ports.
 const SERVICE_PORT_MIN: u16 = 80;
 
 /// Maximum number of columns that an error lists, and of characters in each name.
@@ -25,7 +29,8 @@ const LISTED_MAX: usize = 40;
 
 const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 
-/// The columns that `--column` chooses, by the names that the manual gives them, with their settings.
+/// The keys that `--column KEY=TITLE` accepts. Each pair is the key as the manual spells it, and the setting that it
+/// selects.
 const CHOOSABLE: [(&str, &str); 7] = [
     ("host", "host"),
     ("address", "ip"),
@@ -82,7 +87,9 @@ impl<'a> Choices<'a> {
         Some((setting, rank))
     }
 
-    /// Whether the addresses are in a column such as `power_address`. One that names the BMC is preferred.
+    /// Whether the devices' addresses are in a column such as `power_address`, in which case the related columns, such
+    /// as `power_user`, are used too. If the table also has an address column that names the BMC, such as `bmc_ip`,
+    /// that one is preferred and the result is false.
     fn has_power_columns(&self, record: &Record<'_>) -> bool {
         let is_power_address = |title: &Title| title.power_setting() == Some("ip");
         if let Some(choice) = self.0.get("ip") {
@@ -155,6 +162,7 @@ impl<'a> Header<'a> {
                     delimiter,
                     is_padded: row.contains(&format!("{delimiter} ")),
                 };
+                // The number of columns is not known yet, so the record may have any width.
                 let Ok(record) = rows.read(usize::MAX) else {
                     continue;
                 };
@@ -162,6 +170,8 @@ impl<'a> Header<'a> {
                 if rows.rest.is_empty() && head.len() < text.len() {
                     continue;
                 }
+                // The header was read from `head`. Continue at the same position in the whole text, to include all
+                // rows.
                 rows.rest = text.get(head.len() - rows.rest.len()..)?;
                 let header = Header::new(&record, rows, choices);
                 // A comment such as `# BMC` in a list of addresses is no header.
@@ -332,7 +342,9 @@ impl<'a> Header<'a> {
         }
     }
 
-    /// Refuses a column such as `ip` if it may hold the hosts' own addresses.
+    /// Refuses an address column with a generic name, such as `ip`, if it may hold the hosts' own addresses instead of
+    /// their BMCs'. That is suspected if an ignored column could hold the BMCs' addresses as well, or if the values
+    /// have prefix lengths.
     fn check_address(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
         let Some((index, taken)) = self.doubtful_column(layout, "ip") else {
             return Ok(());
@@ -365,7 +377,8 @@ impl<'a> Header<'a> {
         Ok(())
     }
 
-    /// Refuses a column `port` that follows the column of another device, whose port or outlet it may be.
+    /// Refuses a column `port` that comes directly after an ignored column about another device. In the header
+    /// `bmc_ip,pdu,port`, for example, the port is probably the PDU's outlet and not the BMC's TCP port.
     fn check_port(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
         let Some((index, port)) = self.doubtful_column(layout, "ipport") else {
             return Ok(());
@@ -417,7 +430,7 @@ pub(super) fn without_decimals(cell: &str) -> &str {
     let Some((whole, decimals)) = cell.split_once(['.', ',']) else {
         return cell;
     };
-    // Three zeros could be a group of thousands.
+    // `1,000` is left alone, because three zeros could mean a thousand.
     if matches!(decimals, "0" | "00") {
         whole
     } else {

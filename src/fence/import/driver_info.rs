@@ -12,7 +12,8 @@ use crate::options::boolean;
 use crate::problem::Problem;
 use crate::yaml::{self, Node, Value};
 
-/// The keys of one driver, the address first, with their settings.
+/// The keys of one of Ironic's power drivers, starting with the address. Each pair is the key in the source, and the
+/// setting that it becomes in the entry.
 type Keys = &'static [(&'static str, &'static str)];
 
 const IPMI: Keys = &[
@@ -142,7 +143,10 @@ fn variable_text(node: &Node) -> Result<&str, &'static str> {
     }
 }
 
-/// The entry of a node, or None if it has no address of a power device. `agent` is the operator's default.
+/// Builds the entry of a bare-metal node from its variables. Returns None if the node has no address of a power device.
+///
+/// `agent` is the operator's default fence agent. It chooses between IPMI and Redfish if the node's own variables name
+/// a driver for neither.
 pub(super) fn entry<'a>(
     variables: &Variables<'a>,
     line: usize,

@@ -218,7 +218,8 @@ impl<'a> Inventory<'a, '_> {
 
 /// The note about the hosts that have no BMC.
 fn ignored_hosts(hosts: &[&str]) -> String {
-    // A typo can turn a variable and its value into one name.
+    // A typo can turn a variable and its value into one name, such as `ipmi_password:secret`. Such a name must not be
+    // printed.
     let is_safe_to_quote = |name: &&str| is_host_name(name) && !name.contains([':', '=', ' ']);
     let mut names: Vec<&str> = hosts
         .iter()

@@ -1,5 +1,8 @@
 //! Collects the entries of a source, and accounts for what was taken from it and what was ignored.
 //!
+//! A source is the file that is imported, and an entry is one device as that file describes it. Besides the devices,
+//! the [`Ledger`] gathers notes for the operator, such as `ignored the column PDU`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +88,8 @@ impl Ledger {
         self.tally(text);
     }
 
-    /// Adds a note if it is new, and returns its tally. Returns None if there is no room for another note.
+    /// Adds a note if it is new, and returns its slot in `notes`. The outer None means that there is no room for
+    /// another note. The inner None means that no device has been counted for the note.
     fn tally(&mut self, text: String) -> Option<&mut Option<Tally>> {
         if self.notes.len() >= NOTES_MAX && !self.notes.contains_key(&text) {
             self.is_truncated = true;

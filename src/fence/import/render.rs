@@ -71,6 +71,8 @@ fn group_by_host(bmcs: Vec<Bmc>, levels_max: usize) -> Result<Vec<HostEntry>, Ve
     let mut hosts: BTreeMap<String, BTreeMap<_, Vec<Device>>> = BTreeMap::new();
     for (position, bmc) in bmcs.into_iter().enumerate() {
         let Some(name) = bmc.host else { continue };
+        // The sort key of the level: numbered levels come first, by their number. Each other BMC follows as a level of
+        // its own, in the order of the source.
         let order = (bmc.level.is_none(), bmc.level.unwrap_or(position));
         let levels = hosts.entry(name).or_default();
         levels.entry(order).or_default().push(bmc.device);

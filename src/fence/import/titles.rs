@@ -1,5 +1,9 @@
 //! Interprets the names that people give to columns and variables.
 //!
+//! A name is normalized to a [`Title`], and then mapped to a setting, which is one value of a device. For example, `iLO
+//! IP` becomes `iloip`. That is the BMC word `ilo` plus `ip`, so the column holds the setting `ip`. The word lists in
+//! this file are separated by spaces.
+//!
 //! Pure: no I/O and no clock.
 
 /// The words that mark a name as the BMC's rather than the host's. The first match wins, so `ilom` must precede `ilo`.
@@ -45,15 +49,15 @@ const POWER_NAMES: [(&str, &str); 4] = [
 const FALLBACK_NAMES: &str =
     "fqdn nodename servername computername devicename addr ipv4 ipv4address url pass pwd";
 
-/// Words in the name of an address that is neither a BMC's nor likely to be mistaken for one.
+/// Words that show that an address column belongs to something other than a BMC, as in `host_ip` or `gateway_address`.
 const OTHER_ADDRESS_WORDS: &str =
     "host node server os primary pdu switch gateway mask mac dns mail";
 
-/// Words, besides those above, in the name of something that bears on fencing.
+/// Parts of names that suggest that a column matters for fencing. If such a column is ignored, the operator is told so.
 const FENCING_WORDS: &str = "fenc stonith pdu outlet plug power user login pass secret credential cipher priv \
     lanplus bridg target transit port status mgmt management";
 
-/// How sure it is that a column holds its setting.
+/// How certain it is that a column holds its setting, from the least to the most certain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
     Fallback,
@@ -104,7 +108,8 @@ impl Title {
         setting_in(&POWER_NAMES, &self.0)
     }
 
-    /// The rest of a name that starts or ends with a BMC word, or one with a version such as `ilo5`.
+    /// If the name starts or ends with one of [`BMC_WORDS`], returns the rest of it. A version number after a leading
+    /// word is removed too. For example, both `ilo5user` and `userbmc` yield `user`.
     fn without_bmc_word(&self) -> Option<&str> {
         BMC_WORDS.split(' ').find_map(|word| {
             let after = self.0.strip_prefix(word);

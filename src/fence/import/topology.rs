@@ -1,5 +1,9 @@
 //! Reads the `fencing-topology` of a Pacemaker CIB.
 //!
+//! The topology lists the levels that Pacemaker tries in order to fence a host. Each `fencing-level` has a number
+//! (`index`), a list of devices, and a target, which is the host that it fences. Instead of naming a target, a level
+//! may select hosts by a pattern or an attribute.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +29,7 @@ struct Member<'a> {
 /// The levels of all hosts.
 #[derive(Default)]
 pub(super) struct Topology<'a> {
-    /// The first level of each device for each target.
+    /// The lowest-numbered level that uses a device, by the device's resource ID and then by the level's target.
     members: BTreeMap<&'a str, BTreeMap<Option<&'a str>, Member<'a>>>,
     /// The hosts that some level names explicitly.
     targets: BTreeSet<&'a str>,

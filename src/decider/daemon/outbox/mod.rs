@@ -112,6 +112,8 @@ async fn run_channels(queue: Queue, host: String, newest: u64) {
     workers.join_all().await;
 }
 
+/// Logs a rate-limited warning. The empty subject makes all such failures share one limit, and `suppressed` is the
+/// number of warnings that were skipped since the last one.
 fn log_start_failure(error: &JournalError) {
     if let Some(suppressed) = now_and_then("notification start", "", clock::now()) {
         let error = Chain(error);
