@@ -86,13 +86,15 @@ pub enum Reach {
 /// The progress of one retention pass, which [`crate::Database::sweep`] runs step by step.
 #[derive(Debug, Clone)]
 pub struct Sweep {
+    /// How long history is kept; None keeps all of it.
     keep: Option<Duration>,
     reach: Reach,
+    /// Whether the pass only counts the expired rows, without deleting them.
     pub(crate) is_dry: bool,
     stage: Stage,
     /// The ID after which the scan continues.
     after: i64,
-    /// The ID up to which every sample has been deleted.
+    /// The ID up to which every sample has been deleted. The next pass can start there, instead of at the lowest ID.
     floor: i64,
     /// Whether every sample that the pass has scanned was expired, so that `floor` can still rise.
     is_at_floor: bool,
@@ -127,6 +129,7 @@ impl Sweep {
             Reach::Whole => i64::MIN,
             Reach::Front | Reach::FrontAndOrphans => floor,
         };
+        // If all history is kept, skip to the stages for deduplication data, which expires regardless.
         let stage = match (keep, reach) {
             (Some(_), _) => Stage::Samples,
             (None, Reach::Front) => Stage::Messages,
@@ -362,8 +365,9 @@ async fn scan_unused(
     let mut end: Option<i64> = session
         .fetch_one(operation, AssertSqlSafe(text), values)
         .await?;
-    // Scalar subqueries, because MySQL turns NOT EXISTS into an antijoin that reads all of `sample`. The outer one needs only
-    // the index; otherwise MariaDB 11 prefers a table scan if there are few meters.
+    // Select the rows to which no unexpired sample refers. The query uses `(SELECT 1 … LIMIT 1) IS NULL`, because MySQL
+    // turns NOT EXISTS into an antijoin that reads all of `sample`. The expiry check is a second, nested subquery, so
+    // that the first reads only indexed columns. Otherwise MariaDB 11 prefers a table scan if there are few meters.
     let text = format!(
         "SELECT {id} FROM {table} WHERE {id} > ? AND {id} <= ? AND \
          (SELECT 1 FROM sample AS entry WHERE entry.{column} = {table}.{id} \
@@ -451,6 +455,7 @@ async fn scan_oldest(
         .await?;
     if found > 0 {
         let oldest = format!("FROM {table} WHERE {at} < ? ORDER BY {at} LIMIT ?");
+        // SQLite needs a subquery to limit a deletion (first form), whereas MySQL limits it directly (second form).
         let text = session.engine().choose(
             format!("DELETE FROM {table} WHERE {key} IN (SELECT {key} {oldest})"),
             format!("DELETE {oldest}"),
@@ -483,6 +488,7 @@ impl Transaction {
                 .session
                 .run(operation, AssertSqlSafe(text), values)
                 .await?;
+            // Metadata rows are deleted along with their resource, and do not count as resources.
             if !is_metadata {
                 *count += done.changed;
             }

@@ -39,7 +39,8 @@ pub(crate) const MAX_PATHS: usize = 16;
 pub(crate) struct EpochWindow {
     /// The sequence numbers of the stored readings.
     pub(crate) seen: SeqSet,
-    /// The sequence number up to which readings no longer update current state.
+    /// The sequence number up to which an operator has retired the readings, with `forget` or `reset-identity`. Retired
+    /// readings no longer update current state.
     pub(crate) retired_seq: i64,
 }
 
@@ -99,7 +100,9 @@ pub(crate) fn deduplicate<'a>(
     sorted
 }
 
-/// Closes the oldest sequence number gaps of each record that has more than `MAX_GAPS`. Returns the number closed.
+/// Bounds the size of the deduplication records. Each lost reading leaves a gap in its record's sequence numbers. If a
+/// record has more than `MAX_GAPS`, its oldest gaps are filled, as if those readings had been stored. Returns the
+/// number of gaps that were closed.
 pub(crate) fn close_gaps(windows: &mut Windows<'_>) -> usize {
     let windows = windows.values_mut().flatten();
     windows.map(|window| window.seen.close_gaps(MAX_GAPS)).sum()
@@ -145,7 +148,8 @@ pub(crate) struct KnownState {
     pub(crate) tags: u64,
 }
 
-/// A state's position in a shared round (a row of `ha_round`).
+/// A state's position in a shared round. That is a row of `ha_round`, which records the latest poll for a group of
+/// unchanged states so that their own rows need not be rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RoundPlace {
     /// The round's number.
@@ -218,6 +222,8 @@ impl KnownState {
         }
 
         let begins_run = state.run.began == reading.order;
+        // A new value is recorded in `ha_change` only if the meter reports a state, as opposed to a measurement. The
+        // first reading of any meter is recorded too, and so is the first after the previous one had expired.
         let is_event = begins_run && (had_no_valid_reading || meters::is_state(meter));
         // The metadata of `instance.round` reports where Nova keeps the instances' disks. A change in it counts as a
         // state change, because the decider must learn of a lost mount at once.
@@ -312,9 +318,9 @@ impl<'r, 'a> ByState<'r, 'a> {
     }
 }
 
-/// The maximum number of deferrable history samples per transaction. A sample is deferrable if the state's next reading
-/// can be stored in its place. After an outage, every state is due for a sample, and writing them all at once would
-/// delay current state by seconds.
+/// The usual maximum number of deferrable history samples per transaction. A sample is deferrable if the state's next
+/// reading can be stored in its place. After an outage, every state is due for a sample, and writing them all at once
+/// would delay current state by seconds.
 ///
 /// The budget shrinks for transactions with more readings than this number. It never falls below twice the average
 /// demand for samples, so every deferred sample is eventually written.
@@ -353,7 +359,10 @@ impl HistoryPart {
             let interval = row.reading.as_ref()?.interval;
             Some(downsampling.per_mille(&row.received.meter.name, interval))
         };
+        // The average demand: how many of these readings are expected to be samples. Each share is in thousandths.
         let needed = readings.iter().filter_map(share).sum::<usize>() / 1000;
+        // The budget is inversely proportional to the size of a large batch: 1,000 samples for up to 1,000 readings,
+        // but 250 for 4,000 readings.
         let budget = HISTORY_BUDGET * HISTORY_BUDGET / readings.len().max(HISTORY_BUDGET);
         HistoryPart {
             rows: BTreeSet::new(),
@@ -385,7 +394,9 @@ impl HistoryPart {
         has_budget
     }
 
-    /// Adds a reading to history if downsampling selects it. `state` is its state after the reading.
+    /// Adds a reading to history if downsampling selects it. `state` is its state after the reading, and
+    /// `has_new_value` is whether the reading differs from the previous value. Only a deferrable sample is limited by a
+    /// budget; see [`HISTORY_BUDGET`].
     fn offer(
         &mut self,
         candidate: StateReading<'_, '_>,
@@ -397,8 +408,9 @@ impl HistoryPart {
         let meter = row.received.meter.name.as_str();
         let is_deferrable = match role {
             Role::Duplicate => return,
+            // An instance's new state is stored at once. For any other reading, a later one can serve as the sample.
             Role::New => !(has_new_value && meter == meters::INSTANCE_STATE.name),
-            // The next backlog reading may belong to a different downsampling interval.
+            // The next reading of a backlog may belong to a later downsampling period, so it cannot replace this one.
             Role::Backlog => false,
         };
         let is_selected = match state {
@@ -424,8 +436,8 @@ impl HistoryPart {
 pub(crate) struct StateChange<'r, 'a> {
     /// The state after the batch.
     pub(crate) state: KnownState,
-    /// The message from which the state's row is rewritten. None if the current reading is unchanged, and the batch
-    /// only shortened the duration of the value or added a history sample.
+    /// The reading that the state's row must show, with its message: a newer reading, or a copy of the current one that
+    /// adds a path. None if the batch only shortened the duration of the value or added a history sample.
     pub(crate) shown: Option<(&'r Row<'a>, &'r AgentReading<'a>)>,
     /// Whether the state advanced to a newer reading.
     pub(crate) is_moved: bool,
@@ -477,7 +489,9 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
                 None => Ordering::Greater,
             };
             match (order, role, &mut state) {
+                // An older reading cannot replace the value, but may show that the value began later than recorded.
                 (Ordering::Less, _, Some(state)) => state.run = state.run.after_late(reading),
+                // A copy of the current reading can only add the path over which it arrived.
                 (Ordering::Equal, Role::New | Role::Duplicate, Some(state)) => {
                     if let Some(path) = &row.received.path
                         && state.add_path(path)

@@ -1,5 +1,10 @@
 //! Recognises instance polls that repeat the stored one, so that no instance's row is rewritten.
 //!
+//! An *instance poll* consists of one `instance.state` reading for each instance of a host, followed by an
+//! `instance.round` reading whose value is the number of instances. Their sequence numbers are consecutive, so the last
+//! reading shows whether the poll is complete. A host's *instance list* is the summary of its stored poll, with which
+//! later polls are compared.
+//!
 //! A repeated poll is recorded only in the host's `instance.round` row. That row keeps the sequence number of the
 //! stored poll, and its times are updated. It also records how far the sequence numbers have advanced and how many
 //! repeats there were. The `ha_present` view adds these two numbers to each instance of the stored poll.
@@ -22,7 +27,7 @@ pub(crate) struct InstanceList {
     /// A hash of the instances, their states and their metadata, in order.
     digest: u64,
     paths: ReceivePaths,
-    /// The sequence number in the `instance.round` row.
+    /// The sequence number in the `instance.round` row. It stays that of the stored poll while the poll is repeated.
     stored_seq: i64,
     /// How many times the poll was repeated since the rows were written.
     repeats: i64,
@@ -42,6 +47,7 @@ pub(crate) struct InstanceList {
 pub(crate) struct Repeat {
     /// How far the sequence numbers have advanced since the stored poll.
     pub(crate) advance: i64,
+    /// How many times the stored poll has been repeated, including this time.
     pub(crate) repeats: i64,
     pub(crate) observed_at: i64,
     pub(crate) received_at: i64,
@@ -167,6 +173,8 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
         // The sort is stable, so a new reading stays ahead of its duplicates.
         arrivals.sort_by_key(|arrival| arrival.reading.order);
         let round = *arrivals.last()?.reading;
+        // The last reading should be `instance.round`, whose value counts the instances before it. For example, a value
+        // of 3 with sequence number 20 means that the poll began at 17.
         let first_seq = round.order.seq - i64::from(as_count(round.volume)?);
         let readings = arrivals.chunk_by(|a, b| a.reading.order == b.reading.order);
 
@@ -221,6 +229,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
             }
             samples.push(state.in_history);
         }
+        // The poll's last row is the `instance.round` reading.
         let round_sample = samples.pop()?;
 
         Some(InstanceList {
@@ -286,8 +295,11 @@ impl InstanceList {
         })
     }
 
-    /// Whether a poll has the same content as this list and arrived before the list expired. Unless `is_quiet`, it must
-    /// also have come over the same paths.
+    /// Whether a poll has the same content as this list, and arrived before the list expired.
+    ///
+    /// `is_quiet` means that the collector uses the quiet route (see [`super::quiet`]), which discards the copies of a
+    /// poll from other paths. The paths are then not compared. Otherwise the poll must also have come over the same
+    /// paths.
     pub(crate) fn is_repeated_by(&self, poll: &InstancePoll<'_, '_>, is_quiet: bool) -> bool {
         let round = &poll.round;
         let expires_at = self.received_at.saturating_add(round.believed_for);
@@ -300,9 +312,11 @@ impl InstanceList {
         is_same && is_later && is_in_time
     }
 
-    /// Records a poll that repeats this list. Returns None if a history sample is due, because the rows of the states
-    /// must then be rewritten. If `is_quiet`, that holds only for first samples, and the `instance.round` row records
-    /// the later ones. The readings that need no such write are added to `history`.
+    /// Records a poll that repeats this list, and adds its readings that become history samples to `history`.
+    ///
+    /// Returns None if the poll must be stored in full after all. That happens when history samples are due and the
+    /// budget allows them, because each state's own row records its latest sample. With the quiet route (`is_quiet`),
+    /// only first samples need that: the `instance.round` row records the time of later ones for all instances.
     pub(crate) fn repeat(
         &mut self,
         poll: &InstancePoll<'_, '_>,
@@ -322,10 +336,12 @@ impl InstanceList {
             match downsampling.is_due(&meter.name, round, newest) {
                 // The meter is not downsampled, so no row tracks its samples.
                 None => kept.extend(rows.iter().map(|row| row.index)),
+                // A later sample is due, and the `instance.round` row can record it.
                 Some(true) if is_quiet && newest.is_some() => {
                     kept.extend(rows.iter().map(|row| row.index));
                     sampled_at = Some(round.observed_at.unix_micros());
                 }
+                // A sample is due and fits the budget, so the rows of the states must be rewritten.
                 Some(true) if history.reserve(newest.is_none(), rows.len()) => return None,
                 // No sample is due, or it is deferred for lack of budget.
                 Some(_) => {}

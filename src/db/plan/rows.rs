@@ -175,7 +175,8 @@ pub(crate) struct AgentReading<'a> {
     /// The arrival time minus any known delay in transit, in Unix microseconds by the database's clock. It is set once
     /// the transaction has read that clock.
     pub(crate) received_at: i64,
-    /// Since when equal readings have arrived without a gap, if the collector has dropped some of them.
+    /// Set if the collector dropped earlier, equal readings for lack of room: the time since which such readings have
+    /// arrived without a gap. It keeps the dropped readings from being taken for an outage of the host.
     pub(crate) unbroken_since: Option<i64>,
     /// The polling interval in microseconds, if the reading declares one.
     pub(crate) interval: Option<i64>,
@@ -313,6 +314,7 @@ fn agent_reading(received: &Received) -> Result<Option<AgentReading<'_>>, RowRef
         },
         volume,
         observed_at: received.timestamp.ok_or(RowRefusal::TimestampMissing)?,
+        // The transaction fills in these two fields later.
         received_at: 0,
         unbroken_since: None,
         interval: interval.map(micros),
@@ -339,6 +341,7 @@ fn validate_message(received: &Received) -> Result<(), RowRefusal> {
     if received.timestamp.is_some_and(|at| !is_in_calendar(at)) {
         return Err(RowRefusal::TimestampOutOfRange);
     }
+    // The 0 below is the length of the flattened key, which is empty at the top level.
     let mut values_left = MAX_METADATA_VALUES;
     check_value(&received.metadata, 0, MAX_METADATA_DEPTH, &mut values_left)?;
     // The cheap upper bound spares nearly all messages the serialization.
@@ -390,7 +393,10 @@ fn fits_chars(text: &str, characters: usize) -> bool {
     text.len() <= characters || text.chars().nth(characters).is_none()
 }
 
-/// Checks a metadata value whose flattened key is `key_chars` characters long.
+/// Checks a metadata value and everything nested in it against the limits of the `metadata_*` tables.
+///
+/// `key_chars` is the length of the value's flattened key, such as 6 for `a.b[0]`. `depth_left` is how many more levels
+/// of maps and lists are allowed, and `values_left` is how many more values the whole message may have.
 fn check_value(
     value: &Value,
     key_chars: usize,
@@ -400,6 +406,7 @@ fn check_value(
     *values_left = values_left
         .checked_sub(1)
         .ok_or(RowRefusal::MetadataTooLarge)?;
+    // Only maps and lists need another level, so only their arms raise this error.
     let inner_depth = depth_left.checked_sub(1).ok_or(RowRefusal::MetadataTooDeep);
     match value {
         Value::Map(entries) => {
@@ -417,7 +424,7 @@ fn check_value(
         }
         Value::List(items) => {
             let inner_depth = inner_depth?;
-            // Every item is checked with the longest index.
+            // An item's key ends in its index, as in `c[12]`. For simplicity, assume the longest index for all items.
             let digits = items.len().saturating_sub(1).to_string().len();
             let item_key_chars = key_chars + digits + "[]".len();
             for item in items {
@@ -439,8 +446,8 @@ fn check_value(
     Ok(())
 }
 
-/// Hashes a message's authentication method and metadata. The hash detects changes to a state's row that do not affect
-/// its value, sequence number or times.
+/// Hashes a message's authentication method and metadata, together called its tags. Comparing two hashes shows whether
+/// a state's row must be rewritten although its value is the same.
 pub(crate) fn tags(received: &Received) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     received.evidence.proof.hash(&mut hasher);

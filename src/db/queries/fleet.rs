@@ -95,8 +95,9 @@ pub struct FleetChanges {
     pub mark: ChangeCursor,
 }
 
-/// The maximum delay between a host becoming overdue and being reported as silent, in microseconds. The delay arises
-/// because its collector must first have been listening for long enough.
+/// The maximum delay between a host becoming overdue (its heartbeat has expired) and being reported as silent, in
+/// microseconds. The delay arises because its collector must first have been listening for long enough. A search for
+/// changes therefore also returns the hosts that became overdue this long before the cursor.
 const SILENCE_DELAY_MICROS: i64 = 3_000_000;
 
 /// The maximum number of changes read at once to find the changed hosts. A host that loses its storage makes about ten.
@@ -198,7 +199,8 @@ async fn read_observers(
     Ok(fleet)
 }
 
-/// The queries for the paths, rounds, agent records and states of a list of observers.
+/// The queries for the paths, rounds, agent records and states of a list of observers. [`fetch_for_names`] fills in the
+/// names where a query has `IN (*)`.
 fn queries_for_observers() -> [String; 4] {
     let states = states_query_where("metadata, paths", "observer IN (*)");
     [
@@ -239,8 +241,10 @@ pub(crate) async fn states_of(
 
 fn states_query(extent: Extent) -> SqlStr {
     let (metadata, which) = match extent {
-        // This condition makes SQLite use the primary key, which is ordered by observer.
+        // Every row meets this condition. It makes SQLite use the primary key, which is ordered by observer.
         Extent::Whole => ("metadata, paths", "observer >= ''"),
+        // Select an empty JSON object and list in place of the metadata and the paths. Of the pollster failures, only
+        // those of the storage check are included.
         Extent::Brief => (
             "'{}', '[]'",
             "meter IN ('compute.heartbeat', 'storage_connectivity', 'pollster.failed') \
@@ -298,8 +302,9 @@ impl FromRow for StateRow {
     }
 }
 
-/// The SQL expression for the time after its last delivery at which a path becomes overdue. The query must join the
-/// heartbeat's `ha_round` row under the alias `heartbeat`.
+/// The SQL expression for how long a path stays fresh after its last delivery, in microseconds. That is the timeout of
+/// the host's heartbeat, or 90 s for a host without one. The query must join the heartbeat's `ha_round` row under the
+/// alias `heartbeat`.
 pub(super) const PATH_TIMEOUT: &str = "coalesce(heartbeat.believed_for, 90000000)";
 
 /// The query for each path's age and freshness. A path is fresh if it delivered a reading within the timeout of the
@@ -325,6 +330,8 @@ impl FromRow for PathRow {
     }
 }
 
+/// The query for the retained instance polls: how many instances each listed, how many of their readings are missing,
+/// and its age in seconds.
 const ROUNDS_QUERY: &str = "SELECT round.observer, round.epoch, round.seq, round.instances, round.missing, \
      (clock.now - round.received_at) / 1e6 FROM ha_clock AS clock CROSS JOIN ha_instance_round AS round";
 
@@ -382,6 +389,8 @@ fn read_rival(row: &mut SqlRow<'_>) -> Result<Option<Rival>, StoreError> {
     })
 }
 
+/// The query for each collector: the age of its latest heartbeat, its number of hosts, how long that heartbeat took
+/// from sending to storing, and its counts of refused messages as JSON. Both times are in seconds.
 const COLLECTORS_QUERY: &str = "SELECT collector.collector, (clock.now - collector.sent_at) / 1e6, collector.hosts, \
      (collector.stored_at - collector.sent_at) / 1e6, collector.refused \
      FROM ha_clock AS clock CROSS JOIN ha_collector AS collector ORDER BY collector.collector";

@@ -18,7 +18,8 @@ const SAMPLES_MAX: u64 = 1000;
 /// The maximum number of resources per page. Each may have several rows and dozens of meters.
 const RESOURCES_MAX: i64 = 256;
 
-/// Joins samples with their meters and resources. Callers append conditions.
+/// Joins samples with their meters and resources. It ends in `WHERE 1 = 1`, so that callers can append any number of
+/// conditions that each begin with `AND`.
 const FROM_SAMPLES: &str = "FROM sample JOIN meter ON meter.id = sample.meter_id \
      JOIN resource ON resource.internal_id = sample.resource_id WHERE 1 = 1";
 
@@ -35,9 +36,10 @@ pub struct Samples {
 enum Position {
     /// Before the newest sample.
     Newest,
-    /// After the sample with this timestamp, in the table's format, and this ID.
+    /// After the sample with this timestamp, in the table's format, and this ID. Samples are listed newest first, so
+    /// the next page has older ones.
     After(String, i64),
-    /// Among the samples without a timestamp, after this ID.
+    /// Among the samples without a timestamp, which come last. The next page has the IDs below this one.
     Undated(i64),
     /// After the last sample.
     End,
@@ -56,6 +58,7 @@ impl Samples {
 /// A pagination cursor for resources, in ID order.
 #[derive(Debug, Clone, Default)]
 pub struct Resources {
+    /// The last resource ID of the previous page; None before the first page.
     after: Option<String>,
 }
 
@@ -318,9 +321,13 @@ pub(crate) async fn statistics(
         });
     }
     let (conditions, filter_values) = filter_to_sql(filter, engine);
+    // `period` is the SQL for the number of a sample's period: (timestamp - start) / length, in microseconds. Without
+    // periods, all samples are in period 0.
     let (period, only_dated, values) = match periods {
         Some(Periods { start, length }) => {
-            // Use integer arithmetic: `julianday()` could round a timestamp into the wrong period.
+            // The first expression is for SQLite, whose timestamps are text: it adds the six digits of the fraction to
+            // the whole seconds. It avoids `julianday()`, which could round a timestamp into the wrong period. The
+            // second is for MySQL, whose timestamps are decimal seconds.
             let period = engine.choose(
                 "(CAST(strftime('%s', substr(sample.timestamp, 1, 19)) AS INTEGER) * 1000000 \
                  + CAST(substr(sample.timestamp || '000000', 21, 6) AS INTEGER) - ?) / ?",

@@ -1,4 +1,9 @@
 //! The write transaction. [`Transaction::store`] lists the steps that store a batch.
+//!
+//! An *observer* is a host whose agent reports readings. Each start of the agent begins an *epoch*, in which its
+//! readings have increasing sequence numbers. A *window* is the deduplication record of one epoch: the sequence numbers
+//! that are already stored. A *plain* sample comes from a Ceilometer sender instead of an agent, and is deduplicated by
+//! its message ID. For registrations, which stand in for unchanged readings, see [`crate::plan::quiet`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -31,7 +36,8 @@ const MAX_EPOCHS: i64 = 64;
 /// broker that was down overnight. A duplicate that arrives later is stored again, as in Ceilometer.
 pub(crate) const MESSAGE_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
 
-/// The `retired_seq` of a fully retired epoch, none of whose readings update current state.
+/// The `retired_seq` of a fully retired epoch. An operator's `forget` or `reset-identity` retires an epoch's readings
+/// up to `retired_seq`, so that they no longer update current state. This value covers all of them.
 pub(crate) const RETIRED: i64 = i64::MAX;
 
 /// The stored sequence numbers of each observer and epoch.
@@ -56,7 +62,8 @@ pub(crate) struct Transaction {
     pub(crate) engine: Engine,
     /// The names of the tables.
     pub(crate) layout: Layout,
-    /// Whether unchanged readings are left unwritten, which needs the quiet layout and downsampling.
+    /// Whether the quiet route is in use: unchanged frames stay in memory, and only a shared watermark row records
+    /// their arrival. This needs the quiet table layout, and history that is downsampled.
     pub(super) is_quiet: bool,
     /// The database's clock, read after the lock was acquired.
     pub(crate) now: i64,
@@ -66,13 +73,16 @@ pub(crate) struct Transaction {
     pub(crate) cache: WriterCache,
     /// The name of the collector that received the readings; empty if the writer is not a collector.
     pub(crate) collector: String,
-    /// Whether the transaction has changed cached rows without claiming their hosts.
+    /// Whether the commit must clear the caches of all other collectors. That is needed after changing rows that they
+    /// may have cached, without first becoming the owner of the hosts concerned.
     pub(super) invalidates_caches: bool,
     /// Whether another collector has written since this one's last transaction.
     pub(super) other_collector_has_written: bool,
-    /// Whether the collectors have recently competed for an overloaded database.
+    /// Whether several collectors have been overloading the database for some time. This collector then discards its
+    /// copies of datagrams from hosts that another collector is still storing; see [`crate::plan::ownership`].
     pub(super) is_contended: bool,
-    /// Whether this transaction has found a backlog that shows such an overload.
+    /// Whether many readings in this transaction had waited for seconds while another collector was writing. If that
+    /// keeps happening, later transactions have `is_contended` set.
     pub(super) is_backlogged: bool,
     /// The collector's record of arrivals on each path.
     pub(crate) receptions: Arc<Mutex<Receptions>>,
@@ -117,6 +127,8 @@ impl Transaction {
         self.set_arrival_times(&mut rows);
         let registered = self.read_registered(&mut rows).await?;
 
+        // Drop the rows that the collector that owns their host has already stored, and take over the remaining hosts.
+        // Then separate new rows from duplicates.
         report.duplicates += self.claim(&mut rows).await?;
         let mut windows = self.load_windows_for_rows(&rows).await?;
         let mut fresh = self.record_message_ids(&rows).await?;
@@ -131,6 +143,9 @@ impl Transaction {
         }
         count_held_back(&sorted.new, report);
 
+        // Decide what the new rows change, and which of them become history samples. `supersede` first brings the
+        // cached states up to date with the repeats that were only kept in memory. `thins` reports that history is
+        // downsampled.
         report.thins = self.downsampling != Downsampling::default();
         let advanced = self.supersede(&sorted, &registered).await?;
         let deduplicated = true;
@@ -157,7 +172,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Whether a new row is stored in history. `selected` has the choice among the readings that may affect a state.
+    /// Whether a new row is stored in history. For live and backlog readings, that was decided while their states were
+    /// updated, and `selected` has the result.
     fn is_sample(&self, row: &Row<'_>, selected: &HistoryPart) -> bool {
         // Plain Ceilometer samples are not downsampled.
         let Some(reading) = &row.reading else {
@@ -190,13 +206,16 @@ impl Transaction {
         self.claim(&mut rows).await?;
         let mut windows = self.load_windows_for_rows(&rows).await?;
         let mut sorted = batch::deduplicate(rows, &mut windows, &mut HashSet::new());
+        // Treat duplicates as new: a reading that is already in history may not have updated its state yet.
         sorted.new.append(&mut sorted.duplicates);
         self.find_late_copies(&mut sorted, &registered).await?;
         let mut report = StoreReport::default();
-        // No history is written here, so these readings must not count as their period's sample.
+        // Turn downsampling off. It would note a reading as the history sample of its period, but no history is written
+        // here.
         self.downsampling = Downsampling::default();
         let advanced = self.supersede(&sorted, &registered).await?;
-        // The rest of an instance poll may already be stored, or may arrive later from a backlog.
+        // Do not treat an instance poll as a repeat of the stored one, because these readings may be only part of it.
+        // The rest may already be stored, or may arrive later from a backlog.
         let deduplicated = false;
         let changes = self
             .state_changes(&sorted, advanced, deduplicated, &mut report)
@@ -259,7 +278,8 @@ impl Transaction {
         self.load_windows(keys).await
     }
 
-    /// Loads the deduplication records of these epochs.
+    /// Loads the deduplication records of these epochs, from the cache or else from `ha_seen`. A new epoch gets an
+    /// empty record. An epoch whose record may have been deleted gets None, so that its readings are rejected.
     pub(super) async fn load_windows<'a>(
         &mut self,
         keys: Vec<EpochKey<'a>>,
@@ -362,7 +382,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Returns the observers for which a counting query yields more than `limit`.
+    /// Returns the observers that have more than `limit` rows in some table. `query` is a counting query without its
+    /// leading `SELECT`, and `values` supplies its parameters for one observer.
     pub(crate) async fn find_observers_over_limit<'o>(
         &mut self,
         query: &str,

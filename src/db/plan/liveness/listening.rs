@@ -37,10 +37,12 @@ const PATHS_MAX: usize = 64;
 /// silent.
 const SERVED_MAX: usize = 65_536;
 
-/// How long a refused or delayed message is remembered: longer than any host's timeout.
+/// How long the collector remembers that a host's message was refused or delayed. Such a message still shows that the
+/// host is running, so it is remembered for longer than any host's timeout.
 const UNUSABLE_MICROS: i64 = 200_000_000;
 
-/// A host's timeout is imminent for this long before and after it ends.
+/// A host's timeout counts as imminent from this long before it expires until this long after. The collector can then
+/// send an additional heartbeat, to prove the host's silence without waiting for the regular one.
 const IMMINENT_MICROS: i64 = 1_000_000;
 
 /// If more timeouts are imminent at once, their cause may be an overload, which additional heartbeats would worsen.
@@ -78,6 +80,7 @@ impl Period {
 /// A collector's ability to receive on one path: a row of `ha_listener`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Listener {
+    /// The latest period in which the path is known to have worked without interruption.
     pub(crate) period: Period,
     /// When any reading last arrived.
     pub(crate) received_at: i64,
@@ -119,11 +122,14 @@ impl Listener {
         let seen = traffic.map_or(0, |traffic| traffic.hosts);
         let hosts = before.map_or(0, |before| before.hosts).max(seen);
 
-        // A path's period begins within the collector's own.
+        // The period keeps its stored start. On a new path, it starts when readings began to arrive.
         let first_arrival = witnessed.map_or(received_at, |witnessed| witnessed.since);
         let since = before.map_or(first_arrival, |before| before.period.since);
+        // Clamp the start to the collector's own period: no path was listened to while the collector was interrupted.
         let since = since.min(own.until).max(own.since);
-        // A UDP path with one host has no other host whose readings could show that it works.
+        // A witness is a reading from another machine or through the broker, which shows that the path works. A UDP
+        // path with one host needs none, because no other host could supply one once that host fails. Its period simply
+        // ends with the collector's own.
         let needs_witnesses = hosts >= PATH_FAILURE_HOSTS_MIN || is_broker(path);
         let period = if !needs_witnesses {
             Period { since, ..own }
@@ -156,7 +162,8 @@ impl Listener {
 pub(crate) struct Traffic {
     /// The latest arrival from any sender.
     received_at: i64,
-    /// The latest period without a gap in the readings from other machines or through the broker.
+    /// The latest period in which witnesses arrived without a gap. A witness is a reading from another machine or
+    /// through the broker, which shows that the network or the broker works. None if there has been none.
     witnessed: Option<Period>,
     /// The number of hosts that send the readings counted in `witnessed`.
     hosts: i64,
@@ -190,8 +197,9 @@ struct PathLog {
 #[derive(Debug)]
 struct HostLog {
     received_at: i64,
-    /// The timeout of the host's fastest source, and when that source last reported.
+    /// The timeout of the host's fastest source, which is the shortest among its recent readings.
     timeout: i64,
+    /// When a reading with that timeout last arrived.
     timeout_at: i64,
 }
 
@@ -210,7 +218,7 @@ impl Receptions {
             return;
         };
         let is_host = may_be_host(host);
-        // A reading counts as delayed if it has waited for longer than its polling interval.
+        // A reading counts as delayed if it has waited for longer than its polling interval, a third of its timeout.
         if is_host && now - at > timeout / 3 {
             self.unusable.insert(host.to_owned(), (now, "delayed"));
         }
@@ -277,7 +285,9 @@ impl Receptions {
             .collect()
     }
 
-    /// The end of the first imminent timeout, among the hosts that have stopped reporting on all their paths.
+    /// The earliest time at which a host's timeout expires, among those within [`IMMINENT_MICROS`] of `now`. A host
+    /// that has since reported on another path does not count. Returns None if there is no such host, or more than
+    /// [`IMMINENT_MAX`].
     pub(crate) fn imminent_timeout(&self, now: i64) -> Option<i64> {
         let mut imminent = BTreeMap::new();
         for (host, log) in self.paths.values().flat_map(|path| &path.hosts) {
@@ -328,7 +338,8 @@ impl PathLog {
     fn record_witness(&mut self, host: &str, at: i64, timeout: i64) {
         let traffic = &mut self.traffic;
         traffic.timeout = traffic.timeout.min(timeout);
-        // A timeout equals three polling intervals, so an outage shorter than two intervals cannot make a host overdue.
+        // A gap of up to 1.8 polling intervals (3/5 of the timeout, which is three intervals) does not interrupt the
+        // period. An outage shorter than two intervals cannot make a host overdue.
         let gap_max = traffic.timeout * 3 / 5;
         traffic.witnessed = Some(match traffic.witnessed {
             Some(before) if at - before.until <= gap_max => Period {
@@ -360,6 +371,8 @@ impl PathLog {
         }
     }
 
+    /// Forgets the hosts that no longer use the path, and returns the traffic with the count and the shortest timeout
+    /// of the others. Inactivity is measured from the path's latest witness, so a path that fails keeps its hosts.
     fn summarize(&mut self) -> Traffic {
         let last = self.traffic.witnessed.map_or(0, |period| period.until);
         self.hosts

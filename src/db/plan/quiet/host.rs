@@ -21,7 +21,7 @@ use crate::plan::seq_set::{MAX_GAPS, SeqSet};
 /// stored as usual.
 const SERIES_MAX: usize = 4096;
 
-/// A frame that was received and is not stored.
+/// A frame whose arrival a publication has recorded, without storing its readings as current state.
 #[derive(Debug)]
 pub struct Arrival {
     pub frame: Arc<RepeatedFrame>,
@@ -49,7 +49,8 @@ impl Arrival {
     }
 }
 
-/// What a host's kept frames add to the history and to the deduplication record.
+/// What must still be written for a host's kept frames: the samples that are due for history, and the sequence numbers
+/// for `ha_seen`, by which later copies are recognised as duplicates.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DueSamples {
     pub(crate) epoch: i64,
@@ -57,7 +58,7 @@ pub(crate) struct DueSamples {
     pub(crate) frames: Vec<Arc<RepeatedFrame>>,
     /// When the first of them arrived.
     pub(crate) since: i64,
-    /// The sequence numbers of all kept frames since the last such record.
+    /// The sequence numbers of all frames that were accounted for since `ha_seen` was last written for them.
     pub(crate) seqs: SeqSet,
 }
 
@@ -65,14 +66,15 @@ pub(crate) struct DueSamples {
 #[derive(Debug, Default)]
 pub(super) struct Host {
     series: Vec<Series>,
-    /// One registration for each path and epoch, on the watermark with the shortest timeout. A watermark with a longer
-    /// timeout would keep reporting that a dead host may have been seen.
+    /// The registrations that record when anything last arrived from the host, one for each path and epoch. Each
+    /// follows the watermark with the shortest timeout among the path's series. A watermark with a longer timeout would
+    /// keep reporting that a dead host may have been seen.
     paths: Vec<Registration>,
     /// The registrations whose rows are still to be closed.
     ended: Vec<Registration>,
     /// The history samples and sequence numbers that must still be stored.
     due: DueSamples,
-    /// Whether `due` is stored once the open transaction commits.
+    /// Whether the open transaction has taken `due`, which must then be cleared once that transaction has committed.
     is_due_being_stored: bool,
 }
 
@@ -86,7 +88,8 @@ impl Host {
         pending_max: usize,
         to_store: &mut Vec<RepeatedFrame>,
     ) {
-        // A copy adds only its path, so it can be dropped if another series shows that this path delivers.
+        // A host with two paths sends each frame about its instances twice. The second copy would only show that its
+        // path works, so it is dropped if another series on that path already shows this.
         let is_path_proven = self
             .series
             .iter()
@@ -239,7 +242,8 @@ impl Host {
         for series in &mut self.series {
             publish_covered_frames(series, clock, &mut self.due, out);
             out.dropped.take_from(&mut series.dropped);
-            // Frames are left over if a checkpoint is due.
+            // A frame that is still pending was taken after the base's next checkpoint. The registration then ends, so
+            // that the frame is stored and can become the new base.
             let is_checkpoint_due = series.pending_readings() > 0;
             let ended = series
                 .registration
@@ -279,8 +283,8 @@ impl Host {
             .iter_mut()
             .filter(|series| series.wants_base(clock))
         {
-            // Only the current epoch can have a base, because a second agent with this name is detected from its stored
-            // readings.
+            // Only a series of the host's current epoch may get a base. Frames of another epoch may come from a second
+            // agent with the same host name, and that conflict is detected only if its readings are stored.
             let stored = if epoch == Some(series.epoch) {
                 Some(readings)
             } else {
@@ -315,6 +319,7 @@ impl Host {
             let Some(series_registration) = &series.registration else {
                 continue;
             };
+            // `None` in place of a base's sequence numbers makes this the registration of a whole path.
             let mut new_path = Registration::new(
                 series_registration.watermark,
                 series_registration.epoch,

@@ -49,16 +49,17 @@ pub(crate) use self::watermark::{Bounds, ExpectedWatermark, RegistrationRow, Row
 use super::history::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
 
-/// A registration has one row for each block of this many sequence numbers that it touches, so that a reading's
-/// registrations are found by equality.
+/// The number of sequence numbers in a block. A registration has one row for each block that its base touches. SQL can
+/// then find the registrations of a reading by comparing block numbers for equality, without searching ranges.
 pub(crate) const BLOCK_READINGS: i64 = 64;
 
-/// The block of the row that covers everything that a host sends on one path.
+/// The block number that marks the registration of a whole path. Such a registration has no base, and records only when
+/// anything last arrived from the host on that path.
 pub(crate) const PATH_BLOCK: i64 = -1;
 
 /// How many frames all series together keep while the database is slow or unavailable, at about 1 kB each.
 const PENDING_MAX: usize = 32_768;
-/// How many frames each series may keep in any case.
+/// How many frames each series may keep even if its equal share of [`PENDING_MAX`] is smaller.
 const PENDING_PER_SERIES: usize = 4;
 
 /// The maximum number of frames that wait for the end of a publication, or to be stored after one. A fleet of 2,000
@@ -115,7 +116,7 @@ pub(crate) struct Publication {
     pub(crate) dropped: Dropped,
 }
 
-/// What has arrived during a publication.
+/// An input that arrived during a publication. It is applied afterwards, because the series must not change meanwhile.
 #[derive(Debug)]
 enum Held {
     Frame(RepeatedFrame),
@@ -131,7 +132,7 @@ pub(crate) struct QuietFrames {
     /// The total number of series of all hosts.
     series: usize,
     watermarks: Watermarks,
-    /// The frames that must be stored after all.
+    /// Frames that were kept at first, but must now be stored as usual, for example because their series found no base.
     returned: Vec<RepeatedFrame>,
     /// During a publication, the frames that have arrived since it began.
     held: Option<Vec<Held>>,
@@ -143,7 +144,8 @@ pub(crate) struct QuietFrames {
 }
 
 impl QuietFrames {
-    /// Starts or stops keeping frames. A change of the settings begins afresh.
+    /// Starts keeping frames with this downsampling, or stops if it is None. When the setting changes, all series are
+    /// forgotten, and their kept frames are handed to [`Self::take_returned`].
     pub(crate) fn configure(&mut self, downsampling: Option<Downsampling>) {
         if self.downsampling != downsampling {
             self.downsampling = downsampling;
@@ -182,7 +184,9 @@ impl QuietFrames {
         to_store
     }
 
-    /// Ends the series that a decoded frame follows. Returns their kept frames, which must be stored before it.
+    /// Handles a frame that is stored without passing through [`Self::keep`], such as one that reports a change. The
+    /// runs of older series that report one of its states on the same path end. Returns their kept frames, which must
+    /// be stored before that frame to keep the host's readings in order.
     pub(crate) fn interrupt(&mut self, by: Interruption) -> Vec<RepeatedFrame> {
         let mut to_store = Vec::new();
         if let Some(held) = &mut self.held {
@@ -224,6 +228,7 @@ impl QuietFrames {
             poll.observed_at,
             reading.observed_at.unix_micros(),
         );
+        // The frame is of no use if it began an earlier period, or if a range cannot describe its sequence numbers.
         if is_earlier || !poll.is_consecutive {
             return None;
         }
@@ -277,8 +282,9 @@ impl QuietFrames {
         std::mem::take(&mut self.returned)
     }
 
-    /// Gives up the watermarks, because it is uncertain what the database holds. They stop advancing, so their rows
-    /// stay true. Each series then registers again.
+    /// Forgets all watermarks and registrations, because it is uncertain what the database holds, as after a failed
+    /// transaction. Their rows need no cleanup: they stop advancing, and so claim only arrivals that did happen. Each
+    /// series then registers again.
     pub(crate) fn abandon(&mut self) {
         self.watermarks = Watermarks::default();
         self.hosts.values_mut().for_each(Host::abandon);
@@ -343,8 +349,8 @@ impl QuietFrames {
         stored.obsolete_registrations(readings, &registered, clock.now)
     }
 
-    /// Moves the watermarks, and the series that have become late or punctual. Returns the remaining frames to the
-    /// caller of [`Self::take_returned`].
+    /// Advances the watermarks, and rewrites the registrations that have become late or are on time again. Kept frames
+    /// that no registration accounts for are handed to [`Self::take_returned`], to be stored as usual.
     pub(crate) fn publish(&mut self, clock: Clock, out: &mut Publication) {
         for (name, host) in &mut self.hosts {
             host.return_pending(&mut self.returned);
@@ -358,7 +364,8 @@ impl QuietFrames {
             .publish(registrations.collect(), clock.now, out);
     }
 
-    /// Makes the next publication record all sequence numbers, so that a later collector knows every replay.
+    /// Announces the last publication before the collector stops. That publication records the sequence numbers of all
+    /// kept frames in `ha_seen`, so that a later collector recognises a replay of any of them as a duplicate.
     pub(crate) fn close(&mut self) {
         self.is_closing = true;
     }
@@ -393,8 +400,8 @@ impl QuietFrames {
             .repeat_before(stored, next.order, clock)
     }
 
-    /// Whether a watermark already shows that the host uses this path, through readings that are more frequent than
-    /// this one.
+    /// Whether a watermark already shows that the reading's host uses this path, so that `ha_path` need not be written.
+    /// The watermark must have a shorter timeout than the reading, which means that it follows more frequent readings.
     pub(crate) fn covers_path(&self, path: &str, reading: &AgentReading<'_>) -> bool {
         let is_faster = |id| {
             self.watermarks.get(id).is_some_and(|watermark| {

@@ -1,4 +1,13 @@
-//! Follows one kind of frame of one host on one path.
+//! Follows one series of frames, and decides for each frame whether to keep it in memory or to have it stored.
+//!
+//! A *frame* is a datagram with readings of one poll, and a *path* is the publisher URL over which it arrives. A
+//! *series* consists of one host's frames that have the same layout (the same list of readings) and use the same path.
+//! A *run* is a stretch of a series in which the values stay the same and every frame arrives in time.
+//!
+//! The first frames of a run are stored as usual. The series then looks for a *base*: one of its frames that the
+//! database holds as the current state. It records the base in `ha_steady`, which is called a *registration*, and keeps
+//! later frames in memory. A periodic transaction, the *publication*, records only that those frames arrived. At each
+//! *checkpoint*, every ten minutes, the registration ends and a frame is stored again, to become the next base.
 //!
 //! Pure: no I/O and no clock.
 
@@ -19,27 +28,32 @@ use crate::plan::history::downsampling::{self, CHECKPOINT_MICROS, Downsampling};
 use crate::plan::rounds;
 use crate::plan::rows::{self, ReadingOrder};
 
-/// A series is stored as usual until it has been unchanged for this long and this many polls. The polls that confirm a
-/// failure are therefore stored exactly, and at once.
+/// Frames are stored as usual until their run has lasted this long and has had [`SETTLED_POLLS`] repeats. The polls
+/// that confirm a failure are therefore stored exactly, and at once.
 const SETTLED_MICROS: i64 = 3_000_000;
+/// How often a run's first frame must be repeated before frames are kept in memory; see [`SETTLED_MICROS`].
 const SETTLED_POLLS: i64 = 3;
 
 /// How many of the latest frames are remembered as possible bases.
 const RECENT_POLLS: usize = 8;
 
-/// A series looks for a base at most this often in each period. Something else may keep storing its readings, as when
-/// they also arrive through RabbitMQ. All collectors use the same periods, so that they stop storing together.
+/// How often a series may look for a base in each period of [`PERIOD_MICROS`]. The search can fail again and again
+/// while something else keeps storing newer readings of the same states, as when they also arrive through RabbitMQ.
 const ATTEMPTS_MAX: u8 = 4;
+/// The length of the periods in which searches for a base are counted. Periods follow the host's timestamps, so all
+/// collectors start their searches at the same frame, and stop storing the series together.
 const PERIOD_MICROS: i64 = 30_000_000;
 
-/// How far the stored arrival of a base may be from this collector's. Beyond that, one of the two is a replay, or a
-/// clock was set.
+/// How much the arrival time that the database holds for a frame may differ from the time at which this collector
+/// received it. A larger difference means that one of the two was a replay, or that a clock was set, so the frame is
+/// not used as a base.
 const SAME_ARRIVAL_MICROS: i64 = 500_000;
 
-/// A larger change of a host's clock offset ends its series, so that the stored offset can tell a replay.
+/// How much a host's clock offset (a frame's arrival time minus its timestamp) may change within a run. A larger change
+/// starts a new run. The offset of the stored frame thus stays accurate enough to recognise a replayed frame.
 const CLOCK_STEP_MICROS: i64 = 1_000_000;
 
-/// How many thinned runs of a series are remembered until their frames are stored.
+/// How many [`ThinnedRun`] records a series keeps. The writer consults them when it stores the remaining frames.
 const THINNED_RUNS: usize = 8;
 
 /// How long a series without frames is remembered: longer than any timeout.
@@ -48,7 +62,9 @@ const IDLE_RETENTION_MICROS: i64 = 200_000_000;
 /// The polling interval and the timeout of a frame's readings.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Timing {
+    /// The polling interval in microseconds, if the readings declare one.
     pub(super) interval: Option<i64>,
+    /// The timeout: how long a reading remains valid after its arrival, in microseconds.
     pub(super) believed_for: i64,
 }
 
@@ -71,6 +87,8 @@ impl Shape {
         let rows = rows::rows_of(&messages, &mut Vec::new());
         let first = rows.first()?.live()?;
         let are_all_valid = rows.len() == frame.measurements.len();
+        // The series has one timing, so all readings must declare the same interval. Meters that never share a row of
+        // `ha_round`, such as those about instances, and an agent's shutdown are always stored.
         let are_all_plain = rows.iter().all(|row| {
             let meter = &row.received.meter.name;
             let has_same_interval = row
@@ -94,7 +112,8 @@ impl Shape {
         })
     }
 
-    /// A hash of the values that must stay the same.
+    /// Hashes the frame's values, so that two frames with the same hash count as unchanged. Of a volatile reading,
+    /// whose value differs in every poll, the hash includes only whether the value is finite.
     fn hash_values(&self, frame: &RepeatedFrame) -> u64 {
         let mut hasher = foldhash::quality::FixedState::default().build_hasher();
         for ((measurement, _), is_volatile) in frame.measurements.iter().zip(&self.is_volatile) {
@@ -115,12 +134,14 @@ impl Shape {
 pub(super) struct Poll {
     first_seq: i64,
     pub(super) last_seq: i64,
-    /// Whether no other reading has a sequence number between those two.
+    /// Whether the frame has every sequence number from `first_seq` to `last_seq`. Only such a frame can be a base,
+    /// because a registration names its readings by that range.
     pub(super) is_consecutive: bool,
     /// The latest timestamp, by the host's clock.
     pub(super) observed_at: i64,
-    /// The earliest and the latest arrival of its readings, by this machine's clock.
+    /// The earliest arrival of the frame's readings, by this machine's clock.
     arrived_at: i64,
+    /// The latest arrival of the frame's readings, by this machine's clock.
     pub(super) completed_at: i64,
     /// The frame's position in its run of unchanged frames, from 0.
     number: i64,
@@ -131,6 +152,7 @@ pub(super) struct Poll {
 }
 
 impl Poll {
+    /// Summarises a frame. Returns None if it is empty, or if a registration could not hold its sequence numbers.
     fn of(frame: &RepeatedFrame) -> Option<Self> {
         let measurements = || {
             frame
@@ -142,7 +164,7 @@ impl Poll {
         let arrivals = || frame.measurements.iter().map(|(_, at)| at.unix_micros());
         let first_seq = i64::try_from(seqs().min()?).ok()?;
         let last_seq = i64::try_from(seqs().max()?).ok()?;
-        // In `ha_steady`, a first sequence number of 0 stands for a whole path.
+        // `ha_steady` reserves the first sequence number 0 for the registration of a whole path.
         if first_seq == 0 {
             return None;
         }
@@ -179,13 +201,17 @@ impl Poll {
 pub(super) struct KeptFrame {
     pub(super) frame: Arc<RepeatedFrame>,
     pub(super) poll: Poll,
-    /// Whether a history sample may be due, or the sequence numbers should be recorded.
+    /// Whether this is the first frame of a new downsampling period or of a new period of [`PERIOD_MICROS`]. Such a
+    /// frame may be due as a history sample, and prompts the recording of the kept frames' sequence numbers in
+    /// `ha_seen`.
     pub(super) begins_period: bool,
 }
 
-/// Unchanged frames that arrived without a gap, of which some were dropped for lack of room.
+/// Records that a run arrived without a gap, although some of its frames were dropped because too many were waiting for
+/// the database. Without this record, the writer would take the missing frames for an outage of the host.
 #[derive(Debug)]
 struct ThinnedRun {
+    /// The sequence numbers from the first to the last frame that remained and was passed on to be stored.
     seqs: RangeInclusive<i64>,
     /// When the first arrived, by this machine's clock.
     began_at: i64,
@@ -212,11 +238,14 @@ impl Attempts {
 /// One kind of frame of one host on one path, and its current run of unchanged frames.
 #[derive(Debug)]
 pub(super) struct Series {
+    /// Identifies the list of readings that the frames have; copied from [`RepeatedFrame::layout`].
     pub(super) layout: u64,
     pub(super) path: String,
+    /// Identifies the agent process that sends the frames. Each start of an agent begins a new epoch.
     pub(super) epoch: i64,
     /// None if the frames of this series must always be stored.
     shape: Option<Shape>,
+    /// The states that the frames report.
     states: StateSet,
     /// Whether none of the frame's meters may share a round, as in a frame about instances.
     is_of_instances: bool,
@@ -231,9 +260,9 @@ pub(super) struct Series {
     period_starts: VecDeque<Poll>,
     /// The first sequence number of the latest frame.
     latest_seq: Option<i64>,
-    /// The hash of the values that all frames of the current run have.
+    /// The [`Shape::hash_values`] that all frames of the current run have.
     values_hash: u64,
-    /// The latest frames, all with these values and without an expiry between them.
+    /// The latest frames of the current run, oldest first, and at most [`RECENT_POLLS`] of them.
     recent: VecDeque<Poll>,
     /// When the first frame of the current run arrived, by this machine's clock.
     began_at: i64,
@@ -243,14 +272,17 @@ pub(super) struct Series {
     base: Option<Poll>,
     /// The latest frame that was passed on to be stored. It stays a possible base however far the writer lags.
     last_forwarded: Option<Poll>,
+    /// The series' record in `ha_steady`. None until a base is found, and again after the registration has ended.
     pub(super) registration: Option<Registration>,
-    /// The latest arrival of any registered reading, until the registration of the path includes it.
+    /// When the newest frame that the registration accounts for arrived, by the database's clock. The host takes this
+    /// value to update the registration of the whole path, which leaves None here.
     pub(super) completed_at: Option<i64>,
-    /// The kept frames that no row accounts for yet.
+    /// The frames that are kept in memory and whose arrival no publication has recorded yet, oldest first.
     pending: Vec<KeptFrame>,
     /// The readings of the frames that were dropped from `pending`.
     pub(super) dropped: Dropped,
-    /// The latest frame of a publication that is not known to be committed.
+    /// The newest frame that the latest publication accounted for, until that transaction is known to have committed.
+    /// If the transaction fails, [`Self::abandon`] makes the frame pending again.
     unconfirmed: Option<KeptFrame>,
     attempts: Attempts,
 }
@@ -313,7 +345,8 @@ impl Series {
             && Poll::of(frame).is_some_and(|poll| Some(poll.first_seq) == self.latest_seq)
     }
 
-    /// Whether the frames of this series show that the path delivers.
+    /// Whether this series uses `path`, and its frames can be kept in memory. Their arrivals already show that the path
+    /// works, so a redundant copy of another frame is not needed to show it.
     pub(super) fn proves_path_delivers(&self, path: &str) -> bool {
         self.shape.is_some() && self.path == path
     }
@@ -340,6 +373,8 @@ impl Series {
             return None;
         };
         let values_hash = shape.hash_values(&frame);
+        // A frame that does not continue the run begins a new one. The kept frames of the old run are older, so they
+        // are stored first, and the old run's registration ends.
         let Some(previous) = latest.filter(|latest| self.continues_run(&poll, values_hash, latest))
         else {
             self.return_pending(to_store);
@@ -356,6 +391,7 @@ impl Series {
                 poll.observed_at,
             );
         self.extend_run(poll, begins_period);
+        // Keep the frame if the next publication can account for it, through an existing registration or a new one.
         if self.registration.is_some() || self.may_look_for_base() {
             self.make_room(pending_max);
             self.pending.push(KeptFrame {
@@ -371,12 +407,14 @@ impl Series {
         None
     }
 
-    /// Whether a frame with these values repeats the `latest` one before that has expired.
+    /// Whether a frame belongs to the same run as `latest`, the frame before it. It must have the same values and about
+    /// the same clock offset, and must arrive before the readings of `latest` expire.
     fn continues_run(&self, poll: &Poll, values_hash: u64, latest: &Poll) -> bool {
         if self.is_interrupted || values_hash != self.values_hash {
             return false;
         }
         let is_clock_steady = (poll.clock_offset() - self.clock_offset).abs() <= CLOCK_STEP_MICROS;
+        // The gap may be slightly negative, because arrival times are only compared to within `SAME_ARRIVAL_MICROS`.
         let allowed_gap = -SAME_ARRIVAL_MICROS..=self.timing().believed_for;
         is_clock_steady && allowed_gap.contains(&(poll.completed_at - latest.arrived_at))
     }
@@ -440,7 +478,8 @@ impl Series {
         self.registration.take()
     }
 
-    /// When the unbroken run of a reading began, if some of the frames before it were dropped.
+    /// If the reading belongs to a [`ThinnedRun`], returns when that run began, by this machine's clock. The writer
+    /// uses that time to see that the state did not expire while the dropped frames arrived.
     pub(super) fn unbroken_since(&self, message: &Received, order: ReadingOrder) -> Option<i64> {
         let run = self
             .thinned_runs
@@ -450,7 +489,8 @@ impl Series {
         is_of_series.then_some(run.began_at)
     }
 
-    /// Drops the oldest frame that only repeats its predecessor, or else the oldest history sample.
+    /// Drops pending frames until there is room for one more. Frames that merely repeat their predecessor go first,
+    /// oldest first. A frame that begins a period may be a history sample, so it is dropped only if no other is left.
     fn make_room(&mut self, pending_max: usize) {
         while self.pending.len() >= pending_max.max(1) {
             let repeat = self.pending.iter().position(|kept| !kept.begins_period);
@@ -476,14 +516,20 @@ impl Series {
         is_settled && has_attempts_left && !self.is_interrupted
     }
 
-    /// Whether the series has no registration, and should look for a base to get one.
+    /// Whether the series should look for a base now. It must lack a registration, be settled, and either have received
+    /// a frame within its timeout or still have pending frames.
     pub(super) fn wants_base(&self, clock: Clock) -> bool {
         let is_current = self.seen_at + clock.ahead >= clock.now - self.timing().believed_for;
         let is_active = is_current || !self.pending.is_empty();
         self.registration.is_none() && is_active && self.may_look_for_base()
     }
 
-    /// Registers the series if one of its frames is the stored current state. Returns whether it did.
+    /// Registers the series if one of its frames is the stored current state, and returns whether it did. Each call
+    /// counts as one attempt to find a base.
+    ///
+    /// `stored` has the host's current readings in the database, and is None if the database has another epoch as the
+    /// host's current one. `watermark` returns the ID of the watermark for a path and a timeout, or None if the
+    /// collector has too many watermarks.
     pub(super) fn register(
         &mut self,
         stored: Option<&StoredReadings>,
@@ -508,6 +554,8 @@ impl Series {
 
     /// Finds a frame of this run whose readings are all the stored current state.
     fn find_base(&self, stored: &StoredReadings, latest: &Poll, clock: Clock) -> Option<Poll> {
+        // Every reading of the frame must be stored, with about the arrival time that this collector saw. Subtracting
+        // `clock.ahead` converts the stored time to this machine's clock.
         let is_stored = |poll: &Poll| {
             let plausible =
                 poll.arrived_at - SAME_ARRIVAL_MICROS..=poll.completed_at + SAME_ARRIVAL_MICROS;
@@ -542,7 +590,8 @@ impl Series {
         }
     }
 
-    /// Takes the kept frames that the registration accounts for: those before its base is due for a checkpoint.
+    /// Removes and returns the pending frames that the registration accounts for, and advances the registration to the
+    /// last of them. Frames that were taken after the base's next checkpoint stay pending, because they must be stored.
     pub(super) fn take_covered_frames(&mut self, clock: Clock) -> Drain<'_, KeptFrame> {
         let covered = self.covered_frames();
         if let Some(last) = self.pending.iter().take(covered).next_back().cloned() {
@@ -594,8 +643,8 @@ impl Series {
         to.extend(frames.map(Arc::unwrap_or_clone));
     }
 
-    /// Drops the registration without a write. Returns the frame whose publication may have failed, which is pending
-    /// again.
+    /// Forgets the registration without closing its rows, because it is uncertain what the database holds. If the
+    /// latest publication is unconfirmed, its newest frame becomes pending again, and is also returned.
     pub(super) fn abandon(&mut self) -> Option<Arc<RepeatedFrame>> {
         self.registration = None;
         self.attempts = Attempts::default();
@@ -604,12 +653,14 @@ impl Series {
         Some(kept.frame)
     }
 
+    /// Records that the latest publication has committed, so that its newest frame is no longer needed.
     pub(super) fn confirm(&mut self) {
         self.unconfirmed = None;
     }
 
-    /// Whether the series has ended, and nothing depends on it.
+    /// Whether the series can be forgotten: it has no registration, no pending frames, and has long received nothing.
     pub(super) fn is_over(&self, clock: Clock) -> bool {
+        // The difference is negative if this machine's clock was set back, hence the `abs` below.
         let idle = clock.now - clock.ahead - self.seen_at;
         self.registration.is_none() && self.pending.is_empty() && idle.abs() > IDLE_RETENTION_MICROS
     }
@@ -623,7 +674,10 @@ impl Series {
         self.states.contains(message).then_some(*poll)
     }
 
-    /// The latest repeat of a stored reading before the reading `next`, if the stored one belongs to the base.
+    /// Returns how often, and until when, the stored reading `stored` was repeated before the newer reading `next`.
+    ///
+    /// The writer asks this before it updates a state, because the state's row does not show the repeats that were kept
+    /// in memory. Returns None if `stored` is not a reading of the base, or if no repeat is known.
     pub(super) fn repeat_before(
         &self,
         stored: ReadingOrder,

@@ -1,5 +1,12 @@
 //! Computes the watermarks, and which registrations follow them.
 //!
+//! A *registration* is a collector's record in `ha_steady` that it keeps receiving repeats of a stored frame (its
+//! *base*), or anything at all from a host on a path. A *watermark* is a row of `ha_watermark` that holds the last
+//! arrival time for all registrations with the same path and timeout. A registration whose frames arrive on time
+//! *follows* the watermark: its rows have no arrival time of their own, so one write per *publication* (the transaction
+//! that advances the watermarks) keeps all such hosts current. A late registration gets its own arrival time until it
+//! is on time again.
+//!
 //! Pure: no I/O and no clock.
 
 use std::ops::RangeInclusive;
@@ -10,24 +17,28 @@ use super::{BLOCK_READINGS, PATH_BLOCK, Publication};
 /// stored as usual.
 const WATERMARKS_MAX: usize = 64;
 
-/// Frames that arrived during this time before a publication may still be queued. Lateness is therefore judged against
-/// the newest arrival, unless that is older.
+/// How long a frame may still be queued after its arrival. Lateness is measured from the newest known arrival instead
+/// of the current time, so that a queued frame does not make its host late. That reference time lags the current time
+/// by at most this much.
 const QUEUED_MICROS: i64 = 400_000;
 
-/// If more registrations than this, and most of a watermark's, are late at once, the cause is the collector or its
-/// network. The watermark then waits for them, so that an overload does not cause a write for each host.
+/// If more than this many registrations are late at once, and they are the majority on their watermark, the cause is
+/// taken to be the collector or its network. The watermark then waits for them, because giving each its own arrival
+/// time would add a write per host to an overload.
 const MASS_LATENESS_THRESHOLD: usize = 64;
 
-/// How long a watermark waits for them.
+/// Replaces [`QUEUED_MICROS`] while most registrations are late; see [`MASS_LATENESS_THRESHOLD`].
 const WAIT_MICROS: i64 = 10_000_000;
 
 /// What a watermark states about the registrations that follow it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Bounds {
-    /// The earliest and the latest of their last arrivals.
+    /// The earliest of the registrations' last arrivals. Each of them was received at this time or later.
     pub(crate) oldest: i64,
+    /// The latest of the registrations' last arrivals.
     pub(crate) newest: i64,
-    /// Added to a registration's own number, this is a lower bound of its repeats.
+    /// A count of polls that the registrations share. Adding the offset in a registration's row gives a lower bound of
+    /// how often its base was repeated.
     pub(crate) polls: i64,
 }
 
@@ -36,16 +47,18 @@ pub(crate) struct Bounds {
 pub(crate) struct Watermark {
     pub(crate) id: i64,
     pub(crate) path: String,
+    /// The timeout of the readings on this watermark: how long each remains valid, in microseconds.
     pub(crate) believed_for: i64,
     /// None until the row is written.
     pub(crate) bounds: Option<Bounds>,
     /// The number of open rows in `ha_steady`.
     open_rows: usize,
-    /// The time against which the arrivals were last judged.
+    /// The reference time from which the latest publication measured lateness; see [`judging_time`].
     judged_at: i64,
 }
 
-/// What the database should hold about a watermark.
+/// What the database should hold about a watermark, according to this collector's memory. Another `newest` reveals a
+/// restore or a failover. Another number of `open_rows` reveals that registrations were closed or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ExpectedWatermark {
     pub(crate) id: i64,
@@ -67,16 +80,18 @@ pub(crate) struct RowKey {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RegistrationRow {
     pub(crate) key: RowKey,
+    /// The block of [`BLOCK_READINGS`] sequence numbers under which this row is found, or [`PATH_BLOCK`].
     pub(crate) block: i64,
     pub(crate) last_seq: i64,
-    /// The last arrival; None while the watermark stands for it.
+    /// When the registered frame last arrived. None while the registration follows its watermark, which has that time.
     pub(crate) received_at: Option<i64>,
     pub(crate) polls: i64,
     /// Whether its collector still updates it.
     pub(crate) is_open: bool,
 }
 
-/// The blocks in which a registration has rows.
+/// The blocks in which a registration has rows. For example, the sequence numbers 60 to 70 touch blocks 0 and 1. A
+/// `first_seq` of 0 stands for the registration of a whole path, which has a single row.
 pub(super) fn blocks(first_seq: i64, last_seq: i64) -> RangeInclusive<i64> {
     match first_seq {
         0 => PATH_BLOCK..=PATH_BLOCK,
@@ -89,8 +104,8 @@ pub(super) fn blocks(first_seq: i64, last_seq: i64) -> RangeInclusive<i64> {
 enum RowState {
     /// No row has been written yet.
     Nothing,
-    /// The registration is on time, so the watermark supplies its arrival time. The value is added to the watermark's
-    /// number of polls.
+    /// The registration is on time, so the watermark supplies its arrival time. The value is an offset: adding the
+    /// watermark's count of polls to it gives a lower bound of the registration's repeats.
     Following(i64),
     /// The registration is late or closed, and its rows hold this arrival time.
     OwnArrival(i64),
@@ -103,9 +118,11 @@ pub(super) struct Registration {
     pub(super) epoch: i64,
     /// The base's sequence numbers; None for a whole path.
     seqs: Option<RangeInclusive<i64>>,
+    /// The last arrival, by the database's clock.
     pub(super) received_at: i64,
     /// The number of repeats since the base.
     pub(super) polls: i64,
+    /// What was last written to the registration's rows.
     written: RowState,
 }
 
@@ -264,7 +281,7 @@ impl Watermarks {
         registration.received_at < watermark.judged_at - watermark.believed_for
     }
 
-    /// Accounts for a registration whose rows are no longer open.
+    /// Subtracts a registration's rows from its watermark's count of open rows, after the registration has ended.
     pub(super) fn remove(&mut self, registration: &Registration) {
         let id = registration.watermark;
         if let Some(watermark) = self.0.iter_mut().find(|watermark| watermark.id == id) {
@@ -339,6 +356,7 @@ impl Watermark {
             .iter()
             .map(|(_, registration)| registration.open_rows())
             .sum();
+        // A new watermark's row is inserted. An existing row is updated only if its bounds have changed.
         match self.bounds.replace(bounds) {
             None => out.created.push(self.clone()),
             Some(before) if before != bounds => out.advanced.push((self.id, bounds)),
@@ -374,7 +392,9 @@ impl Watermark {
         let Some(written) = self.bounds else {
             return current;
         };
-        // Only the registrations of paths decide when a host was last seen. The others may lag by half an interval.
+        // Keep the written bounds, and so save a write, if they would advance by less than half a polling interval,
+        // which is a sixth of the timeout. This does not apply if the registration of a whole path follows the
+        // watermark, because that registration decides when a host was last seen.
         let lags_little = (0..self.believed_for / 6).contains(&(current.oldest - written.oldest));
         if lags_little && !punctual().any(Registration::is_of_path) {
             written
@@ -384,7 +404,8 @@ impl Watermark {
     }
 }
 
-/// The time against which the registrations' arrivals are judged: the newest of them, unless that is too long ago.
+/// The reference time from which lateness is measured. It is the newest arrival among the registrations, but no earlier
+/// than [`QUEUED_MICROS`] before `now`, or [`WAIT_MICROS`] if most of them are late together.
 fn judging_time(registrations: &[(&str, &mut Registration)], now: i64, late_after: i64) -> i64 {
     let arrivals = || {
         registrations

@@ -56,8 +56,8 @@ const LOCK_SECONDS: u32 = 3;
 /// heartbeats have a gap.
 const IDLE_SECONDS_MAX: u32 = 2;
 
-/// Like [`IDLE_SECONDS_MAX`], for a transaction without the collectors' lock. It is longer because a leading decider
-/// whose commit fails loses its term.
+/// Like [`IDLE_SECONDS_MAX`], for a transaction that does not lock `ha_writer`, and so blocks no collector. The limit
+/// is longer because the leading decider loses its leadership if its commit fails.
 pub(super) const CONCURRENT_IDLE_SECONDS_MAX: u32 = 5;
 
 /// The size of the prepared statement cache, which exceeds the number of distinct statements.
@@ -67,20 +67,24 @@ const STATEMENTS_MAX: usize = 256;
 /// it. A running collector writes every second, so it needs no pings.
 const PING_AFTER: Duration = Duration::from_secs(2);
 
-/// The minimum time between two returns to the first server. Each takes [`CONNECT_LIMIT`] if that server is unreachable
-/// from this host only, in which case the conflicts continue.
+/// The minimum time between two attempts to return to the first server in the list.
+///
+/// Collectors that write to different Galera nodes conflict with each other, so after a conflict they return to the
+/// first server. If only this host cannot reach that server, the conflicts continue, and each attempt wastes
+/// [`CONNECT_LIMIT`].
 const REWIND_INTERVAL: Duration = Duration::from_secs(300);
 
 /// `ER_ACCESS_DENIED_ERROR`.
 const ACCESS_DENIED: u16 = 1045;
 
-/// Errors for a database that does not exist or that the user may not access.
+/// Errors for a database that the user may not access (1044) or that does not exist (1049).
 const NO_DATABASE: [u16; 2] = [1044, 1049];
 
-/// Errors that call for failover to another server: read-only, cut off from its cluster, or shutting down.
+/// Errors that call for failover to another server: it is cut off from its cluster (1047), shutting down (1053), or
+/// read-only (1290, 1792 and 1836).
 const FAILOVER_ERRORS: [u16; 5] = [1047, 1053, 1290, 1792, 1836];
 
-/// Errors for a table, column or index that already exists, as after an interrupted migration.
+/// Errors for a table (1050), column (1060) or index (1061) that already exists, as after an interrupted migration.
 const ALREADY_EXISTS: [u16; 3] = [1050, 1060, 1061];
 
 /// The placeholder in DDL for a binary `utf8mb4` collation in which trailing spaces are significant. MySQL and MariaDB
@@ -126,12 +130,13 @@ impl MysqlServers {
     pub(super) async fn connect(&self, access: Access) -> Result<MysqlSession, StoreError> {
         let endpoints = self.connection.endpoints.iter().enumerate();
         let first = self.preferred.load(Ordering::Relaxed);
+        // Start at the preferred server, and wrap around to the ones before it.
         let in_turn = endpoints.clone().skip(first).chain(endpoints.take(first));
         let mut failure: Option<StoreError> = None;
         for (index, endpoint) in in_turn {
             match self.connect_to(index, endpoint, access).await {
                 Ok(session) => {
-                    // Another session may have changed the preference meanwhile.
+                    // Prefer this server from now on, unless another session has changed the preference meanwhile.
                     let order = Ordering::Relaxed;
                     let _ = self.preferred.compare_exchange(first, index, order, order);
                     return Ok(session);
@@ -307,7 +312,8 @@ impl ClusterNode {
     }
 }
 
-/// Adds the remedy if the account has a login method that the driver lacks. Only its text identifies that error.
+/// Replaces the error about an authentication plug-in that sqlx does not support with one that names the remedy. sqlx
+/// has no code for that error, so it is recognised by its text. Other errors are returned unchanged.
 fn with_login_advice(error: sqlx::Error) -> sqlx::Error {
     let sqlx::Error::Protocol(text) = &error else {
         return error;
@@ -431,6 +437,8 @@ impl MysqlSession {
         self.record_result(result).is_ok()
     }
 
+    /// Takes the lock that the session's kind of write needs: the migration lock, or else the row of `ha_writer`.
+    /// Returns what is known about other writers since this session's last commit.
     pub(super) async fn begin_write(&mut self) -> Result<OtherWriters, sqlx::Error> {
         match self.access {
             Access::Migrate => {
@@ -441,6 +449,8 @@ impl MysqlSession {
         }
     }
 
+    /// Makes the commit append this collector's name to the log in `ha_writer`, instead of replacing the text with the
+    /// session's name. Other collectors read that log to learn who has written since their last transaction.
     pub(super) fn mark_as_collector(&mut self, collector: &str) {
         self.writer_text_pending = Some(writer_log::append(
             &self.writer_text_before,
@@ -450,7 +460,8 @@ impl MysqlSession {
     }
 
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
-        // If the commit gets no reply, its outcome is unknown.
+        // Forget the last committed text until this commit has succeeded. If the commit gets no reply, it is unknown
+        // which text `ha_writer` holds.
         let before = self.writer_text_committed.take();
         if self.access == Access::Migrate {
             return self.unlock_migration().await;
@@ -609,7 +620,8 @@ impl MysqlSession {
         self.transaction.insert(transaction).start(idle_seconds)
     }
 
-    /// After an error, the transaction stays recorded, so that the rollback restores the session's settings.
+    /// Runs the statements that commit or roll back the open transaction. If they fail, `self.transaction` stays set,
+    /// so that the rollback that follows still restores the session's settings.
     async fn end_transaction(&mut self, texts: String) -> Result<(), sqlx::Error> {
         self.run_text(AssertSqlSafe(texts)).await?;
         self.transaction = None;

@@ -1,4 +1,9 @@
 //! Stores collector heartbeats, and with each one the periods in which the collector was listening.
+//!
+//! Missing readings do not prove that a host has failed, because the collector or its network may have failed instead.
+//! A collector therefore sends heartbeats to itself, and records for each *path* (a publisher URL) the *listening
+//! period* in which it could receive without interruption. A host whose readings have expired is *overdue*. It is
+//! proven *silent* only for a time in which a collector was listening on a path that the host used.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,6 +60,7 @@ pub struct ListeningCollector {
     /// How many consecutive heartbeats under this name came from another process. It is never reset after reaching
     /// [`FOREIGN_HEARTBEATS_MAX`].
     foreign_heartbeats: u32,
+    /// The state that the search for overdue hosts keeps between heartbeats.
     overdue: OverdueSearch,
     /// The hosts whose messages were refused recently, with the reason and age of the last refusal.
     #[doc(hidden)]
@@ -132,9 +138,10 @@ pub(crate) struct Reception {
     now: i64,
     /// When the collector's previous heartbeat was sent.
     previous: Option<i64>,
-    /// The oldest heartbeat among the other running collectors.
+    /// When the oldest of the other running collectors' latest heartbeats was sent. All of them have stored what they
+    /// received before that time. None if no other collector is running.
     stored_through: Option<i64>,
-    /// None while the migration that adds these tables is pending.
+    /// None while the schema migration that adds the liveness tables is pending.
     liveness: Option<LivenessTables>,
 }
 
@@ -144,13 +151,16 @@ struct LivenessTables {
     listeners: BTreeMap<String, Listener>,
     /// When each path last delivered a reading to any collector. This is read only if a path is idle at this collector.
     deliveries: Option<BTreeMap<String, i64>>,
+    /// The hosts whose readings have expired, once for each of their paths.
     overdue: Vec<Overdue>,
-    /// Stopped collectors that still have hosts, with the paths of those hosts.
+    /// Pairs of a stopped collector that still owns hosts, and a path that one of those hosts used.
     orphans: Vec<(String, String)>,
 }
 
 impl Reception {
-    /// Whether the database still contains the last heartbeat that the collector wrote.
+    /// Whether this data comes from the database to which the collector has been writing. That is assumed unless the
+    /// collector's stored heartbeat is missing, or is older than the last one written by more than
+    /// [`HEARTBEAT_AGE_MICROS_MAX`]. It is also assumed before the first heartbeat.
     pub(crate) fn is_of(&self, listener: &ListeningCollector) -> bool {
         let is_stored = |written| self.previous >= Some(written - HEARTBEAT_AGE_MICROS_MAX);
         listener.written.is_none_or(is_stored)
@@ -233,7 +243,8 @@ async fn read_liveness(
     Ok(tables)
 }
 
-/// Whether a host used a path until its last reading.
+/// An SQL condition that joins a host's row in `ha_observer` to the paths that the host still used at the end: those
+/// that delivered a reading within one timeout (`believed_for`) of its last reading.
 const USED_UNTIL_LAST_READING: &str = "ha_path.observer = ha_observer.observer \
      AND ha_path.received_at >= ha_observer.received_at - ha_observer.believed_for";
 
@@ -296,6 +307,7 @@ impl Transaction {
         let name = collector.collector.as_str();
         self.record_clock_skew(&heartbeat.clocks_off, now).await?;
         if is_migrated {
+            // Clean up once, with the first heartbeat that this process writes to this database.
             if collector.written.is_none() {
                 self.delete_unused_collectors(now).await?;
             }
@@ -306,9 +318,11 @@ impl Transaction {
             self.put_listeners(name, own_period, &listeners).await?;
             self.adopt_orphaned_hosts(name, &tables.orphans, &listeners, sent_at)
                 .await?;
+            // The listening period that counts towards proving a host silent on a path, if any.
             let period = |host: &str, path: &str| {
                 let listener = listeners.get(path)?;
-                // A path that only this machine has used may lead elsewhere from other hosts.
+                // A URL that only this machine has used, such as a loopback address, may lead to another collector when
+                // other hosts use it. Listening on it then proves nothing about those hosts.
                 let leads_here = listener.is_remote || is_same_host(host, &collector.host);
                 leads_here.then_some(listener.period)
             };
@@ -419,10 +433,12 @@ impl Transaction {
             if !listener.is_remote || !listener.is_idle(sent_at) {
                 return false;
             }
+            // No host has a row for this path in `ha_path` any more.
             let Some(&delivered_at) = deliveries.get(path) else {
                 return true;
             };
             let is_unused = newest - listener.received_at > RETENTION_MICROS;
+            // The database has a much later reading from this path than this collector has, so another one received it.
             let delivers_elsewhere = delivered_at > listener.received_at + listener.timeout;
             is_unused || delivers_elsewhere
         };
@@ -447,6 +463,7 @@ impl Transaction {
             period: own,
             received_at: own.until,
             timeout: HEARTBEAT_GAP_MICROS,
+            // This row has no hosts to count. The column instead marks that this release can write the quiet layout.
             hosts: WRITES_QUIETLY,
             is_remote: false,
         };

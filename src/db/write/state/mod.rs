@@ -1,4 +1,11 @@
 //! Writes current state to the `ha_*` tables, with one function per table.
+//!
+//! A *state* is the newest reading of one meter and resource from one *observer*, the reporting host. A *path* is the
+//! publisher URL over which a reading arrived, and an *epoch* is one run of the observer's agent.
+//!
+//! Two kinds of round appear here. A *shared round* is a row of `ha_round` that records the latest poll for a group of
+//! unchanged states, so that their own rows need not be rewritten. An *instance round* is one poll of a host's
+//! instances; once all its readings have arrived, it is complete and confirms that those instances are still there.
 
 mod lookup;
 mod lost_storage;
@@ -33,7 +40,8 @@ use crate::plan::state::probed_host;
 use crate::schema::layout::Layout;
 use crate::session::{OnConflict, SqlTable, UpdateClauses, table, values};
 
-/// The newest reading of each observer, meter and resource, with the paths over which it was received.
+/// The newest reading of each observer, meter and resource, with the paths over which it was received. `>=` lets the
+/// same reading rewrite its row, which is how a copy from a second path adds that path.
 pub(super) const STATES: SqlTable = table(
     "ha_state",
     "failed to update current states",
@@ -134,9 +142,11 @@ pub(crate) struct StateChanges<'r, 'a> {
     by_state: Vec<(StateKey<'a>, StateChange<'r, 'a>)>,
     /// The readings selected for history.
     pub(crate) history: HistoryPart,
-    /// The sorted hosts whose instance poll was stored as a repeat.
+    /// The hosts, sorted by name, whose instance poll equals the stored one. Such a poll is recorded only in the host's
+    /// `instance.round` row.
     repeated: Vec<&'a str>,
-    /// The states whose rows lack the history samples that were stored for their unwritten repeats.
+    /// The states that were brought up to date in the cache with repeats that had only been kept in memory. History
+    /// samples may have been stored for those repeats, which the states' rows do not record yet.
     advanced: HashSet<StateKey<'a>>,
 }
 
@@ -168,6 +178,7 @@ impl Transaction {
     /// Records the arrivals, including those of readings that another collector has stored.
     fn record_receptions(&self, sorted: &Deduplicated<'_>) {
         let mut receptions = self.receptions.lock();
+        // The previous reading's arrival, kept to avoid recording the same arrival for every reading of a poll.
         let mut previous = None;
         let mut stopped = Vec::new();
         for row in sorted.new.iter().chain(&sorted.duplicates) {
@@ -190,14 +201,18 @@ impl Transaction {
                 }
             }
         }
-        // A host's earlier readings may come later in the batch.
+        // Record shutdowns last. An earlier reading of the host may come later in the batch, and would otherwise add
+        // the host to its path again.
         for host in stopped {
             receptions.record_shutdown(host);
         }
     }
 
-    /// Computes a batch's effect on current state. Instance polls can be stored as repeats only if `deduplicated` is
-    /// set.
+    /// Computes a batch's effect on current state, and selects the readings for history.
+    ///
+    /// `advanced` has the states that [`Self::supersede`] brought up to date in the cache. If `deduplicated` is set, an
+    /// instance poll that equals the stored one is written here as a repeat, without touching the instances' rows. It
+    /// is unset for an update of states only, whose readings may be just part of a poll.
     pub(crate) async fn state_changes<'r, 'a>(
         &mut self,
         sorted: &'r Deduplicated<'a>,
@@ -225,7 +240,8 @@ impl Transaction {
             repeated: polls.repeated,
             advanced,
         };
-        // Rotate the order, so that different states get the history budget when it is too small for all.
+        // The history budget may be too small for all states, and those that come first use it up. Start at a position
+        // derived from the current time in milliseconds, so that the same states do not always miss out.
         let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
         by_state.rotate_left(first);
         for (key, readings) in by_state {
@@ -239,7 +255,8 @@ impl Transaction {
             else {
                 continue;
             };
-            // With sparse history, an unchanged reading of some meters leaves its state alone.
+            // With sparse history, some meters matter only for history while their value and metadata stay the same, so
+            // their states are not rewritten.
             if self.downsampling.is_history_only(key.meter)
                 && stored.is_some_and(|stored| stored.has_same_content(&change.state))
             {
@@ -294,6 +311,7 @@ impl Transaction {
                             .await?;
                     }
                 }
+                // The state has the same reading as before, and only its latest history sample is new.
                 None if change.is_same_run => sample_rows.push(sample_row(key, &state)),
                 // A late reading showed that the value has held for less time than recorded.
                 None => {
@@ -448,6 +466,8 @@ impl Transaction {
     ) -> Result<(), StoreError> {
         self.read_current_epochs(sorted).await?;
         let mut rows = Vec::new();
+        // A rival is an older epoch that still reports although a newer one has begun. It indicates that two agents use
+        // the same host name.
         let mut rivals = Vec::new();
         for (observer, new) in identity::by_observer(sorted) {
             let Some(change) = identity::after_readings(self.current_epoch(observer), &new) else {
@@ -544,7 +564,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Records the newest reading of each path, unless a watermark shows more frequent ones there.
+    /// Writes the newest reading of each host and path to `ha_path`. A path is skipped if a watermark (see
+    /// [`crate::plan::quiet`]) already records more frequent readings from that host on it.
     pub(super) fn put_path_rows<'r>(
         &mut self,
         newest: impl Iterator<Item = (&'r str, &'r AgentReading<'r>)>,
@@ -591,7 +612,8 @@ impl Transaction {
         self.session.put(&KEY_USES, rows).await
     }
 
-    /// Stores the instance rounds, and records for each instance when a complete round last listed it.
+    /// Stores the instance rounds, and records for each instance when a complete round last listed it. `repeated` has
+    /// the sorted hosts whose poll equals the stored one, and whose instances' rows therefore stay untouched.
     async fn put_instance_rounds(
         &mut self,
         sorted: &Deduplicated<'_>,
