@@ -37,7 +37,8 @@ pub use print_line;
 /// clears it.
 pub fn progress(text: &str) {
     if io::stderr().is_terminal() {
-        // Ignore errors: progress is irrelevant once the terminal is closed.
+        // `\r` returns to the start of the line, and `ESC [ K` erases the rest of it.
+        // Errors are ignored, because progress is irrelevant once the terminal is closed.
         let _ = write!(io::stderr(), "\r\x1b[K{text}");
     }
 }

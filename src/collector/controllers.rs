@@ -1,4 +1,6 @@
-//! Adds the hosts that run a collector to `[collector] observers`, so that their external probes are accepted.
+//! Adds the *controllers*, which are the hosts that run a collector, to `[collector] observers`. That option lists the
+//! hosts that may report on other hosts, so the results of the controllers' pings of compute nodes are then accepted
+//! without any configuration.
 //!
 //! Only hosts with a host key are added, because any holder of the shared secret can impersonate a host that has no
 //! key.

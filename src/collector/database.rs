@@ -1,5 +1,8 @@
 //! Opens the collector's database and migrates its schema. If the server is down, the migration is retried in the
 //! background.
+//!
+//! The collector also switches the database to the *quiet layout*, a table layout in which unchanged readings are not
+//! written. Collectors of earlier releases cannot write that layout, so the switch waits until they have been upgraded.
 
 use std::time::Duration;
 
@@ -51,12 +54,14 @@ pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
 async fn open_unmigrated(connection: &Secret, error: StoreError) -> Result<Database, DaemonError> {
     let failed = |error| DaemonError::failed("opening the database", error);
     let database = match error.kind() {
+        // The error is transient, for example because the server is down. Start without a connection.
         StoreErrorKind::Passing => {
             log_outage(&error);
             let is_written = true;
             Database::new(connection, is_written).map_err(failed)?
         }
-        // A failed additive migration leaves the schema usable, so the failure must not stop monitoring.
+        // The error is permanent, for example a missing privilege. A migration that only adds to the schema leaves the
+        // old schema usable if it fails, so try to open the database as it is rather than stop monitoring.
         StoreErrorKind::Lasting => Database::open(connection)
             .await
             .map_err(|_| failed(error))?,
@@ -97,6 +102,7 @@ async fn switch_layout(connection: &Secret) -> bool {
         }
         Err(error) => {
             let is_permanent = error.kind() == StoreErrorKind::Lasting;
+            // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
             if is_permanent && let Some(kept_back) = now_and_then("switch_failed", "", clock::now())
             {
                 tracing::warn!(

@@ -63,6 +63,7 @@ async fn sweep_to_end(
     let mut sweep = if is_dry {
         Sweep::dry(keep)
     } else {
+        // Scan every sample, starting from the lowest possible ID.
         Sweep::new(Some(keep), Reach::Whole, i64::MIN)
     };
     let mut expired = Expired::default();

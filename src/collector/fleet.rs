@@ -1,6 +1,9 @@
 //! Exports fleet metrics: host counts by cluster and state, and hosts that lost storage or are silent.
 //!
 //! The label values come from the network, so their number is limited and unused series are removed.
+//!
+//! The values come from a *snapshot* of all hosts, which `polling` reads from the database. A host is *silent* if its
+//! readings have stopped arriving, and *excused* if maintenance or an announced shutdown explains that.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -81,7 +84,8 @@ fn clear_series() {
     UNNAMED.set(&[], 0_u32);
 }
 
-/// Records that the last snapshot still holds. Returns false if it has expired, so that its series may be gone.
+/// Keeps the current fleet metrics from expiring, after the caller has found that the fleet is unchanged. Returns false
+/// if they are already older than `AGE_MAX`. They may have been removed by then, so a new snapshot is needed.
 pub(super) fn confirm(now: Instant) -> bool {
     let is_fresh = AGE.of(&[], now) <= AGE_MAX.as_secs_f64();
     if is_fresh {

@@ -36,7 +36,8 @@ use crate::receiver::verdicts::refused_so_far;
 /// interval is therefore also the write interval and the maximum delay of those frames.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(750);
 
-/// The shortest pause before an additional heartbeat.
+/// The shortest pause before an additional heartbeat, which is one that is sent ahead of the regular interval because a
+/// host's timeout is about to expire.
 const PAUSE_MIN: Duration = Duration::from_millis(60);
 
 /// The key ID that authenticates heartbeats when host keys are in use. It is never issued to a host.
@@ -54,8 +55,9 @@ pub(super) struct Heartbeat {
     began: Instant,
     /// The sequence number of the latest heartbeat that has reached the writer.
     completed: Arc<watch::Sender<u64>>,
-    /// Requests an additional heartbeat. It holds the number of the last stored heartbeat, and the request is ignored
-    /// if a later heartbeat has been sent since.
+    /// Lets [`Self::store_completed`] ask [`Self::send`] for an additional heartbeat. The value is the number of the
+    /// last stored heartbeat. The request is ignored if a later heartbeat has been sent since, because that one serves
+    /// the same purpose.
     requested: Arc<watch::Sender<Option<u64>>>,
 }
 
@@ -167,7 +169,8 @@ impl Heartbeat {
         stop: Stop,
     ) {
         let mut completed = self.completed.subscribe();
-        // Messages sent before startup were not received, so the first heartbeat reports message loss.
+        // `lost` is the time since a message was last lost. The first record sets it to zero, meaning just now, because
+        // whatever hosts sent before this collector started was not received.
         let mut heartbeat = CollectorHeartbeat {
             age: Duration::ZERO,
             lost: Some(Duration::ZERO),
@@ -180,13 +183,16 @@ impl Heartbeat {
             let result = database.prove_listening(&mut listener, heartbeat).await;
             record_outcome(result, &health);
 
-            // A host's timeout is imminent, so request an additional heartbeat unless a regular one completes first.
+            // `silence_due_in` is set if a host's timeout is about to expire. The host can be declared silent only by a
+            // heartbeat from after that moment, so request an additional one then, unless a regular heartbeat completes
+            // first.
             if let Some(due_in) = listener.silence_due_in.take() {
                 // Wait at least three times as long as the last heartbeat took from sending to storing. On a slow
                 // database the next regular heartbeat then comes first, and no additional one is requested.
                 let took = clock::now().saturating_duration_since(sent_at);
                 let pause = due_in.max(PAUSE_MIN).max(3 * took);
-                // Wait on a clone, so that the change is still unseen for the wait below.
+                // Wait on a clone of the receiver. Waiting on `completed` itself would mark a completed heartbeat as
+                // seen, and the wait after this block would miss it.
                 let waited = tokio::time::timeout(pause, completed.clone().changed()).await;
                 if waited.is_err() {
                     self.requested.send_replace(Some(number));
@@ -211,9 +217,12 @@ impl Heartbeat {
     }
 }
 
-/// Waits until the next heartbeat is due. That is a whole interval after the heartbeat numbered `latest`, or earlier if
-/// `latest` has been stored and an additional heartbeat is requested. Two heartbeats must not be sent together: their
-/// stored times could be reversed, which would restart the period in which the collector counts as listening.
+/// Waits until the next heartbeat is due. `latest` is the number of the last heartbeat sent. The next is due after the
+/// regular interval, or as soon as `latest` has been stored and an additional heartbeat is requested.
+///
+/// An additional heartbeat restarts the interval, so that a regular one does not follow immediately. The stored times
+/// of two heartbeats that close together could be reversed, and the database would take that for an interruption in the
+/// collector's listening.
 async fn wait_until_due(
     ticks: &mut Interval,
     requested: &mut watch::Receiver<Option<u64>>,
@@ -230,6 +239,8 @@ fn record_outcome(result: Result<Listened, StoreError>, health: &CollectorHealth
     let now = clock::now();
     match result {
         Ok(listened) => {
+            // The collector is *deaf* while it gets no readings from any host, which suggests a fault on its own side.
+            // Readiness needs the start of that condition, and the number of hosts that should be reporting.
             let deaf = listened.deaf_for.map(|lasted| {
                 let since = now.checked_sub(lasted).unwrap_or(now);
                 (since, listened.hosts)
@@ -247,6 +258,7 @@ fn record_outcome(result: Result<Listened, StoreError>, health: &CollectorHealth
 
 /// Logs a rate-limited warning that a heartbeat was not sent or stored. The next heartbeat acts as the retry.
 fn warn_failure(what: &'static str, error: &dyn Error, now: Instant) {
+    // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
     if let Some(kept_back) = now_and_then(what, "", now) {
         tracing::warn!(kept_back, "{what}: {}", Chain(error));
     }

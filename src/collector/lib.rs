@@ -186,12 +186,16 @@ pub fn prepare_downgrade(args: &ConfigArgs) -> Result<(), DaemonError> {
 pub struct Collector {
     health: Arc<CollectorHealth>,
     reloadable: Reloadable,
+    /// The thread that receives UDP datagrams, if UDP is enabled.
     receivers: Workers,
+    /// The tasks that consume metering topics and Nova's notifications from RabbitMQ.
     consumers: Vec<JoinHandle<()>>,
+    /// Tells the tasks in `consumers` to stop.
     stop_consuming: watch::Sender<bool>,
     writer: JoinHandle<()>,
     retention: JoinHandle<()>,
     gnocchi: Option<JoinHandle<()>>,
+    /// The task that sends the collector's heartbeat. `None` if no transport is configured.
     heartbeat: Option<JoinHandle<()>>,
     stop: Stop,
 }
@@ -200,10 +204,14 @@ pub struct Collector {
 #[derive(Clone)]
 struct Reloadable {
     verifier: Shared<Verifier>,
+    /// The hosts that are known to authenticate with a host key of their own.
     owners: KeyOwners,
+    /// The hosts that still run an agent of release 0.1.
     legacy_hosts: LegacyHosts,
     heartbeat: Heartbeat,
+    /// How the collector signs the heartbeats that it sends to itself.
     signing: Shared<Signing>,
+    /// The size and timeout of the writer's batches.
     limits: Shared<Limits>,
     database: Arc<Database>,
     controllers: Controllers,
@@ -277,6 +285,7 @@ impl Collector {
         secret: &Secret,
     ) -> Result<Self, DaemonError> {
         let settings = &configuration.settings;
+        // The two ends of the write queue: the receivers push into `inlet`, and the writer takes from `outlet`.
         let (inlet, outlet) = intake::intake();
         let health = Arc::new(CollectorHealth::new(METRICS, outlet.clone()));
         metrics::begin(METRICS, &[("transport", udp::TRANSPORT)]);
@@ -286,6 +295,7 @@ impl Collector {
         database.set_history(settings.database.history());
         database.set_sparse_history(settings.sparse_history);
         let database = Arc::new(database);
+        // The quiet route keeps datagrams with unchanged readings in memory, so that they bypass the write queue.
         inlet.set_quiet_route(database.quiet_route());
 
         polling::watch_headroom(Arc::clone(&database)).await;
@@ -319,6 +329,8 @@ impl Collector {
         consumers.extend(listeners);
 
         let retention = retention::spawn(Arc::clone(&database));
+        // The heartbeat needs two tasks. One sends it through the collector's own receive path, and the other records
+        // it in the database once it has reached the writer.
         let heartbeat = transport.map(|transport| {
             let listener = ListeningCollector::new(name, &settings.host);
             let signing = reloadable.signing.clone();
@@ -378,8 +390,8 @@ impl Collector {
         }
         let receivers = self.receivers;
         let draining = tokio::time::timeout(DRAIN_LIMIT, async move {
-            // The writer drains its queue once the receivers have closed it. The consumers end last, because they
-            // acknowledge what it has stored.
+            // The order matters. The writer stores what is left and exits once the receivers have closed its queue. The
+            // RabbitMQ consumers end last, because they must acknowledge what the writer has stored.
             let joined = tokio::task::spawn_blocking(move || receivers.join(DRAIN_LIMIT)).await;
             let writer_result = self.writer.await;
             for consumer in self.consumers {

@@ -34,7 +34,8 @@ const CROSS_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// therefore polled less often.
 const PAUSE_FACTOR: u32 = 20;
 
-/// While nothing changes, the pause between snapshots grows with the fleet.
+/// While the database reports no changes, the fleet is still checked now and then. The pause between those checks is
+/// this long for each host, for example 5 s for 100 hosts.
 const IDLE_PAUSE_PER_HOST: Duration = Duration::from_millis(50);
 
 /// The longest pause while nothing changes. It is short enough to keep the fleet metrics from expiring.
@@ -61,8 +62,11 @@ pub(super) async fn watch_headroom(database: Arc<Database>) {
     });
 }
 
-/// Keeps the fleet metrics up to date. While the database reports no changes, only a tally of the hosts is read, which
-/// costs a tenth as much as a snapshot. If the tally is unchanged too, the last snapshot stays in use.
+/// Keeps the fleet metrics up to date.
+///
+/// The metrics are computed from a *snapshot*, which is the status of every host and is expensive to read. While the
+/// database reports no changes, only a *tally* is read: the number of hosts in each cluster and storage state, which
+/// costs a tenth as much. If the tally is unchanged too, the metrics keep their values and are confirmed as current.
 pub(super) async fn watch_fleet(database: Arc<Database>) {
     let mut feed = ChangeFeed::default();
     let mut due_at = clock::now();
@@ -116,6 +120,8 @@ pub(super) async fn run_cross_checks(database: Arc<Database>) {
     let mut due_at = clock::now();
     loop {
         let begun = clock::now();
+        // The position of the newest entry in the database's log of state changes. If it has not moved since the last
+        // comparison, the next one can wait until `due_at`.
         let latest_change = database.news_mark().await.ok().map(|mark| mark.change);
         if compared_up_to.is_none() || compared_up_to != latest_change || begun >= due_at {
             // `Ok(true)` means that the comparison must be repeated even if no state changes.

@@ -2,6 +2,10 @@
 //! from that file.
 //!
 //! The file remains when the collector or the database is down, so probing continues during an outage.
+//!
+//! An agent on a controller, called an *observer*, pings the hosts in the file. When an operator *forgets* a host
+//! (removes it from the database), observers keep probing it until their files are updated. Those late probe results
+//! are removed here, shortly afterwards.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -76,7 +80,8 @@ async fn remove_last_probes(database: &Database, host: &str) -> Result<(), Store
         force: true,
         dry_run: false,
     };
-    // The dry run shows whether the host has reported again since it was forgotten.
+    // Forgetting the host a second time removes the late probe results. A dry run first shows what would be removed: if
+    // that includes anything that the host's own agent reported, the host is back and must stay.
     if let Forgetting::Forgotten(would_remove) = database.forget(host, dry_run).await?
         && would_remove.observers == 0
         && would_remove.states == 0
@@ -96,6 +101,7 @@ fn update_file(path: &Path, is_enabled: bool, hosts: Option<Hosts>) {
     } else {
         write_targets(path, hosts.unwrap_or_default())
     };
+    // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
     if let Err(error) = updated
         && let Some(kept_back) = now_and_then("probe_targets_unwritable", "", clock::now())
     {

@@ -2,6 +2,9 @@
 //!
 //! The liveness check fails only if a database call hangs, because a restart would not fix any other fault.
 //!
+//! The heartbeat, also called a *sign* in method names, is a message that the collector sends to itself through its own
+//! socket and write queue, and then records in the database. If it completes, the whole path works.
+//!
 //! Pure: no I/O and no clock.
 
 use std::time::{Duration, Instant};

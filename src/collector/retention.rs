@@ -1,4 +1,8 @@
 //! Deletes expired history in the background while the collector runs.
+//!
+//! Each *pass* deletes what has expired since the previous one, in short steps. Its [`Reach`] is how much it scans:
+//! usually only the oldest samples, sometimes also the *orphans* (rows that no sample refers to any more), and once a
+//! day every sample.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -56,7 +60,8 @@ struct Retention {
     /// The configured history settings. `keep` is the retention period that results from them.
     history: HistorySettings,
     keep: Option<Duration>,
-    /// The sample ID up to which the last pass deleted everything.
+    /// The sample ID up to which every sample has been deleted, so that the next pass can start there. It is `i64::MIN`
+    /// before the first pass.
     floor: i64,
     /// When a pass last deleted the rows that no sample refers to.
     orphans_at: Option<Instant>,
@@ -72,6 +77,7 @@ impl Retention {
             self.history = self.database.history();
             if let Err(error) = self.run_pass().await {
                 ERRORS.inc(&[]);
+                // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
                 if let Some(kept_back) = now_and_then("expiring_failed", "", clock::now()) {
                     tracing::error!(
                         kept_back,

@@ -14,6 +14,7 @@ metrics! {
 /// Counts a message that was signed with the secondary secret. `observer` is `None` for a plain Ceilometer sample.
 pub(super) fn record_use(observer: Option<&str>) {
     MESSAGES.inc(&[]);
+    // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
     if let Some(kept_back) = now_and_then("secondary_secret", "", clock::now()) {
         tracing::info!(
             observer,

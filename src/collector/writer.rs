@@ -1,4 +1,16 @@
-//! Writes queued readings to the database in batches. When there is a backlog, current state is written before history.
+//! Writes queued readings to the database in batches.
+//!
+//! A reading is stored in two ways: as *history*, which is a list of samples, and as *current state*, which is the
+//! latest value of each meter and resource. Failover depends on the current state, so when the writer falls behind, it
+//! updates the current state first and writes the history later.
+//!
+//! Most readings never pass through the queue. An agent sends its readings in *frames* (compact datagrams), and most
+//! frames report the same states as the frame before. The database's *quiet route* keeps these repeated frames in
+//! memory. The writer records their arrival by advancing a *watermark*: one row that holds the time at which the
+//! unchanged frames of many hosts last arrived.
+//!
+//! The collector also sends numbered heartbeats to itself through the queue (see `heartbeat`). A field named `sign`
+//! holds the number of such a heartbeat, which is complete once the work that carries it is stored.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -25,7 +37,8 @@ use crate::receiver::write_queue::{Batch, Limits, STATE_AFTER, States, portions}
 /// The initial pause after a failed write. It doubles up to `RETRY_LONGEST`.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_LONGEST: Duration = Duration::from_secs(1);
-/// A conflict with another collector is an error only once the pause has grown to this, after four failed attempts.
+/// Two collectors that write the same rows conflict now and then, and a retry normally succeeds. A conflict therefore
+/// counts as an error only once the retry pause has grown to this value, which takes four failed attempts.
 const CONFLICT_PAUSE: Duration = RETRY_FIRST.saturating_mul(16);
 /// The maximum pause between retries during shutdown.
 const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
@@ -33,12 +46,12 @@ const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
 /// lock beyond [`ha_app::DRAIN_LIMIT`], and the process would then exit without logging the lost readings.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
-/// The quiet route keeps repeated frames in memory, and records them only by advancing a watermark in the database. The
-/// watermarks advance at each collector heartbeat, and after this long if no heartbeat arrives.
+/// The longest time between two advances of the watermarks. They normally advance with each collector heartbeat, every
+/// 0.75 s, so this limit matters only if no heartbeat arrives.
 const ADVANCE_AFTER: Duration = Duration::from_millis(1100);
 
-/// The quiet route returns the frames that have to be stored after all. This many of them are decoded and stored in one
-/// transaction.
+/// Maximum number of undecoded frames that are decoded and stored in one transaction. The quiet route hands back the
+/// frames that a watermark cannot account for, and these are stored as ordinary readings.
 const FRAMES_PER_BATCH: usize = 512;
 
 metrics! {
@@ -100,6 +113,8 @@ impl BatchWriter {
     /// shutdown.
     async fn store_all(&self, queue: &Outlet) -> Option<()> {
         let mut pause = RETRY_FIRST;
+        // Whether the database downsamples history, which means that it omits some readings from history. The report of
+        // each stored batch updates this flag.
         let mut is_downsampled = false;
         let mut advance_at = clock::now() + ADVANCE_AFTER;
         loop {
@@ -123,14 +138,16 @@ impl BatchWriter {
                 advance_at = clock::now() + ADVANCE_AFTER;
             }
 
-            // At most one of the two is set here, but storing states may require a batch of earlier readings first.
+            // The work is either a batch or a state update. After this point both may be set, because the next step can
+            // add a batch of older readings that must be stored before the states.
             let (mut batch, states) = match work {
                 Some(Work::Batch(batch)) => (Some(batch), None),
                 Some(Work::States(states)) => (None, Some(states)),
                 None => (None, None),
             };
-            // With downsampling, queued readings that are older than these states must be stored first. Without
-            // downsampling, the states already include those of the queued readings.
+            // A state update from RabbitMQ may be newer than readings of the same host that are still queued. A reading
+            // that is stored after a newer one records no change of state, so the queued readings are stored first.
+            // This is needed only with downsampling. Without it, the state update already includes the queued readings.
             if is_downsampled
                 && let Some(states) = &states
                 && let Some((earlier_batch, earlier_frames)) = queue.overtaken_by(states)
@@ -171,13 +188,16 @@ impl BatchWriter {
     ) -> Option<StoreReport> {
         let now = clock::now();
         let mut batch = batch.unwrap_or_else(|| Batch::empty(now));
+        // Take the older readings of the same hosts out of the queue, so that this batch does not overtake them.
         queue.complete(&mut batch, &mut frames);
         frames.sort_by_key(order_of);
+        // If there are too many frames for one transaction, store the oldest ones first, in chunks.
         while frames.len() > FRAMES_PER_BATCH {
             let chunk: Vec<RepeatedFrame> = frames.drain(..FRAMES_PER_BATCH).collect();
             let frontier = Frontier::of(&[], &chunk);
             let mut part = Batch::of_frames(&chunk, now);
-            // Messages that precede these frames cannot wait for the last transaction.
+            // The rest of the batch is stored last. A message that is older than one of this chunk's frames from the
+            // same host would then come too late, so it is stored with the chunk.
             let earlier = batch
                 .messages
                 .extract_if(.., |message| frontier.follows_message(message));
@@ -188,7 +208,8 @@ impl BatchWriter {
                 return None;
             }
         }
-        // The receipts and the heartbeat complete with the last transaction.
+        // The batch's RabbitMQ receipts and its collector heartbeat go with the last transaction, because both confirm
+        // that everything in the batch is stored.
         let last = Batch::of_frames(&frames, now).with(Some(batch));
         self.store(last).await
     }
@@ -201,6 +222,7 @@ impl BatchWriter {
         }
         let size = self.database.kept_readings();
         let advance = || self.database.advance_watermarks();
+        // If this write is abandoned, `run` counts the kept readings as lost, so they must not be counted here too.
         let without_copy = 0;
         let advanced = self
             .write_with_retries(size, without_copy, clock::now(), advance)
@@ -208,6 +230,7 @@ impl BatchWriter {
         let now = clock::now();
         queue.committed(now);
         self.record_frames(advanced.arrivals.iter().map(|arrival| &*arrival.frame), now);
+        // Kept frames are not decoded, so there are no messages that the report's refusals could refer to.
         record_report(&advanced.report, &[] as &[Received], &self.health, now);
         DROPPED.add(&["queue_full"], advanced.lost);
         Some(advanced.returned)
@@ -247,6 +270,7 @@ impl BatchWriter {
             since,
             sign,
         } = batch;
+        // If the write is abandoned, RabbitMQ redelivers the messages that have a receipt. The others are lost.
         let without_copy = messages.len().saturating_sub(receipts.len());
         let store = || self.database.store(&messages);
         let report = self
@@ -262,8 +286,11 @@ impl BatchWriter {
     }
 
     /// Retries `store` until it succeeds, so that no readings are lost because of a full disk or a database lock.
-    /// Returns `None` if the shutdown timeout expires first. The batch has `size` readings, of which `without_copy`
-    /// have no copy in RabbitMQ.
+    /// Returns `None` if the shutdown timeout expires first.
+    ///
+    /// The other arguments are for metrics and logs. `size` is the number of readings in the write, and `since` is when
+    /// the first of them arrived. `without_copy` is how many of them RabbitMQ cannot redeliver; these are reported as
+    /// lost if the write is abandoned.
     async fn write_with_retries<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         size: usize,
@@ -274,6 +301,7 @@ impl BatchWriter {
         let mut pause = RETRY_FIRST;
         loop {
             let started = clock::now();
+            // `asked` and `answered` enclose the write, so that the health checks notice a write that hangs.
             self.health.readiness().asked(started);
             let result = store().await;
             self.health.readiness().answered();
@@ -345,7 +373,8 @@ impl BatchWriter {
     ) -> Result<u64, StoreError> {
         let mut moved = 0;
         for portion in portions(newest) {
-            // The older readings of a state establish how long its value has held.
+            // Only the newest reading becomes the current state. The older readings are passed too, because the
+            // database needs them to work out how long the value has been unchanged.
             let readings = [portion, older].concat();
             moved += self.database.store_states(&readings).await?;
             queue.committed(clock::now());
@@ -357,6 +386,7 @@ impl BatchWriter {
     fn record_failure(&self, size: usize, error: &StoreError, pause: Duration, now: Instant) {
         let why = Chain(error).to_string();
         if is_conflict(error) && pause < CONFLICT_PAUSE {
+            // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
             if let Some(kept_back) = now_and_then("store_conflict", "", now) {
                 tracing::info!(
                     size,
@@ -439,7 +469,8 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
     }
 }
 
-/// The number of messages that have no copy in RabbitMQ or in the queue.
+/// The number of messages that are lost if this work is abandoned. Messages that RabbitMQ will redeliver are not
+/// counted, nor are readings that are also still in the queue.
 fn count_without_copy(work: &Work) -> usize {
     match work {
         Work::Batch(batch) => batch.messages.len().saturating_sub(batch.receipts.len()),
@@ -447,9 +478,12 @@ fn count_without_copy(work: &Work) -> usize {
     }
 }
 
-/// Whether the watermarks must advance before this work is stored. That is the case if the work has a collector
-/// heartbeat, because a heartbeat states that all earlier frames are stored. It is also the case if the work has a
-/// host's shutdown reading: a frame recorded after the shutdown would mark the host as using its path again.
+/// Whether the watermarks must advance before this work is stored. There are two such cases:
+///
+/// - The work carries a collector heartbeat. Completing it declares that everything received earlier is stored, which
+///   includes the frames that the quiet route keeps in memory.
+/// - The work has a reading in which a host announces its shutdown. If an earlier frame of that host were recorded
+///   afterwards, the host would appear to be sending again.
 fn needs_watermarks_first(work: &Work) -> bool {
     let is_shutdown = |message: &Arc<Received>| message.meter.name == meters::SHUTDOWN.name;
     match work {

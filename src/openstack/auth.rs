@@ -89,6 +89,7 @@ impl From<&CredentialSettings> for Credentials {
 impl Credentials {
     /// The body of `POST /v3/auth/tokens`.
     pub(super) fn request(&self) -> Value {
+        // Keystone expects the method's name twice: `{"methods": ["password"], "password": {…}}`.
         let identity = |method: &str, fields: Value| json!({"methods": [method], method: fields});
         let application =
             |fields| json!({"auth": {"identity": identity("application_credential", fields)}});

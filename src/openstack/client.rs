@@ -158,6 +158,8 @@ impl Client {
         let started_at = clock::now();
         let session = self.ensure_session(deadline).await?;
         match self.send(&session, call, deadline).await {
+            // The token was rejected, and it is older than this call, so it may have been revoked. `send` has discarded
+            // the session, and the retry uses a new login. If even a new token is rejected, a retry is useless.
             Err(error)
                 if error.status() == Some(StatusCode::UNAUTHORIZED)
                     && session.started_at < started_at =>

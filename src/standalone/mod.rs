@@ -44,6 +44,7 @@ const TEST_DRIVER: &str = "test:///default";
 
 /// Runs all components until SIGTERM or SIGINT.
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
+    // Drop the capability `CAP_NET_RAW` if it is not needed. The outcome is logged later, once logging has started.
     let raw_sockets = RawSockets::give_up();
     let runtime = signals::runtime()?;
     let is_terminal = io::stdout().is_terminal();
@@ -106,6 +107,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         let hints = format_hints(args, &settings, dashboard, decider_address);
         tokio::select! {
             () = shutdown.wait() => {}
+            // `show_status` never returns, so only a signal ends this wait.
             never = show_status(&settings, hints, is_terminal) => match never {},
         }
         service.stopping();

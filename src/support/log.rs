@@ -13,8 +13,12 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// from enums or the configuration, so the map stays small.
 type LastLogged = HashMap<(&'static str, String), (Instant, u64)>;
 
-/// Rate-limits log lines of this `kind` about `subject`. Returns `None` if the line should be suppressed. Otherwise
-/// returns the number of lines suppressed since the last logged line.
+/// Rate-limits a repeated log message to one line every ten seconds. Returns `None` if this line should be suppressed.
+/// Otherwise returns the number of lines suppressed since the last logged line, which callers log as the field
+/// `kept_back`.
+///
+/// `kind` names the message, such as `"store_failed"`, and is not logged. `subject` gives each subject of that message,
+/// such as each RabbitMQ virtual host, a limit of its own. It is `""` if one limit applies to all.
 pub fn now_and_then(kind: &'static str, subject: &str, now: Instant) -> Option<u64> {
     static LAST_LOGGED: LazyLock<Mutex<LastLogged>> = LazyLock::new(Mutex::default);
     let mut last_logged = LAST_LOGGED.lock();

@@ -3,6 +3,9 @@
 //! Each metric is declared with [`metrics!`] in the file that measures it, and each daemon lists the metrics that it
 //! serves. Label values come from enums or the configuration; only the fleet metrics use values received from the
 //! network.
+//!
+//! A *metric* has a name and label names, and one *series* for each combination of label values. Methods take the label
+//! values in the declared order, so `&[]` selects the only series of a metric without labels.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, OnceLock};
@@ -52,10 +55,12 @@ macro_rules! metrics {
 }
 pub use metrics;
 
-/// One metric with all its series.
+/// One metric with all its series. `V` is the `prometheus` crate's vector type for counters, gauges or histograms.
 pub struct Family<V> {
     declared: Declaration,
+    /// The upper bounds of a histogram's buckets. Empty for other kinds of metrics.
     buckets: &'static [f64],
+    /// The series. They are created on first use, because a `static` can only have a constant initialiser.
     series: OnceLock<V>,
 }
 
@@ -79,7 +84,8 @@ impl<V: Kind> Family<V> {
         }
     }
 
-    /// Declares the possible values of the last label.
+    /// Declares the possible values of the last label, such as `applied` and `refused` for a label `result`. A counter
+    /// then exports each of these series as 0 before its first event.
     pub const fn last_label_is(mut self, one_of: fn() -> Vec<&'static str>) -> Self {
         self.declared.last_label_is = Some(one_of);
         self
@@ -119,8 +125,9 @@ impl Gauge {
         }
     }
 
-    /// Replaces all series whose first label has the value `first`. Each entry of `series` gives the value of the last
-    /// label and the value of the gauge.
+    /// For a gauge with two labels, replaces all series whose first label has the value `first`. Each entry of `series`
+    /// holds a value of the second label and the gauge's value for it. Series of `first` that are not listed are
+    /// removed.
     pub fn show_all(&self, first: &str, series: &[(&str, f64)]) {
         for (last, value) in series {
             self.set(&[first, last], *value);
@@ -169,7 +176,8 @@ impl Age {
     }
 }
 
-/// Converts an instant to seconds relative to a process-wide reference. The result may be negative.
+/// Converts an instant to a number that a gauge can hold: the seconds since a fixed instant, which is taken at the
+/// first call. An [`Age`] stores the time of its event in this form. The result is negative for earlier instants.
 fn seconds_at(time: Instant) -> f64 {
     static ZERO: LazyLock<Instant> = LazyLock::new(clock::now);
     // A `Duration` cannot be negative, so measure both directions. At least one of them is zero.
@@ -358,7 +366,7 @@ impl Metric for Age {
 
     fn begin(&self, labels: &[(&str, &str)]) {
         let (names, values): (Vec<&str>, Vec<&str>) = labels.iter().copied().unzip();
-        // Keep the timestamp of a series that already exists.
+        // Looking up a new series creates it with the value 0, so any other value is the time of an event and is kept.
         if names == self.0.declared.labels && self.0.one(&values).get() == 0.0 {
             self.restart(&values, clock::now());
         }

@@ -197,6 +197,7 @@ impl Reloader {
     /// Reports the outcome of a reload to the log, the metrics, `/readyz` and systemd.
     fn report_outcome(&self, outcome: Result<Change, DaemonError>) {
         match outcome {
+            // `live` lists the changes that have taken effect, and `pending` those that need a restart.
             Ok(Change { live, pending }) => {
                 *self.failure.lock() = None;
                 self.service.reloaded("running");
@@ -231,6 +232,7 @@ impl Reloader {
     fn load(&mut self) -> Result<Loaded, DaemonError> {
         let reader = self.reader.clone();
         let running = self.configuration.clone();
+        // If the read times out, this function returns early, and the contents of the pipeline file are unknown.
         self.digest = None;
         let (digest, loaded) = self.run_with_timeout(move || {
             // Take the digest before reading, so that the next check detects any later change.
@@ -267,8 +269,8 @@ impl Reloader {
         Ok(change)
     }
 
-    /// Whether the pipeline file's digest has changed since the last load. A read that fails or times out counts as
-    /// having no digest. If a timed-out read completes later, it requests a reload.
+    /// Whether the pipeline file has changed since the last load, judged by its SHA-256 digest. A read that fails or
+    /// times out gives no digest, so a file that becomes unreadable or readable again also counts as changed.
     fn pipeline_changed(&self) -> bool {
         let running = self.configuration.clone();
         let digest = self.run_with_timeout(move || pipeline_digest(&running.settings));
@@ -281,6 +283,8 @@ impl Reloader {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, DaemonError> {
+        // A thread that hangs on a dead disk cannot be stopped, so limit how many can pile up. The count includes this
+        // struct's own reference, hence `>` and not `>=`.
         if Arc::strong_count(&self.loader_token) > LOADERS_MAX {
             return Err(unreadable_error(format!(
                 "{LOADERS_MAX} earlier attempts are still blocked"

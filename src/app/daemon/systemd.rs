@@ -87,6 +87,7 @@ impl Service {
 pub fn keep(socket: &UdpSocket) {
     if let Some(notifier) = Notifier::from_environment() {
         notifier.notify("FDSTOREREMOVE=1\nFDNAME=udp");
+        // `FDPOLL=0` tells systemd not to watch the socket for errors, on which it would remove it from the store.
         let kept = notifier.send_with_fd("FDSTORE=1\nFDNAME=udp\nFDPOLL=0", socket.as_raw_fd());
         if let Err(error) = kept {
             tracing::warn!(%error, "failed to store the UDP socket with systemd; datagrams sent during a restart will be lost");

@@ -34,8 +34,10 @@ pub trait ComponentFiles: Any + Send + Sync {
 #[derive(Clone)]
 pub struct Reader {
     args: ConfigArgs,
+    /// Which program the configuration is for.
     scope: Scope,
     environment: Environment,
+    /// Changes the settings after every load. See [`Reader::adjusting`].
     adjust: fn(&mut Settings),
     load_pipeline: PipelineLoader,
     load_files: Option<FilesLoader>,
@@ -195,6 +197,7 @@ impl Reader {
 
 /// Returns the current digest of the pipeline file, if it is watched for changes.
 pub(crate) fn pipeline_digest(settings: &Settings) -> PipelineDigest {
+    // There is no refresh period if the file is not watched, and then there is no digest either.
     settings.pipeline_refresh()?;
     let text = std::fs::read(&settings.pipeline_cfg_file).ok()?;
     Some(Sha256::digest(text).into())

@@ -79,7 +79,8 @@ fn load_for_account(
     let mut draft = Draft::read(scope, &inputs);
     if let Some(path) = draft.account_file(account) {
         let file = read_secret(&path);
-        // The dashboard and unprivileged users cannot read the decider's file, and use the shared account.
+        // The account has a file of its own with its database URL. Operator tools, such as the dashboard or the CLI of
+        // an unprivileged user, may be unable to read the decider's file, and then keep the shared account.
         if file.found.is_ok() || scope != Scope::Operator {
             draft.use_account(&file);
         }

@@ -50,6 +50,7 @@ struct Inner {
 impl Queue {
     /// Creates an empty queue for the named destination.
     pub(super) fn new(destination: &'static str) -> Self {
+        // Adding 0 creates the series, so that it is exported before the first loss.
         LOST.add(&[destination], 0_u32);
         Queue {
             destination,

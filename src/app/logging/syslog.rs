@@ -33,6 +33,7 @@ impl Syslog {
     }
 
     fn format_message(&self, record: &Record) -> String {
+        // RFC 3164 packs the facility and the severity (0 to 7) into one number.
         let priority = self.0 * 8 + record.severity();
         let program = program();
         let pid = std::process::id();

@@ -47,7 +47,9 @@ pub(super) struct Gnocchi {
     client: Client,
     /// Whether the archive policy is known to exist.
     has_policy: bool,
-    /// Whether Ceilometer is known to use this Gnocchi service and Ceilometer's archive policies are known to exist.
+    /// Whether this Gnocchi is shared with Ceilometer, and Ceilometer's archive policies exist in it. If so, meters
+    /// that Ceilometer also sends get Ceilometer's policy instead of the configured one. False until that has been
+    /// checked.
     is_shared: bool,
 }
 
@@ -162,6 +164,7 @@ impl Gnocchi {
         };
         match preparing.await {
             Err(error) if error.has_status(StatusCode::FORBIDDEN) => {
+                // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
                 if let Some(kept_back) = now_and_then("gnocchi_policies", "", clock::now()) {
                     tracing::warn!(
                         kept_back,

@@ -2,6 +2,9 @@
 //!
 //! The database serves as the queue. It also records the last sample sent, so a restarted or different collector
 //! resumes from there.
+//!
+//! Only one collector exports at a time: the one that holds the *export lease* in the database. `claim_gnocchi`
+//! acquires or renews the lease, and also records the position if one is given.
 
 mod api;
 mod ceilometer;
@@ -72,7 +75,8 @@ struct Exporter {
     gnocchi: Gnocchi,
     /// The highest sample ID at the time of the previous pass.
     previous_last_id: i64,
-    /// The current batch size.
+    /// The number of samples in the next request. It is halved when Gnocchi rejects a batch, to isolate the invalid
+    /// sample, and doubles again after each success.
     batch_size: usize,
 }
 
@@ -104,6 +108,7 @@ impl Exporter {
     /// Sends the samples that already existed during the previous pass. Newer samples wait for the next pass, because a
     /// transaction with lower sample IDs may still be uncommitted, and its samples would be skipped.
     async fn export_pass(&mut self) -> Result<(), SendError> {
+        // `first` and `last` are the lowest and highest sample ID now. `until` is the highest ID at the previous pass.
         let (first, last) = self.database.sample_range().await?;
         let until = std::mem::replace(&mut self.previous_last_id, last);
         let Some(sent) = self.database.claim_gnocchi(None).await? else {
@@ -154,6 +159,7 @@ impl Exporter {
                 if error.may_be_caused_by_samples() && self.gnocchi.accepts_test_sample().await =>
             {
                 SAMPLES.inc(&[REFUSED]);
+                // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
                 if let Some(kept_back) = now_and_then("gnocchi_refused", "", clock::now()) {
                     let meter = &last.meter;
                     let resource = &last.resource;
@@ -180,7 +186,9 @@ fn resume_position(sent: i64, until: i64, first: i64, last: i64) -> (i64, i64) {
     if first == 1 && last < sent {
         return (0, 0);
     }
-    // All samples before `first` are gone. Those after `until` are left for a later pass to count.
+    // Retention may have deleted samples before they were sent: all IDs below `first` are gone. For example, if `sent`
+    // is 10 and `first` is 15, four samples were lost and the export resumes after 14. Deleted IDs beyond `until` are
+    // left for a later pass to count.
     let last_deleted = first.min(until + 1) - 1;
     let deleted = (last_deleted - sent).max(0);
     (sent + deleted, deleted)

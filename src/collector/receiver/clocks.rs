@@ -1,5 +1,9 @@
 //! Tracks hosts whose timestamps show clock skew, and reports when the skew starts and ends.
 //!
+//! An *observer* is a host that sends readings. A reading's [`Standing`] is the result of its timestamp check: `Live`
+//! is within the tolerance, `Ancient` is too far in the past, and `Future` is too far ahead. A clock is *off* if its
+//! readings are ancient or future.
+//!
 //! Pure: no I/O and no clock.
 
 use std::time::{Duration, Instant};

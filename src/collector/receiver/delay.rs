@@ -1,9 +1,14 @@
-//! Estimates how long a reading was in transit.
+//! Estimates how long a reading was in transit, so that a delayed reading does not make its host look recently alive.
 //!
 //! The time spent in the socket buffer is computed from the kernel's timestamp. The time spent in the network or broker
-//! is computed from the sender's timestamp. For this, the minimum delay seen during one run of an agent is taken as
-//! that agent's clock offset, and any excess as transit time. The monotonic clock is used throughout, so a jump of the
-//! collector's wall clock does not make readings appear older.
+//! is computed from the sender's timestamp, but the sender's clock may differ from the collector's. The smallest
+//! difference between arrival time and timestamp is therefore taken as the sender's *clock offset*, and any excess as
+//! transit time. For example, if an agent's readings arrive 2 s after their timestamps at best, a reading that arrives
+//! 7 s after its timestamp was delayed by 5 s.
+//!
+//! An offset is kept for each *observer* (the host that reports) and *epoch* (one run of its agent). To *date* a
+//! message means to set its arrival time to when it would have arrived without the delay. The monotonic clock is used
+//! throughout, so a jump of the collector's wall clock does not make readings appear older.
 //!
 //! Pure: no I/O and no clock.
 
@@ -12,9 +17,9 @@ use std::time::Instant;
 
 use ha_model::{Identity, Received, Standing, UtcTime, meters};
 
-/// A sender's clock may run slow by up to one part in `DRIFT`. This covers chrony, which slows a fast clock by one
-/// twelfth to correct it. As a side effect, a constant delay is mistaken for a clock offset once it has persisted for
-/// ten times the delay.
+/// A sender's clock may run slow by up to one part in `DRIFT`, so its offset may grow by 0.1 s per second. This covers
+/// chrony, which slows a fast clock by one twelfth to correct it. As a side effect, a lasting delay is eventually
+/// mistaken for a clock offset: a constant delay of 3 s is no longer detected after 30 s.
 const DRIFT: i64 = 10;
 
 /// Maximum clock drift that is assumed since a sender's last reading, in microseconds. If a reading is late after a
@@ -37,12 +42,15 @@ const EPOCHS_MAX: usize = 4;
 /// wait is measured with the wall clock, so a long wait may really be a clock jump.
 const IN_SOCKET_MAX: i64 = 1_000_000;
 
-/// What the estimate needs to know about a live reading.
+/// The parts of a reading that the estimate needs. Only *live* readings are used: those that were not replayed from a
+/// backlog, and whose timestamp is within the allowed clock skew.
 #[derive(Clone, Copy)]
 pub(super) struct LiveReading<'a> {
     pub(super) identity: &'a Identity,
     pub(super) observed_at: UtcTime,
-    /// What [`is_heartbeat`] returns for the reading.
+    /// Whether the reading may update its sender's clock offset. `Some(true)` is the agent's heartbeat, which is the
+    /// preferred source. `Some(false)` is a storage connectivity reading, which is used until a heartbeat has been
+    /// seen. `None` is any other reading, which is dated but does not update the offset.
     pub(super) is_heartbeat: Option<bool>,
 }
 
@@ -73,7 +81,8 @@ pub struct Delays {
 /// sequence, so a timestamp that goes backwards means that the clock was set back. All times are in microseconds.
 #[derive(Debug, Clone, Copy)]
 struct ClockEstimate {
-    /// An upper bound for the collector's monotonic time minus the agent's time.
+    /// The collector's monotonic time minus the agent's time. It is an upper bound for the true offset, because even
+    /// the fastest reading spent some time in transit.
     offset: i64,
     /// The monotonic time at which `offset` was estimated.
     known_at: i64,
@@ -196,7 +205,8 @@ impl ClockEstimate {
         }
         let is_set_back = self.is_heartbeat == next.is_heartbeat
             && next.observed_at.saturating_add(REORDER_TOLERANCE) < self.observed_at;
-        // The fastest delivery gives the best bound, but earlier bounds no longer hold once the clock was set back.
+        // The smaller offset is the more accurate one, because it contains less transit time. But if the sender's clock
+        // was set back, its true offset has grown, so the estimate starts again from this reading.
         let offset = if is_set_back {
             next.offset
         } else {

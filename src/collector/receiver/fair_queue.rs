@@ -3,6 +3,10 @@
 //! A sub-queue may grow to [`SHARE`] times the remaining free space. A single sender can therefore use most of the
 //! capacity. With several senders, each gets a smaller share, and some space is always left for a new sender.
 //!
+//! A sender's *turn* is the run of items that is popped from its sub-queue before the next sender is served. Items can
+//! also be *peeked*: visited once without being removed. The write queue peeks at a reading to store its current state
+//! early, and pops it later to store its history.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -11,8 +15,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 /// Identifies a sender: a hash of an authenticated host name or of a source address.
 pub(super) type Sender = u64;
 
-/// A sender's sub-queue may grow to this multiple of the remaining free space. A single sender can thus fill four
-/// fifths of the capacity.
+/// A sender's sub-queue may grow to this multiple of the remaining free space. With a capacity of 100, a single sender
+/// is stopped at 80 items, because 80 is four times the 20 free slots.
 const SHARE: usize = 4;
 
 /// A number of items and their total size in memory, in bytes.
@@ -57,7 +61,7 @@ pub(super) struct FairQueue<T> {
     turns: VecDeque<Sender>,
     /// The number of completed turns.
     turns_ended: u64,
-    /// The sender whose sub-queue was dropped last.
+    /// The sender whose sub-queue [`Self::drop_one`] dropped last. The next call continues after it.
     last_dropped: Sender,
 }
 
@@ -186,7 +190,8 @@ impl<T> FairQueue<T> {
             }
             for (bytes, item) in std::mem::take(&mut sub_queue.items) {
                 if is_wanted(&item) {
-                    // The items put back so far give this item's position, and the visited items are at the front.
+                    // Peeked items are at the front. This item's position is the number of items put back so far, so it
+                    // was peeked if that position is within the peeked part.
                     let was_peeked = sub_queue.items.len() < sub_queue.peeked;
                     if was_peeked {
                         sub_queue.peeked -= 1;
@@ -208,6 +213,7 @@ impl<T> FairQueue<T> {
 
     /// Drops one whole sub-queue and returns its length. Successive calls rotate through the senders.
     pub(super) fn drop_one(&mut self) -> usize {
+        // Choose the sender that follows `last_dropped` in key order, and wrap around after the last one.
         let mut later = self
             .sub_queues
             .range((Excluded(self.last_dropped), Unbounded));

@@ -1,7 +1,13 @@
-//! Tells which waiting readings must be stored together with a batch.
+//! Finds the queued readings that must be stored together with a batch, so that each host's readings are stored in
+//! order.
 //!
-//! A reading that is stored after a newer one of its state records no change. A host's readings wait in several
-//! queues, so each batch takes along whatever its hosts sent earlier.
+//! A host's readings wait in several queues, so a batch from one queue can overtake older readings in another. That
+//! would lose information: a reading that is stored after a newer one of the same meter and resource records no change
+//! of state. The writer therefore computes the batch's *frontier*, which is the position of each host's newest reading
+//! in it, and adds all queued readings that come before that position.
+//!
+//! A position is a pair of an epoch, which identifies one run of an agent, and a sequence number within that run. Only
+//! *live* readings count: those that arrived in time to update the current state.
 //!
 //! Pure: no I/O and no clock.
 

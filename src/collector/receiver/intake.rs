@@ -2,6 +2,14 @@
 //!
 //! The UDP receiver never blocks on this queue. RabbitMQ consumers wait for free space, and the writer waits until a
 //! batch or a state update is due.
+//!
+//! It consists of two queues. The *ordinary queue* holds decoded messages. The *repeat queue* holds repeated frames,
+//! which are compact datagrams that report the same states as an earlier datagram, and stay undecoded to save memory.
+//! Most repeated frames enter neither queue: the database's *quiet route* keeps them in memory and records only their
+//! arrival.
+//!
+//! Repeated frames normally wait for the collector's next heartbeat, so that one transaction stores many. A frame is
+//! *urgent*, and ends that wait, if its host has just changed state or missed a frame.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -70,6 +78,7 @@ impl Lost {
         let Lost { history, states } = self;
         DROPPED.add(&["queue_full"], *history);
         DROPPED.add(&["state_lost"], *states);
+        // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
         if let Some(kept_back) = now_and_then("queue_full", "", now) {
             tracing::warn!(
                 messages = history,
@@ -128,8 +137,11 @@ impl IntakeState {
         }
     }
 
-    /// Takes a batch of repeated frames if it is their turn. Urgent frames are taken before an ordinary batch that is
-    /// due, because that batch may contain later frames from the same hosts.
+    /// Takes a batch of repeated frames if it is the repeat queue's turn. `due` is what the ordinary queue wants the
+    /// writer to do next.
+    ///
+    /// If the ordinary queue has work too, the two queues alternate. Urgent frames are then taken even before their
+    /// timeout, because the ordinary batch may contain later readings from the same hosts.
     fn take_repeats(&mut self, due: Due, limits: Limits, now: Instant) -> Option<RepeatBatch> {
         let is_closed = self.inlets == 0;
         let is_ordinary_due = matches!(due, Due::Batch | Due::States);
@@ -137,7 +149,8 @@ impl IntakeState {
             .repeats
             .due_at(limits.timeout)
             .is_some_and(|at| at <= now);
-        // While both queues have work, they alternate.
+        // If the ordinary queue has work, the repeat queue goes first unless it had the previous turn. Otherwise the
+        // frames are taken once they are due, or at shutdown.
         let has_turn = if is_ordinary_due {
             !self.took_repeats
         } else {
@@ -260,8 +273,9 @@ impl Inlet {
         self.queue_frames(frames, from, is_urgent, at)
     }
 
-    /// Reports the readings of a decoded frame to the quiet route, and queues the earlier frames that the route
-    /// returns, because they must be stored first. Returns the frames for which the queue has no room.
+    /// Tells the quiet route that the readings of a decoded frame are about to be stored, for example because a state
+    /// has changed. The route hands back the host's earlier frames that must be stored before those readings, and they
+    /// are queued as urgent. Returns the frames for which the queue has no room.
     pub(super) fn announce(
         &self,
         readings: &[Received],
@@ -343,8 +357,8 @@ impl Inlet {
         }
     }
 
-    /// Queues readings for a current-state update only; their history arrives separately. Returns the number of updates
-    /// dropped for lack of space.
+    /// Queues readings from RabbitMQ's live queue, which only update the current state. Their history arrives
+    /// separately, through [`Self::deliver`]. Returns the number of updates dropped for lack of space.
     pub fn show(&self, messages: impl IntoIterator<Item = Received>, at: Instant) -> usize {
         let mut state = self.0.state.lock();
         let mut lost = 0;
@@ -379,6 +393,8 @@ impl Outlet {
     /// closed and empty.
     pub async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
         loop {
+            // This block returns any work that is due. Otherwise it yields the time at which to check again, or `None`
+            // to wait until a receiver wakes the writer. The lock is released before the wait.
             let wake_at = {
                 let limits = limits();
                 let now = clock::now();
@@ -386,8 +402,9 @@ impl Outlet {
                 let is_closed = state.inlets == 0;
                 let due = state.waiting.due(limits, is_closed, now);
                 if let Some(repeats) = state.take_repeats(due, limits, now) {
-                    // A transaction costs as much as hundreds of readings. The last batch of frames therefore also
-                    // takes the ordinary messages that are waiting.
+                    // Starting and committing a transaction costs as much as storing hundreds of readings. So if this
+                    // batch empties the repeat queue, it also takes the waiting ordinary messages, even if they are not
+                    // due yet, which saves their transaction.
                     let is_last = state.repeats.len() == 0;
                     let others = if is_last {
                         state.waiting.take_all(limits.size, now)
@@ -430,8 +447,11 @@ impl Outlet {
         }
     }
 
-    /// Moves queued messages into `batch`, and queued frames into `frames`, if they are older than a reading of the
-    /// same host that is about to be stored.
+    /// Extends a batch that is about to be stored with the older readings of its hosts that are still queued. Decoded
+    /// messages are moved into `batch`, and undecoded frames into `frames`.
+    ///
+    /// For example, if the batch holds reading 12 of a host while reading 11 is still queued, both are stored together.
+    /// Stored later, reading 11 would record no change of state.
     pub(crate) fn complete(&self, batch: &mut Batch, frames: &mut Vec<RepeatedFrame>) {
         let frontier = Frontier::of(&batch.messages, frames);
         let (messages, earlier) = self.take_before(&frontier);
@@ -439,9 +459,12 @@ impl Outlet {
         batch.messages.splice(..0, messages);
     }
 
-    /// Removes and returns the queued readings that are older than a state from RabbitMQ of the same host, so that they
-    /// can be stored first. Returns `None` if there are none. States from UDP are not considered: they come from a full
-    /// queue, and must not wait for it.
+    /// Removes and returns the queued readings that `states` would overtake, so that the writer can store them first.
+    /// These are the readings that are older than a state that the same host sent through RabbitMQ. Returns `None` if
+    /// there are none.
+    ///
+    /// States that arrived over UDP are ignored here. They exist because the queue was full, and making them wait for
+    /// that queue would defeat their purpose.
     pub(crate) fn overtaken_by(&self, states: &States) -> Option<(Batch, Vec<RepeatedFrame>)> {
         let from_broker: Vec<Arc<Received>> = states
             .alone
@@ -487,7 +510,7 @@ impl Outlet {
         self.0.state.lock().waiting.take_back(states)
     }
 
-    /// The number of queued messages that have no copy in RabbitMQ.
+    /// The number of queued messages that RabbitMQ would not redeliver. They are lost if the collector exits now.
     pub fn only_here(&self) -> usize {
         let state = self.0.state.lock();
         state.waiting.only_here() + state.repeats.len()

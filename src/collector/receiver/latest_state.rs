@@ -1,6 +1,9 @@
 //! Selects the newest reading per meter and resource. When a full queue cannot accept a reading as history, the newest
 //! reading is still kept to update the current state.
 //!
+//! A *state* is the latest value that one observer (reporting host) has sent for one meter and resource. Readings are
+//! ordered by their epoch, which identifies one run of the agent, and then by their sequence number.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::HashMap;
@@ -69,7 +72,8 @@ impl OverflowStates {
         })
     }
 
-    /// Like [`Self::keep`], for a reading that was taken out earlier. The sender's share is not checked again.
+    /// Like [`Self::keep`], for a reading that [`Self::take`] returned but that could not be stored. Only the total
+    /// capacity is checked, and not the sender's fair share, because the reading has already been admitted once.
     pub(super) fn put_back(&mut self, arrived: Arrived, bytes: usize) -> bool {
         let capacity = self.capacity;
         self.keep_if(arrived, bytes, |_, taken| {
@@ -77,7 +81,9 @@ impl OverflowStates {
         })
     }
 
-    /// Replaces an older reading of the same state, or adds a new state if `fits(sender's load, total load)` allows it.
+    /// Replaces an older reading of the same state, or adds a new state if `fits` allows it. `fits` receives the
+    /// sender's load and the total load. Returns false only if there is no room; a reading that is not needed counts as
+    /// kept.
     fn keep_if(
         &mut self,
         arrived: Arrived,

@@ -7,6 +7,10 @@
 //! ```
 //!
 //! Dropping a receipt without settling it leaves its delivery unacknowledged.
+//!
+//! A *delivery* is one AMQP message, whose body may contain many metering messages. Each of those gets a [`Receipt`],
+//! which is *settled* once the message is stored. The consumer holds one more receipt, the *ticket*, while it unpacks
+//! the delivery, so that the delivery cannot count as settled before all of its messages have been queued.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

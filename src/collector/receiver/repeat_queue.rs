@@ -1,8 +1,14 @@
-//! Queues the frames that repeat their predecessor and must be stored. They stay undecoded, which takes a thirtieth of
-//! the memory.
+//! Queues repeated frames until the writer stores them.
 //!
-//! The frames wait for the collector's next heartbeat, so that few transactions store them. The heartbeat leaves the
-//! queue after these frames, so it still proves that all earlier messages are stored. An urgent frame ends the wait.
+//! A *frame* is a compact datagram with one host's readings. It is *repeated* if it reports the same states as the
+//! previous frame of its kind. Such frames stay undecoded while they wait, which takes a thirtieth of the memory.
+//!
+//! A repeated frame holds no change of state, so it can wait for the next collector heartbeat, and one transaction then
+//! stores many frames. The heartbeat is a numbered message that the collector sends to itself. It leaves this queue
+//! only after the frames that came before it, because its completion declares that all earlier messages are stored.
+//!
+//! The receiver marks a host's frames as *urgent* if the host has just changed state or missed a frame. An urgent frame
+//! ends the wait early.
 //!
 //! Pure: no I/O and no clock.
 
@@ -138,7 +144,8 @@ impl RepeatQueue {
         earliest(self.regular_due_at(), urgent_at)
     }
 
-    /// The deadlines that [`Self::due_at`] depends on.
+    /// The two times from which [`Self::due_at`] is computed: when the frames are due regularly, and since when a frame
+    /// has been urgent. The caller compares them before and after a change, to see whether it must wake the writer.
     pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {
         [self.regular_due_at(), self.urgent_since]
     }

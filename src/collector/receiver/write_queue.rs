@@ -12,6 +12,14 @@
 //!            dropped
 //! ```
 //!
+//! *History* is the stored list of samples. *Current state* is the latest value of each meter and resource, on which
+//! failover depends. The writer takes two kinds of work from this queue. A [`Batch`] stores both history and current
+//! state. A state update, [`States`], stores only current state, so that it stays fresh while history is delayed.
+//!
+//! Messages from RabbitMQ's history queue wait separately, in the *backlog*. Collector heartbeats wait here too. They
+//! are numbered messages that the collector sends to itself, and each is handed to the writer after the senders that
+//! were queued before it have been served.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::VecDeque;
@@ -58,7 +66,8 @@ pub const STATES_BYTES_MAX: usize = 48 << 20;
 /// rows need several times as much memory. The remaining messages go into the next transaction.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
 
-/// How many messages of one sender are taken in a row, so that a typical polling round stays together.
+/// The length of a sender's *turn*. Senders are served round-robin, and up to this many messages are taken from one
+/// sender before the next sender's turn begins. The value keeps a typical polling round in one batch.
 const TURN: usize = 64;
 
 /// Maximum number of states per sender that are passed to the writer at once. This is enough for a host with 100
@@ -81,8 +90,9 @@ pub struct Limits {
     pub size: usize,
     /// Maximum wait after a batch's first message arrived.
     pub timeout: Duration,
-    /// Whether current state is written ahead of delayed batches. This has no benefit with downsampled history, because
-    /// writing a batch then costs no more than writing only its current state.
+    /// Whether the current state of queued readings is written ahead, in a separate transaction, when their batch is
+    /// delayed. This has no benefit if history is downsampled (only some readings are kept as history), because writing
+    /// a batch then costs no more than writing only its current state.
     pub states_first: bool,
 }
 
@@ -137,7 +147,8 @@ pub struct States {
     pub alone: Vec<Arrived>,
     /// The number of the collector heartbeat, if any, to mark as completed once these states are stored.
     pub sign: Option<u64>,
-    /// The number of readings in `waiting` from each sender.
+    /// The number of readings in `waiting` from each sender. If the write fails, [`Waiting::take_back`] uses these
+    /// counts to mark the readings as pending again.
     counts: Vec<(Sender, usize)>,
 }
 
@@ -167,14 +178,17 @@ struct Bounds {
 #[derive(Debug)]
 pub(super) struct Waiting {
     bounds: Bounds,
-    /// UDP messages to be stored as history and current state.
+    /// UDP messages to be stored as history and current state. A message whose state has been written ahead stays here
+    /// for its history, and is marked as *peeked* so that its state is not handed out again.
     queued: FairQueue<Arrived>,
-    /// States whose history is not queued.
+    /// Readings that only update the current state. Either `queued` had no room for them, or they come from RabbitMQ's
+    /// live queue and their history arrives separately.
     overflow: OverflowStates,
     /// Messages that RabbitMQ retains, with their sizes in bytes. They never update the current state.
     backlog: VecDeque<(usize, Arrived)>,
     backlog_bytes: usize,
-    /// The number of messages that must still be taken in batches before state updates have priority again.
+    /// Keeps state updates from starving batches. Each state update sets this number, and a due batch then has priority
+    /// until batches have taken that many messages or no UDP message is left.
     batches_first: usize,
     heartbeats: VecDeque<QueuedHeartbeat>,
 }
@@ -183,7 +197,8 @@ pub(super) struct Waiting {
 #[derive(Debug)]
 struct QueuedHeartbeat {
     number: u64,
-    /// The turn count at which all senders that were queued before the heartbeat will have been served.
+    /// The value that [`FairQueue::turns_ended`] will have once every sender that was queued before the heartbeat has
+    /// had a turn. For example, if 10 turns have ended and 3 senders are waiting, this is 13.
     last_turn: u64,
 }
 
@@ -223,13 +238,16 @@ impl Waiting {
         }
     }
 
-    /// Removes the completed heartbeats and returns the newest of them. A heartbeat is complete once all senders queued
-    /// before it have had a turn. `is_overflow_done` means that no overflow states remain, except those now being
-    /// passed to the writer.
+    /// Removes the completed heartbeats and returns the number of the newest. A heartbeat is complete once all senders
+    /// that were queued before it have had a turn.
+    ///
+    /// A heartbeat must not overtake overflow states either. The caller sets `is_overflow_done` if there are none, or
+    /// if the writer gets them together with the heartbeat. Otherwise no heartbeat is removed.
     fn take_heartbeat(&mut self, is_overflow_done: bool) -> Option<u64> {
         if !is_overflow_done {
             return None;
         }
+        // If the state of every queued message has been handed to the writer, no heartbeat needs to wait for turns.
         let are_all_served = self.queued.first_unpeeked().next().is_none();
         let turns_ended = self.queued.turns_ended();
         let mut newest = None;
@@ -245,6 +263,7 @@ impl Waiting {
     /// Appends a message to its sender's sub-queue or to the backlog, or returns it if there is no room.
     pub(super) fn queue(&mut self, arrived: Arrived) -> Result<(), Arrived> {
         let bytes = bytes_of(&arrived.message);
+        // Only messages from RabbitMQ have a receipt.
         if arrived.receipt.is_none() {
             return self.queued.push(arrived.sender, bytes, arrived);
         }
@@ -283,7 +302,8 @@ impl Waiting {
         self.only_here() + self.backlog.len()
     }
 
-    /// The number of queued messages and overflow states outside the RabbitMQ backlog.
+    /// The number of queued UDP messages and overflow states. Unlike the backlog, these are not redelivered by RabbitMQ
+    /// if the collector exits without storing them.
     pub(super) fn only_here(&self) -> usize {
         self.queued.load().count + self.overflow.len()
     }
@@ -310,7 +330,8 @@ impl Waiting {
         let states_at = pending_state_since.map(|since| since + STATE_AFTER);
         let are_states_late = states_at.is_some_and(|at| at <= now);
         let is_overflow_due = self.has_states() && (is_batch_due || is_ending);
-        // A heartbeat with no state ahead of it is passed to the writer in an otherwise empty state update.
+        // A heartbeat reaches the writer as part of a batch or a state update. If no reading is pending that it could
+        // travel with, it gets an empty state update of its own.
         let is_heartbeat_due = !self.heartbeats.is_empty() && self.pending_state_since().is_none();
         let are_states_due = are_states_late || is_overflow_due || is_heartbeat_due;
 
@@ -411,8 +432,9 @@ impl Waiting {
             counts = self.queued.peek_new(STATES_AT_ONCE, collect);
         }
         let alone = self.overflow.take(STATES_AT_ONCE);
-        // Without `states_first`, queued messages update the current state only through batches. Let the batches take
-        // as many messages as this update took states, so that the queued messages don't go stale.
+        // Give batches a turn before the next state update. With `states_first`, one batch is enough. Without it,
+        // queued messages update the current state only through batches. The batches may then take as many messages as
+        // this update took states, so that the queued messages don't go stale.
         self.batches_first = if limits.states_first {
             1
         } else {
@@ -480,7 +502,8 @@ impl Waiting {
             .min()
     }
 
-    /// The number of UDP messages that a batch of this size may contain.
+    /// The number of UDP messages that a batch of this size may contain. Up to a quarter of the batch is reserved for
+    /// the RabbitMQ backlog: a batch of 100 takes 75 UDP messages if the backlog is long, and 100 if it is empty.
     fn udp_room_in(&self, size: usize) -> usize {
         size - self.backlog.len().min(size / BACKLOG_SHARE)
     }

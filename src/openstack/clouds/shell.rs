@@ -1,6 +1,10 @@
 //! Extracts the variables that a shell script sets, without running it. Values that cannot be determined statically are
 //! marked as unknown.
 //!
+//! This is used for `openrc` files, which mostly consist of lines such as `export OS_USERNAME=admin`. A value is
+//! unknown if it depends on user input (`read`), on a command (`$(…)`), on a variable that the script does not set, or
+//! on whether a conditional assignment runs.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -39,8 +43,9 @@ pub(super) fn variables(script: &str) -> Result<Variables, String> {
             .ok_or(format!("line {line}: a quote or bracket is not closed"))?;
         reader.apply_command(&words, line, is_conditional)?;
 
-        // A command after `&&` or `||` may not run. Empty commands, such as a line break after the operator, pass that
-        // on to the next one.
+        // In `test -n "$X" && export A=1`, the second command may not run, so its assignments are unknown. Each `&` or
+        // `|` ends a command here, so `&&` yields an empty command between its two characters, as does a line break
+        // after it. Empty commands therefore pass the flag on to the next one.
         let ends_with_operator = matches!(end, Some('&' | '|'));
         is_conditional = ends_with_operator || (is_conditional && words.is_empty());
     }
@@ -252,7 +257,8 @@ impl Reader<'_> {
             );
         }
 
-        // Without a name, the dollar sign is literal, unless it starts something like `$?` or `$'…'`.
+        // A dollar sign without a name is a literal character, unless it starts a special parameter such as `$?`.
+        // Outside double quotes, it can also start `$'…'`, `$"…"` or `$[…]`.
         let special = if is_quoted { "$!?#*@-" } else { "$!?#*@-'\"[" };
         if self.chars.peek().is_some_and(|c| special.contains(*c)) {
             Some(Expansion::Unknown)

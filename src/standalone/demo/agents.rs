@@ -34,6 +34,7 @@ const GATEWAYS: [&str; 2] = ["192.0.2.201", "192.0.2.202"];
 
 /// The host's tags.
 pub(super) fn tags(host: &Host) -> Metadata {
+    // Each rack holds two hosts.
     let rack = format!("r{}", host.number.div_ceil(2));
     metadata([("cluster", "demo".into()), ("rack", rack.into())])
 }
@@ -90,7 +91,7 @@ fn storage_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
         samples.push(sample(meters::GATEWAY_STATUS, Volume::Int(status.code())));
         samples.push(sample(meters::GATEWAY_LOSS_RATIO, loss));
         if is_up {
-            // The time stands in for random jitter.
+            // A round-trip time between 150 and 210. The current time's remainder stands in for random jitter.
             let rtt = Volume::Int(150 + now.unix_micros() % 61);
             samples.push(sample(meters::GATEWAY_RTT, rtt));
         }

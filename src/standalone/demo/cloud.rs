@@ -82,7 +82,8 @@ pub(super) struct Migration {
     pub(super) instance: String,
     pub(super) source: String,
     pub(super) destination: Option<String>,
-    /// `accepted`, `done`, `completed` or `error`.
+    /// Nova's status of the migration: `accepted` while it runs, and then `completed` or `error`. A successful
+    /// evacuation is first only `done`, and becomes `completed` once its source host has started again and cleaned up.
     pub(super) status: &'static str,
     pub(super) started_at: UtcTime,
     pub(super) is_live: bool,
@@ -127,6 +128,7 @@ impl Cloud {
                 is_enabled: true,
                 disabled_reason: None,
                 is_forced_down: false,
+                // Host 1 last reported 1 s ago, host 2 did 2 s ago, and so on, so that they don't all report at once.
                 updated_at: now.before(number.into()),
             },
         };
@@ -362,5 +364,6 @@ impl Migration {
 pub(super) fn stable_uuid(text: &str) -> String {
     let digest = Sha256::digest(text);
     let bits = digest.first_chunk().copied().unwrap_or_default();
+    // The 4 is the UUID version, so that the result looks like one of Nova's random UUIDs.
     uuid(u128::from_be_bytes(bits), 4)
 }

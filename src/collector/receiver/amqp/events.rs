@@ -120,6 +120,7 @@ impl ConsumerEvents {
     /// Logs and counts an invalid message body that was discarded because it could not be quarantined.
     pub fn lost(&self, reason: Refusal, error: &dyn Error, now: Instant) {
         LOST.inc(&[&self.topic]);
+        // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
         if let Some(kept_back) = now_and_then("delivery_lost", "", now) {
             tracing::error!(
                 reason = reason.as_str(),

@@ -97,6 +97,7 @@ impl NotificationListener {
             let Err(error) = ended;
             if !is_missing_exchange(&error) {
                 no_exchange_backoff = None;
+                // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
                 if let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now()) {
                     tracing::warn!(
                         vhost,

@@ -1,4 +1,9 @@
 //! Consumes a topic over one RabbitMQ connection, until it fails or the collector stops.
+//!
+//! A topic has two queues that receive the same messages. The *history queue* is stored completely, however far behind
+//! it is, and each delivery is acknowledged only once it is stored. The *live queue* holds only recent messages, which
+//! update the current state and are acknowledged at once. A *delivery* is one AMQP message, whose body may contain many
+//! metering messages.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -73,6 +78,7 @@ impl Subscription {
     /// round-robin delivery, all messages of one host could go to a hung collector. A working collector would then
     /// receive only the other hosts and wrongly report that host as silent.
     async fn begin_live(link: &Link, queue: &str) -> Result<Self, BrokerError> {
+        // The current time in microseconds serves as an arbitrary number that differs between collectors.
         let priority = clock::utc().unix_micros() % i64::from(i32::MAX);
         let mut arguments = FieldTable::default();
         arguments.insert("x-priority".into(), AMQPValue::LongLongInt(priority));
@@ -105,6 +111,7 @@ impl Subscription {
                     return Err(BrokerError::Failed { doing, source }.into());
                 }
                 Ok(None) => return Err(self.cancelled_error(link)),
+                // Nothing has arrived for `IDLE_CHECK_EVERY`.
                 Err(_) => {
                     if link.queue_state(&self.queue).await?.is_none() {
                         return Err(self.cancelled_error(link));
@@ -158,6 +165,8 @@ impl Session<'_> {
         events.connected(self.link.member());
         backoff.worked();
 
+        // `tickets` issues the receipts for each history delivery. Once all receipts of a delivery are settled, because
+        // its messages are stored or quarantined, the delivery appears in `settlements` and is acknowledged.
         let (tickets, settlements) = receipts();
         let unacked = Mutex::default();
         let channel = history.channel.clone();
@@ -240,9 +249,12 @@ impl Session<'_> {
         }
     }
 
-    /// Binds the queues to the shared exchange once a delivery shows that this exchange has been created. Older agents
-    /// bind only the history queue to that exchange. Without this binding, their readings would never update the
-    /// current state.
+    /// Binds both queues to the configured exchange, which other services share, if this connection uses another
+    /// exchange and a delivery shows that the configured one exists by now. `not_before` limits how often this is
+    /// tried.
+    ///
+    /// Older agents bind only the history queue to the configured exchange. Without this step, their readings would
+    /// never reach the live queue, and so would never update the current state.
     async fn rebind(
         &self,
         delivery: &Delivery,
@@ -344,7 +356,8 @@ impl Session<'_> {
         let verifier = self.consumer.verifier.get();
         let (messages, refusals) =
             ha_wire::receive_body(&delivery.data, &verifier, Via::Topic(topic));
-        // A host whose messages are all refused must not be mistaken for a silent one.
+        // If every message was refused, record the host that the first message names. That host is still sending, for
+        // example with the wrong secret, and must not be reported as silent.
         if messages.is_empty()
             && let Some(why) = refusals.first()
             && let Ok(body) = envelope::open(&delivery.data)
@@ -352,6 +365,8 @@ impl Session<'_> {
         {
             events.health.refused(&first, *why, now);
         }
+        // Check each timestamp against the collector's clock, record any clock skew, and backdate the arrival time by
+        // the estimated transit delay.
         let messages = messages.into_iter().filter_map(|mut message| {
             let judged = verifier.judge(&mut message, wall);
             events.health.dated(&message, now);

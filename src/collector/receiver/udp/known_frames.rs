@@ -1,5 +1,13 @@
 //! Remembers accepted frames, so that later frames with the same states can be recognised without decoding them.
 //!
+//! A *frame* is a compact datagram with one host's readings. Its *layout* is everything except the measurements and the
+//! delivery path: which meters, resources and metadata it reports. Some meters report a *state*, such as whether
+//! storage is reachable, while others, such as a round-trip time, vary all the time. A frame *repeats* the previous
+//! frame of its kind if it is newer and all of its states have the same values.
+//!
+//! A repeat normally waits to be stored together with others. It is *urgent*, and is stored without that wait, shortly
+//! after a change of state or a missed frame.
+//!
 //! Pure: no I/O and no clock.
 
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -33,7 +41,9 @@ const KEPT_FOR: Duration = Duration::from_secs(60);
 /// Identifies a kind of frame: all frames with the same layout, publisher path and destination address.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FrameKind {
+    /// A hash of the frame's layout.
     pub(super) layout: u64,
+    /// A hash of the layout, the publisher path and the destination address, under which the kind is remembered.
     key: u64,
 }
 
@@ -50,12 +60,16 @@ pub(super) struct Role {
 /// The last accepted frame of a kind.
 #[derive(Debug)]
 pub(super) struct KnownFrame {
+    /// The role of each of the frame's readings, in the frame's order.
     pub(super) roles: Box<[Role]>,
     /// A hash of the volumes of those readings that report a state.
     states: u64,
+    /// The sequence number of the frame's first reading.
     first_seq: u64,
+    /// The timestamp of the frame's first reading.
     observed_at: UtcTime,
-    /// The configuration's reload count at the time when the sender's permissions were last checked.
+    /// How often the verifier had been replaced when this kind of frame was last checked in full. If the count has
+    /// changed since, the sender's permissions may have changed too, and the next repeat is checked in full again.
     pub(super) checked_at_reload: u64,
     /// The longest time between two frames that does not count as a gap.
     gap_max: Duration,
@@ -63,7 +77,8 @@ pub(super) struct KnownFrame {
     timeout_seconds: f64,
     /// When the last frame of this kind was processed.
     last_at: Instant,
-    /// The start of the current series of repeated frames that has no gap.
+    /// Since when frames of this kind have arrived unchanged and without a gap. Repeats are urgent until
+    /// [`SETTLED_AFTER`] has passed since then.
     regular_since: Instant,
 }
 
@@ -129,9 +144,9 @@ impl KnownFrames {
     /// Returns the known frame of this kind if the measurements repeat it, which means that they are newer and report
     /// the same states.
     ///
-    /// A frame that arrives after the previous readings have expired does not count as a repeat, because its states
-    /// must be rewritten. Under overload, these expensive frames would displace the cheap repeats, and the readings of
-    /// those hosts would then expire as well.
+    /// A frame that was produced after the previous frame's readings had expired does not count as a repeat. Its states
+    /// must be written anew, which is expensive. If such frames got the priority that repeats have under overload, they
+    /// would displace the cheap ones, and the readings of those other hosts would expire as well.
     pub(super) fn repeated_by(
         &mut self,
         kind: FrameKind,

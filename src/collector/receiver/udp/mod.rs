@@ -104,6 +104,8 @@ impl UdpReceiver {
             }
             let is_draining = drain_deadline.is_some();
             let now = clock::now();
+            // The write queue is congested if it is nearly full but the writer is making progress. Verification then
+            // pauses, and datagrams wait in `pending`. During shutdown there is no time for that.
             let is_congested = !is_draining && inlet.is_congested(now);
             // Wait for a datagram only if there is nothing to verify, or if verification is paused.
             let may_block = !is_draining && (pending.is_empty() || is_congested);
@@ -120,9 +122,10 @@ impl UdpReceiver {
                     break;
                 };
                 let datagram = buffer.get(..arrived.length).unwrap_or_default();
-                // Repeated frames are cheap to store, but only if the host's frames have no gaps. Under overload,
-                // repeated frames therefore bypass the buffered datagrams. More and more hosts then stay on this cheap
-                // path.
+                // A repeated frame normally skips `pending` only if no earlier datagram of its sender waits there,
+                // which keeps the sender's datagrams in order. During congestion it always skips it. Repeats are cheap
+                // to store only as long as a host's frames have no gaps, so letting them through keeps those hosts
+                // cheap, and the overload subsides.
                 let may_bypass_buffer = is_congested || !pending.holds_sender_of(&arrived);
                 if may_bypass_buffer && verifier.take_repeat(datagram, &arrived) {
                     repeats += 1;
@@ -132,7 +135,7 @@ impl UdpReceiver {
                 read_count += 1;
             }
 
-            // A pass ends early when the socket has nothing more to read.
+            // Reading fewer than `READ_AHEAD` datagrams means that the socket had nothing more to read.
             let is_caught_up = read_count < READ_AHEAD && pending.is_empty();
             if is_caught_up && is_draining {
                 return;

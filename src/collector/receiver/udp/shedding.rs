@@ -14,7 +14,8 @@ use crate::receiver::fair_queue::{FairQueue, Load, Sender};
 use crate::receiver::health::ReceiverHealth;
 use crate::receiver::intake::Inlet;
 
-/// The maximum size in bytes of one storage poll of a host with up to eight gateways.
+/// The maximum size in bytes of one storage poll of a host with up to eight gateways. The buffer counts as full once it
+/// has less free space than this.
 const STORAGE_POLL_BYTES_MAX: usize = 16_384;
 /// How long a datagram may wait unverified while many senders are queued. A longer wait indicates overload, and load is
 /// shed.
@@ -62,6 +63,8 @@ impl<'a> LoadShedder<'a> {
     pub(super) fn pop(&mut self) -> Option<(DatagramInfo, Vec<u8>)> {
         let (arrived, datagram) = self.unverified.pop()?;
         let now = clock::now();
+        // A long wait indicates overload only if many senders are queued. It also doesn't count if this sender is
+        // flooding, because its datagram has then waited behind its own earlier ones.
         let is_late =
             now > arrived.read_at + LATE_AFTER && self.unverified.senders() >= OVERLOAD_SENDERS_MIN;
         if is_late && !self.is_flooded_by(self.sender_of(&arrived)) {
@@ -95,6 +98,7 @@ impl<'a> LoadShedder<'a> {
         }
         // A flooding sender loses only its own datagrams, so this does not affect the collector's health.
         DROPPED.inc(&[TRANSPORT]);
+        // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
         if let Some(kept_back) = now_and_then("over_share", "", arrived.read_at)
             && let Some(from) = arrived.from
         {

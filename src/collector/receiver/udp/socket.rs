@@ -40,6 +40,7 @@ impl Socket {
         if setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
             setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
         }
+        // With `SO_RXQ_OVFL`, the kernel reports how many datagrams it has dropped because the receive buffer was full.
         setsockopt(&socket, sockopt::RxqOvfl, &1)?;
         // Kernel timestamps preserve the true arrival time of datagrams that wait in the buffer while this process is
         // stalled.
@@ -53,6 +54,7 @@ impl Socket {
         Ok(Socket {
             local,
             socket,
+            // Room for the drop count, the IPv4 or IPv6 destination address, and the timestamp.
             control: nix::cmsg_space!(u32, libc::in_pktinfo, libc::in6_pktinfo, libc::timespec),
             dropped: 0,
             own_sender_address: None,
@@ -108,6 +110,7 @@ impl Socket {
             Err(Errno::EAGAIN | Errno::EINTR) => None,
             Err(errno) => {
                 ERRORS.inc(&[TRANSPORT]);
+                // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
                 if let Some(kept_back) = now_and_then("receive_failed", "", clock::now()) {
                     let error = io::Error::from(errno);
                     tracing::warn!(%error, kept_back, "failed to read from the UDP socket");

@@ -1,4 +1,8 @@
 //! Decodes and authenticates datagrams, checks their timestamps, and queues the accepted messages for storage.
+//!
+//! There are two paths. A *frame* (a compact datagram) that reports the same states as an earlier accepted frame is a
+//! *repeat*: it is authenticated, but queued without decoding its readings. Every other datagram is decoded in full. A
+//! reading is *live* if it may update the current state, which requires a timestamp within the allowed clock skew.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,14 +21,17 @@ use crate::receiver::verdicts::Verdicts;
 
 /// Verifies the datagrams of one socket.
 pub(super) struct DatagramVerifier<'a> {
+    /// The latest verifier, which is replaced when the configuration changes.
     configured: &'a Shared<Verifier>,
-    /// The verifier in effect; `reloads` counts how often it was replaced.
+    /// The verifier that was last taken from `configured`.
     verifier: Arc<Verifier>,
+    /// How often `verifier` has been replaced. A known frame that was checked at a lower count is checked again.
     reloads: u64,
     inlet: &'a Inlet,
     health: &'a ReceiverHealth,
     verdicts: Verdicts,
     datagrams: prometheus::Counter,
+    /// The senders' clock offsets, from which the transit delay of each reading is estimated.
     delays: Delays,
     known_frames: KnownFrames,
 }
@@ -124,8 +131,9 @@ impl<'a> DatagramVerifier<'a> {
             known.checked_at_reload = self.reloads;
         }
 
-        // Read the wall clock before the monotonic clock. A stall between the two reads then only makes a reading
-        // appear older, and doesn't distort a clock offset.
+        // Read the wall clock before the monotonic clock. If the thread stalls between the two reads, the reading then
+        // seems to have arrived more slowly, which is harmless. In the other order it would seem faster than it was,
+        // and the sender's clock offset, which follows the fastest delivery, would be wrong.
         let wall = clock::utc();
         let now = clock::now();
         let received_at = arrived.at.unwrap_or(wall);
@@ -146,9 +154,11 @@ impl<'a> DatagramVerifier<'a> {
         let is_urgent = known.repeat(first, now);
         self.health.in_time(&identity, now);
 
+        // Pair each measurement with the time at which it would have arrived without any transit delay.
         let mut dated: Vec<(Measurement, UtcTime)> = Vec::with_capacity(measurements.len());
         for (measurement, role) in measurements.into_iter().zip(&known.roles) {
-            // Readings of one poll share their arrival time, unless one of them updates the clock estimate.
+            // Readings with the same timestamp have the same delay, so the previous result is reused. The exception is
+            // a reading that updates the sender's clock offset, for which `is_heartbeat` is `Some`.
             let arrived_at = if let Some((previous, arrived_at)) = dated.last()
                 && previous.observed_at == measurement.observed_at
                 && role.is_heartbeat.is_none()
